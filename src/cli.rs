@@ -16,9 +16,12 @@ mod finalize;
 mod forward;
 mod gateway;
 mod http;
+mod init;
 mod lines;
 mod link;
+mod local;
 mod log;
+mod node;
 mod nodes;
 mod plan_file;
 mod print;
@@ -36,11 +39,11 @@ mod texts;
 mod times;
 mod token;
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, Parser, Subcommand};
 use millrace::admin;
 use millrace::bucket;
 use millrace::config::{Config, ConfigError, Overrides, Value, list, load};
-use millrace::datadir::identity;
+use millrace::datadir::{identity, removal};
 use millrace::plans::node_address;
 use millrace::runtime::{self, ServeOptions, preflight};
 use millrace::status::Board;
@@ -63,8 +66,12 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
+    /// Write the configuration and the secrets of a new node: a cluster's first, or one that joins.
+    Init(init::Arguments),
     /// Run a node.
     Serve(Serve),
+    /// List, add, remove and replace the nodes of a running cluster.
+    Node(node::Arguments),
     /// Append lines of standard input: one line is one record. Prints `shard offset` per batch.
     Append(append::Arguments),
     /// Print records.
@@ -87,7 +94,7 @@ enum Command {
     Finalize(finalize::Arguments),
     /// Replace a node's lost disk with a blank one. Run it on the new machine.
     Replace(replace::Arguments),
-    /// Add and remove nodes, and set the number of copies, while the cluster runs.
+    /// Print the nodes and the number of copies as a file, or apply such a file.
     Resize(resize::Arguments),
     /// Show where the logs of two nodes differ, and choose which blocks to keep.
     Diverge(diverge::Arguments),
@@ -97,7 +104,7 @@ enum Command {
     Salvage(salvage::Arguments),
     /// Back up the committed blocks of a running cluster. Later runs copy only new blocks.
     Backup(backup::Arguments),
-    /// Restore a backup into the data directory of a new cluster's first node.
+    /// Restore a backup for a new cluster, or one lost shard of a running cluster.
     Restore(restore::Arguments),
     /// Make and revoke tokens, and show who may do what.
     Token(token::Arguments),
@@ -118,7 +125,7 @@ impl Command {
         use Command::*;
         let of_node = matches!(
             self,
-            Serve(_) | Replace(_) | Salvage(_) | Restore(_) | Check(_)
+            Init(_) | Serve(_) | Replace(_) | Salvage(_) | Restore(_) | Check(_)
         );
         !of_node && !matches!(self, Token(_) | Config(_) | Completion(_) | Man(_))
     }
@@ -127,7 +134,8 @@ impl Command {
 /// Where configuration comes from.
 #[derive(Args, Clone, Debug, Default)]
 struct ConfigArguments {
-    /// The configuration file.
+    /// The configuration file; default: millrace.toml, else /etc/millrace/node.toml; none with
+    /// --nodes.
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// This node's id (node.id).
@@ -171,9 +179,10 @@ struct Serve {
 }
 
 impl ConfigArguments {
-    fn overrides(&self) -> Result<Overrides, ConfigError> {
+    /// The keys and values of `--set`.
+    fn pairs(texts: &[String]) -> Result<Vec<(String, String)>, ConfigError> {
         let mut set = Vec::new();
-        for text in &self.set {
+        for text in texts {
             let Some((key, value)) = text.split_once('=') else {
                 let rule = "must be KEY=VALUE";
                 let fix = "write for example --set log.sync=none";
@@ -181,6 +190,19 @@ impl ConfigArguments {
             };
             set.push((key.to_owned(), value.to_owned()));
         }
+        Ok(set)
+    }
+
+    /// The configuration file. Only `--nodes` describes a node without one.
+    fn file(&self) -> Option<PathBuf> {
+        match &self.config {
+            None if self.nodes.is_empty() => local::config_file(),
+            named => named.clone(),
+        }
+    }
+
+    fn overrides(&self) -> Result<Overrides, ConfigError> {
+        let mut set = ConfigArguments::pairs(&self.set)?;
         let quoted = |text: &String| format!("{text:?}");
         for (key, value) in [
             ("node.id", self.node_id.clone()),
@@ -191,14 +213,22 @@ impl ConfigArguments {
             set.extend(value.map(|value| (key.to_owned(), value)));
         }
         Ok(Overrides {
-            file: self.config.clone(),
+            file: self.file(),
             set,
             nodes: self.nodes.clone(),
         })
     }
 
     fn load(&self) -> Result<Config, ConfigError> {
-        load(&self.overrides()?, environment())
+        let overrides = self.overrides()?;
+        load(&overrides, environment()).map_err(|mut error| {
+            if overrides.file.is_none() && overrides.nodes.is_empty() && error.value == "(not set)"
+            {
+                error.fix =
+                    "there is no millrace.toml: run `millrace init`, or pass --config".to_owned();
+            }
+            error
+        })
     }
 }
 
@@ -248,11 +278,27 @@ fn encoded(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
 }
 
+/// Parses the arguments. A command that lacks `--node` asks this machine's node. The parser prints
+/// wrong arguments, and exits with 2.
+fn parse() -> Arguments {
+    Arguments::try_parse().unwrap_or_else(|_| {
+        // A gateway lends its rights to every caller, so it never takes the operator's by itself.
+        let parsed = Arguments::command().ignore_errors(true).try_get_matches();
+        let is_gateway = parsed.is_ok_and(|it| it.subcommand_name() == Some("gateway"));
+        for (name, value) in local::variables(!is_gateway).unwrap_or_default() {
+            if std::env::var_os(name).is_none() {
+                // SAFETY: no other thread exists yet.
+                unsafe { std::env::set_var(name, value) };
+            }
+        }
+        Arguments::parse()
+    })
+}
+
 /// Parses the arguments and does what they say.
 pub fn run() -> ExitCode {
     runtime::abort_on_panic();
-    // Wrong arguments are printed by the parser, which exits with 2.
-    let arguments = Arguments::parse();
+    let arguments = parse();
     if !matches!(arguments.command, Command::Serve(_))
         && let Err(error) = log::start_of_command()
     {
@@ -271,11 +317,13 @@ pub fn run() -> ExitCode {
     // the limit is too low, opening a segment reports the error.
     let _ = preflight::raise_open_files();
     if arguments.command.is_client()
-        && let Err(text) = arguments.credentials.load().map(credentials::set)
+        && let Err(text) = arguments.credentials.clone().load().map(credentials::set)
     {
         return ended(Err(Failure::Input(text)));
     }
     let done = match arguments.command {
+        Command::Init(own) => init::run(&own, arguments.credentials),
+        Command::Node(arguments) => node::run(&arguments),
         Command::Serve(arguments) => serve(&arguments),
         Command::Append(arguments) => append::run(&arguments),
         Command::Read(arguments) => read::run(&arguments),
@@ -335,10 +383,9 @@ fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
         }
     })?;
     bucket::check_filters(&config)?;
-    let of_bucket = config.clone();
     let running = RefCell::new(None);
     let start_admin = |board: Arc<dyn Board>| {
-        running.replace(bucket::start(&of_bucket, board.clone())?);
+        running.replace(bucket::start(&config, board.clone())?);
         admin.map_or(Ok(()), |admin| admin.start(board))
     };
     let before_stop = || {
@@ -346,10 +393,11 @@ fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
             bucket.finish_requests();
         }
     };
-    let code = runtime::serve(config, options, signals, start_admin, before_stop)?;
+    let code = runtime::serve(config.clone(), options, signals, start_admin, before_stop)?;
     if let Some(bucket) = running.into_inner() {
         bucket.close();
     }
+    removal::erase_if_removed(&config)?;
     Ok(code)
 }
 

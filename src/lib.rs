@@ -125,14 +125,16 @@ pub mod client {
 pub use millrace_client::transport;
 #[cfg(feature = "engine")]
 #[doc(hidden)]
-pub use millrace_engine::{buffers, faults, link, placement, replica, shard, star, wal};
+pub use millrace_engine::{
+    buffers, faults, link, membership, placement, replica, shard, star, wal,
+};
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub use millrace_forward::{bucket, rules as forward};
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub use millrace_node::{
-    admin, atomic_file, config, datadir, gateway, machine, offline, plans, reactor, runtime,
+    admin, atomic_file, config, datadir, gateway, init, machine, offline, plans, reactor, runtime,
     security, status, status as snapshot, status_json,
 };
 #[doc(hidden)]

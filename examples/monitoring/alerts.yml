@@ -9,7 +9,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has not answered for a minute"
-          description: "The cluster goes on as long as a majority is up. Start the node again; its log says why it ended."
+          description: "Each shard goes on while most of its own holders are up: see `millrace status`. Start the node again; its log says why it ended."
 
       - alert: MillraceNoLeader
         # A secondary of a star has mirrors and no followers.
@@ -203,6 +203,16 @@ groups:
         annotations:
           summary: "Retention has removed {{ $value }} records that cursor {{ $labels.name }} of shard {{ $labels.shard }} had not read"
           description: "Its reader fails until you run `millrace cursor set`. Delete the cursor if it is unused."
+
+      - alert: MillraceCopiesAtRisk
+        expr: |
+          max by (job, kind) (
+            millrace_problems{kind=~"too_few_copies|no_copy_to_spare|rack_holds_too_much|move_stuck"}) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Some shards survive fewer failures than planned: {{ $labels.kind }}"
+          description: "`millrace status` names the shards, and what to do."
 
       - alert: MillraceProblemLasts
         # Whatever fails /healthz, also kinds that no rule above names. A later release may add some.

@@ -163,3 +163,15 @@ tests:
         eval_time: 18m
         exp_samples:
           - {labels: '{alertname="MillraceProblemLasts", kind="diverged"}', value: 1}
+
+  - name: missing copies alert once for the cluster, and not during a restart
+    interval: 1m
+    input_series:
+      - {series: 'millrace_problems{job="millrace", instance="a", kind="too_few_copies", severity="elsewhere"}', values: '1x9'}
+      - {series: 'millrace_problems{job="millrace", instance="b", kind="too_few_copies", severity="elsewhere"}', values: '1x9'}
+      - {series: 'millrace_problems{job="millrace", instance="a", kind="no_copy_to_spare", severity="elsewhere"}', values: '0x6 1x2'}
+    promql_expr_test:
+      - expr: count by (alertname, kind) (ALERTS{alertstate="firing", kind!=""})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="MillraceCopiesAtRisk", kind="too_few_copies"}', value: 1}

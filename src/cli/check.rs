@@ -44,7 +44,10 @@ pub(super) struct Arguments {
 type Check = (&'static str, Result<String, ConfigError>);
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    let wants_config = arguments.config.config.is_some() || arguments.config.node_id.is_some();
+    let flags = &arguments.config;
+    let wants_config = flags.config.is_some()
+        || flags.node_id.is_some()
+        || flags.data_dir.is_none() && flags.file().is_some();
     let config = if wants_config {
         Some(arguments.config.load()?)
     } else {

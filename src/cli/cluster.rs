@@ -14,11 +14,8 @@ use std::collections::BTreeSet;
 /// Asks every member for its status. Fails if no node given on the command line answers.
 pub(super) fn ask(nodes: &Nodes) -> Result<Cluster, Failure> {
     let named = statuses(&nodes.addresses);
-    let Some(first) = named
-        .iter()
-        .find_map(|status| status.as_ref().ok())
-        .cloned()
-    else {
+    let answers = named.iter().flatten();
+    let Some(first) = answers.min_by_key(|it| it.waits_to_join()).cloned() else {
         let errors: Vec<String> = named
             .into_iter()
             .filter_map(|it| Some(it.err()?.why))
@@ -33,7 +30,9 @@ pub(super) fn ask(nodes: &Nodes) -> Result<Cluster, Failure> {
         // Prefer a member's command-line address to its configured one: it may be the only
         // address that this machine can reach.
         let is_member = |(address, status): &(&String, Result<Status, NoStatus>)| match status {
-            Ok(status) => status.node == id && status.cluster == first.cluster,
+            Ok(status) => {
+                status.node == id && status.cluster == first.cluster && !status.is_twin_of(&first)
+            }
             Err(_) => *address == listed,
         };
         let index = named.iter().position(is_member);
@@ -52,7 +51,11 @@ pub(super) fn ask(nodes: &Nodes) -> Result<Cluster, Failure> {
         address,
         is_connected: false,
     });
+    let twins = named
+        .iter()
+        .filter(|(_, status)| status.as_ref().is_ok_and(|it| it.is_twin_of(&first)));
     let mut cluster = Cluster {
+        twins: twins.map(|(address, _)| (*address).clone()).collect(),
         members: members.collect(),
         strangers: named
             .into_iter()
@@ -74,6 +77,8 @@ fn reject_strangers(cluster: &mut Cluster, first: &Status) {
                 "{}: node {} of cluster {} answers there; correct the address in cluster.nodes",
                 member.address, status.node, status.cluster
             )));
+        } else if status.is_twin_of(first) && !cluster.twins.contains(&member.address) {
+            cluster.twins.push(member.address.clone());
         }
     }
 }
@@ -111,6 +116,17 @@ pub(super) fn progress(log: &Log) -> Option<String> {
         );
     }
     Some(line)
+}
+
+/// About how many bytes the moves of all shards have left to copy.
+pub(super) fn bytes_to_move(cluster: &Cluster) -> u64 {
+    let roster = |log| cluster.replica(cluster.leader(log)?, log)?.roster.as_ref();
+    cluster
+        .logs()
+        .into_iter()
+        .filter_map(roster)
+        .map(|it| it.bytes_left)
+        .sum()
 }
 
 /// The role of a node's cluster in its star; none without a star.

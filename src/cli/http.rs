@@ -38,7 +38,16 @@ pub(super) fn order(address: &str, path: &str) -> Result<(), Failure> {
 
 /// Sends an order with a body, and prints nothing.
 pub(super) fn post(address: &str, path: &str, body: &str) -> Result<(), Failure> {
-    request(Method::POST, address, path, body).map(|IgnoredAny| ())
+    ask(address, path, body).map(|IgnoredAny| ())
+}
+
+/// Sends an order with a body, and returns the answer.
+pub(super) fn ask<T: DeserializeOwned>(
+    address: &str,
+    path: &str,
+    body: &str,
+) -> Result<T, Failure> {
+    request(Method::POST, address, path, body)
 }
 
 /// Fetches a page of JSON.

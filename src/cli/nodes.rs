@@ -19,6 +19,7 @@ use std::thread;
 #[derive(Args, Clone, Debug)]
 pub(super) struct Nodes {
     /// Client addresses of the nodes to ask; separate them with commas or repeat the option.
+    /// Default: the node of millrace.toml, or else of /etc/millrace/node.toml.
     #[arg(
         long = "node",
         visible_alias = "nodes",

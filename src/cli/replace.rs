@@ -10,13 +10,12 @@ use super::times::seconds;
 use super::{ConfigArguments, Failure, say};
 use clap::Args;
 use millrace::config::Config;
-use millrace::runtime::{replace, secret};
-use millrace::security::{Security, member};
+use millrace::runtime::replace;
+use millrace::security::Security;
 use millrace::status_json::{Log, Role, Status};
 use millrace::types::NodeId;
 use std::collections::BTreeMap;
 use std::process::ExitCode;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 /// How long to retry a peer that refuses the new disk. The nodes may have to reconnect first.
@@ -51,14 +50,19 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         );
         return Err(Failure::Input(text));
     }
-    if config.cluster.nodes.len() == 1 {
+    if config.cluster.nodes.len() == 1 && config.cluster.join {
+        return Err(Failure::Failed(format!(
+            "replace: the configuration names no other node; fix: at its old address the node is \
+             accepted by itself; elsewhere, use `millrace init --join HOST:PORT --node-id {node}`"
+        )));
+    }
+    if config.cluster.is_alone() {
         let text = "replace: a cluster of one node has no other node to copy from; fix: restore a \
                     backup; in a star, start a secondary empty and give its new address to \
                     `millrace star apply`, or promote a secondary if this was the primary";
         return Err(Failure::Failed(text.to_owned()));
     }
-    let security = Arc::new(Security::load(&config, secret::read(&config)?)?);
-    super::credentials::set(member::credentials(&security));
+    let security = super::credentials::act_as_node(&config)?;
     announce_disk(&config, &security)?;
     wait_for_records(&config, Duration::from_secs(arguments.wait))
 }

@@ -1,11 +1,18 @@
-//! `millrace restore`: creates the data directory of a new cluster's node from a backup.
+//! `millrace restore`: creates the data directory of a new cluster's node from a backup, or brings
+//! back a shard that a running cluster has lost.
 
 use super::backup::{damaged, print, print_age};
+use super::credentials;
+use super::nodes::statuses;
 use super::{ConfigArguments, Failure, say};
 use clap::Args;
-use millrace::config::Kind;
+use millrace::config::{Config, Kind};
+use millrace::datadir::identity;
 use millrace::offline::backup::Backup;
-use millrace::offline::restore::{RestoreError, makes_secondary, restore, shortfalls};
+use millrace::offline::restore::{
+    RestoreError, makes_secondary, restore, restore_shard, shortfalls,
+};
+use millrace::status_json::Status;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -18,6 +25,12 @@ pub(super) struct Arguments {
     /// Restore a backup that is known to be incomplete. A missing log starts empty.
     #[arg(long)]
     incomplete: bool,
+    /// Restore only this shard, on a stopped node of a running cluster that has lost it.
+    #[arg(long)]
+    shard: Option<u16>,
+    /// Found a new cluster on this one node, although its configuration has cluster.join.
+    #[arg(long, conflicts_with = "shard")]
+    new_cluster: bool,
     #[command(flatten)]
     config: ConfigArguments,
 }
@@ -34,12 +47,75 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
                     pass --incomplete to restore what this one holds";
         return Err(Failure::Failed(text.to_owned()));
     }
+    if arguments.new_cluster && identity::is_in_use(&config.node.data_dir) {
+        let text = "nothing was restored: the node is running; fix: stop it first";
+        return Err(Failure::Input(text.to_owned()));
+    }
+    if let Some(shard) = arguments.shard {
+        let held =
+            restore_shard(&backup, &config, shard, &peers(&config, &backup)?).map_err(failure)?;
+        print(&held, "restored")?;
+        say(format_args!(
+            "start the node; the shard gets a leader once most of its holders have it"
+        ))?;
+        return Ok(ExitCode::SUCCESS);
+    }
+    check_founding(&config, &backup, arguments.new_cluster)?;
     for held in &restore(&backup, &config).map_err(failure)? {
         print(held, "restored")?;
     }
     if lacks.is_empty() {
         print_age(&backup)?;
     }
+    print_next_steps(&config)?;
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The status of the other nodes that answer.
+fn peers(config: &Config, backup: &Backup) -> Result<Vec<Status>, Failure> {
+    // With `cluster.copies`, a node may be restored before its secrets are in place.
+    if let Err(error) = credentials::act_as_node(config)
+        && config.cluster.join
+    {
+        return Err(error.into());
+    }
+    let mut addresses = identity::peer_addresses(config);
+    // A founder's configuration names no other node, and its list went with its disk.
+    if config.cluster.join {
+        addresses.extend(backup.nodes());
+    }
+    let answers = statuses(&addresses).into_iter().flatten();
+    Ok(answers
+        .filter(|it| it.cluster == config.cluster.id.0)
+        .collect())
+}
+
+/// A whole restore founds a cluster, so the old one must be gone.
+fn check_founding(config: &Config, backup: &Backup, is_meant: bool) -> Result<(), Failure> {
+    let one_shard = "start this node empty; then, for each shard that has no leader, stop it and \
+                     pass --shard";
+    if config.cluster.needs_list()
+        && let Some(running) = peers(config, backup)?
+            .iter()
+            .find(|it| it.list_version().0 > 0)
+    {
+        return Err(Failure::Failed(format!(
+            "nothing was restored: node {} belongs to a running cluster; fix: stop all its nodes \
+             if you give it up; else {one_shard}",
+            running.node
+        )));
+    }
+    if config.cluster.join && !is_meant {
+        return Err(Failure::Input(format!(
+            "nothing was restored: a restore founds a new cluster, and this node has cluster.join; \
+             fix: if the old cluster is gone, pass --new-cluster, on this one node only; else \
+             {one_shard}"
+        )));
+    }
+    Ok(())
+}
+
+fn print_next_steps(config: &Config) -> Result<(), Failure> {
     let nodes = config.cluster.nodes.len();
     let (node, directory) = (config.node.id, config.node.data_dir.display());
     say(format_args!(
@@ -48,11 +124,15 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     // How many blank nodes may vote at once: enough for a majority with the restored node, but too
     // few to elect a leader with an empty log among themselves.
     let new = nodes / 2;
-    if config.cluster.first_copies().is_some() {
+    if config.cluster.join {
+        say(format_args!(
+            "then start the other nodes, blank, and add them with `millrace node add`"
+        ))?;
+    } else if config.cluster.first_copies().is_some() {
         say(format_args!(
             "restore each other node from the same backup, unchanged; then start them all"
         ))?;
-    } else if nodes > 1 && (config.cluster.kind == Kind::Mesh || makes_secondary(&config)) {
+    } else if nodes > 1 && (config.cluster.kind == Kind::Mesh || makes_secondary(config)) {
         say(format_args!("then start the other nodes, blank"))?;
     } else if nodes > 1 {
         say(format_args!(
@@ -67,7 +147,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
              `millrace forward backfill {name}` sends the restored ones"
         ))?;
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 fn failure(error: RestoreError) -> Failure {

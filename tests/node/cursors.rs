@@ -140,7 +140,7 @@ fn commits_never_stall_a_handover() {
 
 #[test]
 fn the_commands_read_list_set_and_delete() {
-    let node = Cluster::of_star(1, 1, 2).started();
+    let node = Cluster::of_star(1, 1, 2).started().unfinalized();
     let run = |words: &str| succeeds(node.command(words));
     crate::support::feed(node.command("append"), "a\nb\nc\n");
     fails(node.command("read --cursor billing"), &["finalize"]);
@@ -266,7 +266,8 @@ fn a_cursor_of_a_mesh_lives_at_the_origin_of_its_log() {
 
 #[test]
 fn a_cursor_follows_a_switch_and_is_valid_after_a_forced_promotion() {
-    let [mut one, mut two] = star(1);
+    let [mut one, two] = star(1);
+    let mut two = two.unfinalized();
     one.append(0..10);
     // A reader on a secondary commits in the primary.
     two.wait_level_with(&one);

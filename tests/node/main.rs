@@ -25,6 +25,7 @@ mod disks;
 mod examples;
 mod gateway;
 mod hard_links;
+mod init;
 mod json_lines;
 mod library;
 mod mesh;

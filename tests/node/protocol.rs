@@ -219,7 +219,7 @@ fn a_hello_that_does_not_fit_is_refused_with_both_values() {
             (Code::WrongNode, [1, 5]),
         ),
         // Node 2 is none of this cluster's.
-        (hello, (Code::WrongNode, [1, 1])),
+        (hello, (Code::NotJoined, [0, 0])),
     ];
     with_node(|node| {
         for (hello, (code, values)) in cases {

@@ -6,6 +6,7 @@
 //! | `scenarios` | directed runs of sets and meshes, for histories that the swarm rarely reaches |
 //! | `star` | the operator who switches, promotes and restores, and directed runs of stars |
 //! | `crash` | every state that a crash can leave on the disk of one log |
+//! | `membership` | founding, joining and plans: the node lists alone, without logs |
 //! | `placement` | where the shards of a resized cluster go |
 //! | `corpora` | the inputs that the fuzzer has found |
 //! | `mutants` | which test catches which deliberate fault |
@@ -27,6 +28,7 @@ mod checks;
 #[cfg(feature = "node")]
 mod corpora;
 mod crash;
+mod membership;
 mod mutants;
 mod parts;
 mod placement;

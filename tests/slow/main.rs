@@ -15,6 +15,8 @@ mod crash_damage;
 mod elections;
 mod failover;
 mod forward;
+mod founding;
+mod guide;
 mod health;
 mod history;
 mod hostile;

@@ -2,7 +2,11 @@
 //! The simulator has the faults inside a move: `tests/sim/scenarios/moves.rs`.
 
 mod figures;
+mod one_cluster;
+mod plans;
+mod redundancy;
 mod refusals;
+mod restores;
 mod rig;
 mod star;
 
@@ -129,6 +133,11 @@ fn removed_node_exits() {
     assert!(rig.cluster.log(4).contains("was removed from the cluster"));
     let again = finish(rig.cluster.command_on(4, "serve"));
     assert!(again.status.success() && text(&again.stderr).contains("was removed"));
+    let kept = crate::support::copies::files(&rig.cluster.data(4)).into_keys();
+    let kept = Vec::from_iter(kept.map(|it| it.file_name().unwrap().to_owned()));
+    assert_eq!(kept, ["lock", "members.toml", "node.toml"]);
+    let check = finish(rig.cluster.command_on(4, "check"));
+    assert!(check.status.code() == Some(2) && text(&check.stdout).contains("was removed"));
     let output = finish(rig.resizing(&[1, 2, 3, 4], 3, " --yes"));
     assert!(
         text(&output.stderr).contains("never used again"),

@@ -17,6 +17,7 @@ pub mod gateway;
 pub mod http;
 pub mod load;
 pub mod loadgen;
+pub mod machine;
 mod network;
 mod node;
 pub mod ports;

@@ -150,7 +150,7 @@ fn every_key_that_the_pages_name_is_one() {
     let mut seen = 0;
     for name in quoted() {
         let key = name.split([' ', '=']).next().unwrap_or_default();
-        let is_file = key == "node.toml";
+        let is_file = ["node.toml", "node.pem", "node.key"].contains(&key);
         if !is_file && sections.iter().any(|section| key.starts_with(section)) {
             assert!(
                 printed

@@ -229,6 +229,11 @@ impl Failure {
                 "not sent, because an earlier record failed; fix: resolve that \
                              failure first",
             ),
+            Failure::OtherCluster { known, found } if known == found => write!(
+                f,
+                "two different clusters answer with the id {known}: one was founded anew on empty \
+                 disks; fix: stop that one, and name only the nodes of the right one"
+            ),
             Failure::OtherCluster { known, found } => write!(
                 f,
                 "a node of cluster {found} answered, not of cluster {known}; \

@@ -10,17 +10,20 @@
 //! frames while the other side's frame arrives slowly.
 //!
 //! The hub never retries a request; `lane.rs` and `reading.rs` do. All its connections go to one
-//! cluster. `scouts.rs` decides when it moves to another.
+//! cluster. `scouts.rs` decides when it moves to another, and `twins.rs` tells two with one id
+//! apart.
 
 mod outbox;
 pub(super) mod pauses;
 pub(super) mod routes;
 pub(super) mod scouts;
+mod twins;
 
 use super::event::{Action, Failure};
 use bytes::Bytes;
 use millrace_wire::body::{Body, Error, Metadata, MetadataOk, PROTOCOL, Progress, Star};
 use millrace_wire::capability::{Capabilities, Capability};
+use millrace_wire::cluster_number::{self, UNASKED, WATCH};
 use millrace_wire::code::{Code, Retry};
 use millrace_wire::limits::CLIENT_PROGRESS_MS;
 use millrace_wire::types::{ConnectionId, Epoch, LogId, NodeId, OriginId, ShardId, Time};
@@ -29,6 +32,7 @@ use pauses::{BACKOFF_MOST_US, OPEN_US, SEARCH_MOST_US, backoff_us};
 use routes::{Refusal, Routes};
 use scouts::{Moves, Scouts};
 use std::collections::BTreeMap;
+use twins::{Kin, Twins};
 
 /// A connection with a request in flight is probed after this much silence.
 const SILENCE_US: u64 = 2_000_000;
@@ -132,6 +136,7 @@ pub(super) struct Hub {
     failed: BTreeMap<String, (u32, Time)>,
     asked: BTreeMap<u64, Asked>,
     scouts: Scouts,
+    twins: Twins,
     /// From this time on, the next request is accompanied by a topology request.
     topology_at: Time,
     out: Outbox,
@@ -153,6 +158,7 @@ impl Hub {
             failed: BTreeMap::new(),
             asked: BTreeMap::new(),
             scouts: Scouts::new(moves),
+            twins: Twins::default(),
             topology_at: Time(0),
             out: Outbox::default(),
         }
@@ -230,6 +236,9 @@ impl Hub {
         node: NodeId,
         shard: ShardId,
     ) -> Option<ConnectionId> {
+        if self.twins.awaits_any() || self.has_met_twin() {
+            return None;
+        }
         let Some(route) = self.routes.route_to(node, shard) else {
             self.ask_for_cores(now, node);
             return None;
@@ -256,6 +265,19 @@ impl Hub {
             self.refresh(now);
         }
         detour
+    }
+
+    /// The session's cluster, once no seed can still turn out to belong to its twin.
+    pub(super) fn cluster(&self) -> Option<&MetadataOk> {
+        if self.twins.awaits_any() {
+            None
+        } else {
+            self.routes.cluster()
+        }
+    }
+
+    fn has_met_twin(&self) -> bool {
+        matches!(self.fatal, Some(Failure::OtherCluster { .. }))
     }
 
     /// Learns the leader of a shard anew, from the node that led it if possible.
@@ -360,9 +382,8 @@ impl Hub {
 
     fn ask_metadata(&mut self, now: Time, connection: ConnectionId) {
         let protocol = PROTOCOL;
-        let log = LogId::default();
         let body = Metadata { protocol };
-        let correlation = self.send(now, connection, body.into(), log, Bytes::new());
+        let correlation = self.send(now, connection, body.into(), WATCH, Bytes::new());
         self.asked.insert(
             correlation,
             Asked {
@@ -542,6 +563,9 @@ impl Hub {
                     let why = self.refuse(connection, None, &error);
                     News::Lost(self.close(now, connection, &why))
                 }
+                Body::MetadataOk(known) if correlation == UNASKED => {
+                    self.learn(now, connection, &known, &payload)
+                }
                 _ => News::None,
             };
         };
@@ -594,12 +618,15 @@ impl Hub {
             lost.extend(self.close(now, old, ""));
         }
         self.routes = Routes::default();
+        self.twins = Twins::default();
         self.entrances = self.scouts.addresses(known.cluster);
         self.refreshes = 0;
         self.failed.clear();
         self.problem.clear();
         self.links.insert(connection, Link::new(now, address));
         self.learn(now, connection, &known, payload);
+        // A scout does not watch the node list.
+        self.refresh(now);
         News::Lost(lost)
     }
 
@@ -627,6 +654,9 @@ impl Hub {
         known: &MetadataOk,
         payload: &[u8],
     ) -> News {
+        if self.kin(now, known, payload) == Kin::Twin {
+            return self.leave_twin(now, connection);
+        }
         let is_home = self.routes.learn(known);
         let address = &self.links[&connection].address;
         if self.seeds.contains(address) && known.origin == self.routes.log(ShardId(0)).origin {
@@ -659,6 +689,38 @@ impl Hub {
         let is_slow = opening.any(|link| link.is_slow);
         self.refresh_at = is_slow.then(|| now.plus_us(SLOW_US));
         self.leave_deposed(now)
+    }
+
+    /// Compares the cluster's number. After the session's first answer, asks the unlisted seeds.
+    fn kin(&mut self, now: Time, found: &MetadataOk, payload: &[u8]) -> Kin {
+        let number = cluster_number::from_payload(payload);
+        let Some(home) = self.routes.cluster() else {
+            if number.is_some() {
+                for seed in self.twins.begin(&self.seeds, found) {
+                    self.dial(now, &seed);
+                }
+            }
+            return self.twins.judge(number, false);
+        };
+        if home.cluster != found.cluster {
+            return Kin::Same;
+        }
+        let is_gone = self.links.values().all(|it| it.state != State::Ready);
+        let is_replaced = home.nodes.iter().all(|it| twins::lists(found, &it.address));
+        self.twins.judge(number, is_gone && is_replaced)
+    }
+
+    fn leave_twin(&mut self, now: Time, connection: ConnectionId) -> News {
+        let id = self.home().0;
+        let failure = Failure::OtherCluster {
+            known: id,
+            found: id,
+        };
+        let why = failure.to_string();
+        if self.twins.awaits_any() {
+            self.fatal = Some(failure);
+        }
+        News::Lost(self.close(now, connection, &why))
     }
 
     /// Closes a connection that reached another cluster. This is recorded as a problem only if that
@@ -763,6 +825,10 @@ impl Hub {
         if is_slow {
             self.refresh(now);
         }
+        self.twins.await_only(|seed| {
+            let mut links = self.links.values();
+            links.any(|it| it.address == seed && it.slow_at().is_some())
+        });
         if self.refresh_at.is_some_and(|at| at <= now) && self.fatal.is_none() {
             self.refresh_at = Some(now.plus_us(2 * SEARCH_MOST_US));
             self.ask_for_cluster(now);

@@ -853,7 +853,7 @@ impl<T> Session for Producing<T> {
     }
 
     fn cluster(&self) -> Option<&MetadataOk> {
-        self.hub.routes.cluster()
+        self.hub.cluster()
     }
 
     fn fatal(&self) -> Option<&Failure> {

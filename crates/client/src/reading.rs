@@ -373,6 +373,13 @@ impl Reading {
                 self.options.at = At::Leader;
             }
         }
+        if self.options.at == At::SeedOrLeader
+            && let Some(seed) = self.node
+            && self.hub.routes.base_of(seed).is_none()
+        {
+            // The cluster has removed the seed.
+            self.options.at = At::Leader;
+        }
         match self.options.at {
             At::Leader => self.hub.leader(now, shard),
             At::Node(node) => self.hub.connection(now, node, shard),
@@ -791,7 +798,7 @@ impl Session for Reading {
     }
 
     fn cluster(&self) -> Option<&MetadataOk> {
-        self.hub.routes.cluster()
+        self.hub.cluster()
     }
 
     fn fatal(&self) -> Option<&Failure> {

@@ -260,7 +260,7 @@ impl<T> Session for Requests<T> {
     }
 
     fn cluster(&self) -> Option<&MetadataOk> {
-        self.hub.routes.cluster()
+        self.hub.cluster()
     }
 
     fn fatal(&self) -> Option<&Failure> {

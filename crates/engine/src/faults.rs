@@ -179,6 +179,14 @@ pub enum Fault {
     ForgetCommits,
     /// Save the hints only when the log is idle.
     LazyHints,
+    /// Found a cluster on an empty disk, although the node is set to join one.
+    FoundAgain,
+    /// As a blank node, turn away members that the configuration does not list.
+    DeafToOwnCluster,
+    /// Apply a plan that was made from another version of the node list.
+    IgnorePlanVersion,
+    /// Trim by this node's retention, whatever the others keep.
+    TrimAlone,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -278,6 +286,10 @@ impl Fault {
         (Fault::NoGathering, "no_gathering"),
         (Fault::ForgetCommits, "forget_commits"),
         (Fault::LazyHints, "lazy_hints"),
+        (Fault::FoundAgain, "found_again"),
+        (Fault::DeafToOwnCluster, "deaf_to_own_cluster"),
+        (Fault::IgnorePlanVersion, "ignore_plan_version"),
+        (Fault::TrimAlone, "trim_alone"),
     ];
 }
 

@@ -14,6 +14,7 @@
 pub mod buffers;
 pub mod faults;
 pub mod link;
+pub mod membership;
 pub mod placement;
 pub mod replica;
 pub mod shard;

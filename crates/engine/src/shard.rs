@@ -366,6 +366,7 @@ impl ReplicatedLog {
             Event::PauseLink { peer, pause } => cx.replica.pause_link(now, peer, pause, &view),
             Event::Promote { to } => _ = cx.replica.promote(now, to, &view),
             Event::ClusterNodes(nodes) => cx.set_cluster_nodes(nodes),
+            Event::TrimLimits(limits) => cx.set_trim_limits(limits),
             Event::Move(target) => _ = cx.replica.move_to(target),
             Event::CatchUp { bytes_per_s } => cx.replica.set_catch_up(bytes_per_s),
             Event::Scrub { read } => {

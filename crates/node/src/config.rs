@@ -18,6 +18,7 @@ mod paths;
 pub mod presets;
 mod resize;
 mod security;
+mod shared;
 mod source;
 mod star;
 
@@ -30,6 +31,7 @@ pub use bucket::Bucket;
 pub use forward::{Forward, Mode};
 pub use keys::KEYS;
 pub use layers::{Overrides, list, load};
+pub(crate) use layers::{known_key, scalar};
 pub use security::{Tls, TlsMode};
 pub use star::Star;
 
@@ -192,7 +194,7 @@ pub struct Log {
     pub scrub_interval_s: u64,
 }
 
-/// `log.retention` and its limits. Whole segments are trimmed; the leader decides for all nodes.
+/// `log.retention` and its limits. Whole segments are trimmed, and only if no node keeps them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Retention {
     /// The oldest segments are trimmed when a log's segment files exceed this many bytes (`fifo`).
@@ -373,6 +375,11 @@ impl fmt::Display for ConfigError {
 impl std::error::Error for ConfigError {}
 
 impl Cluster {
+    /// Whether this node is a whole cluster as soon as it starts.
+    pub fn is_alone(&self) -> bool {
+        self.nodes.len() == 1 && !self.join
+    }
+
     /// The copies with which this node founds a resized cluster, unless it has a list already.
     pub fn first_copies(&self) -> Option<u8> {
         if self.join || self.nodes.len() <= 1 {

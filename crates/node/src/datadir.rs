@@ -12,6 +12,7 @@ pub(crate) mod filesystem;
 pub mod hard_links;
 pub mod identity;
 pub(crate) mod members;
+pub mod removal;
 pub(crate) mod spares;
 pub(crate) mod summaries;
 pub(crate) mod unreadable;

@@ -91,6 +91,8 @@ struct Gateway {
 }
 
 struct Clients {
+    /// The addresses that the cluster listed when the gateway connected.
+    first_nodes: Vec<String>,
     producer: Producer,
     cursors: Cursors,
     shards: Arc<Shards>,
@@ -110,7 +112,7 @@ pub fn serve(
     port.set_nonblocking(true)?;
     let (patience, threads) = (settings.timeout, settings.threads);
     let gateway = Arc::new(Gateway {
-        readers: Arc::new(Readers::new(settings.nodes.clone())),
+        readers: Arc::new(Readers::new()),
         settings,
         clients: OnceCell::new(),
         health: Mutex::default(),
@@ -199,6 +201,7 @@ impl Gateway {
         let cursors = Cursors::connect(&settings.nodes, &config).await?;
         let shards = Shards::new(cursors.clone(), cluster.leaders.len(), settings.timeout);
         Ok(Clients {
+            first_nodes: cluster.nodes.iter().map(|it| it.address.clone()).collect(),
             cursors,
             producer,
             shards: Arc::new(shards),
@@ -206,6 +209,26 @@ impl Gateway {
             max_batch_bytes: cluster.max_batch_bytes as usize,
             max_batch_records: cluster.max_batch_records as usize,
         })
+    }
+
+    /// Where a new connection asks: at the given addresses, and then at the cluster's present
+    /// nodes if those have changed.
+    fn nodes(&self) -> Vec<String> {
+        let given = &self.settings.nodes;
+        let Some(Clients {
+            producer,
+            first_nodes,
+            ..
+        }) = self.clients.get()
+        else {
+            return given.clone();
+        };
+        let now = Vec::from_iter(producer.cluster().nodes.into_iter().map(|it| it.address));
+        let mut nodes = given.clone();
+        if now != *first_nodes {
+            nodes.extend(now.into_iter().filter(|it| !given.contains(it)));
+        }
+        nodes
     }
 
     fn cursors_config(&self) -> CursorsConfig {
@@ -231,7 +254,7 @@ impl Gateway {
             return found.clone();
         }
         let config = self.cursors_config().connect_timeout(HEALTH);
-        let found = Cursors::connect(&self.settings.nodes, &config).await;
+        let found = Cursors::connect(&self.nodes(), &config).await;
         let found = found.map_err(|error| HttpError::unavailable(error.to_string()));
         last.insert((Instant::now(), found.map(drop))).1.clone()
     }

@@ -11,6 +11,7 @@ pub mod config;
 pub mod counter;
 pub mod datadir;
 pub mod gateway;
+pub mod init;
 pub mod lines;
 pub mod machine;
 pub mod offline;

@@ -23,6 +23,7 @@ mod handoff;
 mod handshake;
 mod hello;
 mod housekeeping;
+mod joining;
 mod kernel;
 mod logs;
 mod meeting;
@@ -39,6 +40,7 @@ mod reader;
 pub mod replace;
 mod resize;
 mod resources;
+mod retention;
 mod seats;
 pub mod secret;
 mod server;
@@ -142,7 +144,7 @@ pub fn serve(
     preflight::data_directory(&config.node.data_dir)?;
     let lock = identity::lock(&config.node.data_dir)?;
     identity::check(&config, false)?;
-    if identity::standing(&config).is_ok_and(|it| it.membership.has_removed(it.node)) {
+    if identity::has_removed(&config, config.node.id) {
         return Ok(removed());
     }
     preflight::stored_members(&config)?;

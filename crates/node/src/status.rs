@@ -25,10 +25,12 @@ pub use millrace_engine::shard::status::{
 };
 use millrace_wire::capability::Capabilities;
 
+use crate::init::Invitation;
 use crate::security::Security;
 use crate::status_json::{self, Severity, Status};
 use millrace_engine::star::change;
-use millrace_wire::node_list::Change;
+use millrace_wire::disks::Membership;
+use millrace_wire::node_list::{Change, ListVersion};
 use millrace_wire::roster::Group;
 use millrace_wire::topology::Version;
 use millrace_wire::types::{Buckets, LogId, NodeId, ShardId};
@@ -58,8 +60,18 @@ pub trait Board: Send + Sync {
     /// `named`. Returns the result, or the error and its fix. Writes to the disk.
     fn finalize(&self, named: Capabilities) -> Result<String, String>;
 
-    /// Changes the node list. Returns the result, or the error and its fix. Writes to the disk.
-    fn change_list(&self, change: &Change) -> Result<String, String>;
+    /// Changes the node list. Returns the new one, or the error and its fix. Writes to the disk.
+    fn change_list(&self, change: &Change) -> Result<Membership, String>;
+
+    /// The version of the node list.
+    fn list_version(&self) -> ListVersion;
+
+    /// What a new node needs to know. With `reserves`, no later invitation has its id. Writes to
+    /// the disk.
+    fn invite(&self, reserves: bool) -> Result<Invitation, String>;
+
+    /// Checks that this node and a new one accept each other. Blocks for seconds.
+    fn greet(&self, node: NodeId, address: &str) -> Result<(), String>;
 
     /// The bucket's published status, and its queue of orders.
     fn bucket(&self) -> &BucketDesk;

@@ -26,9 +26,10 @@ pub use resize::{Resize, Roster};
 pub use security::{Certificate, Denials, PlainConnections, Security};
 pub use star::{LogStar, Mirror, MirrorState, Settings, Source, Star, StarCluster, StarNode};
 
+use millrace_wire::capability::Capability;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 /// The status of one node. `Display` writes it as one line of JSON with sorted keys.
@@ -192,6 +193,58 @@ impl Status {
         self.kind == "set"
     }
 
+    /// Whether the node's program has a capability.
+    pub fn can(&self, capability: Capability) -> bool {
+        self.capabilities.iter().any(|it| it == capability.name())
+    }
+
+    /// The random number that tells clusters with one id apart, if the node reports it.
+    pub fn cluster_number(&self) -> Option<&str> {
+        self.resize.as_ref()?.cluster_number.as_deref()
+    }
+
+    /// Whether the two nodes belong to different clusters with the same id.
+    pub fn is_twin_of(&self, other: &Status) -> bool {
+        let numbers = self.cluster_number().zip(other.cluster_number());
+        self.cluster == other.cluster && numbers.is_some_and(|(own, other)| own != other)
+    }
+
+    /// Whether the node is empty, and waits until a cluster lists it.
+    pub fn waits_to_join(&self) -> bool {
+        self.resize
+            .as_ref()
+            .is_some_and(|it| it.waiting_disk.is_some())
+    }
+
+    /// How often the node list was changed, and by which node last; 0 for what is not known.
+    pub fn list_version(&self) -> (u32, u32) {
+        let of = |it: &Resize| (it.version.unwrap_or(0), it.changed_by.unwrap_or(0));
+        self.resize.as_ref().map(of).unwrap_or_default()
+    }
+
+    /// Copies that each shard should have.
+    pub fn wanted_copies(&self) -> usize {
+        let copies = self.resize.as_ref().and_then(|it| it.copies);
+        copies.map_or(self.members.len(), |it| it as usize)
+    }
+
+    /// The shared settings in which this node differs from `other`, each as "KEY = VALUE instead of
+    /// VALUE". Empty if one of the two is too old to report them.
+    pub fn differences_from(&self, other: &Status) -> Vec<String> {
+        let [Some(own), Some(other)] = [self, other].map(|status| {
+            let settings = &status.resize.as_ref()?.shared_settings;
+            (!settings.is_empty()).then_some(settings)
+        }) else {
+            return Vec::new();
+        };
+        let keys = BTreeSet::from_iter(own.keys().chain(other.keys()));
+        let difference = |key: &String| {
+            let [own, other] = [own, other].map(|it| it.get(key).map_or("(not set)", |it| it));
+            (own != other).then(|| format!("{key} = {own} instead of {other}"))
+        };
+        keys.into_iter().filter_map(difference).collect()
+    }
+
     /// Whether the node has an HTTP port that accepts orders.
     pub fn takes_orders(&self) -> bool {
         self.admin.as_ref().is_some_and(|admin| admin.control)
@@ -205,6 +258,13 @@ impl Status {
         };
         let failing = problems.iter().filter(|it| it.severity.fails_health());
         failing.cloned().collect()
+    }
+
+    /// Whether this node is connected to a member, or is that member.
+    pub fn is_connected_to(&self, node: u32) -> bool {
+        self.members
+            .iter()
+            .any(|it| it.node == node && it.connected)
     }
 
     /// The client address of a member.

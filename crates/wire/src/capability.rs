@@ -64,6 +64,8 @@ capabilities! {
         "the node understands Pulse and Rest: idle logs share one heartbeat";
     Doubts "doubts" bit 10 since "0.2.0"
         "the node understands Doubt: its elections allow for blocks that a voter may have lost";
+    SharedFacts "shared_facts" bit 11 since "0.2.0"
+        "the node tells its peers its retention and what it has finalized, and refuses stale plans";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.
@@ -92,6 +94,9 @@ impl Capabilities {
     ///
     /// Only the operator can know whether all readers are upgraded.
     pub const OPT_IN: Capabilities = Capabilities(1 << Capability::CompactRecords.bit());
+
+    /// The capabilities that are finalized without being named.
+    pub const USUAL: Capabilities = Capabilities(Capabilities::HERE.0 & !Capabilities::OPT_IN.0);
 
     /// Reads the payload of a `MetadataOk`. Ignores bytes that a later version may add.
     pub fn from_payload(payload: &[u8]) -> Capabilities {
@@ -193,9 +198,10 @@ mod tests {
             (8, "cursors", "0.1.0"),
             (9, "pulses", "0.1.0"),
             (10, "doubts", "0.2.0"),
+            (11, "shared_facts", "0.2.0"),
         ];
         assert_eq!(rows, published);
-        assert_eq!(Capabilities::HERE.bits(), 0b111_1111_1110);
+        assert_eq!(Capabilities::HERE.bits(), 0b1111_1111_1110);
     }
 
     #[test]
@@ -231,6 +237,7 @@ mod tests {
                 "stopped_links",
                 "pulses",
                 "doubts",
+                "shared_facts",
                 "resize",
                 "cursors",
                 "star",

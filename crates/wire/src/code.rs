@@ -225,15 +225,14 @@ codes! {
          remove the members.toml that is wrong and restart its node";
     Removed 47 Final
         "this node id was removed from the cluster, and is never used again",
-        "stop the node; to add its machine again, give it a new node.id and an empty data \
-         directory";
+        "stop the node; to add its machine again, delete its files and run `millrace init --join`";
     StaleRoster 48 Later
         "the log has moved to other nodes since the candidate last heard of it",
         "none: the candidate has been sent the newer roster";
     NotJoined 49 Later
         "the cluster has not added the new node yet",
-        "run `millrace resize` with a file that lists it; in a cluster that was never resized, \
-         remove cluster.join";
+        "a new node needs cluster.join = true, which `millrace init --join` sets, and then \
+         `millrace node add`; the first nodes of a cluster need equal lists and no cluster.join";
     NotPrimary 60 Elsewhere "this cluster is a secondary and takes no appends",
         "append to the primary; `millrace star show` lists its addresses";
     NoSource 61 Elsewhere "this node has no new records to pass on",

@@ -13,7 +13,7 @@
 
 use super::body::{Body, Disks};
 use super::code::Code;
-use super::node_list::{Resized, Shape};
+use super::node_list::{ListVersion, Resized, Shape};
 use crate::types::NodeId;
 use std::collections::BTreeSet;
 
@@ -146,6 +146,11 @@ impl Membership {
         self.shape.is_some()
     }
 
+    /// The version of the list.
+    pub fn version(&self) -> ListVersion {
+        self.shape.as_ref().map(|it| it.version).unwrap_or_default()
+    }
+
     /// The nodes that a peer's list must have: the configured ones, until the cluster is resized.
     fn fixed_nodes<'a>(&self, configured: &'a [NodeId]) -> Option<&'a [NodeId]> {
         if self.is_resized() {
@@ -275,7 +280,7 @@ impl Standing {
             members: list.members,
             resized: Resized {
                 shape: list.shape,
-                finalized: 0,
+                ..Resized::default()
             },
         }
     }

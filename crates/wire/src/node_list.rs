@@ -7,12 +7,18 @@
 use super::body::BodyError;
 use super::disks::{Member, Membership, Standing, is_address};
 use super::field::Field;
+use super::node_facts::NodeFacts;
 use crate::limits::{MAX_NODES, REMOVED_NODES};
 use crate::types::{NodeId, is_rack};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The format of [`Resized`] in a frame.
 const FORMAT: u8 = 2;
+/// Marks the sender's facts, which come before that.
+const FACTS: u8 = 3;
+
+/// How often a list was changed, and by which node last. Both are 0 before the first resize.
+pub type ListVersion = (u32, NodeId);
 
 /// Where a node is.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +33,7 @@ pub struct Place {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Shape {
     /// How often the list was changed, and by which node last.
-    pub version: (u32, NodeId),
+    pub version: ListVersion,
     /// Copies of each shard.
     pub copies: u8,
     /// One for each member.
@@ -36,13 +42,15 @@ pub struct Shape {
     pub removed: BTreeSet<NodeId>,
 }
 
-/// The end of a `Disks` frame. It has no bytes unless the sender's cluster is resized.
+/// The end of a `Disks` frame. It has no bytes without facts and without a shape.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resized {
     /// The rest of the sender's list.
     pub shape: Option<Shape>,
     /// The capabilities that the sender is finalized with. A new node adopts them.
     pub finalized: u64,
+    /// What the sender says about itself. It is boxed to keep every `Body` small.
+    pub facts: Option<Box<NodeFacts>>,
 }
 
 /// An operator's change of the list.
@@ -54,6 +62,9 @@ pub struct Change {
     pub nodes: Vec<(NodeId, Place, Option<u64>)>,
     /// Nodes to remove.
     pub remove: Vec<NodeId>,
+    /// The version that the plan was made from. Such a change always raises the version, so that
+    /// it ends every other plan.
+    pub base: Option<ListVersion>,
 }
 
 impl Shape {
@@ -126,7 +137,7 @@ impl Change {
             shape.places.entry(member.node).or_default();
         }
         shape.copies = self.copies;
-        if list.shape.as_ref() != Some(&shape) {
+        if self.base.is_some() || list.shape.as_ref() != Some(&shape) {
             shape.version = (shape.version.0.saturating_add(1), standing.node);
         }
         if !shape.fits(&list.members) || !(1..=list.members.len()).contains(&shape.copies.into()) {
@@ -154,6 +165,10 @@ impl Field for (NodeId, Place) {
 
 impl Field for Resized {
     fn put(&self, out: &mut Vec<u8>) {
+        if let Some(facts) = &self.facts {
+            FACTS.put(out);
+            facts.put(out);
+        }
         let Some(shape) = &self.shape else { return };
         FORMAT.put(out);
         shape.version.0.put(out);
@@ -164,8 +179,16 @@ impl Field for Resized {
         self.finalized.put(out);
     }
     fn take(from: &mut &[u8]) -> Result<Resized, BodyError> {
+        let mut facts = None;
+        if let Some(rest) = from.strip_prefix(&[FACTS]) {
+            *from = rest;
+            facts = Some(Box::new(Field::take(from)?));
+        }
         if from.is_empty() {
-            return Ok(Resized::default());
+            return Ok(Resized {
+                facts,
+                ..Resized::default()
+            });
         }
         let format = u8::take(from)?;
         let (version, copies) = ((Field::take(from)?, Field::take(from)?), Field::take(from)?);
@@ -183,7 +206,11 @@ impl Field for Resized {
             removed: removed.into_iter().collect(),
         });
         let finalized = Field::take(from)?;
-        Ok(Resized { shape, finalized })
+        Ok(Resized {
+            shape,
+            finalized,
+            facts,
+        })
     }
 }
 
@@ -228,6 +255,7 @@ mod tests {
             copies: 1,
             nodes: nodes.collect(),
             remove: remove.iter().copied().map(NodeId).collect(),
+            base: None,
         }
     }
 
@@ -313,7 +341,25 @@ mod tests {
         assert!((1..golden.len()).all(|len| Resized::take(&mut &golden[..len]).is_err()));
     }
 
+    #[test]
+    fn the_facts_have_these_golden_bytes() {
+        let golden = b"\x03\x80\0\0\0\0\0\0\0\x01\0\x01\x3c\0\0\0\0\0\0\0";
+        let facts = Resized::take(&mut &golden[..]).unwrap().facts.unwrap();
+        assert_eq!((facts.finalized, facts.started_blank), (0x80, true));
+        assert_eq!((facts.trims.bytes, facts.trims.age_s), (None, Some(60)));
+        assert!((1..golden.len()).all(|len| Resized::take(&mut &golden[..len]).is_err()));
+    }
+
     proptest! {
+        #[test]
+        fn accepted_facts_encode_to_the_same_bytes(rest in prop::collection::vec(0..2_u8, 0..30)) {
+            let (bytes, mut again) = ([&[FACTS], &rest[..]].concat(), Vec::new());
+            if let Ok(resized) = Resized::take(&mut &bytes[..]) {
+                resized.put(&mut again);
+                prop_assert_eq!(again, bytes);
+            }
+        }
+
         #[test]
         fn lists_become_equal_in_any_order_of_changes_and_meetings(
             steps in prop::collection::vec((0..3_usize, 0..3_u8, 4..9_u32), 0..20),

@@ -255,6 +255,7 @@ impl<'a> Run<'a> {
         }
         if reaches_ends {
             let logs: Vec<_> = self.logs.values().map(|one| one.held().clone()).collect();
+            backup.note_nodes(&self.addresses)?;
             backup.complete(began, &logs)?;
         }
         Ok(ExitCode::from(u8::from(!is_whole)))

@@ -2,28 +2,33 @@
 //!
 //! Each stage looks at the cluster, gives the orders that are still missing, and looks again. So a
 //! lost order or a new leader costs one round.
+//!
+//! The first change of the list raises its version, and every later order names that version. So
+//! only one plan at a time moves shards, and a command ends when it sees that another has begun.
 
-use super::ask_newest;
 use super::plan::{Plan, group, led};
+use super::waiting::{Wait, Waiting};
+use super::{ask_newest, newest};
+use crate::cli::Failure;
 use crate::cli::cluster::progress;
 use crate::cli::http::{admin_port_of, post};
-use crate::cli::{Failure, say};
+use millrace::limits::SPACE_RESERVE;
+use millrace::plans::cluster::Version;
 use millrace::status::cluster::{Cluster, Member};
 use millrace::status_json::{LinkState, Log, Status};
 use millrace::types::NodeId;
+use millrace::wire::capability::Capability;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// The pause between two looks.
-const PAUSE: Duration = Duration::from_millis(200);
+pub(super) const PAUSE: Duration = Duration::from_millis(200);
 /// How long the command waits for the nodes to reconnect, once all is done.
 const RECONNECT: Duration = Duration::from_secs(3);
-/// The least time between two progress lines.
-const LINE_EVERY: Duration = Duration::from_secs(2);
 
 /// What a stage still waits for, the most telling first. Empty once it is done.
-type Waits = Vec<String>;
+type Waits = Vec<Wait>;
 
 struct Run<'a> {
     plan: &'a Plan,
@@ -31,9 +36,19 @@ struct Run<'a> {
     patience: Duration,
     /// The passes that each node's scrub must reach in each shard.
     passes: BTreeMap<(u32, u16), u64>,
+    /// The version of the list that this plan holds. None while a node is too old to check it.
+    base: Option<(u32, u32)>,
+    /// Whether the leader of shard 0 has taken this plan's list.
+    has_begun: bool,
+    /// The cluster at the last look.
+    seen: Version,
 }
 
-pub(super) fn carry_out(plan: &Plan, cluster: &Cluster, patience: Duration) -> Result<(), Failure> {
+pub(super) fn carry_out(
+    plan: &Plan,
+    cluster: &Cluster,
+    patience: Duration,
+) -> Result<Version, Failure> {
     // The nodes that stay come first, because the first answer supplies the list.
     let mut members = Vec::from_iter(cluster.answering().map(|(member, _)| member));
     members.sort_by_key(|it| plan.removed.contains(&it.id));
@@ -43,11 +58,19 @@ pub(super) fn carry_out(plan: &Plan, cluster: &Cluster, patience: Duration) -> R
         .iter()
         .filter(|it| plan.added.contains_key(&it.id));
     let listed = members.iter().map(|it| &it.address);
+    let has_versions = cluster
+        .answering()
+        .map(|(_, it)| it)
+        .chain(plan.added.values())
+        .all(|it| it.can(Capability::SharedFacts));
     let mut run = Run {
         plan,
         addresses: listed.chain(new.map(|it| &it.address)).cloned().collect(),
         patience,
         passes: BTreeMap::new(),
+        base: has_versions.then(|| newest(cluster).list_version()),
+        has_begun: false,
+        seen: Version::of(newest(cluster)),
     };
     // The usual causes of a refused order should show before anything changes.
     for (member, status) in cluster.answering() {
@@ -57,6 +80,7 @@ pub(super) fn carry_out(plan: &Plan, cluster: &Cluster, patience: Duration) -> R
             "[]",
         )?;
     }
+    greet_new_nodes(plan, cluster)?;
     run.until_done(Run::scrub)?;
     run.until_done(|run, cluster| Ok(run.list(cluster, &[])))?;
     run.until_done(|run, cluster| Ok(run.shards(cluster)))?;
@@ -76,6 +100,35 @@ pub(super) fn carry_out(plan: &Plan, cluster: &Cluster, patience: Duration) -> R
     {
         std::thread::sleep(PAUSE);
     }
+    Ok(run.seen)
+}
+
+/// Lets a member try its handshake with each new node. A wrong secret shows in no status, and would
+/// otherwise show only after the node has used up its id.
+fn greet_new_nodes(plan: &Plan, cluster: &Cluster) -> Result<(), Failure> {
+    let mut members = cluster.answering();
+    let Some((member, status)) = members.find(|(_, it)| it.can(Capability::SharedFacts)) else {
+        return Ok(());
+    };
+    for node in plan
+        .wanted
+        .nodes
+        .iter()
+        .filter(|it| plan.added.contains_key(&it.id))
+    {
+        let body = json!({ "id": node.id, "address": node.address }).to_string();
+        let greeted = post(
+            &admin_port_of(&member.address, status)?,
+            "/resize/greet",
+            &body,
+        );
+        greeted.map_err(|(Failure::Failed(why) | Failure::Input(why))| {
+            Failure::Failed(format!(
+                "node {} cannot work with new node {}: {why}",
+                member.id, node.id
+            ))
+        })?;
+    }
     Ok(())
 }
 
@@ -91,35 +144,38 @@ impl Run<'_> {
         &mut self,
         stage: impl Fn(&mut Self, &Cluster) -> Result<Waits, Failure>,
     ) -> Result<(), Failure> {
-        let (mut last, mut moved_at, mut said_at) = (Waits::new(), Instant::now(), Instant::now());
+        let mut waiting = Waiting::new(self.patience);
         loop {
             let waits = match ask_newest(&self.addresses) {
-                Ok(cluster) => stage(self, &cluster)?,
-                Err(Failure::Failed(why) | Failure::Input(why)) => vec![why],
+                Ok(cluster) => {
+                    cluster
+                        .newest()
+                        .map_or(Ok(()), |it| self.check_version(it))?;
+                    waiting.measure(&cluster);
+                    stage(self, &cluster)?
+                }
+                Err(Failure::Failed(why) | Failure::Input(why)) => vec![why.into()],
             };
-            let Some(first) = waits.first() else {
+            if waits.is_empty() {
                 return Ok(());
-            };
-            let line = match waits.len() {
-                1 => first.clone(),
-                count => format!("{first}; {} more", count - 1),
-            };
-            if waits != last {
-                (last, moved_at) = (waits, Instant::now());
             }
-            if moved_at.elapsed() > self.patience {
-                return Err(Failure::Failed(format!(
-                    "no progress for {} s: {line}; fix: see `millrace status`, then repeat the \
-                     command, or apply the former file to turn back",
-                    self.patience.as_secs()
-                )));
-            }
-            if said_at.elapsed() >= LINE_EVERY && moved_at > said_at - LINE_EVERY {
-                said_at = Instant::now();
-                say(format_args!("{line}"))?;
-            }
+            waiting.go_on(&waits)?;
             std::thread::sleep(PAUSE);
         }
+    }
+
+    /// Fails if another plan has changed the list.
+    fn check_version(&mut self, newest: &Status) -> Result<(), Failure> {
+        let (found, now) = (newest.list_version(), Version::of(newest));
+        if self.base.is_some_and(|base| found > base) {
+            return Err(Failure::Failed(format!(
+                "the cluster has changed under this plan ({}); fix: if another command is at work, \
+                 let it end and see `millrace node list`; else repeat this one",
+                self.seen.changes_until(&now)
+            )));
+        }
+        self.seen = now;
+        Ok(())
     }
 
     /// Scrubs the copies that stay of each shard that is to have fewer.
@@ -139,10 +195,9 @@ impl Run<'_> {
                 *needed = next.min(*needed);
                 if done < *needed {
                     let (read, id) = (running.map_or(0, |it| it.bytes) >> 20, member.id);
-                    waits.push(format!(
-                        "shard {}: scrubbing node {id}, {read} MiB",
-                        log.shard
-                    ));
+                    waits.push(
+                        format!("shard {}: scrubbing node {id}, {read} MiB", log.shard).into(),
+                    );
                     needs_order |= running.is_none();
                 }
             }
@@ -157,18 +212,16 @@ impl Run<'_> {
     }
 
     /// Makes the list that of the file, with the nodes that leave unless they are in `remove`.
-    fn list(&self, cluster: &Cluster, remove: &[u32]) -> Waits {
+    fn list(&mut self, cluster: &Cluster, remove: &[u32]) -> Waits {
         let Plan { wanted, added, .. } = self.plan;
         let has_list = |status: &Status| {
-            let listed = |id: u32| status.members.iter().find(|it| it.node == id);
-            let copies = status.resize.as_ref().and_then(|it| it.copies);
-            let mut nodes = wanted.nodes.iter();
-            copies == Some(wanted.copies() as u32)
-                && nodes.all(|node| listed(node.id).is_some_and(|it| it.rack == node.rack))
-                && remove.iter().all(|id| listed(*id).is_none())
+            let mut ids = status.members.iter().map(|it| it.node);
+            status.list_version().0 > 0
+                && wanted.is_listed_by(status)
+                && !ids.any(|id| remove.contains(&id))
         };
         let Some((leader, _)) = led(cluster, 0) else {
-            return vec!["shard 0 has no leader".to_owned()];
+            return vec!["shard 0 has no leader".to_owned().into()];
         };
         let node = |node: &millrace::plans::cluster::Node| {
             let disk = added
@@ -178,28 +231,45 @@ impl Run<'_> {
         };
         let nodes: Vec<Value> = wanted.nodes.iter().map(node).collect();
         let change = json!({ "copies": wanted.copies(), "nodes": nodes, "remove": remove });
-        // An unchanged list is not written again.
-        let mut waits = Waits::from_iter(order(leader, "/resize/nodes", &change.to_string()));
+        let status = leader.status.as_ref().expect("it leads");
+        if !self.has_begun || !has_list(status) {
+            if let Some(refused) = order(leader, "/resize/nodes", &self.based(change).to_string()) {
+                return vec![refused];
+            }
+            self.base = self.base.map(|(count, _)| (count + 1, leader.id));
+            self.has_begun = true;
+            return vec!["the nodes are getting the new list".to_owned().into()];
+        }
+        let mut waits = Waits::new();
         let staying = cluster
             .answering()
             .filter(|(it, _)| wanted.node(it.id).is_some());
-        let lagging = staying.filter(|(_, status)| !has_list(status));
+        let lagging =
+            staying.filter(|(_, it)| !has_list(it) || Some(it.list_version()) < self.base);
         waits.extend(lagging.map(|(member, _)| {
             format!(
                 "node {} lacks the new list; its log lines name a refusal",
                 member.id
             )
+            .into()
         }));
         // The leader of shard 0 carries the list into the topology of a star.
-        let status = leader.status.as_ref().expect("it leads");
         let mut clusters = status.star.iter().flat_map(|it| &it.clusters);
         let ids = status.members.iter().map(|it| it.node);
         if let Some(own) = clusters.find(|it| it.id == status.cluster)
             && !own.nodes.iter().map(|it| it.id).eq(ids)
         {
-            waits.push("the star's topology lacks the new list".to_owned());
+            waits.push("the star's topology lacks the new list".to_owned().into());
         }
         waits
+    }
+
+    /// An order that the nodes refuse once another plan has begun.
+    fn based(&self, mut order: Value) -> Value {
+        if let Some(base) = self.base {
+            order["base"] = json!(base);
+        }
+        order
     }
 
     /// Gives each leader the targets that it lacks.
@@ -209,7 +279,7 @@ impl Run<'_> {
         for (shard, planned) in self.plan.shards.iter().enumerate() {
             let (to, name) = (&planned.to, format!("shard {shard}"));
             let Some((leader, log)) = led(cluster, shard) else {
-                waits.push(format!("{name} has no leader"));
+                waits.push(format!("{name} has no leader").into());
                 continue;
             };
             let roster = log.roster.as_ref();
@@ -217,10 +287,13 @@ impl Run<'_> {
                 let nodes = Vec::from_iter(to.nodes.iter().map(|it| it.0));
                 let target = json!({ "shard": shard, "nodes": nodes, "leader": to.leader.0 });
                 let (_, given) = targets.entry(leader.id).or_insert((leader, Vec::new()));
-                given.push(target);
-                later.push(format!("{name}: its move to {to} has not begun"));
+                given.push(self.based(target));
+                later.push(format!("{name}: its move to {to} has not begun").into());
             } else if let Some(line) = progress(log) {
-                waits.push(format!("{name}: {line}"));
+                waits.push(Wait {
+                    text: format!("{name}: {line}{}", full_disks(cluster, log)),
+                    step: format!("{name}: {}", roster.map_or("", |it| &it.step)),
+                });
             } else {
                 later.extend(finish(cluster, leader, log, to.leader));
             }
@@ -233,35 +306,51 @@ impl Run<'_> {
     }
 }
 
+/// Names the nodes that have no room for a log.
+fn full_disks(cluster: &Cluster, log: &Log) -> String {
+    // A new holder may lack the room to begin at all, and its log then reports nothing.
+    let is_full = |status: &Status| {
+        let is_new = log
+            .roster
+            .as_ref()
+            .is_some_and(|it| it.is_learner(status.node));
+        is_new
+            && status
+                .resources
+                .is_some_and(|it| it.disk_free_bytes < SPACE_RESERVE)
+            || status.log(log.id()).is_some_and(|it| it.disk_full)
+    };
+    let full = cluster.answering().filter(|(_, it)| is_full(it));
+    full.map(|(it, _)| format!(", but the disk of node {} is full", it.id))
+        .collect()
+}
+
 /// After a shard's move, waits for the deletions, and hands over to the preferred leader. A node
 /// that does not answer does both when it returns.
-fn finish(cluster: &Cluster, leader: &Member, log: &Log, preferred: NodeId) -> Option<String> {
+fn finish(cluster: &Cluster, leader: &Member, log: &Log, preferred: NodeId) -> Option<Wait> {
     let (shard, roster) = (log.shard, log.roster.as_ref()?);
     let mut former = cluster
         .answering()
         .filter(|(it, _)| !roster.to.contains(&it.id));
     let has_copy = |it: &Status| it.shard(shard).is_some_and(|it| it.damage.bytes > 0);
     if let Some((member, _)) = former.find(|(_, status)| has_copy(status)) {
-        return Some(format!(
-            "shard {shard}: node {} still has its copy",
-            member.id
-        ));
+        return Some(format!("shard {shard}: node {} still has its copy", member.id).into());
     }
     let is_up = cluster.answering().any(|(it, _)| it.id == preferred.0);
     (is_up && leader.id != preferred.0).then(|| {
         let refused = order(leader, &format!("/shards/{shard}/promote/{preferred}"), "");
-        refused.unwrap_or_else(|| format!("shard {shard}: handing over to node {preferred}"))
+        refused.unwrap_or_else(|| format!("shard {shard}: handing over to node {preferred}").into())
     })
 }
 
 /// Sends an order. Returns why it failed.
-fn order(member: &Member, path: &str, body: &str) -> Option<String> {
+fn order(member: &Member, path: &str, body: &str) -> Option<Wait> {
     let port = admin_port_of(&member.address, member.status.as_ref().ok()?);
     match port.and_then(|port| post(&port, path, body)) {
         Ok(()) => None,
         Err(Failure::Failed(why) | Failure::Input(why)) => {
             let why = why.split("; fix: ").next().unwrap_or_default();
-            Some(format!("node {}: {why}", member.id))
+            Some(format!("node {}: {why}", member.id).into())
         }
     }
 }

@@ -4,6 +4,7 @@
 use crate::cli::cluster::joined;
 use crate::cli::nodes::status;
 use crate::cli::star::decode;
+use millrace::limits::SPACE_RESERVE;
 use millrace::placement::{self, Machine};
 use millrace::plans::cluster::{Node, Wanted};
 use millrace::star::change;
@@ -15,7 +16,7 @@ use millrace::wire::roster::{Group, Roster};
 use millrace::wire::topology;
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(super) struct Plan {
+pub(in crate::cli) struct Plan {
     pub(super) wanted: Wanted,
     /// The nodes that are not listed yet.
     pub(super) added: BTreeMap<u32, Status>,
@@ -51,7 +52,7 @@ pub(super) fn group(nodes: &[u32], leader: u32) -> Group {
 }
 
 /// A shard's leader, and its status there.
-pub(super) fn led(cluster: &Cluster, shard: usize) -> Option<(&Member, &Log)> {
+pub(in crate::cli) fn led(cluster: &Cluster, shard: usize) -> Option<(&Member, &Log)> {
     let (_, first) = cluster.answering().next()?;
     let log = (first.shards.first()?.origin, shard as u16);
     let leader = cluster.leader(log)?;
@@ -59,13 +60,18 @@ pub(super) fn led(cluster: &Cluster, shard: usize) -> Option<(&Member, &Log)> {
 }
 
 impl Plan {
-    pub(super) fn new(wanted: Wanted, cluster: &Cluster) -> Result<Plan, String> {
+    pub(in crate::cli) fn new(wanted: Wanted, cluster: &Cluster) -> Result<Plan, String> {
         cluster.answering().try_for_each(|(_, it)| takes_part(it))?;
-        let (_, first) = cluster.answering().next().ok_or("no node answers")?;
+        let first = cluster.newest().ok_or("no node answers")?;
+        wanted.check_version(first)?;
         let is_listed = |id| cluster.members.iter().any(|it| it.id == id);
         let mut added = BTreeMap::new();
         for node in wanted.nodes.iter().filter(|it| !is_listed(it.id)) {
-            added.insert(node.id, newcomer(node, first)?);
+            let found = newcomer(node, first)?;
+            cluster
+                .answering()
+                .try_for_each(|(_, member)| agrees(&found, member))?;
+            added.insert(node.id, found);
         }
         let listed = cluster.members.iter().map(|it| it.id);
         let (mut shards, mut now) = (Vec::new(), Vec::new());
@@ -95,6 +101,7 @@ impl Plan {
         plan.check_racks()?;
         plan.check_star(first)?;
         plan.check_damage(cluster)?;
+        plan.check_live_copies(cluster)?;
         let mut nodes = plan.wanted.nodes.iter();
         nodes.try_for_each(|node| plan.check_node(node, cluster))?;
         drop(nodes);
@@ -165,6 +172,32 @@ impl Plan {
         Ok(())
     }
 
+    /// With fewer copies, a dead node's copy must not stay in the place of a live one.
+    fn check_live_copies(&self, cluster: &Cluster) -> Result<(), String> {
+        let answers = |id: u32| cluster.answering().any(|(it, _)| it.id == id);
+        for (shard, it) in self.shards.iter().enumerate() {
+            let Some(dead) = it.keepers().find(|id| !answers(*id)) else {
+                continue;
+            };
+            let mut dropped = it.from.nodes.iter().filter(|node| !it.to.has(**node));
+            let drops_live =
+                dropped.any(|node| answers(node.0) && self.wanted.node(node.0).is_some());
+            let live = it
+                .to
+                .nodes
+                .iter()
+                .filter(|node| answers(node.0) || !it.from.has(**node));
+            let lacks_majority = 2 * live.count() <= it.to.nodes.len();
+            if it.to.nodes.len() < it.from.nodes.len() && (drops_live || lacks_majority) {
+                return Err(format!(
+                    "shard {shard} would drop a live copy and keep that of node {dead}, which does \
+                     not answer; fix: start node {dead}, or remove it"
+                ));
+            }
+        }
+        Ok(())
+    }
+
     fn check_node(&self, node: &Node, cluster: &Cluster) -> Result<(), String> {
         let (id, address) = (node.id, &node.address);
         let gained = self
@@ -177,7 +210,7 @@ impl Plan {
                 0 => Ok(()),
                 _ => Err(format!(
                     "node {id} ({address}) is to get copies, but does not answer; fix: start it, \
-                     or leave it out of the file to remove it"
+                     or remove it"
                 )),
             };
         };
@@ -190,10 +223,23 @@ impl Plan {
         let held = |shard: usize| status.shard(shard as u16).map_or(0, |it| it.damage.bytes);
         let shards = self.shards.iter().enumerate();
         let lacking = shards.filter(|(_, it)| it.gains().any(|to| to == id));
+        // A log takes whole segment files, and makes the next one in advance.
+        let segment = status
+            .resize
+            .as_ref()
+            .and_then(|it| it.segment_bytes)
+            .unwrap_or(1)
+            .max(1);
+        let on_disk = |bytes: u64| (bytes.div_ceil(segment).max(1) + 1) * segment;
+        let taken = |bytes: u64| if bytes == 0 { 0 } else { on_disk(bytes) };
         let needed: u64 = lacking
-            .map(|(at, it)| it.bytes.saturating_sub(held(at)))
+            .map(|(at, it)| on_disk(it.bytes).saturating_sub(taken(held(at))))
             .sum();
-        match status.resources.map(|it| it.disk_free_bytes) {
+        let spare_bytes = status.counters.segments_ready * segment;
+        match status
+            .resources
+            .map(|it| it.disk_free_bytes.saturating_sub(SPACE_RESERVE) + spare_bytes)
+        {
             Some(free) if free < needed => Err(format!(
                 "node {id} needs {} for its new copies, and has {} free; fix: make room, or add \
                  nodes",
@@ -232,6 +278,11 @@ impl Plan {
         let mut all = Vec::new();
         if copies < nodes && self.shards.iter().any(|it| it.from.nodes != it.to.nodes) {
             all.push("a reader pinned to one node can read only that node's shards".to_owned());
+        }
+        if self.removed.len() == cluster.members.len() {
+            let text = "no present node stays: programs that start later need the new addresses, \
+                        and so may running programs with an older client";
+            all.push(text.to_owned());
         }
         if copies < 3 {
             let text = "with fewer than 3 copies, a shard stops while one of its nodes is down";
@@ -328,7 +379,8 @@ fn newcomer(Node { id, address, .. }: &Node, member: &Status) -> Result<Status, 
         .is_some_and(|it| it.removed.contains(id))
     {
         return Err(format!(
-            "node {id} was removed, and an id is never used again; fix: give it a new id"
+            "node {id} was removed, and an id is never used again; fix: make a new node in an \
+             empty folder, with `millrace init --join`"
         ));
     }
     let found = status(address).map_err(|why| {
@@ -347,12 +399,9 @@ fn newcomer(Node { id, address, .. }: &Node, member: &Status) -> Result<Status, 
         format!("is node {node} of cluster {cluster}; fix: correct the file or its configuration")
     } else if let Some(name) = lacks {
         format!("lacks the capability {name}; fix: upgrade it")
-    } else if found
-        .resize
-        .as_ref()
-        .is_none_or(|it| it.waiting_disk.is_none())
-    {
-        "does not wait to join; fix: start it with cluster.join = true and an empty data directory"
+    } else if !found.waits_to_join() {
+        "does not wait to join; fix: make it with `millrace init --join`, or start it with \
+         cluster.join = true and an empty data directory"
             .to_owned()
     } else if has_secret(&found) != has_secret(member) {
         "differs from the cluster in having a secret; fix: give it the cluster.secret_file of the \
@@ -369,7 +418,25 @@ fn newcomer(Node { id, address, .. }: &Node, member: &Status) -> Result<Status, 
     Err(format!("new node {id} at {address} {why}"))
 }
 
-pub(super) fn size(bytes: u64) -> String {
+/// Refuses a new node whose shared settings or access rules differ from a member's.
+fn agrees(new: &Status, member: &Status) -> Result<(), String> {
+    let rules = |it: &Status| it.security.as_ref()?.rules_digest.clone();
+    let mut differences = new.differences_from(member);
+    if rules(new) != rules(member) {
+        differences.push("other rules in access.file".to_owned());
+    }
+    if differences.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "new node {} differs from node {}: {}; fix: give all nodes the same",
+        new.node,
+        member.node,
+        differences.join(", ")
+    ))
+}
+
+pub(in crate::cli) fn size(bytes: u64) -> String {
     match bytes >> 20 {
         mib @ 0..10_240 => format!("{mib} MiB"),
         mib => format!("{} GiB", mib >> 10),

@@ -95,6 +95,11 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let fill = |out: &mut dyn Write| tails.read(|header, bytes| dump(header, bytes, out));
         tails::write_once(path, fill).map_err(at(path))?;
         say(format_args!("the records are in {}", path.display()))?;
+        if identity::is_resized(&config) {
+            say(format_args!(
+                "that file has only this node's shards: keep the dump of every node"
+            ))?;
+        }
     }
     for aside in tails.move_aside().map_err(at(data))? {
         say(format_args!(

@@ -1,6 +1,6 @@
 //! The tables of `millrace status`: nodes, logs, moves and cursors.
 
-use crate::cli::cluster::{progress, role_in_star};
+use crate::cli::cluster::{bytes_to_move, progress, role_in_star};
 use crate::cli::say;
 use crate::cli::table::{age, aligned, cell};
 use millrace::status::cluster::{BEHIND_S, Cluster, LogKey, Member, NoStatus, is_behind};
@@ -71,7 +71,13 @@ fn print_moves(cluster: &Cluster) -> io::Result<()> {
     let lines = moves.filter_map(|log| Some(format!("shard {}: {}", log.shard, progress(log)?)));
     match Vec::from_iter(lines) {
         lines if lines.is_empty() => Ok(()),
-        lines => say(format_args!("\n{}", lines.join("\n"))),
+        lines => {
+            let left = bytes_to_move(cluster).div_ceil(1 << 20);
+            say(format_args!(
+                "\n{}\n{left} MiB left to move",
+                lines.join("\n")
+            ))
+        }
     }
 }
 
@@ -116,6 +122,14 @@ fn state(cluster: &Cluster, log: LogKey, member: &Member) -> String {
         Role::Mirror => mirroring(replica),
         Role::Failed => "closed".to_owned(),
         Role::Idle => "-".to_owned(),
+        Role::Follower
+            if replica
+                .roster
+                .as_ref()
+                .is_some_and(|it| it.is_learner(member.id)) =>
+        {
+            "copying".to_owned()
+        }
         Role::Follower => match cluster.link(log, member) {
             None => "follower".to_owned(),
             Some(link) => following(link),

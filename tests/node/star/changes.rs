@@ -61,8 +61,7 @@ fn unequal_shard_counts_are_refused() {
 
 #[test]
 fn apply_is_refused_before_finalize() {
-    let mut a = Cluster::of_star(1, 1, 1);
-    a.start_all();
+    let a = Cluster::of_star(1, 1, 1).started().unfinalized();
     let b = a.secondary(2, 1).started();
     a.append(0..10);
     fails(a.apply_command(&[&b]), &["millrace finalize"]);

@@ -195,7 +195,9 @@ fn settings_that_would_hide_records_are_refused_at_start() {
         cluster.kill_all();
     }
     let identity = fs::read_to_string(a.data(1).join("node.toml")).unwrap();
-    let keys = identity.lines().filter(|line| !line.starts_with('#'));
+    let keys = identity
+        .lines()
+        .filter(|line| !line.starts_with('#') && !line.starts_with("finalized"));
     assert_eq!(
         keys.collect::<Vec<_>>().join("\n"),
         "format = 1\ncluster = 1\nnode = 1\nshards = 1\nkind = \"set\""

@@ -19,7 +19,7 @@ fn a_cluster_must_be_finalized_and_hold_elections() {
         &["cluster.election = false"],
     );
     assert_not_resized(&rig);
-    rig.cluster = Cluster::start(3);
+    rig.cluster = Cluster::start(3).unfinalized();
     fails(
         rig.resizing(&[1, 2], 2, " --yes"),
         &["millrace finalize --yes"],
@@ -77,6 +77,8 @@ fn a_new_node_must_wait_to_join_with_the_same_settings() {
     rig.cluster.unset_node(2, "cluster.join");
     rig.cluster.start_node(2);
     fails(rig.resizing(&[1, 2], 2, " --yes"), &["cluster.join = true"]);
+    rig.cluster
+        .wait_until_logged(2, "a new node needs cluster.join = true");
     assert_not_resized(&rig);
 }
 
@@ -90,7 +92,7 @@ fn give_secret(cluster: &mut Cluster, node: usize, secret: &str) {
 }
 
 #[test]
-fn a_node_with_another_secret_is_refused_or_can_be_taken_back() {
+fn a_node_with_another_secret_is_refused_and_keeps_its_id() {
     let mut rig = Rig::start(1, 2, "");
     rig.add(1);
     give_secret(&mut rig.cluster, 2, "b");
@@ -100,10 +102,12 @@ fn a_node_with_another_secret_is_refused_or_can_be_taken_back() {
     rig.cluster.leader(1);
     rig.cluster.leader(0);
     fails(
-        rig.resizing(&[1, 2], 2, " --yes --wait 2"),
-        &["node 2 lacks"],
+        rig.resizing(&[1, 2], 2, " --yes"),
+        &["new node 2", "WrongSecret"],
     );
-    succeeds(rig.resizing(&[1], 1, " --yes --wait 20"));
+    assert_not_resized(&rig);
+    give_secret(&mut rig.cluster, 2, "a");
+    rig.resize(&[1, 2], 2);
 }
 
 #[test]

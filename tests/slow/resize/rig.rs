@@ -81,6 +81,21 @@ impl Rig {
         }
     }
 
+    /// Starts an empty node that waits to be added, and knows no other.
+    pub fn add_alone(&mut self) -> usize {
+        let node = self.cluster.add_node();
+        let own = format!(
+            "{{ id = {node}, address = {:?} }}",
+            self.cluster.address(node)
+        );
+        self.cluster.set_node(
+            node,
+            &format!("cluster = {{ join = true, nodes = [{own}] }}"),
+        );
+        self.cluster.start_node(node);
+        node
+    }
+
     /// Restarts a node with the lines that `resize` has asked for.
     pub fn rejoin(&mut self, node: usize) {
         self.cluster.stop(node);
@@ -145,6 +160,17 @@ impl Rig {
             self.cluster.stop(node);
         }
         String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Waits until `millrace status` prints these words. Returns its exit code.
+    pub fn status_says(&self, words: &str) -> Option<i32> {
+        let mut code = None;
+        wait_until(words, || {
+            let output = finish(self.command("status"));
+            code = output.status.code();
+            String::from_utf8_lossy(&output.stdout).contains(words)
+        });
+        code
     }
 
     /// Appends this many MiB to a shard, in records of 1 KiB.

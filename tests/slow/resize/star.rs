@@ -135,7 +135,16 @@ fn clusters_with_fewer_copies_than_nodes_are_promoted_and_rejoin() {
     Load::start(&secondary, 600).finish(&secondary);
     for node in primary.cluster.ids() {
         let words = format!("star rejoin --yes --node {}", secondary.cluster.address(1));
-        succeeds(primary.cluster.command_on(node, &words));
+        let mut command = primary.cluster.command_on(node, &words);
+        command
+            .arg("--dump")
+            .arg(primary.cluster.file(&format!("dump-{node}")));
+        let said = succeeds(command);
+        assert_eq!(
+            said.contains("dump-"),
+            said.contains("only this node's shards"),
+            "{said}"
+        );
     }
     primary.cluster.start_all();
     await_success(&primary, "star show");

@@ -40,6 +40,8 @@ fn two_clusters(nodes: usize, shards: u16) -> [Cluster; 2] {
     a.join = b.addresses();
     for cluster in [&a, &b] {
         cluster.wait("votes", |shard| shard["star"]["can_vote"] == true);
+        let has_list = |node| cluster.status(node)["resize"]["cluster_number"].is_string();
+        wait_until("the nodes have met", || cluster.ids().all(has_list));
     }
     [a, b]
 }

@@ -2,7 +2,7 @@
 
 use super::Credentials;
 use clap::Args;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 const INCOMPLETE: &str = "a client certificate: it needs a CA, a certificate and its key; fix: \
                           pass --ca-file, --cert-file and --key-file";
@@ -37,6 +37,11 @@ fn file(text: &str) -> Result<PathBuf, &'static str> {
 }
 
 impl Flags {
+    /// The file of `--token-file`.
+    pub fn token_file(&self) -> Option<&Path> {
+        self.token_file.as_deref()
+    }
+
     /// Reads the files. An error names the cause and the fix.
     pub fn load(self) -> Result<Credentials, String> {
         let tls = match (self.ca_file, self.cert_file, self.key_file) {

@@ -868,7 +868,10 @@ impl Follower {
     }
 
     fn wait_cause(&self, state: &State) -> String {
+        let is_learner = !state.config().is_voter(state.config().node);
         let text = match (self.following, state.promise().history, self.whole_at) {
+            _ if is_learner && self.full => "its disk is full",
+            _ if is_learner => "copying the log for a move",
             (None, ReplicaHistory::Lost, _) => "lost its history; waiting for the leader",
             (None, ReplicaHistory::Blank, _) => "holds nothing yet; waiting for the leader",
             (None, ReplicaHistory::Whole, _) => "waiting for the leader to open an epoch",

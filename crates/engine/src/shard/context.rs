@@ -17,6 +17,7 @@ use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{Body, Error};
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
+use millrace_wire::node_facts::TrimLimits;
 use millrace_wire::roster::ClusterNodes;
 use millrace_wire::types::{BufferId, ConnectionId, Offset, Time};
 use std::collections::VecDeque;
@@ -85,6 +86,13 @@ impl Context {
     pub fn set_cluster_nodes(&mut self, nodes: ClusterNodes) {
         self.replica.set_cluster_nodes(nodes, &View(&self.log));
         self.log.set_resized();
+    }
+
+    pub fn set_trim_limits(&mut self, limits: TrimLimits) {
+        let retention = &mut self.config.wal.retention;
+        retention.trim_bytes = limits.bytes;
+        retention.age_us = limits.age_s.map(|it| it.saturating_mul(1_000_000));
+        self.log.set_retention(*retention);
     }
 
     /// Sends a client on to the leader or a mirror, or asks it to wait for one.

@@ -11,6 +11,7 @@ use millrace_wire::body::{Body, Channel};
 use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
+use millrace_wire::node_facts::TrimLimits;
 use millrace_wire::roster::{ClusterNodes, Group};
 use millrace_wire::types::{
     BlockNo, BufferId, ConnectionId, Epoch, Level, LogId, NodeId, Offset, ReadLevel, Ticket,
@@ -215,6 +216,8 @@ pub enum Event {
     },
     /// The cluster is resized, and has these nodes. This comes before any frame that relies on it.
     ClusterNodes(ClusterNodes),
+    /// The log trims by these limits from now on, instead of the configured ones.
+    TrimLimits(TrimLimits),
     /// An operator wants the log on these nodes. Only the leader of an open epoch acts on it.
     Move(Group),
     /// Sets this log's share of the node's catch-up rate.

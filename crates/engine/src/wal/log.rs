@@ -790,6 +790,11 @@ impl Log {
         Some(retention::spare(point, needed, &self.files))
     }
 
+    /// Replaces the configured retention.
+    pub fn set_retention(&mut self, retention: retention::Retention) {
+        self.files.config.retention = retention;
+    }
+
     /// As leader: when the oldest segment becomes too old.
     pub fn retention_timeout(&self, mark: Option<Mark>) -> Option<Time> {
         if !self.is_ready() {

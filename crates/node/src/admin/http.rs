@@ -65,6 +65,8 @@ pub(super) async fn serve(admin: Admin, board: Arc<dyn Board>) {
         .route("/finalize/compact-records", post(finalize_compact))
         .route("/resize/nodes", post(resize::nodes))
         .route("/resize/moves", post(resize::moves))
+        .route("/resize/invite", post(resize::invite))
+        .route("/resize/greet", post(resize::greet))
         .route("/star/apply", post(star::apply))
         .route("/star/switch/{cluster}", post(star::switch))
         .route("/star/force", post(star::force))
@@ -158,9 +160,9 @@ async fn nothing() -> Response {
     let text = "no such page; there are /, /livez, /readyz, /healthz, /status, /metrics and, by \
                 POST, /links/PEER/pause, /links/PEER/resume, /shards/SHARD/promote/NODE, \
                 /catch-up/BYTES, /scrub/now, /scrub/repair, /finalize, \
-                /finalize/compact-records, /resize/nodes, /resize/moves, /star/apply, \
-                /star/switch/CLUSTER, /star/force and, for the tasks of a bucket, \
-                /forward/TASK/ORDER";
+                /finalize/compact-records, /resize/nodes, /resize/moves, /resize/invite, \
+                /resize/greet, /star/apply, /star/switch/CLUSTER, /star/force and, for the tasks \
+                of a bucket, /forward/TASK/ORDER";
     refuse(StatusCode::NOT_FOUND, text.to_owned())
 }
 

@@ -1,4 +1,5 @@
-//! The orders of `millrace resize`: a change of the node list, and targets for the shards.
+//! The orders of `millrace resize`: a change of the node list, and targets for the shards. Before
+//! that, a new node is invited and greeted.
 
 use super::http::{Desk, ONLY_SHOWS, give, json_page, refuse};
 use crate::status::Wish;
@@ -6,7 +7,7 @@ use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use axum::http::StatusCode;
 use axum::response::Response;
-use millrace_wire::node_list::{Change, Place};
+use millrace_wire::node_list::{Change, ListVersion, Place};
 use millrace_wire::roster::Group;
 use millrace_wire::types::{NodeId, ShardId};
 use serde::Deserialize;
@@ -24,6 +25,8 @@ struct List {
     copies: u8,
     nodes: Vec<Node>,
     remove: Vec<u32>,
+    /// The version of the list that the plan was made from.
+    base: Option<(u32, u32)>,
 }
 
 #[derive(Deserialize)]
@@ -41,6 +44,44 @@ struct Target {
     shard: u16,
     nodes: Vec<u32>,
     leader: u32,
+    /// The version of the list that the plan has made.
+    base: Option<(u32, u32)>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Invite {
+    reserves: bool,
+}
+
+fn version((count, node): (u32, u32)) -> ListVersion {
+    (count, NodeId(node))
+}
+
+pub(super) async fn invite(State(desk): State<Desk>, body: Body) -> Response {
+    let Invite { reserves } = match read(&desk, body).await {
+        Ok(invite) => invite,
+        Err((status, text)) => return refuse(status, text),
+    };
+    match desk.board.invite(reserves) {
+        Ok(invitation) => json_page(StatusCode::OK, &json!(invitation)),
+        Err(why) => refuse(StatusCode::CONFLICT, why),
+    }
+}
+
+pub(super) async fn greet(State(desk): State<Desk>, body: Body) -> Response {
+    let Node { id, address, .. } = match read(&desk, body).await {
+        Ok(node) => node,
+        Err((status, text)) => return refuse(status, text),
+    };
+    let greeting = tokio::task::spawn_blocking(move || desk.board.greet(NodeId(id), &address));
+    match greeting.await.expect("a panic ends the process") {
+        Ok(()) => json_page(
+            StatusCode::OK,
+            &json!({ "text": "the nodes accept each other" }),
+        ),
+        Err(why) => refuse(StatusCode::CONFLICT, why),
+    }
 }
 
 pub(super) async fn nodes(State(desk): State<Desk>, body: Body) -> Response {
@@ -57,9 +98,13 @@ pub(super) async fn nodes(State(desk): State<Desk>, body: Body) -> Response {
         copies: list.copies,
         nodes: list.nodes.into_iter().map(node).collect(),
         remove: list.remove.into_iter().map(NodeId).collect(),
+        base: list.base.map(version),
     };
     match desk.board.change_list(&change) {
-        Ok(text) => json_page(StatusCode::OK, &json!({ "text": text })),
+        Ok(list) => {
+            let text = format!("the list has {} nodes", list.members.len());
+            json_page(StatusCode::OK, &json!({ "text": text }))
+        }
         Err(why) => refuse(StatusCode::CONFLICT, why),
     }
 }
@@ -70,6 +115,11 @@ pub(super) async fn moves(State(desk): State<Desk>, body: Body) -> Response {
         Ok(targets) => targets,
         Err((status, text)) => return refuse(status, text),
     };
+    let mut bases = targets.iter().filter_map(|it| it.base);
+    if bases.any(|base| version(base) != desk.board.list_version()) {
+        let text = "the order is for another version of the node list; fix: use `millrace resize`";
+        return refuse(StatusCode::CONFLICT, text.to_owned());
+    }
     let group = |target: Target| {
         let nodes = target.nodes.into_iter().map(NodeId).collect();
         let leader = NodeId(target.leader);

@@ -69,11 +69,7 @@ fn lay_all(
         if name.starts_with(FORWARD) {
             return Err(no_task(&format!("--set {name}")));
         }
-        let Some(key) = KEYS.iter().find(|key| key.name == name) else {
-            let known = KEYS.iter().map(|key| key.name);
-            return Err(unknown(name, text, nearest(name, known)));
-        };
-        layers.lay(key.name, scalar(text), Source::Flag)?;
+        layers.lay(known_key(name, text)?, scalar(text), Source::Flag)?;
     }
     if !overrides.nodes.is_empty() {
         layers.lay(NODES, nodes(&overrides.nodes)?, Source::Flag)?;
@@ -81,6 +77,13 @@ fn lay_all(
     layers.lay_preset()?;
     layers.place_paths(overrides.file.as_deref())?;
     Ok(layers)
+}
+
+/// The key of this name, or an error that names the nearest one. `text` is its value.
+pub(crate) fn known_key(name: &str, text: &str) -> Result<&'static str, ConfigError> {
+    let known = KEYS.iter().map(|key| key.name);
+    let found = known.clone().find(|key| *key == name);
+    found.ok_or_else(|| unknown(name, text, nearest(name, known)))
 }
 
 #[derive(Debug, Default)]
@@ -294,7 +297,7 @@ fn insert(table: &mut Table, name: &str, value: toml::Value) -> Result<(), Confi
 }
 
 /// Parses a TOML value. Text that TOML cannot parse or represent becomes a string.
-fn scalar(text: &str) -> toml::Value {
+pub(crate) fn scalar(text: &str) -> toml::Value {
     let parsed: Result<Table, _> = format!("value = {text}").parse();
     let parsed = parsed.ok().and_then(|mut table| table.remove("value"));
     parsed.unwrap_or_else(|| text.into())

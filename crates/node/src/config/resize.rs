@@ -62,9 +62,6 @@ fn check_join(file: &file::Cluster, cluster: &Cluster) -> Checked<()> {
         Ok(())
     } else if cluster.is_fixed {
         refuse(FIXED, "remove one of the two settings")
-    } else if cluster.nodes.len() == 1 {
-        let fix = "list the cluster's other nodes in [[cluster.nodes]] too";
-        refuse("needs nodes to join", fix)
     } else if file.shards.is_none() {
         let fix =
             "with cluster.join, set it to the cluster's number, which `millrace status` shows";

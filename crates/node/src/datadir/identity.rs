@@ -12,15 +12,17 @@ use super::files::{create_directory, parse_log_directory, rename_new, sync_direc
 use super::members::{self, Found, OLD_START};
 use crate::atomic_file;
 use crate::config::{Config, ConfigError, Kind};
+use millrace_engine::membership;
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::checkpoint::{self, Checkpoint};
 use millrace_wire::disks::{Membership, Proof, Standing};
 use millrace_wire::limits::CHECKPOINT_COPY;
+use millrace_wire::node_list::{Change, Place};
 use millrace_wire::sealed::{self, Contents};
-use millrace_wire::types::LogId;
+use millrace_wire::types::{LogId, NodeId};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::Path;
@@ -142,6 +144,10 @@ pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> 
     {
         capabilities = Capability::Resize.into();
     }
+    // A single node founds its cluster with this start.
+    if config.cluster.is_alone() && is_blank(config).map_err(unusable)? {
+        capabilities = Capabilities::USUAL;
+    }
     check_origin(config)?;
     check_join(config)?;
     // Write members.toml first. If a crash left only node.toml, this blank directory would look
@@ -161,6 +167,61 @@ pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> 
     Ok(capabilities)
 }
 
+/// Makes this node the only member of a new cluster. The directory must be locked, and have no
+/// identity yet. A configuration with `cluster.join` gets a cluster in no other way.
+pub(crate) fn found(config: &Config, finalized: Capabilities) -> io::Result<()> {
+    members::write(config, &only_member(config, random()?)?)?;
+    finalize(config, finalized)
+}
+
+/// The first list of a cluster that a command has founded on this disk.
+fn only_member(config: &Config, disk: u64) -> io::Result<Standing> {
+    let mut standing = without_list(config, disk, Proof::Checked);
+    let place = Place {
+        address: config
+            .cluster
+            .address(standing.node)
+            .unwrap_or_default()
+            .to_owned(),
+        rack: String::new(),
+    };
+    let change = Change {
+        copies: 1,
+        nodes: vec![(standing.node, place, None)],
+        ..Change::default()
+    };
+    standing.membership = membership::changed(&standing, &change).map_err(io::Error::other)?;
+    Ok(standing)
+}
+
+/// Whether neither the configuration nor any log of a founder names another node. No peer could
+/// then supply a lost list, and none could contradict the first one.
+fn is_lone_founder(config: &Config) -> bool {
+    let is_only_here = |log| {
+        let newest = checkpoints(config, log)
+            .into_iter()
+            .max_by_key(|it| it.sequence);
+        newest.is_some_and(|it| it.members == [config.node.id])
+    };
+    config.cluster.join
+        && config.cluster.nodes.len() == 1
+        && config.cluster.logs().all(is_only_here)
+}
+
+/// The sound copies of a log's checkpoint. Recovery reports those that cannot be read.
+pub(crate) fn checkpoints(config: &Config, log: LogId) -> Vec<Checkpoint> {
+    let path = config
+        .node
+        .data_dir
+        .join(log.to_string())
+        .join("checkpoint");
+    let bytes = fs::read(path).unwrap_or_default();
+    bytes
+        .chunks(CHECKPOINT_COPY)
+        .filter_map(checkpoint::read)
+        .collect()
+}
+
 /// The damage that the next start would repair, one line for each file.
 pub fn warnings(config: &Config) -> Vec<String> {
     let stored = fs::read(config.node.data_dir.join("node.toml"));
@@ -169,7 +230,7 @@ pub fn warnings(config: &Config) -> Vec<String> {
     if stored.is_ok_and(is_damaged) {
         found.push("node.toml is damaged, and a start writes it again".to_owned());
     }
-    if config.cluster.nodes.len() > 1 && standing(config).is_ok_and(|it| it.is_lost()) {
+    if !config.cluster.is_alone() && standing(config).is_ok_and(|it| it.is_lost()) {
         found.push(lost_list(config));
     }
     found
@@ -177,7 +238,15 @@ pub fn warnings(config: &Config) -> Vec<String> {
 
 /// What a damaged `members.toml` means for the node.
 pub(crate) fn lost_list(config: &Config) -> String {
-    let peers = config.cluster.nodes.len().div_ceil(2);
+    if is_lone_founder(config) {
+        return "members.toml is damaged or missing, and a start writes it again".to_owned();
+    }
+    // The configuration of a node that has joined need not list all nodes.
+    let peers = if config.cluster.join {
+        "most".to_owned()
+    } else {
+        config.cluster.nodes.len().div_ceil(2).to_string()
+    };
     format!(
         "members.toml is damaged or missing: this node takes no part until {peers} other nodes \
          have sent their member lists; fix: none if they run, else start them"
@@ -272,15 +341,7 @@ fn check_join(config: &Config) -> Result<(), ConfigError> {
     if join.is_empty() || config.cluster.origin != config.cluster.id {
         return Ok(());
     }
-    // Recovery reports checkpoints that cannot be read.
-    let copies = |log: LogId| -> Vec<Checkpoint> {
-        let bytes =
-            fs::read(directory.join(log.to_string()).join("checkpoint")).unwrap_or_default();
-        bytes
-            .chunks(CHECKPOINT_COPY)
-            .filter_map(checkpoint::read)
-            .collect()
-    };
+    let copies = |log| checkpoints(config, log);
     let saved: Vec<Checkpoint> = config.cluster.logs().flat_map(copies).collect();
     let was_led = saved.iter().any(|copy| copy.promised.0 > 0);
     if !was_led || saved.iter().any(|copy| copy.topology.is_some()) {
@@ -302,7 +363,7 @@ fn check_join(config: &Config) -> Result<(), ConfigError> {
 
 /// Returns the disk's number. Creates `members.toml` for a disk without one if `write` is set.
 fn check_members(config: &Config, write: bool) -> Result<Option<u64>, ConfigError> {
-    let is_alone = config.cluster.nodes.len() == 1 && !config.cluster.join;
+    let is_alone = config.cluster.is_alone();
     let made = || -> io::Result<Option<u64>> {
         let Some(mut standing) = find_standing(config)? else {
             if !write {
@@ -314,6 +375,10 @@ fn check_members(config: &Config, write: bool) -> Result<Option<u64>, ConfigErro
             standing.is_new = is_blank(config)? && !is_alone;
             return members::write(config, &standing).map(|()| Some(standing.disk));
         };
+        if write && standing.is_lost() && is_lone_founder(config) {
+            standing = only_member(config, standing.disk)?;
+            members::write(config, &standing)?;
+        }
         let needs_peers = !standing.membership.is_none() || standing.is_lost() && !is_alone;
         if write && standing.proof != Proof::Checked && !needs_peers {
             standing.proof = Proof::Checked;
@@ -366,6 +431,24 @@ pub fn is_resized(config: &Config) -> bool {
     config.cluster.needs_list() || standing(config).is_ok_and(|it| it.membership.is_resized())
 }
 
+/// The address of each other node that the configuration or the stored list names.
+pub fn peer_addresses(config: &Config) -> Vec<String> {
+    let mut all = BTreeMap::new();
+    let list = standing(config).map(|it| it.membership).unwrap_or_default();
+    let places = list.shape.iter().flat_map(|it| &it.places);
+    all.extend(places.map(|(node, it)| (*node, &it.address)));
+    all.extend(config.cluster.nodes.iter().map(|it| (it.id, &it.address)));
+    let replaced = list.members.iter().filter(|it| !it.address.is_empty());
+    all.extend(replaced.map(|it| (it.node, &it.address)));
+    all.retain(|node, _| *node != config.node.id && !list.has_removed(*node));
+    all.into_values().cloned().collect()
+}
+
+/// Whether the directory says that the cluster has removed `node`.
+pub fn has_removed(config: &Config, node: NodeId) -> bool {
+    standing(config).is_ok_and(|it| it.membership.has_removed(node))
+}
+
 /// `None` if the disk needs a number.
 fn find_standing(config: &Config) -> io::Result<Option<Standing>> {
     let lost = |disk| without_list(config, disk, Proof::Lost(BTreeSet::new()));
@@ -374,7 +457,7 @@ fn find_standing(config: &Config) -> io::Result<Option<Standing>> {
         Found::Missing => Ok(copy_of_disk(config).map(lost)),
         Found::Damaged(legible) => match copy_of_disk(config).or(legible) {
             // No other node knows the number of a single node's disk.
-            None if config.cluster.nodes.len() > 1 => {
+            None if !config.cluster.is_alone() => {
                 let why = "it is damaged, and the disk's number is lost";
                 Err(io::Error::new(io::ErrorKind::InvalidData, why))
             }

@@ -251,7 +251,7 @@ impl Read {
         let mut read = Read {
             reader: gateway
                 .readers
-                .lend(shard, order.is_confirmed, config)
+                .lend(shard, order.is_confirmed, config, || gateway.nodes())
                 .await?,
             gateway: gateway.clone(),
             shard,

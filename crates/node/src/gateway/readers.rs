@@ -17,7 +17,6 @@ use tokio::time::{Instant, sleep};
 const LIFE: Duration = Duration::from_secs(60);
 
 pub(super) struct Readers {
-    nodes: Vec<String>,
     places: Arc<Semaphore>,
     turns: Arc<Semaphore>,
     idle: Mutex<Vec<Pooled>>,
@@ -38,9 +37,8 @@ pub(super) struct Lent {
 }
 
 impl Readers {
-    pub(super) fn new(nodes: Vec<String>) -> Readers {
+    pub(super) fn new() -> Readers {
         Readers {
-            nodes,
             places: Arc::new(Semaphore::new(GATEWAY_READS)),
             turns: Arc::new(Semaphore::new(GATEWAY_TURNS)),
             idle: Mutex::default(),
@@ -59,12 +57,13 @@ impl Readers {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A reader with `config`, which names `shard`.
+    /// A reader with `config`, which names `shard`. A new one connects to `nodes`.
     pub(super) async fn lend(
         self: &Arc<Self>,
         shard: u16,
         is_confirmed: bool,
         config: ReaderConfig,
+        nodes: impl FnOnce() -> Vec<String>,
     ) -> Result<Lent, HttpError> {
         let place = self.places.clone().try_acquire_owned().map_err(|_| {
             let text =
@@ -82,7 +81,7 @@ impl Readers {
                 Pooled { shard, ..pooled }
             }
             None => {
-                let mut reader = Reader::connect(&self.nodes, &config).await?;
+                let mut reader = Reader::connect(&nodes(), &config).await?;
                 reader.take_turns(self.turns.clone());
                 Pooled {
                     reader,

@@ -5,6 +5,7 @@
 
 use super::{entries, value};
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::path::Path;
 
 #[derive(Clone, Debug)]
@@ -45,6 +46,11 @@ impl Cpus {
             }
         };
         Cpus(ids.iter().map(read).collect())
+    }
+
+    /// The number of physical cores among them.
+    pub(crate) fn physical_cores(&self) -> usize {
+        BTreeSet::from_iter(self.0.iter().map(|cpu| &cpu.physical_core)).len()
     }
 
     /// Chooses `count` of the CPUs, at least one. Each node id starts at another CPU, because a

@@ -21,6 +21,7 @@ use crate::datadir::hard_links::open_unshared;
 pub use manifest::LastRun;
 use manifest::Manifest;
 use millrace_wire::checkpoint::{self, Checkpoint, LogStart};
+use millrace_wire::limits::MAX_NODES;
 use millrace_wire::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
 use millrace_wire::segment::{self, SegmentHeader, file_name};
 use millrace_wire::topology::Topology;
@@ -32,6 +33,8 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 const MANIFEST: &str = "backup.toml";
+/// The addresses of the nodes, one a line. Older versions would refuse them in the manifest.
+const NODES: &str = "nodes";
 
 /// Bytes written between syncs. A killed backup copies at most this much again.
 const SAVE_BYTES: u64 = 64 << 20;
@@ -219,6 +222,23 @@ impl Backup {
         self.manifest.complete(began, &logs);
         let path = self.directory.join(MANIFEST);
         atomic_file::write(&path, self.manifest.text().as_bytes())
+    }
+
+    /// Records where the cluster's nodes are.
+    pub fn note_nodes(&self, addresses: &[String]) -> io::Result<()> {
+        atomic_file::write(
+            &self.directory.join(NODES),
+            (addresses.join("\n") + "\n").as_bytes(),
+        )
+    }
+
+    /// Where the nodes were at the last complete run; none if an older version made it.
+    pub fn nodes(&self) -> Vec<String> {
+        let text = fs::read_to_string(self.directory.join(NODES)).unwrap_or_default();
+        text.split_whitespace()
+            .take(4 * MAX_NODES)
+            .map(str::to_owned)
+            .collect()
     }
 
     /// The total size of a log's segment files.

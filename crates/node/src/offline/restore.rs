@@ -8,16 +8,23 @@
 //! that star may still be running with newer records. So the restored cluster never becomes its
 //! primary: it either follows as a secondary or leaves the star.
 //!
-//! With `cluster.copies`, every node is restored, and copies only the logs that it holds.
+//! With `cluster.copies`, every node is restored, and copies only the logs that it holds. With
+//! `cluster.join`, this node founds the new cluster alone, and the others are added later.
+//! `restore/shard.rs` restores one log into a cluster that lives on.
+
+mod shard;
+
+pub use shard::restore_shard;
 
 use super::backup::{Backup, Held, LastRun, Scan, two_copies};
 use super::scan::Damage;
 use crate::atomic_file;
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, NodeEntry};
 use crate::datadir::files::{create_directory, sync_directory};
 use crate::datadir::identity;
 use millrace_engine::shard::restored::{self, Restored};
 use millrace_engine::star::change::Planned;
+use millrace_wire::capability::Capabilities;
 use millrace_wire::checkpoint::LogStart;
 use millrace_wire::roster::ClusterNodes;
 use millrace_wire::topology::{Node, Topology, Version};
@@ -74,11 +81,6 @@ pub fn shortfalls(backup: &Backup) -> Result<Vec<String>, RestoreError> {
 pub fn restore(backup: &Backup, config: &Config) -> Result<Vec<Held>, RestoreError> {
     let logs = backup.logs()?;
     check_same_logs(&logs, config)?;
-    if config.cluster.join {
-        let rule = "a restore founds a new cluster";
-        let fix = "remove it; cluster.copies spreads the shards over the nodes";
-        return Err(ConfigError::new("cluster.join", true, rule, fix).into());
-    }
     let directory = &config.node.data_dir;
     let was_there = directory.exists();
     check_empty(directory)?;
@@ -104,8 +106,10 @@ fn fill(backup: &Backup, logs: &[LogId], config: &Config) -> Result<Vec<Held>, R
     atomic_file::write(&identity, UNFINISHED.as_bytes())?;
     clear(directory)?;
     let (cluster, mut all) = (&config.cluster, Vec::new());
-    let nodes = cluster.nodes.iter().map(|it| (it.id, it.rack.as_str()));
-    let copies = cluster.first_copies().map_or(nodes.len(), usize::from);
+    let nodes = first_nodes(config).map(|it| (it.id, it.rack.as_str()));
+    let copies = cluster
+        .first_copies()
+        .map_or(first_nodes(config).count(), usize::from);
     let listed = ClusterNodes::new(nodes, copies);
     for (log, topology) in logs.iter().zip(topologies(backup, logs, config)?) {
         let mut restored = Restored {
@@ -131,9 +135,19 @@ fn fill(backup: &Backup, logs: &[LogId], config: &Config) -> Result<Vec<Held>, R
         atomic_file::write(&folder.join("checkpoint"), &two_copies(&checkpoint))?;
     }
     sync_directory(directory)?;
-    fs::remove_file(&identity)?;
+    if cluster.join {
+        identity::found(config, Capabilities::USUAL)?;
+    } else {
+        fs::remove_file(&identity)?;
+    }
     identity::check(config, true)?;
     Ok(all)
+}
+
+/// The nodes with which the new cluster begins.
+fn first_nodes(config: &Config) -> impl Iterator<Item = &NodeEntry> {
+    let nodes = config.cluster.nodes.iter();
+    nodes.filter(|it| !config.cluster.join || it.id == config.node.id)
 }
 
 /// Whether the restored cluster follows a primary: `star.join` names a node of another cluster.
@@ -185,7 +199,7 @@ fn topologies(
 /// The topology of a cluster that leaves the star after the version `after`.
 fn standalone_topology(config: &Config, after: Version) -> Result<Topology, ConfigError> {
     let cluster = &config.cluster;
-    let nodes = cluster.nodes.iter().map(|node| Node {
+    let nodes = first_nodes(config).map(|node| Node {
         id: node.id,
         address: node.address.clone(),
     });
@@ -253,7 +267,8 @@ fn check_empty(directory: &Path) -> Result<(), RestoreError> {
         Some(first) if !is_ours => {
             let value = format!("{} (it holds {})", directory.display(), first.display());
             let rule = "a backup is restored into an empty directory only";
-            let fix = "name another directory, or move away its contents";
+            let fix = "name another directory, or move away its contents; to restore one lost \
+                       shard of a running cluster, pass --shard";
             Err(ConfigError::new("node.data_dir", value, rule, fix).into())
         }
         _ => Ok(()),

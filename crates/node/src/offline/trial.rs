@@ -80,7 +80,7 @@ fn history(
         max_batch_bytes: config.log.max_batch_bytes,
         boot_id,
         writes_survive: config.log.dsync,
-        repairs: config.cluster.nodes.len() > 1,
+        repairs: !config.cluster.is_alone(),
         node: config.node.id,
         is_resized: identity::is_resized(config),
         ..wal::Config::with_defaults(log, config.cluster.members())

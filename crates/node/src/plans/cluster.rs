@@ -1,25 +1,30 @@
-//! Parses the file of `millrace resize`.
+//! Parses and prints the file of `millrace resize`, and notices if it is stale.
 //!
 //! Unknown keys are refused, because a misspelled `copies` would copy every shard to every node.
 
 use super::{from_toml, node_address};
+use crate::status_json::Status;
 use millrace_wire::disks::is_address;
 use millrace_wire::limits::{MAX_NODES, RACK_NAME_BYTES};
 use millrace_wire::types::is_rack;
 use serde::Deserialize;
+use std::collections::BTreeSet;
+use std::fmt;
 
 /// The wanted cluster. Its nodes are ascending by id.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Wanted {
     copies: Option<usize>,
+    /// The cluster that the file was printed from. A file without it applies to any.
+    pub version: Option<Version>,
     /// At least one.
     pub nodes: Vec<Node>,
 }
 
 /// A node of the wanted cluster.
-#[derive(Debug, Deserialize)]
+#[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[non_exhaustive]
 pub struct Node {
@@ -31,7 +36,152 @@ pub struct Node {
     pub rack: Option<String>,
 }
 
+/// A state of a cluster, with enough detail to say what has changed since.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Version {
+    /// The cluster's random number; empty if its nodes are too old to tell it.
+    cluster: String,
+    /// How often its node list was changed.
+    changes: u32,
+    copies: usize,
+    nodes: BTreeSet<u32>,
+}
+
+impl Version {
+    /// The state that a node reports.
+    pub fn of(status: &Status) -> Version {
+        Version {
+            cluster: status.cluster_number().unwrap_or_default().to_owned(),
+            changes: status.list_version().0,
+            copies: status.wanted_copies(),
+            nodes: status.members.iter().map(|it| it.node).collect(),
+        }
+    }
+
+    /// Says what has changed from this state until `now`.
+    pub fn changes_until(&self, now: &Version) -> String {
+        let added = now
+            .nodes
+            .difference(&self.nodes)
+            .map(|id| format!("node {id} was added"));
+        let removed = self
+            .nodes
+            .difference(&now.nodes)
+            .map(|id| format!("node {id} was removed"));
+        let mut all = Vec::from_iter(added.chain(removed));
+        if self.copies != now.copies {
+            all.push(format!(
+                "the copies went from {} to {}",
+                self.copies, now.copies
+            ));
+        }
+        if all.is_empty() {
+            return "another plan was applied".to_owned();
+        }
+        all.join(", ")
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Version {
+            cluster,
+            changes,
+            copies,
+            nodes,
+        } = self;
+        let (cluster, nodes) = (quoted(cluster), Vec::from_iter(nodes));
+        write!(
+            f,
+            "version = {{ cluster = {cluster}, changes = {changes}, copies = {copies}, nodes = \
+             {nodes:?} }}"
+        )
+    }
+}
+
+fn quoted(text: &str) -> toml::Value {
+    text.into()
+}
+
+impl fmt::Display for Wanted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        writeln!(f, "copies = {}", self.copies())?;
+        if let Some(version) = &self.version {
+            writeln!(f, "{version}    # leave this as it is")?;
+        }
+        writeln!(f, "nodes = [")?;
+        for Node { id, address, rack } in &self.nodes {
+            let rack = rack
+                .as_ref()
+                .map_or(String::new(), |it| format!(", rack = {}", quoted(it)));
+            writeln!(f, "  {{ id = {id}, address = {}{rack} }},", quoted(address))?;
+        }
+        write!(f, "]")
+    }
+}
+
 impl Wanted {
+    /// The cluster as a node reports it.
+    pub fn of(status: &Status) -> Wanted {
+        let nodes = status.members.iter().map(|it| Node {
+            id: it.node,
+            address: it.address.clone(),
+            rack: it.rack.clone(),
+        });
+        Wanted {
+            copies: Some(status.wanted_copies()),
+            version: Some(Version::of(status)),
+            nodes: nodes.collect(),
+        }
+    }
+
+    /// Adds a node. [`Wanted::with_copies`] checks the result.
+    pub fn add(&mut self, id: u32, address: String, rack: Option<String>) {
+        self.nodes.push(Node { id, address, rack });
+    }
+
+    /// These nodes with so many copies, if that is a possible cluster.
+    pub fn with_copies(mut self, copies: usize) -> Result<Wanted, String> {
+        self.copies = Some(copies);
+        self.checked()
+    }
+
+    /// Whether a node's list has these copies, and these nodes in their racks. It may have more.
+    pub fn is_listed_by(&self, status: &Status) -> bool {
+        let is_listed = |node: &Node| {
+            status
+                .members
+                .iter()
+                .any(|it| it.node == node.id && it.rack == node.rack)
+        };
+        status.wanted_copies() == self.copies() && self.nodes.iter().all(is_listed)
+    }
+
+    /// Refuses a file that was printed from another state than the one that a node reports. The
+    /// states that the file itself leads through pass, so that its command can be repeated.
+    pub fn check_version(&self, status: &Status) -> Result<(), String> {
+        let (Some(then), now) = (&self.version, Version::of(status)) else {
+            return Ok(());
+        };
+        let is_known = |id: &u32| then.nodes.contains(id) || self.node(*id).is_some();
+        let is_repeated = self.is_listed_by(status) && now.nodes.iter().all(is_known);
+        let why =
+            if then.cluster != now.cluster && !then.cluster.is_empty() && !now.cluster.is_empty() {
+                "was printed from another cluster".to_owned()
+            } else if then.changes == now.changes || is_repeated {
+                return Ok(());
+            } else {
+                format!(
+                    "is stale: since it was printed, {}",
+                    then.changes_until(&now)
+                )
+            };
+        Err(format!(
+            "the file {why}; fix: print it again with `millrace resize`, and edit that"
+        ))
+    }
+
     /// Copies of each shard; one on every node, unless the file says otherwise.
     pub fn copies(&self) -> usize {
         self.copies.unwrap_or(self.nodes.len())

@@ -141,7 +141,7 @@ async fn handle(
             let versions = [u64::from(PROTOCOL), u64::from(body.protocol)];
             connection.refuse(Code::WrongVersion, versions, correlation, log);
         }
-        Some(Ok(Body::Metadata(_))) => connection.send(metadata_frame(core, query)),
+        Some(Ok(Body::Metadata(_))) => metadata::answer(core, connection, correlation, log),
         Some(Ok(Body::Star(_))) => connection.send_body(metadata::star(core), correlation, log),
         Some(Ok(Body::Status(_))) => connection.send(status_frame(core, query)),
         Some(Ok(Body::Read(body))) => return Ok(read(core, connection, &body, query).await),
@@ -212,15 +212,6 @@ fn needs_seat(incoming: &Incoming) -> bool {
             | Find(_)
             | Blocks(_)))
     )
-}
-
-/// The answer to `Metadata`. The finalized capabilities are its payload, because older clients skip
-/// a payload but refuse a longer body.
-fn metadata_frame(core: &Core, query: Query) -> Vec<u8> {
-    let payload = core.node.members.finalized().to_payload();
-    let head =
-        Body::from(metadata::cluster(core)).encode(query.correlation, query.log, payload.len());
-    [head, payload].concat()
 }
 
 /// The answer to `Status`.

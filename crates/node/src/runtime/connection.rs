@@ -88,6 +88,8 @@ pub(super) struct Connection {
     pub(super) zero_copy: Rc<zero_copy::State>,
     /// The member list that both nodes had when they made the connection.
     pub(super) agreed: Cell<Agreed>,
+    /// The client wants the metadata again whenever the node list changes.
+    pub(super) watches_nodes: Cell<bool>,
     queue: RefCell<VecDeque<Frame>>,
     /// Memory held by the send queue. A buffer counts in full, once for each frame.
     held_bytes: Cell<usize>,
@@ -165,6 +167,7 @@ impl Connection {
             was_slow: Cell::new(false),
             zero_copy: Rc::default(),
             agreed: Cell::new(None),
+            watches_nodes: Cell::new(false),
             queue: RefCell::default(),
             held_bytes: Cell::new(0),
             core_queued_bytes,

@@ -38,6 +38,9 @@ use std::time::Duration;
 const FIRST_BACKOFF: Duration = Duration::from_millis(limits::FIRST_RETRY_MS);
 /// Grace period after this node's start. A peer that was never reached is not reported until then.
 const FIRST_START: Duration = Duration::from_secs(10);
+/// How often a resized cluster dials a member whose port is closed. The member may come back blank,
+/// and must hear of the cluster before it founds another (`meeting.rs`).
+const ABSENT_RETRY: Duration = Duration::from_millis(100);
 /// Redirections from core to core that are followed.
 const REDIRECTIONS: usize = 2;
 
@@ -218,10 +221,16 @@ pub(super) async fn control(core: Rc<Core>, node: NodeId, peer_core: usize, peer
 /// node that was removed while it slept would never learn of it otherwise.
 pub(super) async fn compare_lists(core: Rc<Core>, node: NodeId) {
     let (config, members) = (&core.node.config, &core.node.members);
+    let longest = 2 * Duration::from_millis(config.link.retry_backoff_ms);
+    let mut pause = longest;
     while !members.has_removed(node) && !config.cluster.is_fixed {
-        sleep(2 * Duration::from_millis(config.link.retry_backoff_ms)).await;
+        sleep(std::mem::replace(&mut pause, longest)).await;
+        let is_resized = members.standing().membership.is_resized();
         let may_resize = config.cluster.join || members.finalized().has(Capability::Resize);
         if !may_resize || members.is_connected(node) {
+            if is_resized {
+                pause = 2 * ABSENT_RETRY;
+            }
             continue;
         }
         // No core has this index, so the connection carries no log.
@@ -229,11 +238,20 @@ pub(super) async fn compare_lists(core: Rc<Core>, node: NodeId) {
             core: u16::MAX,
             ..hello(&core, node, Channel::Control)
         };
-        if let Ok(mut dialed) = dial(&core, own, None, no_log(&core), None).await {
-            let (connection, reader) = (&dialed.connection, &mut dialed.reader);
-            let can = members.announced(node);
-            let _ = super::meeting::agree(&core, connection, reader, node, can, true).await;
-            connections::end(&core, connection, reader, Ok(())).await;
+        match dial(&core, own, None, no_log(&core), None).await {
+            Err(DialError::Io(_) | DialError::Here((Code::PortUnreachable, _))) if is_resized => {
+                pause = ABSENT_RETRY
+            }
+            Err(_) => {}
+            Ok(mut dialed) => {
+                let (connection, reader) = (&dialed.connection, &mut dialed.reader);
+                let can = members.announced(node);
+                let met = super::meeting::agree(&core, connection, reader, node, can, true).await;
+                connections::end(&core, connection, reader, Ok(())).await;
+                if met.is_ok() && is_resized {
+                    pause = 2 * ABSENT_RETRY;
+                }
+            }
         }
     }
 }
@@ -259,6 +277,7 @@ async fn dial(
     port: Option<u16>,
 ) -> Result<Dialed, DialError> {
     let (node, channel) = (hello.target, hello.channel);
+    super::meeting::listen_before_founding(core).await;
     let name = name.or_else(|| core.node.address(node));
     let name = name.ok_or(DialError::Here((Code::NotJoined, [0, 0])))?;
     let addresses = names::addresses(&name).await.map_err(|error| {

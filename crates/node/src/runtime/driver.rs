@@ -61,6 +61,8 @@ pub(super) struct Core {
     pub(super) pulses: CorePulses,
     pub(super) zero_copy: Sends,
     pub(super) followed: resize::Followed,
+    /// When the core was built, just before its port opened.
+    pub(super) started: Instant,
 
     // What operators see.
     pub(super) usage: Usage,
@@ -98,6 +100,7 @@ impl Core {
             dials: Dials::default(),
             pulses: CorePulses::new(),
             zero_copy: Sends::default(),
+            started: Instant::now(),
             followed: resize::Followed::default(),
             usage: Usage::new(logs.count()),
             throttle: Throttle::default(),

@@ -5,12 +5,13 @@
 //! capabilities (`members.rs`). Then both compare disk ids (`meeting.rs`). `dial.rs` has the
 //! dialing side.
 
-use super::access;
 use super::connection::Connection;
 use super::driver::Core;
 use super::reader::Reader;
 use super::trust::{self, HandshakeError};
+use super::{access, meeting};
 use crate::config::Config;
+use millrace_engine::membership::hears_unknown_peers;
 use millrace_wire::body::{Channel, Hello, HelloOk, PROTOCOL};
 use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
@@ -57,6 +58,10 @@ pub(super) async fn greet(
     log: LogId,
 ) -> Result<(), HandshakeError> {
     check(core, hello, log).map_err(HandshakeError::Here)?;
+    // A node of a resized cluster sends the other fingerprint, and is heard at once.
+    if hello.fingerprint == core.node.config.fingerprint() {
+        meeting::listen_before_founding(core).await;
+    }
     access::check_node(core, connection, hello)?;
     trust::demand(core, connection, reader, hello, log).await?;
     access::check_mirror(core, connection, hello.cluster).map_err(HandshakeError::Here)?;
@@ -109,10 +114,11 @@ fn check_member(core: &Core, hello: &Hello) -> Result<(), (Code, [u64; 2])> {
     let known =
         core.node.address(hello.node).is_some() || core.node.members.has_removed(hello.node);
     let leaves_ids = !config.cluster.is_fixed && hello.fingerprint == config.star_fingerprint();
-    if !known && leaves_ids && hello.target == config.node.id {
+    let is_heard = known || leaves_ids && hears_unknown_peers(&core.node.members.standing());
+    if !is_heard && hello.target == config.node.id && !config.cluster.is_fixed {
         return Err((Code::NotJoined, [0; 2]));
     }
-    if hello.target != config.node.id || hello.node == config.node.id || !known {
+    if hello.target != config.node.id || hello.node == config.node.id || !is_heard {
         let nodes = [u64::from(config.node.id.0), u64::from(hello.target.0)];
         return Err((Code::WrongNode, nodes));
     }

@@ -14,6 +14,7 @@ use super::reader::{ReadError, Reader};
 use super::trust::{self, HandshakeError};
 use crate::datadir::identity;
 use crate::reactor::names;
+use crate::reactor::timer::sleep;
 use millrace_wire::body::{Body, Disks};
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
@@ -21,9 +22,14 @@ use millrace_wire::disks::{Member, Membership, Outcome, Proof, Standing};
 use millrace_wire::types::NodeId;
 use std::io;
 use std::rc::Rc;
+use std::time::Duration;
 
 /// Limit on exchanges. Two nodes need three, or more if other nodes change the lists meanwhile.
 const ROUNDS: usize = 16;
+
+/// How long after its start a blank node listens for a cluster that already has it, before it helps
+/// to found one. The members of such a cluster dial it several times meanwhile (`dial.rs`).
+const LISTEN_FIRST: Duration = Duration::from_millis(400);
 
 /// The member list's change count when a connection was made. None if the peer does not support
 /// member lists.
@@ -45,7 +51,7 @@ pub(super) async fn agree(
         for _ in 0..ROUNDS {
             let changes = members.changes();
             let standing = members.standing();
-            let said = exchange(core, connection, reader, &standing).await?;
+            let said = exchange(core, connection, reader, &standing, can).await?;
             if standing.is_lost() {
                 write(core, move |it| it.members.recall(&it.config, peer, &said)).await?;
                 if members.standing().is_lost() {
@@ -64,14 +70,18 @@ pub(super) async fn agree(
                 dialed || said.is_new == 0 || is_from_known_address(core, connection, peer).await;
             let known = standing.membership.clone();
             match standing.meet(peer, &said, &nodes, is_address_known) {
+                // Two nodes without a list agree, but they must know each other.
+                Outcome::Agree if core.node.address(peer).is_none() => {
+                    return Err(Code::NotJoined.into());
+                }
                 Outcome::Agree => {
-                    members.note_disk(peer, said.disk);
+                    let facts = members.note(&core.node.config, peer, &said);
                     if standing.proof == Proof::Unchecked {
                         let confirm = move |it: &Node| it.members.confirm(&it.config, &known);
                         // A full disk must not part the nodes. The next connection tries again.
                         let _ = write(core, confirm).await;
                     }
-                    adopt_finalized(core, &said).await?;
+                    adopt_finalized(core, facts.finalized).await?;
                     agreed = Some(changes);
                     break;
                 }
@@ -93,15 +103,28 @@ pub(super) async fn agree(
     Ok(agreed)
 }
 
+/// Delays a blank node's Hello, or its answer to one. A delay within the handshake would let the
+/// peer give the connection up, and the old connection would then displace its successor here.
+pub(super) async fn listen_before_founding(core: &Core) {
+    let standing = core.node.members.standing();
+    if standing.is_new && standing.membership.is_none() && !core.node.config.cluster.is_fixed {
+        sleep(LISTEN_FIRST.saturating_sub(core.started.elapsed())).await;
+    }
+}
+
 /// Sends this node's list, and returns the peer's.
 async fn exchange(
     core: &Core,
     connection: &Connection,
     reader: &mut Reader,
     standing: &Standing,
+    can: Capabilities,
 ) -> Result<Disks, HandshakeError> {
     let mut own = standing.says();
     own.resized.finalized = core.node.members.finalized().bits();
+    if can.has(Capability::SharedFacts) {
+        own.resized.facts = Some(core.node.members.own_facts(&core.node.config).into());
+    }
     connection.send_body(own, 0, no_log(core));
     let Body::Disks(said) = trust::next(reader).await? else {
         return Err(Code::WrongDirection.into());
@@ -116,8 +139,8 @@ async fn exchange(
     Ok(said)
 }
 
-async fn adopt_finalized(core: &Rc<Core>, said: &Disks) -> io::Result<()> {
-    let theirs = Capabilities::from_bits(said.resized.finalized & Capabilities::HERE.bits());
+async fn adopt_finalized(core: &Rc<Core>, finalized: u64) -> io::Result<()> {
+    let theirs = Capabilities::from_bits(finalized & Capabilities::HERE.bits());
     if theirs.without(core.node.members.finalized()).is_empty() {
         return Ok(());
     }
@@ -155,6 +178,10 @@ pub(super) async fn create_first_list(
         .first_member_list(&core.node.config, replaced)
     {
         let found = write(core, move |node| {
+            // The new list ends all connections, and the peers adopt this when they meet again.
+            if let Some(common) = node.members.common_to_blank_nodes(&node.config) {
+                node.members.adopt(&node.config, common)?;
+            }
             let mut list = Membership::found(identity::random()?, entries);
             list.shape = super::resize::first_shape(&node.config);
             node.members

@@ -1,24 +1,26 @@
 //! Tracks the member list and the capabilities (features that older versions lack) of each node.
 //!
 //! *Finalizing* makes this node's capabilities mandatory: a peer whose Hello lacks one is refused.
-//! An operator finalizes each node separately, and may repeat the request. The node checks that all
-//! peers are connected and have all its capabilities, then updates `node.toml`. A partly finalized
-//! cluster is safe, because every node has the capabilities. [`Members::finalize`] blocks on the
-//! disk, so it runs on the admin thread.
+//! A new cluster does that when it is founded, and an operator after an upgrade. The node checks
+//! that all peers are connected and have all its capabilities, then updates `node.toml`. A partly
+//! finalized cluster is safe, because every node has the capabilities. [`Members::finalize`] blocks
+//! on the disk, so it runs on the admin thread.
 //!
 //! A new frame needs only the peer's capability. A format that is stored or passed on must be
 //! finalized first, so that no node ever meets data that it cannot read.
 
-use crate::config::Config;
+use crate::config::{Config, Kind};
 use crate::datadir::{identity, members};
 use crate::security::Security;
 use crate::status_json;
+use millrace_engine::membership;
 use millrace_engine::shard::status::Refused;
 use millrace_wire::body::Disks;
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
 use millrace_wire::disks::{Member as Entry, Membership, Proof, Standing};
 use millrace_wire::message::Message;
+use millrace_wire::node_facts::{NodeFacts, TrimLimits};
 use millrace_wire::roster::ClusterNodes;
 use millrace_wire::types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -46,6 +48,8 @@ pub(super) struct Members {
     writing: Mutex<()>,
     /// Counts the changes of the list of members.
     changes: AtomicU64,
+    /// Whether the disk was blank when this process started.
+    started_blank: bool,
 }
 
 #[derive(Debug, Default)]
@@ -54,6 +58,8 @@ struct Member {
     /// The disk number that the node reported, or 0 if it has reported none.
     disk: AtomicU64,
     connections: AtomicUsize,
+    /// What the node said about itself at the last meeting.
+    facts: Mutex<Option<NodeFacts>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -133,6 +139,7 @@ impl Members {
             security,
             finalized: AtomicU64::new(finalized.bits()),
             required: AtomicU64::new(finalized.bits()),
+            started_blank: standing.is_new,
             standing: Mutex::new(Arc::new(standing)),
             writing: Mutex::new(()),
             changes: AtomicU64::new(0),
@@ -228,9 +235,74 @@ impl Members {
         self.changes.load(Ordering::SeqCst)
     }
 
-    /// A node said which disk it has.
-    pub(super) fn note_disk(&self, node: NodeId, disk: u64) {
-        self.other(node).disk.store(disk, Ordering::SeqCst);
+    /// The random number by which clients know the cluster. None until the nodes have met.
+    pub(super) fn cluster_number(&self, config: &Config) -> Option<u64> {
+        let standing = self.standing();
+        match standing.membership.cluster {
+            0 => config.cluster.is_alone().then_some(standing.disk),
+            number => Some(number),
+        }
+    }
+
+    /// What this node tells its peers about itself.
+    pub(super) fn own_facts(&self, config: &Config) -> NodeFacts {
+        NodeFacts {
+            finalized: self.finalized().bits(),
+            started_blank: self.started_blank,
+            trims: config.trim_limits(),
+        }
+    }
+
+    /// Remembers what an accepted node said about itself, and returns that.
+    pub(super) fn note(&self, config: &Config, node: NodeId, said: &Disks) -> NodeFacts {
+        // An older node does not tell its retention, so it cannot object to this node's.
+        let facts = said.resized.facts.as_deref().copied().unwrap_or(NodeFacts {
+            finalized: said.resized.finalized,
+            started_blank: said.is_new != 0,
+            trims: config.trim_limits(),
+        });
+        let member = self.other(node);
+        let before = lock(&member.facts).replace(facts).map(|it| it.trims);
+        let differs = facts.trims != config.trim_limits() && config.cluster.kind == Kind::Set;
+        if differs && before != Some(facts.trims) {
+            tracing::warn!(
+                %node,
+                "that node has another retention, so the larger limits count; fix: give all nodes \
+                 the same log.retention settings"
+            );
+        }
+        member.disk.store(said.disk, Ordering::SeqCst);
+        facts
+    }
+
+    /// The other nodes of the cluster.
+    fn peers(&self, config: &Config) -> Vec<Arc<Member>> {
+        let peers = self
+            .nodes(config)
+            .into_iter()
+            .filter(|it| *it != config.node.id);
+        peers.map(|it| self.other(it)).collect()
+    }
+
+    /// The limits by which this node trims, as far as it has heard the others.
+    pub(super) fn trim_limits(&self, config: &Config) -> TrimLimits {
+        let peers = self.peers(config);
+        let heard = peers
+            .iter()
+            .filter_map(|it| Some((*lock(&it.facts))?.trims));
+        membership::trim_limits(config.trim_limits(), &Vec::from_iter(heard), peers.len())
+    }
+
+    /// What all nodes can do, if all of them started blank. No older version has then written any
+    /// of the cluster's data.
+    pub(super) fn common_to_blank_nodes(&self, config: &Config) -> Option<Capabilities> {
+        let mut bits = Capabilities::USUAL.bits();
+        let mut are_blank = self.started_blank;
+        for peer in self.peers(config) {
+            bits &= peer.capabilities()?.bits();
+            are_blank &= (*lock(&peer.facts))?.started_blank;
+        }
+        are_blank.then(|| Capabilities::from_bits(bits))
     }
 
     /// Updates `members.toml` on disk. Does nothing if `change` returns `None`.
@@ -313,9 +385,8 @@ impl Members {
     ) -> Option<Vec<Entry>> {
         let standing = self.standing();
         let nodes = config.cluster.members();
-        let (first, others) = nodes.split_first()?;
-        let may_found = *first == config.node.id && !config.cluster.join;
-        if !may_found || !standing.membership.is_none() || others.is_empty() {
+        let (_, others) = nodes.split_first()?;
+        if !membership::may_found(&standing, &nodes, config.cluster.join) || others.is_empty() {
             return None;
         }
         let entry = |node, disk| Entry {
@@ -382,8 +453,8 @@ impl Members {
         })
     }
 
-    /// Finalizes what a peer of a resized cluster has finalized. Otherwise a new node would switch
-    /// features off when it leads. Writes to the disk.
+    /// Finalizes what a peer has finalized. Otherwise a new node would switch features off when it
+    /// leads. Writes to the disk.
     pub(super) fn adopt(&self, config: &Config, theirs: Capabilities) -> io::Result<()> {
         let _writing = lock(&self.writing);
         let all = self.finalized().with(theirs);
@@ -398,8 +469,7 @@ impl Members {
     pub(super) fn finalize(&self, config: &Config, named: Capabilities) -> Result<String, String> {
         let _writing = lock(&self.writing);
         let (node, before) = (config.node.id, self.finalized());
-        let usual = Capabilities::HERE.without(Capabilities::OPT_IN);
-        let all = before.with(usual).with(named);
+        let all = before.with(Capabilities::USUAL).with(named);
         let names = all.names().join(" ");
         if before == all {
             return Ok(format!("node {node} was finalized with {names} before"));

@@ -1,18 +1,53 @@
 //! What a node tells clients about its cluster and its star.
 //!
 //! The answers come from this core's logs and the other cores' snapshots, so they may be a moment
-//! old. That is safe: a log refuses a request that has reached the wrong node. `client.rs` sends
-//! them.
+//! old. That is safe: a log refuses a request that has reached the wrong node.
 
+use super::connection::Connection;
 use super::driver::Core;
 use super::snapshots;
 use crate::config::{self, Config};
 use crate::status::Slot;
 use millrace_engine::shard::{LogStatus, Role};
 use millrace_engine::star::NodeView;
-use millrace_wire::body::{MetadataOk, NodeAddress, PROTOCOL, StarOk};
+use millrace_wire::body::{Body, MetadataOk, NodeAddress, PROTOCOL, StarOk};
+use millrace_wire::cluster_number::{self, UNASKED, WATCH};
 use millrace_wire::types::{Level, LogId, NodeId, ReadLevel, ShardId};
 use std::collections::BTreeMap;
+
+/// Answers `Metadata`.
+pub(super) fn answer(core: &Core, connection: &Connection, correlation: u64, log: LogId) {
+    connection.watches_nodes.set(log == WATCH);
+    connection.send(frame(core, correlation, log));
+}
+
+/// Tells the clients that watch of a changed node list. An idle client would otherwise know only
+/// nodes that have left.
+pub(super) fn announce(core: &Core) {
+    let connections = core.connections.all();
+    let mut made = None;
+    for connection in connections.values().filter(|it| it.watches_nodes.get()) {
+        connection.send(
+            made.get_or_insert_with(|| frame(core, UNASKED, WATCH))
+                .clone(),
+        );
+    }
+}
+
+/// Newer facts are in the payload, because older clients skip a payload but refuse a longer body.
+fn frame(core: &Core, correlation: u64, log: LogId) -> Vec<u8> {
+    let members = &core.node.members;
+    let payload = if log == WATCH {
+        cluster_number::to_payload(
+            members.finalized(),
+            members.cluster_number(&core.node.config),
+        )
+    } else {
+        members.finalized().to_payload()
+    };
+    let head = Body::from(cluster(core)).encode(correlation, log, payload.len());
+    [head, payload].concat()
+}
 
 /// The newest topology that the logs of this node have published.
 pub(super) fn star(core: &Core) -> StarOk {
@@ -43,7 +78,7 @@ fn secondary_logs(core: &Core) -> BTreeMap<LogId, NodeId> {
 }
 
 /// This node's view of the nodes, the leaders, and which leaders accept appends.
-pub(super) fn cluster(core: &Core) -> MetadataOk {
+fn cluster(core: &Core) -> MetadataOk {
     let Config {
         node,
         cluster,
@@ -72,7 +107,12 @@ pub(super) fn cluster(core: &Core) -> MetadataOk {
         }
     }
     let (config, members) = (&core.node.config, &core.node.members);
-    let has_rosters = members.listed(config).is_some();
+    let listed = members.listed(config);
+    let has_rosters = listed.is_some();
+    // A restored disk that the cluster has not accepted may lead a shard that lives on elsewhere.
+    if listed.is_some_and(|it| it.nodes().is_empty()) {
+        known.clear();
+    }
     let placed = |log: &LogId| {
         if cluster.election || has_rosters {
             NodeId(0)

@@ -9,6 +9,7 @@ use super::preflight::Connections;
 use crate::config::Config;
 use crate::counter::Padded;
 use crate::datadir::spares::Spares;
+use crate::init::Invitation;
 use crate::reactor::bell::Bell;
 use crate::reactor::blocking::Blocking;
 use crate::reactor::local::Clock;
@@ -18,7 +19,8 @@ use crate::status::{
 };
 use millrace_engine::shard::{LogStatus, ScrubBudget};
 use millrace_wire::capability::Capabilities;
-use millrace_wire::node_list::Change;
+use millrace_wire::disks::Membership;
+use millrace_wire::node_list::{Change, ListVersion};
 use millrace_wire::types::NodeId;
 use std::fs::File;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -114,8 +116,22 @@ impl Board for Node {
         self.members.finalize(&self.config, named)
     }
 
-    fn change_list(&self, change: &Change) -> Result<String, String> {
+    fn change_list(&self, change: &Change) -> Result<Membership, String> {
         super::resize::change_list(self, change)
+    }
+
+    fn list_version(&self) -> ListVersion {
+        self.members.standing().membership.version()
+    }
+
+    fn invite(&self, reserves: bool) -> Result<Invitation, String> {
+        super::joining::invite(self, reserves)
+    }
+
+    fn greet(&self, node: NodeId, address: &str) -> Result<(), String> {
+        let known = self.address(node);
+        let to = (node, known.as_deref().unwrap_or(address));
+        super::replace::greet_new_node(&self.config, &self.security, to)
     }
 
     fn why_no_hand_over(&self, to: NodeId) -> Option<String> {

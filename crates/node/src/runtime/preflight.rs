@@ -392,6 +392,7 @@ pub fn addresses(config: &Config) -> Result<Vec<SocketAddr>, ConfigError> {
 pub fn members(config: &Config) -> Result<Vec<SocketAddr>, ConfigError> {
     let own = config.node.id;
     let others = config.cluster.nodes.iter().filter(|node| node.id != own);
+    let others = others.filter(|node| !identity::has_removed(config, node.id));
     let addresses = others.clone().map(|node| node.address.as_str());
     let mut all = Vec::new();
     for (node, (address, found)) in others.zip(names::look_up_all(addresses)) {
@@ -423,7 +424,7 @@ pub(super) fn warn(config: &Config, listens: &[SocketAddr]) {
         tracing::warn!("{}", buffers.text);
     }
     let has_log = |log: LogId| directory.join(log.to_string()).exists();
-    if config.cluster.nodes.len() == 1 && !config.cluster.logs().any(has_log) {
+    if config.cluster.is_alone() && !config.cluster.logs().any(has_log) {
         let message = Message::EmptyLog;
         let (id, fix) = (message.name(), message.fix());
         let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.clone());

@@ -52,17 +52,12 @@ pub fn order(
     standing: &Standing,
     to: (NodeId, &str),
 ) -> Result<(), String> {
-    let dialed = member::dial(security, to.1, Duration::from_millis(HANDSHAKE_MS));
-    let (stream, session) = dialed.map_err(|error| error.to_string())?;
-    let checked = security.check_node(session.as_ref(), Some(to.1));
-    checked.map_err(|code| code.explain([0, 0]))?;
-    let log = LogId::default();
-    let mut wire = Wire {
-        stream,
-        session,
-        log,
+    let fingerprint = if identity::is_resized(config) {
+        config.star_fingerprint()
+    } else {
+        config.fingerprint()
     };
-    wire.greet(config, security, to.0)?;
+    let mut wire = Wire::open(config, security, to, fingerprint)?;
     let own = config.cluster.address(standing.node).unwrap_or_default();
     for _ in 0..ANSWERS {
         let Body::Disks(said) = wire.next()? else {
@@ -84,7 +79,16 @@ pub fn order(
     Err("it refused the order; fix: try again".to_owned())
 }
 
-/// A connection to a peer, on which this command acts as the replaced node.
+/// Goes through the handshake with a node that is to be added, up to the exchange of lists.
+pub(super) fn greet_new_node(
+    config: &Config,
+    security: &Security,
+    to: (NodeId, &str),
+) -> Result<(), String> {
+    Wire::open(config, security, to, config.star_fingerprint()).map(drop)
+}
+
+/// A connection to a peer, in the name of the configured node.
 struct Wire {
     stream: Stream,
     session: Option<Session>,
@@ -92,6 +96,26 @@ struct Wire {
 }
 
 impl Wire {
+    fn open(
+        config: &Config,
+        security: &Security,
+        to: (NodeId, &str),
+        fingerprint: u32,
+    ) -> Result<Wire, String> {
+        let dialed = member::dial(security, to.1, Duration::from_millis(HANDSHAKE_MS));
+        let (stream, session) = dialed.map_err(|error| error.to_string())?;
+        let checked = security.check_node(session.as_ref(), Some(to.1));
+        checked.map_err(|code| code.explain([0, 0]))?;
+        let log = LogId::default();
+        let mut wire = Wire {
+            stream,
+            session,
+            log,
+        };
+        wire.greet(config, security, to.0, fingerprint)?;
+        Ok(wire)
+    }
+
     fn send(&mut self, body: impl Into<Body>) -> Result<(), String> {
         let bytes = body.into().encode(0, self.log, 0);
         let sent = self.stream.write_all(&bytes);
@@ -124,6 +148,7 @@ impl Wire {
         config: &Config,
         security: &Security,
         target: NodeId,
+        fingerprint: u32,
     ) -> Result<(), String> {
         self.log = LogId {
             origin: config.cluster.id,
@@ -139,11 +164,7 @@ impl Wire {
             channel: Channel::Control,
             cores: config.cores.count as u16,
             core: 0,
-            fingerprint: if identity::is_resized(config) {
-                config.star_fingerprint()
-            } else {
-                config.fingerprint()
-            },
+            fingerprint,
             capabilities: Capabilities::HERE.bits() | has_secret,
         };
         self.send(hello.clone())?;

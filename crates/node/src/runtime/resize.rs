@@ -4,16 +4,19 @@
 //! connections, and each new one compares the lists (`meeting.rs`). The logs move by themselves
 //! (`replica/leader/moves.rs`). A wrong list can stall a log, but changes no majority.
 
-use super::dial;
 use super::driver::Core;
 use super::node::Node;
+use super::{dial, metadata, retention};
 use crate::config::{Config, ConfigError, NodeEntry};
 use crate::datadir::identity;
 use crate::reactor::tasks::spawn;
 use crate::status_json as json;
+use millrace_engine::membership;
 use millrace_engine::shard::{Event, LogStatus, Obstacle, Role};
 use millrace_engine::star::NodeView;
 use millrace_wire::capability::{Capabilities, Capability};
+use millrace_wire::disks::Membership;
+use millrace_wire::node_facts::TrimLimits;
 use millrace_wire::node_list::{Change, Place, Shape};
 use millrace_wire::roster::{Group, Step};
 use millrace_wire::types::NodeId;
@@ -28,21 +31,28 @@ pub(super) struct Followed {
     changes: Cell<Option<u64>>,
     /// The nodes that have a task that dials them.
     dialed: RefCell<BTreeSet<NodeId>>,
+    /// The limits by which the logs trim.
+    trims: Cell<Option<TrimLimits>>,
 }
 
-/// Tells the logs of a changed list, and dials its new nodes.
+/// Tells the logs and the clients of a changed list, and dials its new nodes.
 pub(super) fn follow_list(core: &Rc<Core>) {
     let (config, members) = (&core.node.config, &core.node.members);
+    retention::follow(core, &core.followed.trims);
     let changes = Some(members.changes());
     if core.followed.changes.replace(changes) == changes {
         return;
     }
     if let Some(listed) = members.listed(config) {
         if listed.nodes().is_empty() && config.cluster.join && core.index == 0 {
-            tracing::info!("waiting until the cluster lists this node: see `millrace resize`");
+            tracing::info!(
+                "waiting until the cluster lists this node: see `millrace node add`. If all disks \
+                 of the cluster are lost, see `millrace restore --from BACKUP --new-cluster`"
+            );
         }
         core.deliver_to_all(|| Event::ClusterNodes(listed.clone()));
     }
+    metadata::announce(core);
     for node in members.known(config) {
         if node == config.node.id || !core.followed.dialed.borrow_mut().insert(node) {
             continue;
@@ -119,7 +129,7 @@ pub fn check_settings(config: &Config, finalized: Capabilities) -> Result<(), Co
 }
 
 /// Why this cluster cannot be resized, with the fix.
-fn obstacle(node: &Node, logs: &[LogStatus]) -> Option<&'static str> {
+pub(super) fn obstacle(node: &Node, logs: &[LogStatus]) -> Option<&'static str> {
     let config = &node.config;
     let newest = NodeView::of(logs.iter().map(|log| &log.star)).newest;
     let is_primary = newest.map_or(config.star.join.is_empty(), |it| {
@@ -143,7 +153,7 @@ fn obstacle(node: &Node, logs: &[LogStatus]) -> Option<&'static str> {
 }
 
 /// Carries out an operator's change of the list. Writes to the disk.
-pub(super) fn change_list(node: &Node, change: &Change) -> Result<String, String> {
+pub(super) fn change_list(node: &Node, change: &Change) -> Result<Membership, String> {
     let logs = super::status::snapshot(node).shards;
     let (config, standing) = (&node.config, node.members.standing());
     if let Some(why) = obstacle(node, &logs) {
@@ -171,7 +181,7 @@ pub(super) fn change_list(node: &Node, change: &Change) -> Result<String, String
         ));
     }
     let failed = |error| format!("members.toml: {error}; fix: correct its owner or its disk");
-    let list = change.apply(&standing, identity::random().map_err(failed)?)?;
+    let list = membership::changed(&standing, change)?;
     if let Some(topology) = &logs[0].star.topology {
         let others = topology.clusters.iter();
         let others = others.filter(|it| !it.removed && it.id != config.cluster.id);
@@ -185,7 +195,7 @@ pub(super) fn change_list(node: &Node, change: &Change) -> Result<String, String
     if node.members.standing().membership != list {
         return Err("the list has just changed; fix: try again".to_owned());
     }
-    Ok(format!("the list has {} nodes", list.members.len()))
+    Ok(list)
 }
 
 /// Whether a log may be told to move to these nodes.
@@ -198,17 +208,22 @@ pub(super) fn are_listed(node: &Node, target: &Group) -> bool {
 pub(super) fn status(node: &Node, logs: &[LogStatus]) -> json::Resize {
     let (cluster, standing) = (&node.config.cluster, node.members.standing());
     let shape = standing.membership.shape.as_ref();
-    let is_alone = cluster.nodes.len() == 1 && !cluster.join;
+    let number = node.members.cluster_number(&node.config);
     json::Resize {
         version: shape.map(|it| it.version.0),
+        changed_by: shape.map(|it| it.version.1.0),
+        cluster_number: number.map(|it| format!("{it:016x}")),
+        shared_settings: node.config.shared_settings(),
+        segment_bytes: Some(node.config.log.segment_bytes),
         copies: shape.map(|it| it.copies.into()),
         removed: shape
             .iter()
             .flat_map(|it| &it.removed)
             .map(|it| it.0)
             .collect(),
-        waiting_disk: (cluster.join && shape.is_none()).then(|| format!("{:016x}", standing.disk)),
-        needs_join: is_alone && standing.membership.members.len() > 1,
+        waiting_disk: (cluster.join && shape.is_none() && !standing.is_lost())
+            .then(|| format!("{:016x}", standing.disk)),
+        needs_join: cluster.is_alone() && standing.membership.members.len() > 1,
         has_secret: node.security.secrets().is_some(),
         refuses: obstacle(node, logs).unwrap_or_default().to_owned(),
     }

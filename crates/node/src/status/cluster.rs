@@ -4,6 +4,7 @@
 //! votes, and how each follower is doing. `problems/cluster.rs` judges the result.
 
 use crate::status_json::{Cursor, Link, Log, Role, Status};
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 /// A follower counts as behind if it lags by more than this many seconds. A smaller lag is normal
@@ -21,6 +22,8 @@ pub struct Cluster {
     /// Messages about command-line addresses that match no member. Either another cluster answered
     /// there, or nothing answered and no member has that address.
     pub strangers: Vec<String>,
+    /// The addresses at which another cluster with the same id has answered.
+    pub twins: Vec<String>,
     /// Whether the cluster is a set, which commits by majority.
     pub is_set: bool,
 }
@@ -48,6 +51,13 @@ pub struct NoStatus {
     pub is_refusal: bool,
 }
 
+impl Member {
+    /// Whether the node answers here, or is connected to one that does.
+    pub fn is_alive(&self) -> bool {
+        self.status.is_ok() || self.is_connected
+    }
+}
+
 impl NoStatus {
     /// The wanted node did not answer.
     pub fn absent(why: String) -> NoStatus {
@@ -63,6 +73,12 @@ impl Cluster {
     pub fn answering(&self) -> impl Iterator<Item = (&Member, &Status)> {
         let members = self.members.iter();
         members.filter_map(|member| Some((member, member.status.as_ref().ok()?)))
+    }
+
+    /// The status with the newest node list.
+    pub fn newest(&self) -> Option<&Status> {
+        let all = self.answering().map(|(_, status)| status);
+        all.min_by_key(|it| (it.waits_to_join(), Reverse(it.list_version())))
     }
 
     /// Every log that an answering node has.

@@ -7,6 +7,7 @@
 //! |---|---|---|
 //! | `problems/node.rs` | a node itself | the probes, the page, the metric |
 //! | `problems/peers.rs` | the others, as one node sees them | the page, the metric |
+//! | `problems/redundancy.rs` | the copies of each shard | the page, the metric, `status` |
 //! | `problems/cluster.rs` | the status of all nodes of a cluster | `millrace status` |
 //! | `problems/star.rs` | the status of all nodes of a star | `millrace star show` |
 
@@ -14,9 +15,10 @@ pub mod cluster;
 mod facts;
 pub mod node;
 mod peers;
+pub mod redundancy;
 pub mod star;
 
-pub use facts::{Lacks, Lag, NodeFlag, Remedy, StarNode, Tally};
+pub use facts::{Lacks, Lag, NodeFlag, Remedy, Shards, StarNode, Tally};
 
 use super::Snapshot;
 use crate::status_json::{LinkState, ReportedProblem, Severity, Subject};
@@ -107,7 +109,7 @@ problems! {
             text("log {log} has no open epoch: {why}");
         NoRoster { log: LogId } => Unready about log,
             text("log {log} has not heard which nodes hold it"),
-            fix("start the other nodes, or add this one with `millrace resize`");
+            fix("start the other nodes, or add this one with `millrace node add`");
 
         // A leader.
         StarRefusesAppends { log: LogId, why: String } => Unready about log,
@@ -229,6 +231,20 @@ problems! {
             text("task {task} is {} with {} pending",
                  state.to_string().replace('_', " "), counted(*pending, "record")),
             fix("`millrace forward list{here}` says why");
+
+        // The copies of the shards.
+        TooFewCopies { shards: Shards, held: usize, wanted: usize } => Elsewhere,
+            text("{shards}: only {held} of {wanted} wanted copies exist, and no move adds any"),
+            fix("repeat the `millrace node` or `millrace resize` command that was interrupted");
+        NoCopyToSpare { shards: Shards } => Elsewhere,
+            text("one more failure would stop {shards}"),
+            fix("start the nodes that are down, or use `millrace node replace`");
+        RackHoldsTooMuch { rack: String, shards: Shards } => Elsewhere,
+            text("the failure of rack {rack} would stop {shards}"),
+            fix("apply the file that `millrace resize` prints, or add nodes in other racks");
+        MoveStuck { shards: Shards, node: u32, why: String } => Elsewhere,
+            text("the move of {shards} to node {node} is stuck: {}", or(why, "no connection")),
+            fix("repair that node, or run `millrace node remove {node}`");
     }
 
     // What a command finds in the status of many nodes. A text about a log omits the log's name, so
@@ -237,14 +253,24 @@ problems! {
         // The nodes of a cluster.
         Stranger { why: String } => Unhealthy,
             text("{why}");
+        SecondCluster { address: String, cluster: u32 } => Unhealthy,
+            text("{address} belongs to a second cluster with the id {cluster}: one of the two was \
+                  founded anew on empty disks"),
+            fix("stop the newer one; the records that it has acknowledged are only on its disks");
+        NodeWaitsToJoin { node: u32, address: String } => Unhealthy,
+            text("node {node} is empty, and waits until its cluster accepts it"),
+            fix("for a new node, run `millrace node add {address}` on a machine of the cluster; \
+                 for a known one, start the others, or run `millrace replace {node}` at a new \
+                 address; if all disks are lost, run `millrace restore --new-cluster --from \
+                 BACKUP`");
         NodeRefuses { node: u32, why: String } => Unhealthy,
             text("node {node} runs, but cannot be asked: {why}");
         NodeUnreachable { node: u32, why: String } => Unhealthy,
             text("node {node} runs and other nodes are connected to it, but it does not answer \
                   here: {why}");
         NodeDown { node: u32, why: String } => Unhealthy,
-            text("node {node} does not answer: {why}; if its disk is lost, run `millrace replace \
-                  {node} --config FILE` on the new machine");
+            text("node {node} does not answer: {why}; if its machine is lost, see `millrace node \
+                  replace {node} HOST:PORT`, or `millrace replace {node} --config FILE`");
         NodeStopping { node: u32 } => Unhealthy,
             text("node {node} is stopping");
         NodeListedAlone { node: u32, shards: usize } => Unhealthy,
@@ -317,10 +343,18 @@ problems! {
         VoterLostHistory { log: LogId } => Unhealthy about log,
             text("no leader, so appends fail: a node with damage may not vote until it has caught \
                   up; start the nodes that do not answer");
+        AllCopiesEmpty { log: LogId, nodes: String } => Unhealthy about log,
+            text("no leader, so appends fail: all copies are empty (on {nodes})"),
+            fix("if the cluster is not just starting, stop these nodes one by one and run \
+                 `millrace restore --from BACKUP --shard SHARD` there");
+        MostCopiesEmpty { log: LogId, nodes: String } => Unhealthy about log,
+            text("no leader, so appends fail: too many copies are empty (on {nodes})"),
+            fix("keep the other holders running, and restart just enough empty ones for a majority \
+                 with `millrace serve --new-member=SHARD,SHARD`; records that only the empty ones \
+                 had are lost");
         LeaderlessAfterResize { log: LogId } => Unhealthy about log,
             text("no leader, so appends fail; if this persists, read the nodes' log lines: all \
-                  nodes of a new cluster need the same cluster.copies, a restore must run on each, \
-                  and a shard that lost most of its copies needs --new-member=SHARD");
+                  nodes of a new cluster must run, with the same cluster.copies");
         Leaderless { log: LogId } => Unhealthy about log,
             text("no leader, so appends fail; an election takes a few seconds: if this persists, \
                   read the nodes' log lines (after a restore, one new node must be started with \
@@ -329,6 +363,10 @@ problems! {
         // Warnings about a cluster.
         NodeWarns { node: u32, why: String } => Warning,
             text("{why}");
+        NodeWithOtherSettings { node: u32, differences: String } => Warning,
+            text("node {node} differs from other nodes: {differences}"),
+            fix("give all nodes the same values; until then, the larger limits decide what is \
+                 trimmed");
         NodeTaskWaits { node: u32, task: String, state: LinkState, pending: u64, there: NodeFlag }
             => Warning,
             text("task {task} of node {node} is {state} with {pending} records pending: `millrace \

@@ -1,6 +1,7 @@
 //! The node list and the rosters of a cluster that changes its size.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// What a node knows about resizing its cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
@@ -8,6 +9,18 @@ use serde::{Deserialize, Serialize};
 pub struct Resize {
     /// How often the node list was changed; none until the cluster is resized.
     pub version: Option<u32>,
+    /// The node that made the last change.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub changed_by: Option<u32>,
+    /// The cluster's random number in hexadecimal; none until the node has met its cluster.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cluster_number: Option<String>,
+    /// This node's values of the settings that all nodes should share.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub shared_settings: BTreeMap<String, String>,
+    /// This node's `log.segment_bytes`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub segment_bytes: Option<u64>,
     /// Copies of each shard; none until the cluster is resized.
     pub copies: Option<u32>,
     /// The ids of the removed nodes.
@@ -46,6 +59,11 @@ impl Roster {
     /// Whether no move is under way.
     pub fn is_stable(&self) -> bool {
         self.step == "stable"
+    }
+
+    /// Whether `node` is still copying the log for a move.
+    pub fn is_learner(&self, node: u32) -> bool {
+        self.step == "copying" && self.to.contains(&node) && !self.from.contains(&node)
     }
 
     /// The groups of which a commit needs a majority each.

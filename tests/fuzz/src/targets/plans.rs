@@ -1,9 +1,15 @@
 //! The files of `star apply` and `resize`.
 
+use millrace::init::JoinToken;
 use millrace::plans::{cluster, star};
 
-/// A file is a sound plan, or is refused with a fix.
+/// A file is a sound plan or join token, or is refused with a fix.
 pub fn play(bytes: &[u8]) {
+    match JoinToken::parse(bytes) {
+        Ok(Some(token)) => assert_eq!(JoinToken::parse(token.word().as_bytes()), Ok(Some(token))),
+        Ok(None) => {}
+        Err(why) => assert!(why.contains("; fix: "), "{why}"),
+    }
     match cluster::parse(bytes) {
         Ok(wanted) => {
             assert!((1..=wanted.nodes.len()).contains(&wanted.copies()));

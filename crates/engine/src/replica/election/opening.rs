@@ -691,8 +691,8 @@ fn explain_wait(
     if state.is_alone_and_lost() && state.rosters().is_resized() {
         let text = format!(
             "cannot open an epoch: the only copy has lost its disk or its checkpoint, so records \
-             may be missing; fix: restore the log's directory from a copy, or start this node once \
-             with --new-member={} to accept the records on disk as the complete log",
+             may be missing; fix: stop this node and run `millrace restore --from BACKUP --shard \
+             {0}`, or start it once with --new-member={0} to give up what is not on its disk",
             state.config().log.shard
         );
         return (Message::CheckpointLost, text);

@@ -283,6 +283,7 @@ impl Member {
         if self.history.replace(history) != Some(history) {
             let news = match history {
                 ReplicaHistory::Whole => "has caught up and counts towards majorities again",
+                _ if !state.config().is_voter(self.id()) => "is copying the log for a move",
                 _ => "lost its history and must catch up before it counts towards majorities",
             };
             state.notice(Message::MemoryChanged, format!("node {} {news}", self.id()));
@@ -401,6 +402,7 @@ impl Member {
         let (now, quiet_us) = (state.now(), state.config().retry_backoff_us);
         let remark = match self.history {
             Some(ReplicaHistory::Whole) => Cause::None,
+            _ if !state.config().is_voter(self.id()) => Cause::Protocol("copying for a move"),
             _ => Cause::Protocol("the follower lost its history and is catching up"),
         };
         self.link.update_status(now, lacks_credit, remark);

@@ -1,7 +1,8 @@
 //! The metrics of each log on this node, and of its cursors.
 
 use super::{Page, Rows, Sample, of_log, seconds_of_us};
-use crate::status::problems::node::blocks_behind;
+use crate::status::problems::node::{blocks_behind, is_learner};
+use crate::status::problems::redundancy::holders;
 use crate::status::{LogStatus, Role, Snapshot};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
@@ -55,9 +56,14 @@ macro_rules! shard_counters {
 
 millrace_engine::with_log_counters!(shard_counters);
 
-/// How far this node is behind the leader of each log. A log that this node leads has no sample.
+/// How far this node is behind the leader of each log. A log that this node leads, or copies for a
+/// move, has no sample.
 fn lag(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
-    let known = snapshot.shards.iter().filter_map(|shard| {
+    let voting = snapshot
+        .shards
+        .iter()
+        .filter(|it| !is_learner(&snapshot.status, it));
+    let known = voting.filter_map(|shard| {
         let behind = snapshot.behind(shard.log)?;
         Some((shard.log, blocks_behind(shard, behind)?, behind))
     });
@@ -130,7 +136,36 @@ fn recovered_shards(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     page.gauge("shard_limit", Some(Unit::Bytes), help, rows)
 }
 
+fn copies(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
+    let status = &snapshot.status;
+    let (mut wanted, mut live) = (Rows::new(), Rows::new());
+    for (shard, log) in snapshot.shards.iter().zip(&status.shards) {
+        let Some(mut nodes) = holders(status, log) else {
+            continue;
+        };
+        nodes.retain(|it| status.is_connected_to(*it));
+        wanted.push((
+            of_log(shard.log),
+            Sample::Whole(status.wanted_copies() as u64),
+        ));
+        live.push((of_log(shard.log), Sample::Whole(nodes.len() as u64)));
+    }
+    page.gauge(
+        "shard_wanted_copies",
+        None,
+        "Copies that the shard should have",
+        wanted,
+    )?;
+    page.gauge(
+        "shard_live_copies",
+        None,
+        "Holders of the shard that this node reaches",
+        live,
+    )
+}
+
 pub(super) fn shards(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
+    copies(page, snapshot)?;
     let all = |value: fn(&LogStatus) -> u64| -> Rows {
         let row = |shard: &LogStatus| (of_log(shard.log), Sample::Whole(value(shard)));
         snapshot.shards.iter().map(row).collect()

@@ -9,6 +9,7 @@ use crate::datadir::filesystem::check_same_mount;
 use crate::datadir::identity;
 use millrace_engine::shard::least_remembered;
 use millrace_wire::checkpoint::{self, Checkpoint};
+use millrace_wire::code::Code;
 use millrace_wire::limits::{BLOCK_HEADER, CHECKPOINT_COPY, PRODUCERS};
 use millrace_wire::types::{LogId, NodeId, padded};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
@@ -16,8 +17,13 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-/// Refuses a list of nodes that no log was created with. Recovery would close every log.
+/// Refuses a removed node, and a list of nodes that no log was created with. With such a list,
+/// recovery would close every log.
 pub fn stored_members(config: &Config) -> Result<(), ConfigError> {
+    if identity::has_removed(config, config.node.id) {
+        let (rule, fix) = (Code::Removed.text(), Code::Removed.fix());
+        return Err(ConfigError::new("node.id", config.node.id, rule, fix));
+    }
     crate::runtime::resize::check_settings(config, identity::check(config, false)?)?;
     if identity::is_resized(config) {
         return Ok(());

@@ -3,7 +3,7 @@
 //! The nodes may be of any release, as in a rolling upgrade. So these checks read the facts that
 //! every release reports, and use a newer key only where it is present.
 
-use super::{NodeFlag, Problem, Remedy, Tally};
+use super::{NodeFlag, Problem, Remedy, Tally, redundancy};
 use crate::status::cluster::{Cluster, LogKey, Member, is_behind};
 use crate::status_json::{CauseCode, LinkState, Log, MirrorState, Role, Status, Subject};
 use millrace_wire::limits::NEAR_LIMIT_PERCENT;
@@ -14,9 +14,20 @@ use std::collections::BTreeMap;
 pub fn problems(cluster: &Cluster) -> Vec<Problem> {
     let strangers = cluster.strangers.iter().cloned();
     let mut found = Vec::from_iter(strangers.map(|why| Problem::Stranger { why }));
+    found.extend(twins(cluster));
     for member in &cluster.members {
         whole_node(&mut found, member);
     }
+    // The logs of nodes that only wait have nothing to add.
+    if cluster.newest().is_some_and(Status::waits_to_join) {
+        return found;
+    }
+    found.extend(cluster.newest().and_then(redundancy::missing_copies));
+    found.extend(
+        cluster
+            .answering()
+            .flat_map(|(_, it)| redundancy::stuck_moves(it)),
+    );
     missing_rules(&mut found, cluster);
     different_rules(&mut found, cluster);
     for log in cluster.logs() {
@@ -44,9 +55,56 @@ pub fn problems(cluster: &Cluster) -> Vec<Problem> {
     found
 }
 
+/// The other clusters that have answered with this one's id.
+pub fn twins(cluster: &Cluster) -> impl Iterator<Item = Problem> {
+    let id = cluster.newest().map_or(0, |it| it.cluster);
+    let addresses = cluster.twins.iter().cloned();
+    addresses.map(move |address| Problem::SecondCluster {
+        address,
+        cluster: id,
+    })
+}
+
+/// Finds the nodes whose shared settings differ from those of most nodes. This is only a warning,
+/// because a rolling restart that changes a setting waits for a cluster without problems.
+fn different_settings(cluster: &Cluster) -> Vec<Problem> {
+    let reports = |it: &&Status| {
+        it.resize
+            .as_ref()
+            .is_some_and(|it| !it.shared_settings.is_empty())
+    };
+    let all = Vec::from_iter(cluster.answering().map(|(_, it)| it).filter(reports));
+    let others = |one: &&&Status| {
+        all.iter()
+            .filter(|it| !it.differences_from(one).is_empty())
+            .count()
+    };
+    let Some(usual) = all.iter().min_by_key(others) else {
+        return Vec::new();
+    };
+    let of_node = |status: &&Status| {
+        let (node, differences) = (status.node, status.differences_from(usual).join(", "));
+        (!differences.is_empty()).then_some(Problem::NodeWithOtherSettings { node, differences })
+    };
+    all.iter().filter_map(of_node).collect()
+}
+
 /// What needs attention but works for now.
 pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
     let mut found = Vec::new();
+    if let Some(status) = cluster.newest()
+        && cluster.is_set
+    {
+        let is_alive = |node| {
+            cluster
+                .members
+                .iter()
+                .any(|it| it.id == node && it.is_alive())
+        };
+        found.extend(redundancy::last_majority(status, is_alive));
+        found.extend(redundancy::crowded_racks(status));
+        found.extend(different_settings(cluster));
+    }
     for (member, status) in cluster.answering() {
         let node = member.id;
         // An edge is often offline. That is a problem only when a loss is near.
@@ -126,6 +184,10 @@ fn whole_node(found: &mut Vec<Problem>, member: &Member) {
             return;
         }
     };
+    if status.waits_to_join() {
+        let address = member.address.clone();
+        found.push(Problem::NodeWaitsToJoin { node, address });
+    }
     if status.stopping {
         found.push(Problem::NodeStopping { node });
     }
@@ -322,8 +384,20 @@ fn no_leader(cluster: &Cluster, key: LogKey) -> Option<Problem> {
         replica.is_some_and(has_lost_history) && cluster.is_voter(key, member.id)
     };
     let mut logs = cluster.answering().flat_map(|(_, status)| &status.shards);
+    let is_empty = |member: &Member| {
+        let replica = cluster.replica(member, key);
+        replica.is_some_and(|it| it.roster.is_some() && it.log_end == 0)
+    };
     Some(if !voters.is_majority() {
         Problem::TooFewAnswer { log, voters }
+    } else if !tally(cluster, key, |it| !is_empty(it)).is_majority() {
+        let empty = members().filter(|it| is_empty(it) && cluster.is_voter(key, it.id));
+        let nodes = Vec::from_iter(empty.map(|it| format!("node {}", it.id))).join(", ");
+        if members().any(|it| cluster.is_voter(key, it.id) && !is_empty(it)) {
+            Problem::MostCopiesEmpty { log, nodes }
+        } else {
+            Problem::AllCopiesEmpty { log, nodes }
+        }
     } else if voters.able < voters.all && members().any(is_lost_voter) {
         Problem::VoterLostHistory { log }
     } else if logs.any(|it| it.role == Role::Idle) {

@@ -61,6 +61,22 @@ impl fmt::Display for Tally {
     }
 }
 
+/// Some shards, at least one. A text names only the first few.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Shards(pub(super) Vec<u16>);
+
+impl fmt::Display for Shards {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        const NAMED: usize = 12;
+        let names = Vec::from_iter(self.0.iter().take(NAMED).map(u16::to_string)).join(", ");
+        match self.0.len() {
+            1 => write!(f, "shard {names}"),
+            ..=NAMED => write!(f, "shards {names}"),
+            count => write!(f, "shards {names} and {} more", count - NAMED),
+        }
+    }
+}
+
 /// How far a follower is behind its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lag {

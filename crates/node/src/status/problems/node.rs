@@ -12,6 +12,8 @@ use crate::status::{
 };
 use crate::status_json::{CauseCode, Security, Status};
 use millrace_engine::star::MirrorState;
+use millrace_wire::roster::Roster;
+use millrace_wire::types::NodeId;
 use std::time::{Duration, Instant};
 
 /// A core reports ten times a second. After this long without a report it counts as hung.
@@ -152,6 +154,8 @@ fn unready_log(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<P
             let why = shard.waits_for.clone();
             Some(Problem::EpochWaits { log, why })
         }
+        // A new holder lags by plan. Its leader reports a move that is stuck.
+        Role::Follower if is_learner(&snapshot.status, shard) => None,
         Role::Follower if snapshot.status.is_set() => {
             silent_leader(&snapshot.status, shard).or_else(|| stale_follower(snapshot, shard, now))
         }
@@ -163,6 +167,13 @@ fn unready_log(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<P
         Role::Idle if shard.roster.is_none() => Some(Problem::NoRoster { log }),
         Role::Leader | Role::Follower | Role::Idle => None,
     }
+}
+
+/// Whether this node is still copying a log for a move.
+pub fn is_learner(status: &Status, shard: &LogStatus) -> bool {
+    let node = NodeId(status.node);
+    let is_new = |it: &Roster| it.target().has(node) && !it.halves().any(|half| half.has(node));
+    shard.roster.as_ref().is_some_and(is_new)
 }
 
 /// The problems of a log that a restart of another node would not worsen.

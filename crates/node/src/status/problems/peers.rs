@@ -2,7 +2,7 @@
 //!
 //! None of them fails a probe, because restarting or avoiding this node would not help.
 
-use super::{Lacks, NodeFlag, Problem, Remedy};
+use super::{Lacks, NodeFlag, Problem, Remedy, redundancy};
 use crate::status_json::{CauseCode, Link, LinkState, Log, Member, Role, Status};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -12,6 +12,12 @@ const LATE_S: f64 = 5.0;
 
 pub(super) fn find(status: &Status) -> Vec<Problem> {
     let mut found = Vec::from_iter(status.members.iter().filter_map(|it| peer(status, it)));
+    found.extend(redundancy::missing_copies(status));
+    found.extend(redundancy::last_majority(status, |it| {
+        status.is_connected_to(it)
+    }));
+    found.extend(redundancy::crowded_racks(status));
+    found.extend(redundancy::stuck_moves(status));
     for cluster in status.star.iter().flat_map(|star| &star.clusters) {
         if cluster.id != status.cluster && !cluster.removed {
             found.extend(secondary(status, cluster.id));

@@ -1,0 +1,60 @@
+//! Keeps a session out of a *twin*: a second cluster with the same id, founded on empty disks.
+//!
+//! Only their random numbers tell the two apart. If the first answer does not list every seed, the
+//! session asks the other seeds before its first request. Should one of them belong to a twin,
+//! nothing shows which cluster is the right one, so the session ends. Later it stays where it is.
+
+use millrace_wire::body::MetadataOk;
+
+/// How a node relates to the session's cluster, whose id it has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kin {
+    /// It belongs to that cluster, or tells no number.
+    Same,
+    Twin,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Twins {
+    /// The number of the session's cluster.
+    number: Option<u64>,
+    /// The seeds that must answer, fail or be slow before the first request.
+    awaited: Vec<String>,
+}
+
+impl Twins {
+    /// Notes the seeds that the session's `first` answer does not list, and returns them.
+    pub(super) fn begin(&mut self, seeds: &[String], first: &MetadataOk) -> Vec<String> {
+        let unlisted = seeds.iter().filter(|it| !lists(first, it));
+        self.awaited = unlisted.cloned().collect();
+        self.awaited.clone()
+    }
+
+    /// Stops waiting for the seeds that have answered, have failed or are slow.
+    pub(super) fn await_only(&mut self, is_opening: impl Fn(&str) -> bool) {
+        self.awaited.retain(|it| is_opening(it));
+    }
+
+    pub(super) fn awaits_any(&self) -> bool {
+        !self.awaited.is_empty()
+    }
+
+    /// `is_successor`: the node's cluster has taken the place of the session's, as after a restore.
+    pub(super) fn judge(&mut self, number: Option<u64>, is_successor: bool) -> Kin {
+        if self
+            .number
+            .zip(number)
+            .is_some_and(|(own, found)| own != found)
+            && !is_successor
+        {
+            return Kin::Twin;
+        }
+        self.number = number.or(self.number);
+        Kin::Same
+    }
+}
+
+/// Whether one of a cluster's nodes has this address.
+pub(super) fn lists(cluster: &MetadataOk, address: &str) -> bool {
+    cluster.nodes.iter().any(|it| it.address == address)
+}

@@ -1,0 +1,55 @@
+//! The rules that keep a cluster one cluster: who founds it, whom a node listens to, which plans
+//! apply, and what may be trimmed.
+//!
+//! `wire/src/disks.rs` compares the lists of two nodes, and `runtime/members.rs` stores them.
+
+use crate::faults::{Fault, active};
+use millrace_wire::disks::{Membership, Standing};
+use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::node_list::Change;
+use millrace_wire::types::NodeId;
+
+/// Whether a node creates the first list, once it has met the other `configured` nodes. A node that
+/// `joins` never does: its cluster was founded by a command, and may be running elsewhere.
+pub fn may_found(standing: &Standing, configured: &[NodeId], joins: bool) -> bool {
+    let waits = joins && !active(Fault::FoundAgain);
+    !waits && standing.membership.is_none() && configured.first() == Some(&standing.node)
+}
+
+/// Whether a node compares lists with peers that it does not know. A node without a list cannot
+/// know which members were added after its configuration was written.
+pub fn hears_unknown_peers(standing: &Standing) -> bool {
+    let is_blank = standing.is_new && standing.membership.is_none();
+    (is_blank || standing.is_lost()) && !active(Fault::DeafToOwnCluster)
+}
+
+/// The list after an operator's change, or why it is refused.
+pub fn changed(standing: &Standing, change: &Change) -> Result<Membership, String> {
+    let is_stale = change
+        .base
+        .is_some_and(|it| it != standing.membership.version());
+    if is_stale && !active(Fault::IgnorePlanVersion) {
+        return Err(
+            "another plan has changed the cluster; fix: see `millrace node list`".to_owned(),
+        );
+    }
+    // Clients know a single node's cluster by the number of its disk.
+    change.apply(standing, standing.disk)
+}
+
+/// The limits by which a node trims: the largest of its `own` and of those that it has `heard` from
+/// its `peers`. It trims nothing until it has heard one of them, but it does not wait for all: a
+/// dead node would fill every disk.
+pub fn trim_limits(own: TrimLimits, heard: &[TrimLimits], peers: usize) -> TrimLimits {
+    if active(Fault::TrimAlone) {
+        return own;
+    }
+    if heard.is_empty() && peers > 0 {
+        return TrimLimits::default();
+    }
+    let larger = |one: Option<u64>, other: Option<u64>| Some(one?.max(other?));
+    heard.iter().fold(own, |all, one| TrimLimits {
+        bytes: larger(all.bytes, one.bytes),
+        age_s: larger(all.age_s, one.age_s),
+    })
+}

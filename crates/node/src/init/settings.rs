@@ -1,0 +1,140 @@
+//! The configuration that `millrace init` writes, sized for this machine.
+
+use crate::config::{ConfigError, known_key, scalar};
+use crate::machine::cpus::Cpus;
+use crate::reactor::names;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::Path;
+use toml::{Table, Value};
+
+/// Shards of a new cluster. They spread evenly over 1, 2, 3, 4, 6 or 12 nodes or cores.
+const SHARDS: usize = 12;
+/// The HTTP port lies this far above the base port, beyond the ports of all cores.
+const ADMIN_PORT_ABOVE: u32 = 800;
+
+const HEADER: &str = "\
+# Written by `millrace init`. `millrace config` shows all keys.
+# Keep cluster.join: with it, this node never founds a second cluster on an empty disk.
+# The cluster stores its list of nodes, so [[cluster.nodes]] needs no edit when nodes come and go.
+";
+
+/// Keys and their values.
+#[derive(Clone, Debug)]
+pub struct Settings {
+    host: String,
+    values: BTreeMap<&'static str, Value>,
+}
+
+impl Settings {
+    /// The settings of a cluster's first node, which others reach at `address`.
+    pub fn new(address: &str) -> Result<Settings, ConfigError> {
+        let refused = |rule: String| {
+            let fix = "give the name or IP address by which other machines reach this one";
+            ConfigError::new("--address", address, rule, fix)
+        };
+        let found = names::resolve(address).map_err(|error| refused(error.to_string()))?;
+        if found.iter().any(|it| it.ip().is_unspecified()) {
+            return Err(refused("names no machine".to_owned()));
+        }
+        let (mut listens, port) = (
+            address.rsplit_once(':').unwrap_or_default().0,
+            found[0].port(),
+        );
+        let host = listens.trim_matches(['[', ']']).to_owned();
+        // Debian resolves a machine's own name to 127.0.1.1, where no other machine would reach it.
+        let is_name = host.parse::<IpAddr>().is_err() && !host.ends_with("localhost");
+        if is_name && found.iter().all(|it| it.ip().is_loopback()) {
+            listens = "0.0.0.0";
+        }
+        let admin_port = u32::from(port) + ADMIN_PORT_ABOVE;
+        let values = BTreeMap::from([
+            ("node.address", format!("{listens}:{port}").into()),
+            ("node.admin", format!("{listens}:{admin_port}").into()),
+            ("node.admin_control", true.into()),
+            ("cluster.id", 1.into()),
+            ("cluster.shards", (SHARDS as i64).into()),
+            ("cluster.join", true.into()),
+            ("tls.mode", "require".into()),
+        ]);
+        Ok(Settings { host, values })
+    }
+
+    /// The host that the node's certificate must name.
+    pub fn host(&self) -> &str {
+        &self.host
+    }
+
+    /// Sets a key to a value as `--set` takes it.
+    pub fn set(&mut self, key: &str, text: &str) -> Result<(), ConfigError> {
+        match scalar(text) {
+            Value::String(path) if key.ends_with("file") => self.set_path(key, Path::new(&path)),
+            value => {
+                self.values.insert(known_key(key, text)?, value);
+                Ok(())
+            }
+        }
+    }
+
+    /// Sets a key to a path, which then works from every folder.
+    pub fn set_path(&mut self, key: &str, path: &Path) -> Result<(), ConfigError> {
+        let whole = std::path::absolute(path).ok();
+        let text = whole.as_deref().and_then(Path::to_str).ok_or_else(|| {
+            ConfigError::new(
+                key,
+                path.display(),
+                "must be a path in UTF-8",
+                "name another one",
+            )
+        })?;
+        self.values.insert(known_key(key, text)?, text.into());
+        Ok(())
+    }
+
+    /// Whether a key is set.
+    pub fn has(&self, key: &str) -> bool {
+        self.values.contains_key(key)
+    }
+
+    /// The file of node `id`. `nodes` has the addresses, its own among them.
+    pub fn into_file(mut self, id: u32, nodes: &BTreeMap<u32, String>) -> String {
+        if !self.has("cores.cpus") {
+            let shards = self.values["cluster.shards"].as_integer().unwrap_or(1);
+            self.values
+                .entry("cores.count")
+                .or_insert((cores() as i64).min(shards).max(1).into());
+        }
+        let entry = |(id, address): (&u32, &String)| {
+            BTreeMap::from([
+                ("id", Value::from(*id)),
+                ("address", address.clone().into()),
+            ])
+        };
+        self.values.insert("node.id", id.into());
+        self.values.insert(
+            "cluster.nodes",
+            Vec::from_iter(nodes.iter().map(entry)).into(),
+        );
+        let mut sections: BTreeMap<&str, Table> = BTreeMap::new();
+        for (name, value) in self.values {
+            let (section, key) = name.split_once('.').expect("a key has a section");
+            sections
+                .entry(section)
+                .or_default()
+                .insert(key.to_owned(), value);
+        }
+        format!(
+            "{HEADER}\n{}",
+            toml::to_string(&sections).expect("they are TOML values")
+        )
+    }
+}
+
+/// Three quarters of the physical cores. The rest is for interrupts and the node's other threads.
+fn cores() -> usize {
+    let allowed = core_affinity::get_core_ids().unwrap_or_default();
+    let physical = Cpus::read(&Vec::from_iter(allowed.iter().map(|it| it.id))).physical_cores();
+    // This one knows the quota of a container.
+    let quota = std::thread::available_parallelism().map_or(1, usize::from);
+    physical.min(quota) * 3 / 4
+}

@@ -1,0 +1,356 @@
+//! `millrace init`: writes the configuration and the secrets of a new node.
+//!
+//! Without `--join` it founds a cluster. With it, it asks a running cluster for an id and the
+//! settings. After an error nothing is left of it. `node/src/init.rs` makes the files.
+
+use super::http::{admin_port_of, ask};
+use super::local::{CA, CONFIG, OPERATOR_TOKEN, SYSTEM_CONFIG};
+use super::resize::{patiently, whole_cluster};
+use super::{ConfigArguments, Failure, credentials, node_address, say};
+use clap::Args;
+use millrace::Credentials;
+use millrace::config::{Config, Overrides, load};
+use millrace::init::{self, Files, Invitation, JoinToken, Owner, Readers, Settings};
+use millrace::runtime::{preflight, secret};
+use millrace::security::Security;
+use millrace::security::rules::{Need, Rules};
+use millrace::transport::{Flags, pem};
+use millrace::wire::capability::Capability;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf, absolute};
+use std::process::ExitCode;
+
+const JOIN_TOKEN: &str = "join.token";
+/// The example that the Debian package installs as its configuration.
+const PACKAGED: &str = include_str!("../../scripts/package.d/node.toml");
+/// Keys that `--set` must not change, and what to do instead.
+const RESERVED: [(&str, &str); 5] = [
+    ("node.id", "use --node-id"),
+    ("node.data_dir", "use --data-dir"),
+    ("cluster.join", "leave it out"),
+    ("cluster.copies", "use `millrace node add --copies`"),
+    (
+        "star.join",
+        "write the configuration of a new secondary by hand",
+    ),
+];
+
+/// Arguments of `init`.
+#[derive(Args, Debug)]
+pub(super) struct Arguments {
+    /// Where clients and other nodes reach this node. Each further core takes the next port, and
+    /// the HTTP port lies 800 above.
+    #[arg(long, value_name = "HOST:PORT", value_parser = node_address)]
+    address: String,
+    /// Prepare a node for the cluster that runs at this address, instead of founding one. Pass its
+    /// join.token as --token-file.
+    #[arg(long, value_name = "HOST:PORT", value_parser = node_address)]
+    join: Option<String>,
+    /// Refuse clients that lack TLS or a token.
+    #[arg(long, conflicts_with = "join")]
+    secure_clients: bool,
+    /// Use the paths and the user of the Debian package. Needs root.
+    #[arg(long)]
+    system: bool,
+    /// The configuration to write. The secrets go beside it.
+    #[arg(long, value_name = "FILE", default_value = CONFIG)]
+    #[arg(default_value_if("system", "true", SYSTEM_CONFIG))]
+    config: PathBuf,
+    /// The data directory; default: `data` beside the configuration.
+    #[arg(long, value_name = "DIRECTORY")]
+    #[arg(default_value_if("system", "true", "/var/lib/millrace"))]
+    data_dir: Option<PathBuf>,
+    /// The user who will run the node; default: this one.
+    #[arg(
+        long,
+        value_name = "NAME",
+        default_value_if("system", "true", "millrace")
+    )]
+    user: Option<String>,
+    /// Take this id instead of a new one, for `millrace replace`.
+    #[arg(long, value_name = "ID", requires = "join")]
+    node_id: Option<u32>,
+    /// Any other key, such as --set cluster.shards=48.
+    #[arg(long, value_name = "KEY=VALUE", num_args = 1)]
+    set: Vec<String>,
+}
+
+pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failure> {
+    let mut settings = Settings::new(&arguments.address)?;
+    let chosen = arguments.chosen_settings()?;
+    let path = absolute(&arguments.config)?;
+    let mut files = begin(arguments, &path, &mut settings)?;
+    let (mut id, mut nodes, invitation) = match &arguments.join {
+        None => {
+            make_secrets(arguments, &mut files, &mut settings)?;
+            (1, BTreeMap::new(), None)
+        }
+        Some(address) => {
+            credentials::set(take_secrets(flags, &mut files, &mut settings)?);
+            let invitation = ask_cluster(address, false)?;
+            accept(&invitation, &chosen, &mut files, &mut settings)?;
+            let id = arguments.node_id.unwrap_or(invitation.id);
+            (id, invitation.nodes.clone(), Some(invitation))
+        }
+    };
+    for (key, value) in &chosen {
+        settings.set(key, value)?;
+    }
+    // A new machine may have the address of a dead one.
+    nodes.retain(|_, address| *address != arguments.address);
+    let write = |files: &mut Files, id| {
+        let mut nodes = nodes.clone();
+        nodes.insert(id, arguments.address.clone());
+        files.write(&path, &settings.clone().into_file(id, &nodes), Readers::All)?;
+        checked(&path)
+    };
+    let mut config = write(&mut files, id)?;
+    // The id is taken last, so that a mistake does not use it up. It may differ by now.
+    if let (Some(address), None) = (&arguments.join, arguments.node_id) {
+        id = ask_cluster(address, true)?.id;
+        fs::remove_file(&path)?;
+        config = write(&mut files, id)?;
+    }
+    if invitation.is_none() {
+        files.expect_identity();
+        init::found(&config)?;
+    }
+    files.keep()?;
+    report(arguments, &config, &path)?;
+    say(format_args!(
+        "\n{}",
+        next_steps(arguments, &config, invitation.as_ref())
+    ))?;
+    Ok(ExitCode::SUCCESS)
+}
+
+impl Arguments {
+    fn chosen_settings(&self) -> Result<Vec<(String, String)>, Failure> {
+        let chosen = ConfigArguments::pairs(&self.set)?;
+        for (key, fix) in RESERVED {
+            if chosen.iter().any(|(name, _)| name == key) {
+                return Err(Failure::Input(format!(
+                    "`init` does not take {key}; fix: {fix}"
+                )));
+            }
+        }
+        Ok(chosen)
+    }
+}
+
+fn begin(arguments: &Arguments, path: &Path, settings: &mut Settings) -> Result<Files, Failure> {
+    let owner = arguments.user.as_deref().map(|name| {
+        let text = format!("there is no user {name}; fix: create it, or pass another to --user");
+        Owner::named(name).ok_or(Failure::Input(text))
+    });
+    let is_example = fs::read(path).is_ok_and(|it| it == PACKAGED.as_bytes());
+    if path.exists() && !is_example {
+        return Err(Failure::Failed(format!(
+            "{} exists, and `init` never overwrites; fix: start that node with `millrace serve`, \
+             or use another folder",
+            path.display()
+        )));
+    }
+    let folder = path.parent().unwrap_or(path);
+    let data = absolute(arguments.data_dir.clone().unwrap_or(folder.join("data")))?;
+    settings.set_path("node.data_dir", &data)?;
+    let mut files = Files::begin(folder, &data, owner.transpose()?)?;
+    if is_example {
+        files.set_aside(path, &path.with_added_extension("example"))?;
+    }
+    Ok(files)
+}
+
+fn make_secrets(
+    arguments: &Arguments,
+    files: &mut Files,
+    settings: &mut Settings,
+) -> Result<(), Failure> {
+    let token = JoinToken::generate()?;
+    files.write(JOIN_TOKEN, &(token.word() + "\n"), Readers::Operator)?;
+    unpack(&token, files, settings)?;
+    settings.set(
+        "tls.clients",
+        if arguments.secure_clients {
+            "require"
+        } else {
+            "accept"
+        },
+    )?;
+    write_rules(&token.rules(arguments.secure_clients), files, settings)
+}
+
+/// The credentials with which to ask the cluster. One that `init` did not found has no join token.
+fn take_secrets(
+    flags: Flags,
+    files: &mut Files,
+    settings: &mut Settings,
+) -> Result<Credentials, Failure> {
+    // `load` explains a file that cannot be read.
+    let bytes = flags.token_file().and_then(|it| pem::read(it).ok());
+    match JoinToken::parse(&bytes.unwrap_or_default()) {
+        Ok(Some(token)) => unpack(&token, files, settings),
+        Ok(None) => flags.load().map_err(Failure::Input),
+        Err(why) => Err(Failure::Input(format!("--token-file: {why}"))),
+    }
+}
+
+/// Writes this node's part of the secrets. Returns the operator's credentials.
+fn unpack(
+    token: &JoinToken,
+    files: &mut Files,
+    settings: &mut Settings,
+) -> Result<Credentials, Failure> {
+    let (certificate, key) = token.certify(settings.host())?;
+    for (setting, name, text) in [
+        ("cluster.secret_file", "secret", token.secret()),
+        ("tls.cert_file", "node.pem", certificate),
+        ("tls.key_file", "node.key", key),
+    ] {
+        settings.set_path(setting, &files.write(name, &text, Readers::Node)?)?;
+    }
+    let operator = token.operator_token();
+    files.write(OPERATOR_TOKEN, &format!("{operator}\n"), Readers::Operator)?;
+    let tls = Credentials::tls(files.write(CA, &token.ca(), Readers::All)?);
+    tls.and_then(|it| it.token(&operator))
+        .map_err(|error| Failure::Input(error.to_string()))
+}
+
+fn write_rules(rules: &str, files: &mut Files, settings: &mut Settings) -> Result<(), Failure> {
+    Ok(settings.set_path(
+        "access.file",
+        &files.write("access.toml", rules, Readers::Node)?,
+    )?)
+}
+
+/// Asks the running node with the lowest id, so that machines that join together get different ids.
+fn ask_cluster(address: &str, reserves: bool) -> Result<Invitation, Failure> {
+    let asked = || {
+        let cluster = patiently(|| whole_cluster(&[address.to_owned()]))?;
+        let mut members = cluster.answering().filter(|(_, it)| !it.waits_to_join());
+        let (member, status) = members.next().expect("the cluster has a list");
+        if !status.can(Capability::SharedFacts) {
+            let text = format!(
+                "node {} is too old to invite a node; fix: upgrade it",
+                member.id
+            );
+            return Err(Failure::Failed(text));
+        }
+        let port = admin_port_of(&member.address, status)?;
+        ask(
+            &port,
+            "/resize/invite",
+            &json!({ "reserves": reserves }).to_string(),
+        )
+    };
+    asked().map_err(|(Failure::Failed(why) | Failure::Input(why))| {
+        Failure::Failed(format!(
+            "{why}\nNothing was written. --join takes the --address of a running node, and \
+             --token-file the {JOIN_TOKEN} of its cluster."
+        ))
+    })
+}
+
+fn accept(
+    invitation: &Invitation,
+    chosen: &[(String, String)],
+    files: &mut Files,
+    settings: &mut Settings,
+) -> Result<(), Failure> {
+    let is_chosen = |key: &str| chosen.iter().any(|(name, _)| name == key);
+    let missing = invitation
+        .files
+        .iter()
+        .filter(|key| !settings.has(key) && !is_chosen(key));
+    let flags = String::from_iter(missing.map(|key| format!(" --set {key}=FILE")));
+    if !flags.is_empty() {
+        return Err(Failure::Input(format!(
+            "the cluster's nodes have secrets or certificates that this one lacks; fix: pass its \
+             {JOIN_TOKEN} as --token-file; if it has none, bring them here and add{flags}"
+        )));
+    }
+    for (key, value) in &invitation.settings {
+        settings.set(key, value)?;
+    }
+    match &invitation.rules {
+        Some(rules) if !is_chosen("access.file") => write_rules(rules, files, settings),
+        _ => Ok(()),
+    }
+}
+
+/// Loads the written configuration, and tries what a start would refuse because of it.
+fn checked(path: &Path) -> Result<Config, Failure> {
+    let overrides = Overrides {
+        file: Some(path.to_owned()),
+        ..Overrides::default()
+    };
+    let config = load(&overrides, std::iter::empty())?;
+    Security::load(&config, secret::read(&config)?)?;
+    preflight::existing_directory(&config.node.data_dir)?;
+    preflight::cpus(&config)?;
+    for address in preflight::addresses(&config)? {
+        preflight::bind(address)?;
+    }
+    millrace::admin::bind(&config)?;
+    Ok(config)
+}
+
+fn report(arguments: &Arguments, config: &Config, path: &Path) -> Result<(), Failure> {
+    let (id, shards, cores) = (config.node.id, config.cluster.shards, config.cores.count);
+    say(format_args!(
+        "wrote {}: node {id}, shards: {shards}, cores: {cores}",
+        path.display()
+    ))?;
+    let rules = config.access_file.as_deref().map(fs::read).transpose()?;
+    let is_open = |rules: Rules| rules.anonymous().is_some_and(|it| it.allows(Need::Any));
+    let line = match rules.map(|it| Rules::parse(&it).is_ok_and(is_open)) {
+        None => {
+            "clients are NOT authenticated: as on the other nodes, anyone who reaches the \
+                 ports may append, read and give orders"
+        }
+        Some(false) => "clients are authenticated: they need a token, see `millrace token new`",
+        Some(true) if arguments.join.is_some() => {
+            "clients are NOT authenticated, as on the other nodes"
+        }
+        Some(true) => {
+            "clients are NOT authenticated: anyone who reaches the port may append and \
+                       read (`init --secure-clients` closes that)"
+        }
+    };
+    Ok(say(format_args!("{line}"))?)
+}
+
+fn next_steps(arguments: &Arguments, config: &Config, invitation: Option<&Invitation>) -> String {
+    let (address, id) = (&arguments.address, config.node.id.0);
+    let mut flag = String::new();
+    if ![CONFIG, SYSTEM_CONFIG]
+        .iter()
+        .any(|it| arguments.config == Path::new(it))
+    {
+        let quoted = arguments
+            .config
+            .display()
+            .to_string()
+            .replace('\'', r"'\''");
+        flag = format!(" --config '{quoted}'");
+    }
+    let (start, system) = if arguments.system {
+        ("systemctl enable --now millrace".to_owned(), " --system")
+    } else {
+        (format!("millrace serve{flag}"), "")
+    };
+    let then = match invitation {
+        None => format!(
+            "For each further machine, copy {} there (it holds all secrets), and run:\n    \
+             millrace init{system} --join {address} --address HOST:PORT --token-file {JOIN_TOKEN}",
+            arguments.config.with_file_name(JOIN_TOKEN).display()
+        ),
+        Some(it) if it.nodes.contains_key(&id) => {
+            format!("Then, on this machine:\n    millrace replace {id}{flag}")
+        }
+        Some(_) => format!("Then, on any machine of the cluster:\n    millrace node add {address}"),
+    };
+    format!("Start the node:\n    {start}\n{then}")
+}

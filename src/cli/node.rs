@@ -1,0 +1,222 @@
+//! `millrace node list|add|remove|replace`: changes a cluster's nodes without a file.
+//!
+//! Each action edits the cluster as it is, and gives the result to `resize.rs`. An action that was
+//! interrupted can be repeated.
+
+use super::nodes::{Nodes, status};
+use super::resize::{Plan, carry_out, led, newest, patiently, preview, size, whole_cluster};
+use super::table::{aligned, cell};
+use super::times::seconds;
+use super::{Failure, node_address, say};
+use clap::{Args, Subcommand};
+use millrace::plans::cluster::Wanted;
+use millrace::status::cluster::Cluster;
+use millrace::status::problems::Problem;
+use millrace::status_json::Status;
+use std::process::ExitCode;
+
+/// A cluster with every shard on every node gains copies up to this many, as nodes arrive.
+const USUAL_COPIES: usize = 3;
+
+/// Arguments of `node`.
+#[derive(Args, Debug)]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Show the nodes, and how many copies each holds.
+    List(Nodes),
+    /// Add running nodes that `millrace init --join` has made, and move copies to them.
+    Add {
+        /// The address of each new node.
+        #[arg(value_name = "HOST:PORT", required = true, value_parser = node_address)]
+        new: Vec<String>,
+        /// The rack of the new nodes, if the cluster has racks.
+        #[arg(long)]
+        rack: Option<String>,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Move the copies of live or dead nodes to the others, and remove these nodes for good.
+    Remove {
+        /// The id of each node.
+        #[arg(value_name = "ID", required = true)]
+        ids: Vec<u32>,
+        #[command(flatten)]
+        options: Options,
+    },
+    /// Remove a node, and add a new one in its place and rack.
+    Replace {
+        /// The id of the node that leaves.
+        id: u32,
+        /// The address of the new node.
+        #[arg(value_name = "HOST:PORT", value_parser = node_address)]
+        new: String,
+        #[command(flatten)]
+        options: Options,
+    },
+}
+
+#[derive(Args, Debug)]
+struct Options {
+    #[command(flatten)]
+    nodes: Nodes,
+    /// Copies of each shard from now on; default: as before, but up to 3 as nodes arrive.
+    #[arg(long)]
+    copies: Option<usize>,
+    /// Only show the plan.
+    #[arg(long)]
+    dry_run: bool,
+    /// Stop waiting after this many seconds without progress. The moves go on.
+    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    #[arg(value_parser = seconds(0, u32::MAX.into()))]
+    wait: u64,
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
+    match &arguments.action {
+        Action::List(nodes) => list(&whole_cluster(&nodes.addresses)?)?,
+        Action::Add { new, rack, options } => change(&[], new, rack.as_deref(), options)?,
+        Action::Remove { ids, options } => change(ids, &[], None, options)?,
+        Action::Replace { id, new, options } => {
+            change(&[*id], std::slice::from_ref(new), None, options)?
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn list(cluster: &Cluster) -> Result<(), Failure> {
+    let (status, logs) = (newest(cluster), cluster.logs());
+    let titles = [
+        "node", "address", "rack", "state", "copies", "leads", "free",
+    ];
+    let mut lines = vec![titles.map(str::to_owned).to_vec()];
+    for member in &cluster.members {
+        let id = member.id;
+        let listed = status.members.iter().find(|it| it.node == id);
+        let resources = member.status.as_ref().ok().and_then(|it| it.resources);
+        let led = logs.iter().filter_map(|log| cluster.leader(*log));
+        lines.push(vec![
+            cell(id),
+            cell(&member.address),
+            cell(listed.and_then(|it| it.rack.as_ref())),
+            cell(if member.is_alive() { "up" } else { "down" }),
+            cell(
+                logs.iter()
+                    .filter(|log| cluster.is_voter(**log, id))
+                    .count(),
+            ),
+            cell(led.filter(|it| it.id == id).count()),
+            cell(resources.map(|it| size(it.disk_free_bytes))),
+        ]);
+    }
+    aligned(&lines)?;
+    Ok(say(format_args!(
+        "\nwanted copies of each shard: {}",
+        status.wanted_copies()
+    ))?)
+}
+
+fn change(
+    leaving: &[u32],
+    new: &[String],
+    rack: Option<&str>,
+    options: &Options,
+) -> Result<(), Failure> {
+    let mut arriving = Vec::new();
+    for address in new {
+        arriving.push((
+            address,
+            patiently(|| status(address)).map_err(Failure::Failed)?,
+        ));
+    }
+    let cluster = with_leaders(&options.nodes)?;
+    let now = newest(&cluster);
+    let mut wanted = Wanted::of(now);
+    let former = leaving
+        .first()
+        .and_then(|id| wanted.node(*id)?.rack.clone());
+    let rack = rack.map(str::to_owned).or(former);
+    for (address, found) in arriving {
+        if is_new(&wanted, now, address, &found)? {
+            wanted.add(found.node, address.clone(), rack.clone());
+        } else if leaving.contains(&found.node) {
+            let text = format!("{address} is the node that leaves; fix: name the new node");
+            return Err(Failure::Input(text));
+        }
+    }
+    for id in leaving {
+        let was_removed = now
+            .resize
+            .as_ref()
+            .is_some_and(|it| it.removed.contains(id));
+        if now.address_of(*id).is_none() && !was_removed {
+            return Err(Failure::Input(format!(
+                "there is no node {id}; fix: see `millrace node list`"
+            )));
+        }
+    }
+    wanted.nodes.retain(|it| !leaving.contains(&it.id));
+    let copies = options
+        .copies
+        .map_or_else(|| copies(now, wanted.nodes.len()), Ok)?;
+    let wanted = wanted.with_copies(copies).map_err(Failure::Input)?;
+    let plan = Plan::new(wanted, &cluster).map_err(Failure::Failed)?;
+    if options.dry_run {
+        return preview(&plan, &cluster, "without --dry-run this is carried out");
+    }
+    carry_out(&plan, &cluster, options.wait).map(drop)
+}
+
+/// The cluster, after a short wait for elections. The plan names a shard that still has no leader.
+fn with_leaders(nodes: &Nodes) -> Result<Cluster, Failure> {
+    let is_led = |it: &Cluster| (0..it.logs().len()).all(|shard| led(it, shard).is_some());
+    let found = patiently(|| match whole_cluster(&nodes.addresses) {
+        Ok(cluster) if !is_led(&cluster) => Err(cluster),
+        outcome => Ok(outcome),
+    });
+    found.unwrap_or_else(Ok)
+}
+
+/// Whether the node `found` at `address` is not listed yet. Fails if another node has its id.
+fn is_new(wanted: &Wanted, now: &Status, address: &str, found: &Status) -> Result<bool, Failure> {
+    if found.is_twin_of(now) {
+        let (address, cluster) = (address.to_owned(), now.cluster);
+        return Err(Failure::Failed(
+            Problem::SecondCluster { address, cluster }.to_string(),
+        ));
+    }
+    let id = found.node;
+    let why = match wanted.node(id) {
+        _ if found.cluster != now.cluster => "belongs to another cluster".to_owned(),
+        None => return Ok(true),
+        Some(listed) if listed.address == address || !found.waits_to_join() => return Ok(false),
+        Some(listed) => format!("has the id {id}, like the node at {}", listed.address),
+    };
+    Err(Failure::Failed(format!(
+        "the node at {address} {why}; fix: make a new node in an empty folder, with `millrace init \
+         --join`"
+    )))
+}
+
+/// The copies for so many nodes, if the operator names none. They never become fewer by themselves.
+fn copies(now: &Status, nodes: usize) -> Result<usize, Failure> {
+    let copies = now.wanted_copies();
+    if nodes == 0 {
+        Err(Failure::Input(
+            "no node would stay; fix: add one first".to_owned(),
+        ))
+    } else if nodes < copies {
+        Err(Failure::Failed(format!(
+            "too few nodes would stay for {copies} copies; fix: use `millrace node replace`, or \
+             accept fewer copies with --copies {nodes}"
+        )))
+    } else if copies == now.members.len() {
+        Ok(copies.max(nodes.min(USUAL_COPIES)))
+    } else {
+        Ok(copies)
+    }
+}

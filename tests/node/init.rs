@@ -1,0 +1,133 @@
+//! `millrace init` and `millrace node`: what they make, and what they refuse. `slow/founding.rs`
+//! has the lost disks.
+
+use crate::support::copies::{assert_unchanged, files};
+use crate::support::machine::Machine;
+use crate::support::{
+    Cluster, Node, append, assert_appended, fails, feed, http, refuses, succeeds, wait_until,
+};
+use std::fs;
+use std::os::unix::fs::MetadataExt;
+
+#[test]
+fn a_new_cluster_has_everything_on_and_takes_orders_only_with_the_token() {
+    let a = Machine::founder("");
+    assert_appended(&append(&a.address, 0, "one\n", &[]));
+    assert_eq!(succeeds(a.command("read --cursor billing")), "one\n");
+    assert!(succeeds(a.command("finalize")).contains("compact_records is on"));
+    assert!(succeeds(a.command("status --wait 20")).contains("all is well"));
+    succeeds(a.command("check"));
+    for name in ["secret", "node.key", "join.token", "operator.token"] {
+        assert_eq!(fs::metadata(a.file(name)).unwrap().mode() & 0o777, 0o600);
+    }
+    // A mistake uses up no id.
+    refuses(
+        Machine::new().init(&format!("{} --set log.sync=x", a.invitation())),
+        &["log.sync"],
+    );
+    let b = Machine::joining(&a.invitation());
+    let add = format!("node add {}", b.address);
+    fails(
+        a.command(&format!("{add} --node {}", a.address)),
+        &["lacks the right `control`"],
+    );
+    assert!(succeeds(a.command(&format!("{add} --dry-run"))).contains("add node 2; move 2 of 4"));
+    refuses(a.command("node remove 2"), &["there is no node 2"]);
+    refuses(a.command("node remove 1"), &["no node would stay"]);
+    let same_id = Machine::joining(&format!("{} --node-id 2", a.invitation()));
+    fails(
+        a.command(&format!("{add} {}", same_id.address)),
+        &["has the id 2, like"],
+    );
+}
+
+#[test]
+fn one_flag_closes_the_cluster_to_strangers() {
+    let a = Machine::founder("--secure-clients");
+    let b = Machine::joining(&a.invitation());
+    succeeds(b.command(&format!("node add {}", b.address)));
+    assert_appended(&feed(b.command("append"), "one\n"));
+    for it in [&a, &b] {
+        let read = format!("read --node {}", it.address);
+        fails(it.command(&read), &["TLS"]);
+        fails(
+            it.command(&format!("{read} --ca-file ca.pem")),
+            &["anonymous"],
+        );
+    }
+}
+
+#[test]
+fn a_gateway_does_not_lend_the_operators_token_unasked() {
+    let (a, address) = (
+        Machine::founder("--secure-clients"),
+        Machine::new().address.clone(),
+    );
+    let _gateway = Node::spawn(a.command(&format!("gateway --listen {address}")), &address);
+    let (status, body) = http::ask(&address, "GET", "/v1/shards/0");
+    assert!(
+        status == 403 && body.contains("anonymous"),
+        "{status} {body}"
+    );
+}
+
+#[test]
+fn a_lone_founder_repairs_its_list() {
+    let mut a = Machine::founder("");
+    succeeds(a.command("status --wait 20"));
+    let file = succeeds(a.command("resize"));
+    a.kill();
+    fs::write(a.file("data/members.toml"), "junk").unwrap();
+    a.start();
+    assert_appended(&feed(a.command("append"), "one\n"));
+    assert_eq!(succeeds(a.command("resize")), file);
+}
+
+#[test]
+fn init_overwrites_nothing_and_a_failure_leaves_nothing() {
+    let a = Machine::new();
+    refuses(a.init("--set log.retention=fifo"), &["needs a bound"]);
+    refuses(a.init("--set cluster.join=false"), &["cluster.join"]);
+    refuses(a.init("--set shards=3"), &["shards"]);
+    refuses(
+        a.command("init --address 0.0.0.0:7100"),
+        &["names no machine"],
+    );
+    assert_eq!(fs::read_dir(a.file("")).unwrap().count(), 0);
+
+    fs::create_dir(a.file("data")).unwrap();
+    for name in ["millrace.toml", "node.key", "data/node.toml"] {
+        fs::write(a.file(name), "mine").unwrap();
+        let before = files(&a.file(""));
+        fails(a.init(""), &[name, "never overwrites"]);
+        assert_unchanged(&a.file(""), &before);
+        fs::remove_file(a.file(name)).unwrap();
+    }
+    let said = succeeds(a.init(""));
+    assert!(
+        said.contains("shards: 12") && said.contains("NOT authenticated"),
+        "{said}"
+    );
+    let word = fs::read(a.file("join.token")).unwrap();
+    fs::write(a.file("join.token"), &word[..500]).unwrap();
+    refuses(Machine::new().init(&a.invitation()), &["cut off"]);
+}
+
+#[test]
+fn blank_nodes_with_released_configurations_finalize_all_but_compact_records() {
+    for nodes in [1, 3] {
+        let cluster = Cluster::start(nodes);
+        let said = || succeeds(cluster.command("finalize"));
+        wait_until("all have finalized", || {
+            said().contains("nothing is left to do")
+        });
+        assert!(said().contains("compact_records stays off"));
+        let upgraded = cluster.unfinalized();
+        upgraded.wait_until_led();
+        assert!(
+            upgraded
+                .ids()
+                .all(|node| upgraded.status(node)["finalized"][0].is_null())
+        );
+    }
+}
