@@ -34,6 +34,7 @@ mod salvage;
 mod scrub;
 mod star;
 mod status;
+mod stream;
 mod table;
 mod texts;
 mod times;
@@ -78,6 +79,8 @@ enum Command {
     Read(read::Arguments),
     /// List, set and delete cursors: named read positions that the cluster keeps.
     Cursor(cursor::Arguments),
+    /// Create, list, change and delete streams: named shards with their own retention and rights.
+    Stream(stream::Arguments),
     /// Serve appends and reads over HTTP.
     Gateway(gateway::Arguments),
     /// Show the cluster and its problems. Exits with 1 if there are any.
@@ -328,6 +331,7 @@ pub fn run() -> ExitCode {
         Command::Append(arguments) => append::run(&arguments),
         Command::Read(arguments) => read::run(&arguments),
         Command::Cursor(arguments) => cursor::run(&arguments),
+        Command::Stream(arguments) => stream::run(&arguments),
         Command::Gateway(arguments) => gateway::run(&arguments),
         Command::Status(arguments) => status::run(&arguments),
         Command::Link(arguments) => link::run(&arguments),

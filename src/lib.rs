@@ -56,6 +56,8 @@
 //! | to | use |
 //! |---|---|
 //! | choose durability, compression and timeouts | [`ProducerConfig`] |
+//! | give an application its own name, retention and rights | [`Streams`] |
+//! | read all shards, or share them with workers | [`ReaderConfig::all`], [`ReaderConfig::group`] |
 //! | send at the highest rate | [`Producer::send_many`], [`Bulk`] |
 //! | append several records, all or none | [`Producer::transaction`] |
 //! | start at an offset or a time, or after a record | [`ReaderConfig`] |
@@ -75,7 +77,8 @@ pub use {
     millrace_client::driver::tokio::{Pending, PendingBulk, Producer, Reader, Transaction},
     millrace_client::driver::{
         Ack, Addresses, ClientError as Error, Cursor, CursorSetting, Cursors, CursorsConfig,
-        ErrorKind, Expect, Message, ProducerConfig, ReaderConfig, ReaderStream,
+        ErrorKind, Expect, Message, ProducerConfig, ReaderConfig, ReaderStream, Retention,
+        StreamInfo, Streams, StreamsConfig,
     },
     millrace_client::transport::{Credentials, CredentialsError},
     millrace_client::{

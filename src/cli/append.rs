@@ -18,6 +18,7 @@ use millrace::client::json;
 use millrace::client::{Codec, Failure as Refused, NewRecord, RecordRef, text};
 use millrace::limits::EPOCH_MAX;
 use millrace::types::{Epoch, Level, ShardId, whole};
+use millrace::wire::streams::DEFAULT;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use std::collections::VecDeque;
@@ -44,6 +45,9 @@ const REST: Duration = Duration::from_secs(1);
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: Nodes,
+    /// The stream.
+    #[arg(long, value_name = "NAME", default_value = DEFAULT, value_parser = super::stream::name)]
+    stream: String,
     /// The shard of all records; default: the shard of a record's key, or 0 without a key.
     #[arg(long, value_parser = whole(0, u16::MAX))]
     shard: Option<u16>,
@@ -334,6 +338,7 @@ fn wait_for_rest(mut waiting: VecDeque<Pending>, counts: &mut Counts) {
 fn config(arguments: &Arguments) -> Result<ProducerConfig, Failure> {
     let timeout = Duration::from_millis(arguments.timeout_ms);
     let config = ProducerConfig::new()
+        .stream(&arguments.stream)
         .credentials(credentials())
         .timeout(timeout)
         .connect_timeout(timeout)

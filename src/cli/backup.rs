@@ -59,7 +59,7 @@ fn verify(directory: &Path) -> Result<ExitCode, Failure> {
             Err(damage) => damaged(&damage),
             Ok(held) => {
                 let Some(why) = backup.shortfall(&held) else {
-                    print(&held, "sound")?;
+                    print(&backup, &held, "sound")?;
                     continue;
                 };
                 format!("{why}; fix: take another copy of this backup, or run `millrace backup`")
@@ -103,10 +103,14 @@ pub(super) fn damaged(damage: &Damage) -> String {
 }
 
 /// Prints what a log holds, and which offsets it lacks.
-pub(super) fn print(held: &Held, what: &str) -> std::io::Result<()> {
+pub(super) fn print(backup: &Backup, held: &Held, what: &str) -> std::io::Result<()> {
     let Held {
         log, start, end, ..
     } = held;
+    // The free logs of a pool would hide the others.
+    if log.shard.0 >= backup.shards() && start.offset == end.offset && held.before.is_empty() {
+        return Ok(());
+    }
     say(format_args!(
         "log {log}: blocks {} to {}, offsets {} to {}, {what}",
         start.block, end.block, start.offset, end.offset

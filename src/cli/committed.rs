@@ -51,7 +51,7 @@ impl Committed {
 
     /// Starts querying a shard's leader. `patience` is the timeout of that query. It is also how
     /// long the node being read may go without progress.
-    pub(super) fn ask(nodes: Vec<String>, shard: u16, patience: Duration) -> Committed {
+    pub(super) fn ask(nodes: Vec<String>, shard: ReaderConfig, patience: Duration) -> Committed {
         let leader = thread::spawn(move || committed_end(nodes, shard, patience));
         Committed {
             leader: Some(leader),
@@ -106,10 +106,10 @@ pub(super) fn behind(ends: Ends) -> String {
 /// Asks the leader for the offset after its last committed record.
 pub(super) fn committed_end(
     nodes: Vec<String>,
-    shard: u16,
+    shard: ReaderConfig,
     patience: Duration,
 ) -> Result<u64, ClientError> {
-    let config = ReaderConfig::new(shard)
+    let config = shard
         .credentials(credentials())
         .level(ReadLevel::Committed)
         .timeout(patience)

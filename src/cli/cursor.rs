@@ -12,6 +12,7 @@ use millrace::client::driver::{ClientError, Cursor, CursorSetting, CursorsConfig
 use millrace::limits::CLIENT_IN_FLIGHT;
 use millrace::types::{Epoch, Offset, whole};
 use millrace::wire::cursors::Name;
+use millrace::wire::streams::DEFAULT;
 use std::io::Write;
 use std::ops::Range;
 use std::process::ExitCode;
@@ -42,6 +43,9 @@ enum Action {
 struct Place {
     #[command(flatten)]
     nodes: Nodes,
+    /// The stream.
+    #[arg(long, value_name = "NAME", default_value = DEFAULT, value_parser = super::stream::name)]
+    stream: String,
     /// In a mesh, the id of the node at which the records were appended.
     #[arg(long, value_parser = whole(0, u32::MAX))]
     origin: Option<u32>,
@@ -66,9 +70,12 @@ struct One {
     name: String,
     #[command(flatten)]
     place: Place,
-    /// The shard.
-    #[arg(long, default_value_t = 0, value_parser = whole(0, u16::MAX))]
-    shard: u16,
+    /// The shard; default: 0 in the stream `default`, and all shards in any other.
+    #[arg(long, value_parser = whole(0, u16::MAX))]
+    shard: Option<u16>,
+    /// All shards, as a group needs.
+    #[arg(long, conflicts_with = "shard")]
+    all: bool,
 }
 
 #[derive(Args, Debug)]
@@ -104,11 +111,16 @@ impl Place {
     /// Connects, and refuses a shard or an origin that the cluster does not have.
     fn connect(&self, origin: Option<u32>, shard: Option<u16>) -> Result<Cursors, Failure> {
         let patience = Duration::from_millis(self.timeout_ms);
-        let config = CursorsConfig::new().credentials(credentials());
+        let config = CursorsConfig::new()
+            .stream(&self.stream)
+            .credentials(credentials());
         let config = config.timeout(patience).connect_timeout(patience);
         let config = origin.into_iter().fold(config, CursorsConfig::origin);
         let cursors = match (Cursors::connect(&self.nodes.addresses, &config), origin) {
-            (Err(error), Some(origin)) if error.kind() == ErrorKind::NotFound => {
+            (Err(error), Some(origin))
+                if matches!(error, millrace::Error::Failed(_))
+                    && error.kind() == ErrorKind::NotFound =>
+            {
                 return Err(Failure::Input(format!(
                     "--origin {origin}: the cluster has no such logs; fix: name a node of the \
                      mesh, or leave it out in a set"
@@ -127,8 +139,18 @@ impl Place {
 }
 
 impl One {
+    fn shards(&self, cursors: &Cursors) -> Range<u16> {
+        match self.shard {
+            Some(shard) => shard..shard + 1,
+            None if self.all || self.place.stream != DEFAULT => {
+                0..cursors.cluster().leaders.len() as u16
+            }
+            None => 0..1,
+        }
+    }
+
     fn connect(&self) -> Result<Cursors, Failure> {
-        let cursors = self.place.connect(self.place.origin, Some(self.shard))?;
+        let cursors = self.place.connect(self.place.origin, self.shard)?;
         let is_unclear = self.place.origin.is_none() && self.place.nodes.addresses.len() > 1;
         if is_unclear && cursors.cluster().origins.len() > 1 {
             let text = "every node of a mesh has its own logs; fix: name one with --origin";
@@ -142,14 +164,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     match &arguments.action {
         Action::List(arguments) => list(arguments)?,
         Action::Set(arguments) => set(arguments)?,
-        Action::Delete(one) => {
-            let deleted = one.connect()?.delete(one.shard, &one.name);
-            deleted.map_err(failure)?;
-            say(format_args!(
-                "cursor {} of shard {} is deleted",
-                one.name, one.shard
-            ))?;
-        }
+        Action::Delete(one) => delete(one)?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -164,14 +179,38 @@ fn failure(error: ClientError) -> Failure {
     Failure::Failed(text.to_owned())
 }
 
+/// Fails for a missing cursor only if no shard has it, so that it can finish an earlier run.
+fn delete(one: &One) -> Result<(), Failure> {
+    let (cursors, name) = (one.connect()?, &one.name);
+    let mut left = one.shards(&cursors).len();
+    for shard in one.shards(&cursors) {
+        match cursors.delete(shard, name) {
+            Ok(_) => say(format_args!("cursor {name} of shard {shard} is deleted"))?,
+            Err(error) if error.kind() == ErrorKind::NotFound && left > 1 => left -= 1,
+            Err(error) => return Err(failure(error)),
+        }
+    }
+    Ok(())
+}
+
 fn set(arguments: &Set) -> Result<(), Failure> {
-    let (one, cursors) = (&arguments.one, arguments.one.connect()?);
+    let cursors = arguments.one.connect()?;
+    let mut shards = arguments.one.shards(&cursors);
+    if shards.len() > 1 && matches!(arguments.from, Some(Position::Offset(1..))) {
+        let text = "an offset in --from belongs to one shard; fix: name it with --shard";
+        return Err(Failure::Input(text.to_owned()));
+    }
+    shards.try_for_each(|shard| set_at(arguments, &cursors, shard))
+}
+
+fn set_at(arguments: &Set, cursors: &Cursors, shard: u16) -> Result<(), Failure> {
+    let one = &arguments.one;
     let mut setting = match (arguments.from, arguments.from_time) {
         (_, Some(time_us)) => CursorSetting::time_us(time_us),
         (Some(Position::Offset(offset)), _) => CursorSetting::offset(offset),
         (Some(Position::BeforeEnd(0)), _) => CursorSetting::end(),
         (Some(Position::BeforeEnd(records)), _) => {
-            let held = cursors.offsets(one.shard)?;
+            let held = cursors.offsets(shard)?;
             CursorSetting::offset(held.end.saturating_sub(records).max(held.start))
         }
         (Some(Position::Start) | None, _) => CursorSetting::start(),
@@ -183,9 +222,7 @@ fn set(arguments: &Set) -> Result<(), Failure> {
         .trim_after
         .into_iter()
         .fold(setting, CursorSetting::trim_after);
-    let cursor = cursors
-        .set(one.shard, &one.name, setting)
-        .map_err(failure)?;
+    let cursor = cursors.set(shard, &one.name, setting).map_err(failure)?;
     let trims = cursor.trim_after.map(|after| {
         format!(
             "; it lets earlier segments be deleted at an age of {}",
@@ -195,7 +232,7 @@ fn set(arguments: &Set) -> Result<(), Failure> {
     Ok(say(format_args!(
         "cursor {} of shard {} is at offset {}{}",
         one.name,
-        one.shard,
+        shard,
         cursor.offset,
         trims.unwrap_or_default()
     ))?)

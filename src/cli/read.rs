@@ -4,6 +4,9 @@
 //! `--follow` at the log's end. With one node it reads that node's copy; with several it reads at
 //! the leader. On a follower it waits for all records that were committed when the command began
 //! (`committed.rs`). With `--cursor` it commits what it has printed (`cursor.rs`).
+//! `read/all.rs` reads all shards of a stream.
+
+mod all;
 
 use super::append::{INTERRUPTED_CODE, catch_signals, is_interrupted};
 use super::committed::{Committed, EMPTY, behind, committed_end, readable_end};
@@ -20,6 +23,7 @@ use millrace::client::driver::{ClientError, CursorsConfig, ErrorKind, ReaderConf
 use millrace::client::{Ends, RecordBatch, Start};
 use millrace::types::{Offset, OriginId, ReadLevel, whole};
 use millrace::wire::body::MetadataOk;
+use millrace::wire::streams::DEFAULT;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
 use std::thread;
@@ -29,8 +33,8 @@ use std::time::Duration;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The flags that only a read of a shard takes. clap waives `requires` beside a flag that excludes
 /// the required one, so whatever requires `--entry` must exclude them too.
-const OF_SHARD: [&str; 8] = [
-    "shard", "origin", "from", "to", "count", "follow", "level", "cursor",
+const OF_SHARD: [&str; 11] = [
+    "stream", "all", "group", "shard", "origin", "from", "to", "count", "follow", "level", "cursor",
 ];
 
 /// Arguments of `read`.
@@ -38,9 +42,19 @@ const OF_SHARD: [&str; 8] = [
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: Nodes,
-    /// The shard.
-    #[arg(long, default_value_t = 0, value_parser = whole(0, u16::MAX))]
-    shard: u16,
+    /// The stream; default: `default`. Without --shard, all its shards are read.
+    #[arg(long, value_name = "NAME", value_parser = super::stream::name)]
+    stream: Option<String>,
+    /// The shard; default: 0, unless --stream, --all or --group is given.
+    #[arg(long, value_parser = whole(0, u16::MAX))]
+    shard: Option<u16>,
+    /// Read all shards, in turns. Order holds within each shard.
+    #[arg(long, conflicts_with = "shard")]
+    all: bool,
+    /// Divide all shards with the other readers of this group, and commit as with --cursor.
+    #[arg(long, value_name = "NAME", value_parser = cursor::name)]
+    #[arg(conflicts_with_all = ["shard", "cursor"])]
+    group: Option<String>,
     /// In a mesh, the id of the node at which the records were appended; default: the node being
     /// read. Not needed in a set, which has only one log per shard.
     #[arg(long, value_parser = whole(0, u32::MAX))]
@@ -86,6 +100,38 @@ pub(super) struct Arguments {
     /// times out.
     #[arg(long, default_value_t = 10_000, value_parser = milliseconds(1, MS_MOST))]
     timeout_ms: u64,
+}
+
+impl Arguments {
+    fn reads_all(&self) -> bool {
+        self.shard.is_none() && (self.all || self.stream.is_some() || self.group.is_some())
+    }
+
+    fn shard(&self) -> u16 {
+        self.shard.unwrap_or(0)
+    }
+
+    fn stream(&self) -> &str {
+        self.stream.as_deref().unwrap_or(DEFAULT)
+    }
+
+    /// The stream and its shards, without other settings.
+    fn place(&self) -> ReaderConfig {
+        let shards = if self.reads_all() {
+            ReaderConfig::all()
+        } else {
+            ReaderConfig::new(self.shard())
+        };
+        shards.stream(self.stream())
+    }
+
+    fn cursors(&self) -> CursorsConfig {
+        let patience = Duration::from_millis(self.timeout_ms);
+        let config = CursorsConfig::new()
+            .stream(self.stream())
+            .credentials(credentials());
+        config.timeout(patience).connect_timeout(patience)
+    }
 }
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
@@ -153,11 +199,21 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if arguments.follow {
         config = config.follow();
     }
+    if arguments.reads_all() {
+        return all::run(arguments, config);
+    }
     let mut reader = Reader::connect(nodes, &config)?;
     let cluster = reader.cluster();
     refuse_bad_range(arguments, cluster.leaders.len())?;
     refuse_unknown_origin(arguments, &cluster.origins)?;
-    super::star::diverged::warn_if_diverged(nodes, &cluster, arguments.shard, arguments.follow);
+    if arguments.stream() == DEFAULT {
+        super::star::diverged::warn_if_diverged(
+            nodes,
+            &cluster,
+            arguments.shard(),
+            arguments.follow,
+        );
+    }
     let (first, mut committed) = begin(arguments, &cluster, &mut reader)?;
     let first = match &arguments.cursor {
         Some(name) => {
@@ -199,15 +255,18 @@ fn refuse_before_taking(
     reader: &mut Reader,
 ) -> Result<(), Failure> {
     let patience = Duration::from_millis(arguments.timeout_ms);
-    let config = CursorsConfig::new()
-        .credentials(credentials())
-        .origin(origin);
-    let config = config.timeout(patience).connect_timeout(patience);
+    let config = arguments.cursors().origin(origin);
     let cursors = Cursors::connect(&arguments.nodes.addresses, &config)?;
-    let first = match cursors.get(arguments.shard, name) {
+    let first = match cursors.get(arguments.shard(), name) {
         Ok(it) if it.missed > 0 => {
             let offset = it.offset.0;
-            return Err(missed(name, arguments.shard, offset, offset + it.missed));
+            return Err(missed(
+                arguments,
+                name,
+                arguments.shard(),
+                offset,
+                offset + it.missed,
+            ));
         }
         Ok(cursor) => Some(cursor.offset.0),
         Err(error) if error.kind() != ErrorKind::NotFound => return Err(error.into()),
@@ -220,15 +279,20 @@ fn refuse_before_taking(
     if arguments.to.is_none() {
         return Ok(());
     }
-    let held = cursors.offsets(arguments.shard)?;
+    let held = cursors.offsets(arguments.shard())?;
     refuse_late_start(arguments, first.unwrap_or(held.end).max(held.start))
 }
 
-fn missed(name: &str, shard: u16, offset: u64, start: u64) -> Failure {
+fn missed(arguments: &Arguments, name: &str, shard: u16, offset: u64, start: u64) -> Failure {
+    let stream = arguments
+        .stream
+        .as_ref()
+        .map(|it| format!(" --stream {it}"))
+        .unwrap_or_default();
     Failure::Failed(format!(
         "cursor {name} has missed {} records: it is at offset {offset}, and the log now starts at \
-         {start}; fix: to go on without them, run `millrace cursor set {name} --shard {shard} \
-         --from start`",
+         {start}; fix: to go on without them, run `millrace cursor set {name}{stream} --shard \
+         {shard} --from start`",
         start - offset
     ))
 }
@@ -236,11 +300,12 @@ fn missed(name: &str, shard: u16, offset: u64, start: u64) -> Failure {
 /// Which log to read, where, and at which level.
 fn config(arguments: &Arguments) -> ReaderConfig {
     let patience = Duration::from_millis(arguments.timeout_ms);
-    let mut config = ReaderConfig::new(arguments.shard)
+    let mut config = arguments
+        .place()
         .credentials(credentials())
         .timeout(patience)
         .connect_timeout(patience);
-    if arguments.nodes.addresses.len() == 1 {
+    if arguments.nodes.addresses.len() == 1 && !arguments.reads_all() {
         config = config.at_seed_or_leader();
     }
     if let Some(origin) = arguments.origin {
@@ -261,7 +326,7 @@ fn begin(
     cluster: &MetadataOk,
     reader: &mut Reader,
 ) -> Result<(u64, Committed), Failure> {
-    let (nodes, shard) = (arguments.nodes.addresses.clone(), arguments.shard);
+    let (nodes, shard) = (arguments.nodes.addresses.clone(), arguments.place());
     let patience = Duration::from_millis(arguments.timeout_ms);
     let may_be_behind = may_be_behind(arguments, cluster);
     let (first, committed) = match arguments.from {
@@ -295,7 +360,7 @@ fn may_be_behind(arguments: &Arguments, cluster: &MetadataOk) -> bool {
         None => cluster.default_read_level == ReadLevel::Committed.number(),
     };
     let in_set = cluster.origins.len() == 1;
-    let leader = cluster.leaders.get(usize::from(arguments.shard));
+    let leader = cluster.leaders.get(usize::from(arguments.shard()));
     let is_one_node = arguments.nodes.addresses.len() == 1;
     is_committed && in_set && is_one_node && leader != Some(&cluster.node)
 }
@@ -322,7 +387,7 @@ fn print_all(
         }
         let batch = next_batch(arguments, reader, committed, is_first)?;
         if std::mem::replace(&mut is_cut_off, reader.is_cut_off()) != is_cut_off {
-            tell_cut_off(arguments.shard, is_cut_off);
+            tell_cut_off(arguments.shard(), is_cut_off);
         }
         let batch = match batch {
             Some(batch) => batch,
@@ -375,7 +440,7 @@ fn next_batch(
                 if offset < start
                     && let Some(name) = &arguments.cursor =>
             {
-                return Err(missed(name, arguments.shard, offset, start));
+                return Err(missed(arguments, name, arguments.shard(), offset, start));
             }
             // A node reports no end offsets for an empty log.
             Ok(None) => (reader.ends().unwrap_or(EMPTY), None),
@@ -503,7 +568,7 @@ fn refuse_unknown_origin(arguments: &Arguments, known: &[OriginId]) -> Result<()
 
 /// Validates the shard against the cluster, and the range's bounds against each other.
 fn refuse_bad_range(arguments: &Arguments, shards: usize) -> Result<(), Failure> {
-    let (shard, from) = (arguments.shard, arguments.from.offset());
+    let (shard, from) = (arguments.shard(), arguments.from.offset());
     if usize::from(shard) >= shards {
         let text = format!("--shard {shard}: must be below {shards}; fix: choose another one");
         return Err(Failure::Input(text));

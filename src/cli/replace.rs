@@ -56,6 +56,13 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
              accepted by itself; elsewhere, use `millrace init --join HOST:PORT --node-id {node}`"
         )));
     }
+    for other in config.cluster.nodes.iter().filter(|it| it.id != node) {
+        if let Ok(found) = status(&other.address) {
+            found
+                .check_pool(config.cluster.stream_shards)
+                .map_err(Failure::Failed)?;
+        }
+    }
     if config.cluster.is_alone() {
         let text = "replace: a cluster of one node has no other node to copy from; fix: restore a \
                     backup; in a star, start a secondary empty and give its new address to \

@@ -54,20 +54,22 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if let Some(shard) = arguments.shard {
         let held =
             restore_shard(&backup, &config, shard, &peers(&config, &backup)?).map_err(failure)?;
-        print(&held, "restored")?;
+        print(&backup, &held, "restored")?;
         say(format_args!(
             "start the node; the shard gets a leader once most of its holders have it"
         ))?;
+        print_repair(&config)?;
         return Ok(ExitCode::SUCCESS);
     }
     check_founding(&config, &backup, arguments.new_cluster)?;
     for held in &restore(&backup, &config).map_err(failure)? {
-        print(held, "restored")?;
+        print(&backup, held, "restored")?;
     }
     if lacks.is_empty() {
         print_age(&backup)?;
     }
     print_next_steps(&config)?;
+    print_repair(&config)?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -111,6 +113,16 @@ fn check_founding(config: &Config, backup: &Backup, is_meant: bool) -> Result<()
              fix: if the old cluster is gone, pass --new-cluster, on this one node only; else \
              {one_shard}"
         )));
+    }
+    Ok(())
+}
+
+/// A backup copies one log after the other, so the table of streams may disagree with the logs.
+fn print_repair(config: &Config) -> Result<(), Failure> {
+    if config.cluster.stream_shards > 0 && !makes_secondary(config) {
+        say(format_args!(
+            "once the cluster runs, run `millrace stream repair`"
+        ))?;
     }
     Ok(())
 }

@@ -60,7 +60,7 @@ impl From<OrderError> for Failure {
     }
 }
 
-fn end_preview() -> Result<(), Failure> {
+pub(super) fn end_preview() -> Result<(), Failure> {
     Ok(say(format_args!(
         "nothing was changed: pass --yes to do it"
     ))?)

@@ -12,12 +12,13 @@ use millrace::security::rules::{HASH_PREFIX, Identity, Need, Rule, Rules, hash, 
 use millrace::transport::TOKEN_PREFIX;
 use millrace::transport::pem::{self, Unusable};
 use millrace::types::whole;
+use millrace::wire::streams::stream_name;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use toml_edit::{Array, DocumentMut, Item, value};
+use toml_edit::{Array, DocumentMut, Item, Value, value};
 
 /// How much of a hash `token list` shows.
 const SHOWN_DIGITS: usize = 8;
@@ -54,14 +55,14 @@ struct New {
     name: String,
     #[command(flatten)]
     access: AccessFile,
-    /// May append: to all shards, or to those listed, as in --append=0,1.
+    /// May append: everywhere, or to the listed streams and shards, as in --append=orders,0,1.
     #[arg(long, value_name = "SHARDS", num_args = 0..=1, value_delimiter = ',')]
-    #[arg(value_parser = whole(0, MAX_SHARDS as u16 - 1))]
-    append: Option<Vec<u16>>,
-    /// May read: all shards, or those listed.
+    #[arg(value_parser = shard_or_stream)]
+    append: Option<Vec<Value>>,
+    /// May read: everything, or the listed streams and shards.
     #[arg(long, value_name = "SHARDS", num_args = 0..=1, value_delimiter = ',')]
-    #[arg(value_parser = whole(0, MAX_SHARDS as u16 - 1))]
-    read: Option<Vec<u16>>,
+    #[arg(value_parser = shard_or_stream)]
+    read: Option<Vec<Value>>,
     /// May open, commit, set and delete cursors on shards that it may read: all, or those named.
     #[arg(long, value_name = "NAMES", num_args = 0..=1, value_delimiter = ',')]
     #[arg(value_parser = super::cursor::name)]
@@ -219,9 +220,9 @@ fn add_to(document: &mut DocumentMut, new: &New, token: &str) -> Result<String, 
     let rule = document.entry(&new.name).or_insert_with(toml_edit::table);
     let tokens = rule["tokens"].or_insert(value(Array::new())).as_array_mut();
     tokens.expect("checked above").push(hash(token.as_bytes()));
-    let shards = |listed: &Vec<u16>| match listed.len() {
+    let shards = |listed: &Vec<Value>| match listed.len() {
         0 => value(true),
-        _ => value(listed.iter().copied().map(i64::from).collect::<Array>()),
+        _ => value(listed.iter().cloned().collect::<Array>()),
     };
     let names = |listed: &Vec<String>| match listed.len() {
         0 => value(true),
@@ -268,13 +269,26 @@ fn replace(path: &Path, text: &str) -> io::Result<()> {
     })
 }
 
+/// The name of a stream, or a shard of `default`, as the access file has it.
+fn shard_or_stream(text: &str) -> Result<Value, String> {
+    if stream_name(text).is_some() {
+        return Ok(text.into());
+    }
+    let shard = whole(0, MAX_SHARDS as u16 - 1)(text);
+    shard
+        .map(|it| i64::from(it).into())
+        .map_err(|rule| format!("{rule}, or a stream's name"))
+}
+
 /// Such as `append=0,1 read`.
 fn rights_of(rule: &Rule) -> String {
     let mut rights: Vec<String> = Vec::new();
     for right in rule.rights() {
         let one = match right {
             Need::Append(Some(shard)) | Need::Read(Some(shard)) => shard.to_string(),
-            Need::Cursor(Some(name)) => name.to_string(),
+            Need::Cursor(Some(name)) | Need::AppendTo(name) | Need::ReadFrom(name) => {
+                name.to_string()
+            }
             _ => {
                 rights.push(right.name().to_owned());
                 continue;

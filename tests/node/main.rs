@@ -41,5 +41,6 @@ mod single;
 mod stalled;
 mod star;
 mod starts;
+mod streams;
 mod tls_records;
 mod verbatim;

@@ -101,6 +101,14 @@ fn records_as_gateway() {
 }
 
 #[test]
+fn damaged_tags_tables_positions_and_settings() {
+    for name in ["tag", "table", "positions", "settings"] {
+        let bytes = fs::read(corpus("gateway").join(format!("stream-{name}"))).unwrap();
+        play_damaged(&bytes, fuzz::gateway::play);
+    }
+}
+
+#[test]
 fn records_as_json() {
     play_all("json", fuzz::json::play);
 }

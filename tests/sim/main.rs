@@ -7,6 +7,7 @@
 //! | `star` | the operator who switches, promotes and restores, and directed runs of stars |
 //! | `crash` | every state that a crash can leave on the disk of one log |
 //! | `membership` | founding, joining and plans: the node lists alone, without logs |
+//! | `catalog` | the commands that create, delete and repair streams |
 //! | `placement` | where the shards of a resized cluster go |
 //! | `corpora` | the inputs that the fuzzer has found |
 //! | `mutants` | which test catches which deliberate fault |
@@ -24,6 +25,7 @@
 //! | `SEEDS=n` | the number of seeds of a swarm |
 //! | `LINES=n` | the length of a failing seed's trace |
 
+mod catalog;
 mod checks;
 #[cfg(feature = "node")]
 mod corpora;

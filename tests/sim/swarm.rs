@@ -46,6 +46,18 @@ fn swarm_with_cursors_and_conditions() {
     }
 }
 
+#[test]
+fn swarm_with_streams_and_groups() {
+    const WANTED: Wanted = Wanted {
+        has_pool: Some(true),
+        ..Wanted::ANY
+    };
+    let script = |seed, trace| seed::run(WANTED, seed, trace);
+    if let Some(sum) = swarm(script, "swarm_with_streams", 3, 60) {
+        assert_none(&sum.missing_among(&["streams", "groups", "moves", "promotions", "full_disk"]));
+    }
+}
+
 /// Sets of three to six nodes whose log moves again and again.
 #[test]
 fn swarm_of_resized_sets() {

@@ -92,7 +92,7 @@ fn one_of_two_nodes_is_replaced_under_its_id() {
 #[test]
 fn the_wiped_founder_of_a_star_waits() {
     let mut a = Machine::founder("");
-    let mut secondary = Cluster::new(1).shards(2);
+    let mut secondary = Cluster::new(1).shards(2).pool(64);
     (secondary.id, secondary.join) = (2, vec![a.address.clone()]);
     let secret = a.file("secret");
     secondary.set(&format!(

@@ -1,7 +1,7 @@
 //! Types the manual's commands for several machines, as an ordinary user.
 //!
 //! Each machine is a folder and a network namespace. The test only copies `join.token`, and makes
-//! the segments small.
+//! the segments and the pool small.
 
 use crate::support::{die_with_us, finish, succeeds, tail, wait_until};
 use loadgen::local::process::Process;
@@ -91,6 +91,10 @@ impl Room {
     fn enter(&mut self, machine: &str, line: &str) -> String {
         if line.contains("join.token") {
             succeeds(self.shell(machine, "cp ../a/join.token ."));
+        }
+        if line.contains(" init ") && !line.contains("--join") {
+            // Each log has its own connections, and a build for tests is slow at TLS handshakes.
+            return succeeds(self.shell(machine, &format!("{line} --set cluster.stream_shards=2")));
         }
         let Some(line) = line.strip_suffix(" &") else {
             return succeeds(self.shell(machine, line));

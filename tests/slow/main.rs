@@ -46,6 +46,7 @@ mod space;
 mod star;
 mod star_status;
 mod starts;
+mod streams;
 mod versions;
 mod zero_copy;
 

@@ -7,7 +7,7 @@ mod plans;
 mod redundancy;
 mod refusals;
 mod restores;
-mod rig;
+pub mod rig;
 mod star;
 
 use crate::support::{finish, succeeds, text, wait_until};

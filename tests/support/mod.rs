@@ -23,6 +23,7 @@ mod node;
 pub mod ports;
 pub mod relay;
 pub mod star;
+pub mod streams;
 mod wait;
 pub mod wire;
 

@@ -168,6 +168,10 @@ impl<'py> Settings<'_, 'py> {
         optional(name, self.get(name).as_ref())
     }
 
+    pub fn text(&self, name: &str) -> PyResult<Option<String>> {
+        self.get(name).map(|it| text(name, &it)).transpose()
+    }
+
     pub fn time_us(&self) -> PyResult<Option<u64>> {
         self.get("time_us")
             .as_ref()

@@ -29,6 +29,7 @@ impl Cursors {
             nodes: addresses(nodes)?,
             config: C::new()
                 .credentials(settings.credentials()?)
+                .with(settings.text("stream")?, C::stream)
                 .with(settings.number("origin")?, C::origin)
                 .with(settings.seconds("timeout")?, C::timeout)
                 .with(settings.seconds("connect_timeout")?, C::connect_timeout),

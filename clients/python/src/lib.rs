@@ -12,6 +12,7 @@ mod problem;
 mod process;
 mod producer;
 mod reader;
+mod streams;
 mod times;
 mod values;
 mod watch;
@@ -26,6 +27,7 @@ mod _native {
         ledger::Outcome,
         producer::{Draft, Producer},
         reader::Reader,
+        streams::Streams,
         values::{Ack, Cursor, Record},
         watch::Watch,
     };

@@ -70,12 +70,12 @@ impl Problem {
         if let Some(log_end) = error.log_end() {
             exception.setattr("log_end", log_end)?;
         }
-        match error {
-            Error::Failed(Failure::OutOfRange { start, end, .. }) => {
+        match error.failure() {
+            Some(Failure::OutOfRange { start, end, .. }) => {
                 exception.setattr("start", start)?;
                 exception.setattr("end", end)?;
             }
-            Error::Failed(Failure::Truncated { last_common }) => {
+            Some(Failure::Truncated { last_common }) => {
                 exception.setattr("offset", last_common)?;
             }
             _ => {}
@@ -101,6 +101,7 @@ pub fn class_of(kind: ErrorKind) -> &'static str {
         ErrorKind::Unsupported => "Unsupported",
         ErrorKind::WrongOffset => "WrongOffset",
         ErrorKind::CursorTaken => "CursorTaken",
+        ErrorKind::AlreadyExists => "AlreadyExists",
         _ => "Failed",
     }
 }

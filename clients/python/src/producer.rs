@@ -333,6 +333,7 @@ fn config(settings: &Settings<'_, '_>) -> PyResult<ProducerConfig> {
     ];
     let mut config = C::new()
         .credentials(settings.credentials()?)
+        .with(settings.text("stream")?, C::stream)
         .with(settings.choice("level", &levels)?, C::level)
         .with(settings.choice("codec", &codecs)?, C::codec)
         .with(settings.seconds("linger")?, C::linger)

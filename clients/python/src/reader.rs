@@ -3,7 +3,7 @@
 //! `fetch` only fills an inbox, and `__next__` takes a record out without waiting. So a cancelled
 //! read loses no record. The inbox notes the last record taken, and `commit` goes no further.
 
-use crate::arguments::{Any, Settings, With, addresses, number, optional, text};
+use crate::arguments::{Any, Settings, With, addresses, number, optional};
 use crate::call::{Step, spawn, start};
 use crate::problem::{Problem, invalid};
 use crate::process::{Local, Stage, lock};
@@ -42,6 +42,7 @@ impl Inbox {
 }
 
 struct Shared {
+    reads_all: bool,
     stage: Mutex<Stage<millrace::Reader>>,
     inbox: std::sync::Mutex<Inbox>,
     /// Admits one fetch at a time.
@@ -69,7 +70,12 @@ impl Shared {
         let _fetching = self.fetching.lock().await;
         while lock(&self.inbox).batch.is_none() {
             let mut stage = self.stage.lock().await;
-            let mut next = pin!(stage.client()?.next_batch());
+            let reader = stage.client()?;
+            if self.reads_all {
+                // The position belongs to the last batch, and the next one may be of another shard.
+                reader.set_returned(lock(&self.inbox).position.take());
+            }
+            let mut next = pin!(reader.next_batch());
             let mut interrupt = pin!(self.interrupt.notified());
             let next = poll_fn(|context| match next.as_mut().poll(context) {
                 Poll::Ready(next) => Poll::Ready(Some(next)),
@@ -89,7 +95,8 @@ impl Shared {
 pub struct Reader {
     nodes: Vec<String>,
     config: ReaderConfig,
-    shard: u16,
+    /// None for all shards.
+    shard: Option<u16>,
     has_cursor: bool,
     shared: Local<Arc<Shared>>,
 }
@@ -100,16 +107,17 @@ impl Reader {
     #[pyo3(signature = (nodes, shard, **settings))]
     fn new(
         nodes: &Any<'_>,
-        shard: &Any<'_>,
+        shard: Option<&Any<'_>>,
         settings: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Reader> {
-        let (shard, settings) = (number("shard", shard)?, Settings(settings));
+        let (shard, settings) = (optional("shard", shard)?, Settings(settings));
         Ok(Reader {
             nodes: addresses(nodes)?,
             config: config(shard, &settings)?,
             shard,
-            has_cursor: settings.get("cursor").is_some(),
+            has_cursor: settings.get("cursor").or(settings.get("group")).is_some(),
             shared: Local::new(Arc::new(Shared {
+                reads_all: shard.is_none(),
                 stage: Mutex::new(Stage::New),
                 inbox: Default::default(),
                 fetching: Mutex::new(()),
@@ -127,7 +135,7 @@ impl Reader {
                 let reader = millrace::Reader::connect(nodes, &config).await?;
                 let shards = reader.cluster().leaders.len();
                 // The first read would wait for this shard's leader until its timeout.
-                if usize::from(shard) >= shards {
+                if let Some(shard) = shard.filter(|it| usize::from(*it) >= shards) {
                     return Err(Failure::NoSuchShard { shard, shards }.into());
                 }
                 lock(&shared.inbox).position = reader.position();
@@ -172,7 +180,7 @@ impl Reader {
 
     fn position(&self) -> PyResult<Option<u64>> {
         let position = lock(&self.shared.get()?.inbox).position;
-        Ok(position.map(|(offset, _)| offset.0))
+        Ok(self.shard.and(position).map(|(offset, _)| offset.0))
     }
 
     fn commit(&self, py: Python<'_>, record: Option<&Record>) -> Step {
@@ -181,10 +189,21 @@ impl Reader {
             return Err(invalid("commit", "the reader has no cursor", fix).into());
         }
         let shared = self.shared()?;
+        let Some(shard) = self.shard else {
+            if record.is_some() {
+                let rule = "a reader of all shards commits all that it has returned";
+                return Err(invalid("commit", rule, "pass no record").into());
+            }
+            return start(py, async move {
+                let mut stage = shared.borrow().await;
+                let reader = stage.client()?;
+                reader.set_returned(lock(&shared.inbox).position);
+                Ok(reader.commit().await?)
+            });
+        };
         let mut position = lock(&shared.inbox).position;
         if let Some(record) = record {
-            if record.shard != self.shard || position.is_none_or(|(end, _)| record.offset >= end.0)
-            {
+            if record.shard != shard || position.is_none_or(|(end, _)| record.offset >= end.0) {
                 let rule = "the reader has not returned this record";
                 return Err(invalid("commit", rule, "pass one of its own records").into());
             }
@@ -201,6 +220,10 @@ impl Reader {
     }
 
     fn seek(&self, py: Python<'_>, offset: Option<&Any<'_>>, time_us: Option<&Any<'_>>) -> Step {
+        if self.shard.is_none() {
+            let fix = "use a reader of one shard, or Cursors.set";
+            return Err(invalid("seek", "each shard has its own offsets", fix).into());
+        }
         let time_us = time_us.map(times::of_start).transpose()?;
         let to = start_of(optional("offset", offset)?, time_us)?;
         let shared = self.shared()?;
@@ -217,7 +240,11 @@ impl Reader {
             return Ok(py.None());
         };
         start(py, async move {
-            *shared.borrow().await = Stage::Closed;
+            let mut stage = shared.borrow().await;
+            if let Ok(reader) = stage.client() {
+                reader.leave().await;
+            }
+            *stage = Stage::Closed;
             lock(&shared.inbox).batch = None;
             Ok(())
         })
@@ -256,7 +283,7 @@ fn start_of(offset: Option<u64>, time_us: Option<u64>) -> Result<Start, Problem>
     }
 }
 
-fn config(shard: u16, settings: &Settings<'_, '_>) -> PyResult<ReaderConfig> {
+fn config(shard: Option<u16>, settings: &Settings<'_, '_>) -> PyResult<ReaderConfig> {
     use ReaderConfig as C;
     type Setter = fn(C) -> C;
     let levels: [(_, Setter); 3] = [
@@ -264,10 +291,15 @@ fn config(shard: u16, settings: &Settings<'_, '_>) -> PyResult<ReaderConfig> {
         ("confirmed", C::confirmed),
         ("local", |config| config.level(ReadLevel::Local)),
     ];
-    let cursor = settings.get("cursor").map(|name| text("cursor", &name));
-    let mut config = C::new(shard)
+    if settings.get("cursor").and(settings.get("group")).is_some() {
+        return Err(invalid("group", "cursor is set too", "pass only one").into());
+    }
+    let mut config = shard
+        .map_or_else(C::all, C::new)
         .credentials(settings.credentials()?)
-        .with(cursor.transpose()?, C::cursor)
+        .with(settings.text("stream")?, C::stream)
+        .with(settings.text("cursor")?, C::cursor)
+        .with(settings.text("group")?, C::group)
         .with(settings.choice("level", &levels)?, |config, set| {
             set(config)
         })

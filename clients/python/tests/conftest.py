@@ -98,7 +98,7 @@ class Node:
 
 @pytest.fixture(scope="session")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    admin = (f"node.admin={free_address()}", "node.admin_control=true")
+    admin = (f"node.admin={free_address()}", "node.admin_control=true", "cluster.stream_shards=16")
     folder = tmp_path_factory.mktemp("node")
     with contextlib.closing(Node(folder, f"cluster.shards={SHARDS}", *admin)) as node:
         node.retry("finalize", "--yes")
@@ -153,7 +153,7 @@ class Driven:
 
 @pytest.fixture(params=["blocking", "asyncio"])
 def api(request: pytest.FixtureRequest) -> Iterator[Any]:
-    """Has `Producer`, `Reader` and `Cursors` of one interface."""
+    """Has `Producer`, `Reader`, `Cursors` and `Streams` of one interface."""
     if request.param == "blocking":
         yield millrace
         return

@@ -16,10 +16,11 @@
 mod outbox;
 pub(super) mod pauses;
 pub(super) mod routes;
+pub(super) mod scope;
 pub(super) mod scouts;
 mod twins;
 
-use super::event::{Action, Failure};
+use super::event::{Action, Event, Failure};
 use bytes::Bytes;
 use millrace_wire::body::{Body, Error, Metadata, MetadataOk, PROTOCOL, Progress, Star};
 use millrace_wire::capability::{Capabilities, Capability};
@@ -120,6 +121,8 @@ pub(super) struct Hub {
     pub(super) routes: Routes,
     pub(super) fatal: Option<Failure>,
     pub(super) problem: String,
+    /// How many shards the stream `default` has, whatever the scope.
+    pub(super) default_shards: usize,
     /// The opt-in capabilities in the latest metadata of the session's cluster.
     switched_on: Capabilities,
     seeds: Vec<String>,
@@ -148,6 +151,7 @@ impl Hub {
             routes: Routes::default(),
             fatal: None,
             problem: String::new(),
+            default_shards: 0,
             switched_on: Capabilities::NONE,
             seeds,
             entrances: Vec::new(),
@@ -449,7 +453,8 @@ impl Hub {
         if payload.len() >= LARGE_BYTES {
             self.ask_for_progress(connection);
         }
-        let correlation = self.send(now, connection, body, log, payload);
+        let shard = self.routes.scope.log_of(log.shard);
+        let correlation = self.send(now, connection, body, LogId { shard, ..log }, payload);
         let node = self.links[&connection].node;
         let asked = Asked {
             connection,
@@ -528,15 +533,41 @@ impl Hub {
         self.lost(now, connection, why)
     }
 
+    /// Takes in any event. Call [`Hub::tick`] afterwards.
+    pub(super) fn handle(&mut self, now: Time, event: Event) -> News {
+        match event {
+            Event::Connected(connection) => {
+                self.connected(now, connection);
+                News::None
+            }
+            Event::Lost(connection, why) => News::Lost(self.lost(now, connection, &why)),
+            Event::Frame {
+                connection,
+                correlation,
+                body,
+                payload,
+            } => self.frame(now, connection, correlation, body, payload),
+            Event::Tick => News::None,
+        }
+    }
+
     /// Takes in a frame.
     pub(super) fn frame(
         &mut self,
         now: Time,
         connection: ConnectionId,
         correlation: u64,
-        body: Body,
+        mut body: Body,
         payload: Bytes,
     ) -> News {
+        if let Body::MetadataOk(known) = &mut body {
+            if self.routes.cluster().is_none() {
+                self.default_shards = known.leaders.len();
+            }
+            self.routes
+                .scope
+                .show(known, &payload, self.routes.shards());
+        }
         let Some(link) = self.links.get_mut(&connection) else {
             return self.scout_frame(now, connection, body, &payload);
         };
@@ -617,7 +648,7 @@ impl Hub {
         while let Some(old) = self.links.keys().next().copied() {
             lost.extend(self.close(now, old, ""));
         }
-        self.routes = Routes::default();
+        self.routes.scope = std::mem::take(&mut self.routes).scope;
         self.twins = Twins::default();
         self.entrances = self.scouts.addresses(known.cluster);
         self.refreshes = 0;
@@ -678,6 +709,9 @@ impl Hub {
         link.node = Some(known.node);
         self.failed.remove(&link.address);
         if opened {
+            if let Some(frame) = self.routes.scope.frame() {
+                self.out.ask(connection, frame);
+            }
             self.forgive(known.node);
         }
         // Keep refreshing while a connection is slow to open: another node may become the leader

@@ -1,7 +1,8 @@
 //! The client: producers and readers as pure state machines, and a driver that does their I/O.
 //!
 //! A [`Session`] takes events and returns actions. [`Producing`] appends; its retries are
-//! deduplicated, so a record is in the log once or not at all. [`Reading`] reads one shard.
+//! deduplicated, so a record is in the log once or not at all. [`Reading`] reads one shard, and
+//! [`ReadingAll`] several.
 //! [`merge`] combines the logs of several writing nodes into one application state.
 //!
 //! Applications use the [`driver`], which the crate `millrace` exports. To follow a record, read
@@ -25,12 +26,16 @@ pub mod codec;
 )]
 pub mod driver;
 mod event;
+#[doc(hidden)]
+pub mod group;
 mod hub;
 pub mod merge;
 mod packer;
 mod producing;
 mod reading;
 mod requests;
+#[doc(hidden)]
+pub mod streams;
 #[doc(hidden)]
 pub mod time;
 #[cfg(feature = "driver")]
@@ -45,11 +50,13 @@ pub mod transport;
 pub use codec::Codec;
 pub use event::{Action, Event, Failure, Session};
 pub use hub::routes::{Refusal, Route, Routes};
+pub use hub::scope::Scope;
 pub use producing::batching::shard_of_key;
 pub use producing::bulk::Bulk;
 pub use producing::lane::Done;
 pub use producing::records::{NewRecord, RecordRef};
 pub use producing::{ProducerOptions, Producing};
+pub use reading::all::{ReadingAll, Taken};
 pub use reading::records::RecordBatch;
 pub use reading::{At, Ends, Next, ReaderOptions, Reading, Start};
 pub use requests::{Replied, Requests};

@@ -20,6 +20,7 @@ mod tests;
 
 use super::codec::{Codec, Packer};
 use super::event::{Action, Event, Failure, Session};
+use super::hub::scope::Scope;
 use super::hub::scouts::Moves;
 use super::hub::{Answer, Hub, News};
 use batching::{Limits, Most, Open, What};
@@ -150,6 +151,12 @@ pub struct Producing<T> {
 }
 
 impl<T> Producing<T> {
+    /// Works on these logs instead of the configured shards.
+    pub fn within(mut self, scope: Scope) -> Self {
+        self.hub.routes.scope = scope;
+        self
+    }
+
     /// Creates a session that finds the cluster through any of `seeds`, each `host:port`. Panics if
     /// `seeds` is empty or the producer id is 0.
     pub fn new(seeds: Vec<String>, options: ProducerOptions) -> Producing<T> {

@@ -8,10 +8,11 @@
 use super::event::{Action, Event, Failure, Session};
 use super::hub::pauses::pause_us;
 use super::hub::routes::Refusal;
+use super::hub::scope::Scope;
 use super::hub::scouts::Moves;
 use super::hub::{Answer, Hub, News};
 use bytes::Bytes;
-use millrace_wire::body::{Body, CursorIf, MetadataOk};
+use millrace_wire::body::{AppendIf, Body, Claim, Cursor, CursorIf, MetadataOk, Tag};
 use millrace_wire::code::{Code, Retry};
 use millrace_wire::cursors::{Operation, Stamp};
 use millrace_wire::types::{NodeId, OriginId, ShardId, Time};
@@ -36,6 +37,7 @@ struct Open<T> {
     token: T,
     shard: ShardId,
     body: Body,
+    payload: Bytes,
     /// None if the request needs no stamp, or the leader is too old to know them.
     stamp: Option<Stamp>,
     deadline: Time,
@@ -84,8 +86,39 @@ impl<T> Requests<T> {
         }
     }
 
+    /// Works on these logs instead of the configured shards.
+    pub fn within(mut self, scope: Scope) -> Self {
+        self.hub.routes.scope = scope;
+        self
+    }
+
+    /// A session that stays in a secondary cluster, as a reader does. It can only read.
+    pub fn for_reads(seeds: Vec<String>, timeout_us: u64) -> Requests<T> {
+        Requests {
+            hub: Hub::new(seeds, Moves::WhenGone),
+            ..Requests::new(Vec::new(), None, timeout_us)
+        }
+    }
+
+    /// How many shards the stream `default` has, whatever the scope.
+    pub fn default_shards(&self) -> usize {
+        self.hub.default_shards
+    }
+
     /// Queues a request. Call it only when the cluster is known.
     pub fn push(&mut self, now: Time, shard: ShardId, body: Body, token: T) -> Result<(), Failure> {
+        self.push_with(now, shard, body, Bytes::new(), token)
+    }
+
+    /// As [`Requests::push`], for a request with a payload.
+    pub fn push_with(
+        &mut self,
+        now: Time,
+        shard: ShardId,
+        body: Body,
+        payload: Bytes,
+        token: T,
+    ) -> Result<(), Failure> {
         let shards = self.hub.routes.shards();
         if usize::from(shard.0) >= shards {
             let shard = shard.0;
@@ -96,6 +129,7 @@ impl<T> Requests<T> {
             shard,
             stamp: needs_stamp(&body).then_some(Stamp::NONE),
             body,
+            payload,
             deadline: now.plus_us(self.timeout_us),
             retry_at: now,
             tries: 0,
@@ -123,6 +157,10 @@ impl<T> Requests<T> {
     }
 
     fn answered(&mut self, place: usize, body: Body, payload: Bytes) {
+        let body = match body {
+            Body::StreamReadOk(ok) => ok.answer.into(),
+            body => body,
+        };
         self.end(place, Ok(body));
         self.replied.back_mut().expect("it has ended").payload = payload;
     }
@@ -181,15 +219,22 @@ impl<T> Requests<T> {
             _ => self.hub.leader(now, shard),
         };
         let open = &mut self.open[place];
-        if let Body::Cursor(body) = &mut open.body {
+        if let Body::Cursor(Cursor { timeout_ms, .. })
+        | Body::Claim(Claim {
+            request: Cursor { timeout_ms, .. },
+            ..
+        })
+        | Body::Tag(Tag { timeout_ms, .. })
+        | Body::AppendIf(AppendIf { timeout_ms, .. }) = &mut open.body
+        {
             let left_ms = open.deadline.since_us(now) / 1000;
-            body.timeout_ms = u32::try_from(left_ms).unwrap_or(u32::MAX).max(1);
+            *timeout_ms = u32::try_from(left_ms).unwrap_or(u32::MAX).max(1);
         }
         let body = match (open.body.clone(), open.stamp) {
             (Body::Cursor(request), Some(stamp)) => CursorIf { stamp, request }.into(),
             (body, _) => body,
         };
-        let ask = |to| self.hub.ask(now, to, log, body, Bytes::new());
+        let ask = |to| self.hub.ask(now, to, log, body, open.payload.clone());
         open.sent = connection.map(ask);
     }
 
@@ -221,24 +266,14 @@ impl<T> Requests<T> {
 impl<T> Session for Requests<T> {
     fn handle(&mut self, now: Time, event: Event) {
         let mut lost = Vec::new();
-        match event {
-            Event::Connected(connection) => self.hub.connected(now, connection),
-            Event::Lost(connection, why) => lost = self.hub.lost(now, connection, &why),
-            Event::Frame {
-                connection,
-                correlation,
-                body,
-                payload,
-            } => match self.hub.frame(now, connection, correlation, body, payload) {
-                News::None => {}
-                News::Lost(numbers) => lost = numbers,
-                News::Answer(number, answer) => match (self.place_of(number), answer) {
-                    (None, _) => {}
-                    (Some(place), Answer::Ok(body, payload)) => self.answered(place, body, payload),
-                    (Some(place), Answer::Refused(refusal)) => self.refused(now, place, &refusal),
-                },
+        match self.hub.handle(now, event) {
+            News::None => {}
+            News::Lost(numbers) => lost = numbers,
+            News::Answer(number, answer) => match (self.place_of(number), answer) {
+                (None, _) => {}
+                (Some(place), Answer::Ok(body, payload)) => self.answered(place, body, payload),
+                (Some(place), Answer::Refused(refusal)) => self.refused(now, place, &refusal),
             },
-            Event::Tick => {}
         }
         lost.extend(self.hub.tick(now));
         for number in lost {

@@ -12,7 +12,6 @@
 )]
 
 pub mod buffers;
-pub mod faults;
 pub mod link;
 pub mod membership;
 pub mod placement;
@@ -20,3 +19,5 @@ pub mod replica;
 pub mod shard;
 pub mod star;
 pub mod wal;
+
+pub use millrace_wire::faults;

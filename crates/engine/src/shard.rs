@@ -17,6 +17,7 @@ mod context;
 mod cursors;
 mod disk;
 pub mod event;
+mod groups;
 mod held;
 mod loading;
 mod picking;
@@ -29,6 +30,7 @@ mod saves;
 mod sending;
 mod stamps;
 pub mod status;
+mod users;
 mod view;
 
 use crate::buffers::Buffers;
@@ -47,6 +49,7 @@ pub use config::{LinkConfig, LogSettings};
 use context::{Context, error_of};
 use disk::DiskWatch;
 pub use event::{Action, CursorOrder, Event, Notice, Part, Request};
+use groups::Groups;
 use held::Held;
 use loading::Purpose;
 use millrace_wire::body::{Body, FindOk, ReplicaHistory};
@@ -94,10 +97,10 @@ impl ReplicatedLog {
         (config.wal.node, config.wal.is_resized) = (config.node, config.cluster_nodes.is_some());
         ReplicatedLog {
             reads: Reads::new(config.wal.answer_bytes),
+            trimming: Trimming::new(&config.wal),
             cx: Context::new(config, &files, now),
             appends: Appends::default(),
             repair: Repair::default(),
-            trimming: Trimming::default(),
             disk: DiskWatch::default(),
             saves: Saves::default(),
             receiving: Receiving::default(),
@@ -124,14 +127,16 @@ impl ReplicatedLog {
     }
 
     /// Handles one event. [`ReplicatedLog::poll_action`] returns the actions that result.
-    pub fn handle(&mut self, now: Time, event: Event, buffers: &mut dyn Buffers) {
+    pub fn handle(&mut self, now: Time, mut event: Event, buffers: &mut dyn Buffers) {
         self.cx.replica.advance_time(now);
         self.cx.log.advance_time(now);
         self.cx.star.advance_time(now);
         if matches!(event, Event::Promote { .. } | Event::Stop) {
             held::write_all(&mut self.cx, now, true, buffers);
         }
-        self.dispatch(now, event, buffers);
+        if self.cx.users.is_empty() || self.admits(&mut event) {
+            self.dispatch(now, event, buffers);
+        }
         self.disk.check(&mut self.cx, now);
         self.continue_stop(now, buffers);
     }
@@ -296,6 +301,8 @@ impl ReplicatedLog {
             },
             granted: replica.granted(),
             cursors: held::applied(&self.cx, log.cursors().sealed()),
+            tag: log.tag().copied(),
+            workers: self.cx.groups.sizes(now),
             size: Size {
                 record_bytes: log.record_bytes(),
                 bookkeeping_bytes: log.bookkeeping_bytes(),
@@ -308,12 +315,29 @@ impl ReplicatedLog {
         }
     }
 
+    /// Translates the request of a stream's client. If the log is not that stream, refuses it.
+    fn admits(&mut self, event: &mut Event) -> bool {
+        let Some(request) = event.request() else {
+            return true;
+        };
+        let Err((code, details)) = users::admit(&mut self.cx, request.connection, event) else {
+            return true;
+        };
+        self.cx.refuse(request, code, details);
+        if let Event::Append { buffer, .. } = event {
+            self.cx.release(*buffer);
+        }
+        false
+    }
+
     fn dispatch(&mut self, now: Time, event: Event, buffers: &mut dyn Buffers) {
         let cx = &mut self.cx;
         let view = View(&cx.log);
         match event {
             Event::Append { .. } => self.appends.on_append(cx, now, &event, buffers),
             Event::Cursor(order) => self.appends.on_cursor(cx, now, order, buffers),
+            Event::Tag(request, tag) => self.appends.on_tag(cx, now, request, tag, buffers),
+            Event::Use(connection, key) => cx.users.add(connection, *key),
             Event::Read { .. } => self.reads.on_read(cx, now, &event, buffers),
             Event::ConfirmedRead { .. } => reads::on_confirmed_read(cx, now, &event),
             Event::Find { request, timestamp } => self.reads.on_find(cx, request, timestamp),
@@ -340,7 +364,7 @@ impl ReplicatedLog {
                 dialed,
             } => cx.star.peer_up(peer, connection, dialed, &mut cx.replica),
             Event::StarDialFailed { peer, why } => cx.star.dial_failed(peer, why),
-            Event::NodeView(view) => cx.star.set_node_view(view),
+            Event::NodeView(view) => cx.star.set_node_view(view, &View(&cx.log)),
             Event::DialFailed { peer, why } => cx.replica.dial_failed(now, peer, why),
             Event::PeerRefused { peer, why } => cx.replica.peer_refused(peer, why),
             Event::Frame {
@@ -354,19 +378,11 @@ impl ReplicatedLog {
                 cx.replica.payload_left(connection, bytes);
                 cx.star.payload_left(connection, bytes);
             }
-            Event::Timer => {
-                cx.log.on_time(now, buffers);
-                self.disk.on_time(cx, now);
-                cx.replica.on_time(now, &View(&cx.log));
-                self.appends.on_time(cx, now);
-                self.reads.on_time(cx, now);
-                self.reads.recheck_room();
-                cx.star.retry_loads();
-            }
+            Event::Timer => self.on_timer(now, buffers),
             Event::PauseLink { peer, pause } => cx.replica.pause_link(now, peer, pause, &view),
             Event::Promote { to } => _ = cx.replica.promote(now, to, &view),
             Event::ClusterNodes(nodes) => cx.set_cluster_nodes(nodes),
-            Event::TrimLimits(limits) => cx.set_trim_limits(limits),
+            Event::TrimLimits(limits) => self.trimming.set_limits(limits),
             Event::Move(target) => _ = cx.replica.move_to(target),
             Event::CatchUp { bytes_per_s } => cx.replica.set_catch_up(bytes_per_s),
             Event::Scrub { read } => {
@@ -380,11 +396,23 @@ impl ReplicatedLog {
         }
     }
 
+    fn on_timer(&mut self, now: Time, buffers: &mut dyn Buffers) {
+        let cx = &mut self.cx;
+        cx.log.on_time(now, buffers);
+        self.disk.on_time(cx, now);
+        cx.replica.on_time(now, &View(&cx.log));
+        self.appends.on_time(cx, now);
+        self.reads.on_time(cx, now);
+        self.reads.recheck_room();
+        cx.star.retry_loads();
+    }
+
     fn forget_client(&mut self, connection: ConnectionId) {
         self.appends.forget(&mut self.cx, connection);
         self.reads.forget(connection);
         self.cx.loads.forget(connection);
         self.cx.unconfirmed.forget(connection);
+        self.cx.users.forget(connection);
     }
 
     /// Passes outputs between the WAL and the replica until both are idle. Sealing happens here
@@ -420,6 +448,7 @@ impl ReplicatedLog {
     fn pump_star(&mut self, now: Time, buffers: &mut dyn Buffers) -> bool {
         let cx = &mut self.cx;
         cx.star.advance_time(now);
+        cx.star.set_light(cx.log.is_light());
         if let Some(topology) = cx.star.topology_to_append(&cx.replica, &View(&cx.log)) {
             cx.log
                 .append_topology(now, cx.replica.epoch(), topology, buffers);
@@ -499,6 +528,7 @@ impl ReplicatedLog {
             Output::AppendEpoch { epoch } => {
                 self.opening = Some(epoch);
                 (cx.held, cx.stamps) = Default::default();
+                cx.groups = Groups::new(now);
                 self.open_epoch(now, buffers);
             }
             Output::Truncate { from } => {
@@ -515,6 +545,7 @@ impl ReplicatedLog {
                 self.opening = None;
                 cx.log.discard_open();
                 cx.held = Held::default();
+                cx.groups = Groups::new(now);
                 self.appends.abandon();
                 let text = format!("lost the leadership of epoch {epoch}");
                 cx.notice(Message::EpochLost, text);

@@ -22,7 +22,7 @@ mod sources;
 mod standing;
 
 pub use addresses::Neighbour;
-pub use output::{Config, MirrorState, MirrorView, NodeView, Output, Peer, Status};
+pub use output::{Config, MirrorState, MirrorView, NodeView, Output, Peer, Seat, Status};
 
 use crate::faults::{Fault, active};
 use crate::link::{LinkView, Refused};
@@ -34,8 +34,11 @@ use feeds::Feeds;
 use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{Body, Fetch, ReplicaHistory, Replicate, Report, Watch};
 use millrace_wire::code::Code;
-use millrace_wire::limits::{STAR_PATIENCE_MS, STAR_START_MS, SWITCH_EPOCH_MAX, SWITCH_LAG_MS};
+use millrace_wire::limits::{
+    FREE_WATCH_MS, STAR_PATIENCE_MS, STAR_START_MS, SWITCH_EPOCH_MAX, SWITCH_LAG_MS, WATCH_MS,
+};
 use millrace_wire::message::Message;
+use millrace_wire::streams::LogKind;
 use millrace_wire::topology::{Cluster, Topology, Version};
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, OriginId, ShardId, Time};
 use mirror::Mirror;
@@ -48,6 +51,9 @@ use std::collections::{BTreeMap, BTreeSet};
 #[derive(Debug)]
 pub struct Star {
     config: Config,
+    kind: LogKind,
+    /// Whether the log takes next to no records, so that slow heartbeats will do.
+    is_light: bool,
     set: replica::Config,
     /// All nodes of this cluster, whichever of them hold the log.
     nodes: Vec<NodeId>,
@@ -81,8 +87,13 @@ pub struct Star {
 // Events.
 impl Star {
     /// The star of a log that is still being recovered.
-    pub fn new(config: Config, set: replica::Config) -> Star {
+    pub fn new(config: Config, kind: LogKind, mut set: replica::Config) -> Star {
+        if kind != LogKind::Default {
+            set.rpc_timeout_us = set.rpc_timeout_us.max(3 * FREE_WATCH_MS * 1000);
+        }
         Star {
+            kind,
+            is_light: false,
             standing: Standing::new(&config, None, Version(0)),
             mirror: Mirror::new(&set),
             nodes: set.voters.clone(),
@@ -120,6 +131,7 @@ impl Star {
         log: &dyn LogView,
     ) {
         self.standing = Standing::new(&self.config, known, joined);
+        self.borrow_role(log);
         self.running = true;
         self.settled_at = self.now;
         self.state_since = self.now;
@@ -144,8 +156,51 @@ impl Star {
     }
 
     /// Updates the star state that all logs of this node share.
-    pub fn set_node_view(&mut self, view: NodeView) {
+    pub fn set_node_view(&mut self, view: NodeView, log: &dyn LogView) {
         self.node = view;
+        if self.running && self.is_added() && self.node.first.is_some() {
+            self.borrow_role(log);
+            self.watch(log);
+        }
+    }
+
+    /// Says whether the log takes next to no records.
+    pub fn set_light(&mut self, is_light: bool) {
+        self.is_light = is_light;
+    }
+
+    /// Whether this log may be younger than its star.
+    fn is_added(&self) -> bool {
+        self.kind != LogKind::Default && self.standing.known().is_none()
+    }
+
+    fn borrow_role(&mut self, log: &dyn LogView) {
+        let until_told = self.config.has_topology.then_some(Seat::Mirror);
+        if self.is_added()
+            && let Some(seat) = self.node.first.or(until_told)
+        {
+            self.standing.borrow(seat, log);
+        }
+    }
+
+    /// Whether this mirror skips a gap, like a follower. Otherwise a delete during an outage would
+    /// stop it for good. A mirror that may have diverged keeps its records.
+    fn may_reset(&self, replica: &Replica, log: &dyn LogView) -> bool {
+        if self.kind != LogKind::Pool {
+            return false;
+        }
+        let is_on_branch = self.standing.is_on_branch(replica.high_watermark(), log);
+        let is_bare = log.end_offset_of(log.log_start()) == log.end_offset_of(log.log_end());
+        is_on_branch || is_bare || active(Fault::DivergedMirrorResets)
+    }
+
+    fn watch_every_us(&self) -> u64 {
+        let most_us = match self.config.lease_us {
+            _ if !self.is_light => 0,
+            0 => u64::MAX,
+            lease_us => lease_us / 4,
+        };
+        most_us.clamp(WATCH_MS * 1000, FREE_WATCH_MS * 1000)
     }
 
     /// A star connection is open.
@@ -284,9 +339,10 @@ impl Star {
         let mut result = Err(Code::WrongDirection);
         if self.is_intake(connection) && !replica.is_idle() {
             let keeps_records = !self.standing.is_on_branch(replica.high_watermark(), log);
+            let may_reset = self.may_reset(replica, log);
             let place = match self.standing.trimmed_fork(log) {
                 Some(at) => Place::Diverged(at),
-                None => Mirror::place(body, headers, keeps_records, replica, log),
+                None => Mirror::place(body, headers, keeps_records, may_reset, replica, log),
             };
             result = self
                 .mirror
@@ -390,8 +446,9 @@ impl Star {
             .known()
             .map(Topology::rank)
             .unwrap_or_default();
+        let (watch, every_us) = (Watch { version, epoch }, self.watch_every_us());
         self.sources
-            .advance(now, &Watch { version, epoch }, &self.set, &mut self.out);
+            .advance(now, &watch, every_us, &self.set, &mut self.out);
         if self.mirror.source().is_some_and(|it| !self.uses(it.1)) {
             self.mirror.stop();
         }
@@ -481,7 +538,12 @@ impl Star {
                 self.learn(logged, replica, log);
             }
         }
+        // A log that is younger than a forced promotion has nothing to level.
+        let is_younger = |newest: &Topology| {
+            self.is_added() && log.topology().is_none_or(|it| it.reign == newest.reign)
+        };
         if let Some(newest) = &self.node.newest
+            && !is_younger(newest)
             && newest.reign.is_forced()
             && newest.reign > self.standing.version()
         {
@@ -547,7 +609,10 @@ impl Star {
     fn watch(&mut self, log: &dyn LogView) {
         let mut peers = BTreeMap::new();
         let mut add = |cluster, node, address| peers.insert(Peer { cluster, node }, address);
-        let topology = self.standing.known().or(log.topology());
+        let mut topology = self.standing.known().or(log.topology());
+        if self.is_added() {
+            topology = self.node.newest.as_ref().or(topology);
+        }
         for cluster in others(topology, self.config.cluster) {
             for node in &cluster.nodes {
                 add(cluster.id, node.id, Some(node.address.clone()));
@@ -701,6 +766,7 @@ impl Star {
     fn choice<'a>(&'a self, replica: &'a Replica, log: &'a dyn LogView) -> Choice<'a> {
         Choice {
             cluster: self.config.cluster,
+            may_reset: self.may_reset(replica, log),
             standing: &self.standing,
             sources: &self.sources,
             mirror: &self.mirror,
@@ -931,6 +997,7 @@ impl Star {
         };
         let mirrors = self.is_mirror() && !replica.is_idle();
         Status {
+            seat: self.standing.seat(),
             topology: known.cloned(),
             held: held.unwrap_or_default(),
             holder: self.holder(replica),

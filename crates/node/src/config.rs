@@ -22,6 +22,7 @@ mod shared;
 mod source;
 mod star;
 
+use millrace_wire::streams::{LogKind, log_count};
 use millrace_wire::types::{LogId, NodeId, OriginId, ShardId};
 use std::fmt;
 use std::net::TcpListener;
@@ -107,6 +108,8 @@ pub struct Cluster {
     pub kind: Kind,
     /// Shards, fixed for the life of the cluster.
     pub shards: u16,
+    /// The logs of the pool, which streams use. They follow the shards and the catalog.
+    pub stream_shards: u16,
     /// Whether leaders are elected instead of fixed. Requires a set of at least three nodes.
     pub election: bool,
     /// Whether it can never be resized: a mesh, or a set with `cluster.election = false`.
@@ -419,10 +422,25 @@ impl Cluster {
         }
     }
 
-    /// Every log of the cluster: one for each shard and origin.
+    /// How many logs each origin has: the shards of `default`, the catalog and the pool.
+    pub fn log_count(&self) -> u16 {
+        log_count(self.shards, self.stream_shards)
+    }
+
+    /// What a log is for.
+    pub fn kind_of(&self, log: LogId) -> LogKind {
+        LogKind::of(log.shard.0, self.shards)
+    }
+
+    /// The logs of the stream `default`.
+    pub fn default_logs(&self) -> impl Iterator<Item = LogId> {
+        self.logs().filter(|it| it.shard.0 < self.shards)
+    }
+
+    /// Every log of the cluster.
     pub fn logs(&self) -> impl Iterator<Item = LogId> {
         let origins = self.origins();
-        (0..self.shards).map(ShardId).flat_map(move |shard| {
+        (0..self.log_count()).map(ShardId).flat_map(move |shard| {
             let logs = origins.clone().into_iter();
             logs.map(move |origin| LogId { origin, shard })
         })
@@ -430,7 +448,7 @@ impl Cluster {
 
     /// Whether the cluster has this log.
     pub fn has(&self, log: LogId) -> bool {
-        log.shard.0 < self.shards && self.origins().contains(&log.origin)
+        log.shard.0 < self.log_count() && self.origins().contains(&log.origin)
     }
 
     /// The address of a node of the cluster.

@@ -17,9 +17,11 @@ mod metrics;
 mod printer;
 pub mod query;
 mod read;
+pub mod read_all;
 mod readers;
 mod routes;
 mod shards;
+pub mod streams;
 mod upload;
 
 use crate::admin::listen::{self, Limits};
@@ -29,9 +31,9 @@ pub use error::HttpError;
 /// The released name of [`HttpError`].
 pub use error::HttpError as Refusal;
 use metrics::Metrics;
-use millrace_client::Codec;
 use millrace_client::driver::tokio::Producer;
 use millrace_client::driver::{Credentials, Cursors, CursorsConfig, ProducerConfig, ReaderConfig};
+use millrace_client::{Codec, Scope};
 use millrace_wire::limits;
 use millrace_wire::types::Level;
 use readers::Readers;
@@ -75,9 +77,11 @@ pub struct Settings {
 }
 
 /// What all requests share.
-struct Gateway {
+struct Shared {
+    streams: streams::Known,
+    /// Places for reads of all shards.
+    whole_reads: Arc<Semaphore>,
     settings: Settings,
-    clients: OnceCell<Clients>,
     /// The time and the result of the last health check.
     health: Mutex<Option<(Instant, Result<(), HttpError>)>>,
     bodies: Room,
@@ -88,6 +92,23 @@ struct Gateway {
     logged: std::sync::Mutex<BTreeMap<(&'static str, u16), Instant>>,
     stopping: watch::Receiver<bool>,
     metrics: Metrics,
+}
+
+/// The gateway as the requests for one stream see it.
+struct Gateway {
+    shared: Arc<Shared>,
+    scope: Scope,
+    /// Addresses by which its clients find the cluster.
+    seeds: Vec<String>,
+    clients: OnceCell<Clients>,
+}
+
+impl std::ops::Deref for Gateway {
+    type Target = Shared;
+
+    fn deref(&self) -> &Shared {
+        &self.shared
+    }
 }
 
 struct Clients {
@@ -111,10 +132,12 @@ pub fn serve(
 ) -> io::Result<()> {
     port.set_nonblocking(true)?;
     let (patience, threads) = (settings.timeout, settings.threads);
-    let gateway = Arc::new(Gateway {
+    let seeds = settings.nodes.clone();
+    let shared = Arc::new(Shared {
+        streams: Default::default(),
+        whole_reads: Arc::new(Semaphore::new(limits::GATEWAY_WHOLE_READS)),
         readers: Arc::new(Readers::new()),
         settings,
-        clients: OnceCell::new(),
         health: Mutex::default(),
         bodies: Room::new(limits::GATEWAY_ROOM_BYTES),
         answers: Room::new(limits::GATEWAY_ANSWERS_BYTES),
@@ -122,6 +145,12 @@ pub fn serve(
         logged: Default::default(),
         stopping,
         metrics: Metrics::new(),
+    });
+    let gateway = Arc::new(Gateway {
+        shared,
+        scope: Scope::Default,
+        seeds,
+        clients: OnceCell::new(),
     });
     let limits = Limits {
         connections: limits::GATEWAY_CONNECTIONS,
@@ -183,6 +212,7 @@ impl Gateway {
     async fn connect(&self) -> Result<Clients, HttpError> {
         let settings = &self.settings;
         let mut config = ProducerConfig::new()
+            .within(self.scope.clone())
             .credentials(settings.credentials.clone())
             .codec(settings.codec)
             // A request answers with its failures, and a client that has left wants no answer.
@@ -195,10 +225,10 @@ impl Gateway {
         if let Some(level) = settings.level {
             config = config.level(level);
         }
-        let producer = Producer::connect(&settings.nodes, &config).await?;
+        let producer = Producer::connect(&self.seeds, &config).await?;
         let cluster = producer.cluster();
         let config = self.cursors_config().origin(cluster.origin.0);
-        let cursors = Cursors::connect(&settings.nodes, &config).await?;
+        let cursors = Cursors::connect(&self.seeds, &config).await?;
         let shards = Shards::new(cursors.clone(), cluster.leaders.len(), settings.timeout);
         Ok(Clients {
             first_nodes: cluster.nodes.iter().map(|it| it.address.clone()).collect(),
@@ -214,7 +244,7 @@ impl Gateway {
     /// Where a new connection asks: at the given addresses, and then at the cluster's present
     /// nodes if those have changed.
     fn nodes(&self) -> Vec<String> {
-        let given = &self.settings.nodes;
+        let given = &self.seeds;
         let Some(Clients {
             producer,
             first_nodes,
@@ -233,13 +263,15 @@ impl Gateway {
 
     fn cursors_config(&self) -> CursorsConfig {
         CursorsConfig::new()
+            .within(self.scope.clone())
             .credentials(self.settings.credentials.clone())
             .timeout(self.settings.timeout)
             .connect_timeout(self.settings.timeout)
     }
 
-    fn reader_config(&self, clients: &Clients, shard: u16) -> ReaderConfig {
-        ReaderConfig::new(shard)
+    fn reader_config(&self, clients: &Clients, shards: ReaderConfig) -> ReaderConfig {
+        shards
+            .within(self.scope.clone())
             .origin(clients.origin)
             .credentials(self.settings.credentials.clone())
             .max_bytes(limits::GATEWAY_FETCH_BYTES)

@@ -48,6 +48,7 @@ mod signals;
 mod snapshots;
 mod star;
 mod status;
+mod streams;
 mod summaries;
 mod throttle;
 mod traffic;
@@ -193,7 +194,7 @@ impl ServeOptions {
                 "name the shards that lost their majority, as in --new-member=0,3",
             ),
             (_, false, false) => ("only a resized cluster takes shards here", "leave them out"),
-            _ if shards.iter().any(|it| *it >= config.cluster.shards) => {
+            _ if shards.iter().any(|it| *it >= config.cluster.log_count()) => {
                 ("the cluster has no such shard", "see `millrace status`")
             }
             _ => return Ok(()),
@@ -244,7 +245,8 @@ fn prepare_node(
         connections,
     } = checked;
     let directory = config.node.data_dir.join("spare");
-    let logs = config.cluster.logs().count();
+    // Free logs need no spares, and streams share those of `default`.
+    let logs = config.cluster.default_logs().count();
     let spares = Spares::open(&directory, config.log.segment_bytes, logs);
     let spares = spares.map_err(|error| {
         let rule = "its spare segments must be readable and writable";
@@ -285,6 +287,7 @@ fn prepare_node(
         reports: (0..cores).map(|_| Slot::default()).collect(),
         mailboxes: (0..cores).map(|_| Mailbox::default()).collect(),
         bucket: BucketDesk::default(),
+        old_backup_at: Slot::default(),
         star_orders: Mailbox::default(),
         started: Instant::now(),
         clock: Clock::new(),

@@ -95,6 +95,8 @@ pub struct Snapshot {
     pub bucket: Arc<Option<BucketReport>>,
     /// Why the node has no member list, and the fix; `None` if it has one.
     pub lost_member_list: Option<String>,
+    /// When a program last copied blocks without knowing that this cluster has streams.
+    pub old_backup_at: Option<Instant>,
 }
 
 impl Snapshot {

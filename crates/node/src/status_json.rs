@@ -19,7 +19,7 @@ pub use bucket::{Bucket, Task};
 pub use link::{CauseCode, Credit, Lag, LagPercentiles, Link, LinkState, Network, Units};
 pub use log::{
     Behind, CatchUp, Cursor, Damage, DamagedRange, Doubt, Following, Granted, Log, LogCounters,
-    Role, ScrubPass, Size,
+    Role, ScrubPass, Size, StreamShard,
 };
 pub use problem::{ReportedProblem, Severity, Subject};
 pub use resize::{Resize, Roster};
@@ -188,6 +188,24 @@ pub struct Counters {
 }
 
 impl Status {
+    /// Refuses a node whose pool differs from `stream_shards`, for a command that needs all logs.
+    pub fn check_pool(&self, stream_shards: u16) -> Result<(), String> {
+        let (node, cluster, own) = (self.node, self.cluster, self.stream_shards());
+        if own == stream_shards {
+            return Ok(());
+        }
+        Err(format!(
+            "node {node} of cluster {cluster} has cluster.stream_shards = {own}, and another node \
+             has {stream_shards}; fix: give all nodes the larger value, and restart them one at a \
+             time"
+        ))
+    }
+
+    /// The size of the node's pool.
+    pub fn stream_shards(&self) -> u16 {
+        self.settings.and_then(|it| it.stream_shards).unwrap_or(0)
+    }
+
     /// Whether the cluster is a set, which commits by majority.
     pub fn is_set(&self) -> bool {
         self.kind == "set"

@@ -21,7 +21,7 @@
 //! | 0x11 | MetadataOk | node -> client | | opt-in capabilities, if any |
 //! | 0x12 | Append | client -> node | AppendOk, Error | one batch |
 //! | 0x13 | AppendOk | node -> client | | |
-//! | 0x14 | Read | client -> node | ReadOk, Error | |
+//! | 0x14 | Read | client -> node | ReadOk, StreamReadOk, Error | |
 //! | 0x15 | ReadOk | node -> client | | whole batches |
 //! | 0x16 | Find | client -> node | FindOk, Error | |
 //! | 0x17 | FindOk | node -> client | | |
@@ -52,6 +52,12 @@
 //! | 0x51 | Cursor | client -> node | CursorOk, Error | |
 //! | 0x52 | CursorOk | node -> client | | |
 //! | 0x53 | CursorIf | client -> node | CursorOk, Error | |
+//! | 0x54 | Tag | client -> node | TagOk, Error | |
+//! | 0x55 | TagOk | node -> client | | |
+//! | 0x56 | Claim | client -> node | ClaimOk, CursorOk, Error | |
+//! | 0x57 | ClaimOk | node -> client | | |
+//! | 0x58 | Use | client -> node | | |
+//! | 0x59 | StreamReadOk | node -> client | | whole batches |
 //!
 //! Fields are encoded in the order listed below, little-endian and without gaps. A string or list
 //! starts with its length as a u16. A payload of consecutive blocks (a run) holds `used_len` bytes
@@ -60,8 +66,9 @@
 
 use super::cursors;
 use super::disks::Member;
-use super::field::Field;
+use super::field::{Field, struct_fields};
 use super::frame;
+use super::streams;
 use super::topology::{Topology, Version};
 use crate::limits::FRAME_HEADER;
 use crate::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId};
@@ -198,6 +205,10 @@ macro_rules! frames {
             }
         }
     };
+}
+
+struct_fields! {
+    ReadOk { next, high_watermark, log_start, last_epoch }
 }
 
 impl Field for Cursor {
@@ -744,6 +755,53 @@ frames! {
         /// To set a cursor, `holder` is a random id of the request.
         request: Cursor,
     }
+    /// Gives a log to a stream, frees it, or asks for its tag.
+    Tag 0x54 {
+        /// What to do.
+        order: streams::TagOrder,
+        /// As in Append.
+        timeout_ms: u32,
+    }
+    /// The log has committed this tag in a new block, also if it refused the order.
+    TagOk 0x55 {
+        /// Whether the order was carried out.
+        is_accepted: bool,
+        /// The leader's epoch.
+        epoch: Epoch,
+        /// The tag.
+        tag: streams::Tag,
+    }
+    /// A request of a group's worker. `CursorOk` answers a take and a release.
+    Claim 0x56 {
+        /// What to do.
+        kind: cursors::ClaimKind,
+        /// The worker's random id.
+        worker: u64,
+        /// An `Open` of the group's cursor. Its `holder` is new for each time that the worker takes
+        /// the shard.
+        request: Cursor,
+    }
+    /// Answers a worker that attends or leaves.
+    ClaimOk 0x57 {
+        /// How many workers of the group this leader has heard within the lease.
+        workers: u16,
+        /// How many of them have a lower id than the caller.
+        rank: u16,
+        /// Whether the caller holds the cursor.
+        holds: bool,
+    }
+    /// Names the stream of all later requests on this connection. It may be sent once.
+    Use 0x58 {
+        /// None for a tool that works on logs as they are stored.
+        stream: Option<streams::StreamKey>,
+    }
+    /// A `ReadOk` for the client of a stream. The batches still have the log's offsets and epochs.
+    StreamReadOk 0x59 {
+        /// Translates them.
+        start: streams::StreamStart,
+        /// As the client counts.
+        answer: ReadOk,
+    }
 }
 
 #[cfg(test)]
@@ -789,6 +847,7 @@ mod tests {
             later_peer_bodies(),
             star_bodies(),
             cursor_bodies(),
+            stream_bodies(),
         ]
         .concat()
     }
@@ -955,6 +1014,66 @@ mod tests {
                 request: set,
             }
             .into(),
+        ]
+    }
+
+    fn stream_bodies() -> Vec<Body> {
+        let Body::Cursor(request) = cursor_bodies().remove(1) else {
+            unreachable!("the second one is");
+        };
+        let (name, id, stamp) = (request.name.unwrap(), U64, 7);
+        let order = streams::TagOrder {
+            stamp,
+            epoch_floor: E1,
+            change: streams::TagChange::Free(id),
+        };
+        let start = streams::StreamStart {
+            block: B2,
+            offset: OFFSET,
+            epoch_floor: E2,
+            epoch_shift: D,
+        };
+        let tag = streams::Tag {
+            stamp,
+            block: B1,
+            start,
+            label: None,
+        };
+        let answer = ReadOk {
+            next: Offset(2),
+            high_watermark: Offset(3),
+            log_start: Offset(1),
+            last_epoch: E1,
+        };
+        vec![
+            Tag {
+                order,
+                timeout_ms: C,
+            }
+            .into(),
+            TagOk {
+                is_accepted: true,
+                epoch: E1,
+                tag,
+            }
+            .into(),
+            Claim {
+                kind: cursors::ClaimKind::Take,
+                worker: U64,
+                request,
+            }
+            .into(),
+            ClaimOk {
+                workers: 3,
+                rank: 2,
+                holds: true,
+            }
+            .into(),
+            Use {
+                stream: Some(streams::StreamKey { name, id, stamp }),
+            }
+            .into(),
+            StreamReadOk { start, answer }.into(),
         ]
     }
 

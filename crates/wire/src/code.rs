@@ -265,7 +265,8 @@ codes! {
     NoStatusRight 77 Final "the caller lacks the right `status`",
         "set status = true under that name in the access file, or control = true for orders";
     NoControlRight 78 Final "the caller lacks the right `control`",
-        "set control = true under that name in the access file";
+        "present a token or certificate whose name has control = true in the access file, such as \
+         operator.token with ca.pem from `millrace init`";
     NoMirrorRight 79 Final "the cluster lacks the right `mirror`",
         "in the access file of the refusing node, give a name mirror = true, and list the \
          cluster's id or certificates under it";
@@ -285,6 +286,22 @@ codes! {
     NoTrimRight 86 Final "the caller may not add, change or remove a cursor's mark for trimming",
         "set node.admin_control = true on every node; with an access file, also set control = \
          true under the caller's name";
+    NoSuchStream 87 Final "the stream does not exist, or was deleted",
+        "see `millrace stream list`; if it was created anew, connect again";
+    StreamExists 88 Final "a stream of this name exists with other settings",
+        "compare shards and retention in `millrace stream list`; `millrace stream set` changes the \
+         retention, and other shards need another name";
+    PoolFull 89 Final "the cluster has too few free logs for streams",
+        "delete a stream, or raise cluster.stream_shards on every node and restart them one at a \
+         time";
+    NoPool 90 Final "the cluster has no logs for streams",
+        "in a set, give every node cluster.stream_shards = 32 and restart them one at a time";
+    OrdersOff 91 Final "the node takes no orders, so streams cannot be changed",
+        "on every node, set node.admin and node.admin_control = true";
+    NoStreamRight 92 Final "the caller lacks the right `append` or `read` on this stream",
+        "add the stream's name to that right, under the caller's name in the access file";
+    TooManyWorkers 93 Final "the shard has as many workers as it takes, over all its groups",
+        "stop the workers that exceed the stream's shards: they stay idle anyway";
     CursorChanged 100 Later "the cursor may have been opened, set or deleted since the stamp",
         "repeat the request with the new stamp, unless an earlier copy may have arrived";
     CannotConfirm 105 Final "a mesh, or a node of an older version, has no confirmed reads",
@@ -317,6 +334,8 @@ impl Code {
             Code::Timeout => ["end of what may be read", "end of the log"],
             Code::Overloaded | Code::TooManyConnections | Code::TooManyCursors => ["at most", ""],
             Code::WrongOffset => ["log end", "expected"],
+            Code::PoolFull => ["needed", "free"],
+            Code::StreamExists => ["its shards", ""],
             Code::UnknownLevel => ["level", ""],
             Code::WrongCore | Code::PortUnreachable => ["port", ""],
             Code::DisksUnknown => ["the lists differ for node", ""],
@@ -385,7 +404,7 @@ impl Code {
                 format!(" (by the node's clock it is not valid before Unix time {start_s})")
             }
             _ if (Code::NoRights..=Code::NoMirrorRight).contains(&self)
-                || self == Code::NoCursorRight =>
+                || matches!(self, Code::NoCursorRight | Code::NoStreamRight) =>
             {
                 let bytes = details.into_iter().flat_map(u64::to_le_bytes);
                 let name = bytes.take_while(u8::is_ascii_graphic).map(char::from);

@@ -16,7 +16,7 @@
 
 use super::body::BodyError;
 use super::bytes::position_fits;
-use super::field::Field;
+use super::field::{Field, with_version};
 use crate::limits::{CURSOR_NAME_BYTES, CURSORS};
 use crate::types::{BlockNo, Epoch, Offset};
 use core::fmt;
@@ -141,16 +141,10 @@ pub enum Change {
 impl Change {
     /// The body of its batch.
     pub fn encode(&self) -> Vec<u8> {
-        fn with(magic: [u8; 4], field: &impl Field) -> Vec<u8> {
-            let mut out = magic.to_vec();
-            out.push(VERSION);
-            field.put(&mut out);
-            out
-        }
         match self {
-            Change::Entry(entry) => with(ENTRY, entry),
-            Change::Deleted(name) => with(DELETED, name),
-            Change::Table(entries) => with(TABLE, entries),
+            Change::Entry(entry) => with_version(ENTRY, entry),
+            Change::Deleted(name) => with_version(DELETED, name),
+            Change::Table(entries) => with_version(TABLE, entries),
         }
     }
 
@@ -226,6 +220,20 @@ pub enum Operation {
     Set,
     /// Deletes the cursor.
     Delete,
+}
+
+/// What a worker of a group asks for in a `Claim` frame. A *group* is a cursor name that several
+/// readers share.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClaimKind {
+    /// Says that the worker lives, and renews its lease if it holds the cursor.
+    Attend,
+    /// Opens the cursor, unless another worker's lease still runs.
+    Take,
+    /// Gives the cursor up, if the worker holds it.
+    Release,
+    /// Says that the worker ends.
+    Leave,
 }
 
 /// The position that a `Cursor` frame names.

@@ -5,7 +5,7 @@
 //! `body.rs` for the bodies.
 
 use super::body::{BodyError, Channel, CreditLimits, NodeAddress, PauseReason, ReplicaHistory};
-use super::cursors::{Marking, Operation, Position};
+use super::cursors::{ClaimKind, Marking, Operation, Position};
 use super::disks::Member;
 use crate::limits::{EPOCH_MAX, POSITION_MAX};
 use crate::types::{BlockNo, Epoch, NodeId, Offset, OriginId};
@@ -14,6 +14,35 @@ use crate::types::{BlockNo, Epoch, NodeId, Offset, OriginId};
 pub(super) trait Field: Sized {
     fn put(&self, out: &mut Vec<u8>);
     fn take(from: &mut &[u8]) -> Result<Self, BodyError>;
+}
+
+/// Encodes structs as their fields, in the listed order.
+macro_rules! struct_fields {
+    ($($ty:ident { $($field:ident),* })*) => {$(
+        impl Field for $ty {
+            fn put(&self, out: &mut Vec<u8>) {
+                $(self.$field.put(out);)*
+            }
+            fn take(from: &mut &[u8]) -> Result<$ty, BodyError> {
+                Ok($ty { $($field: Field::take(from)?),* })
+            }
+        }
+    )*};
+}
+pub(super) use struct_fields;
+
+/// Four magic bytes, the version 1, and a field.
+pub(super) fn with_version(magic: [u8; 4], field: &impl Field) -> Vec<u8> {
+    let mut out = magic.to_vec();
+    out.push(1);
+    field.put(&mut out);
+    out
+}
+
+/// Reads what [`with_version`] wrote. None if the bytes hold anything else.
+pub(super) fn versioned<T: Field>(magic: [u8; 4], bytes: &[u8]) -> Option<T> {
+    let from = &mut bytes.strip_prefix(&magic)?.strip_prefix(&[1])?;
+    T::take(from).ok().filter(|_| from.is_empty())
 }
 
 macro_rules! integer_fields {
@@ -93,6 +122,7 @@ enum_fields! {
     Operation { Open = 1, Commit = 2, List = 3, Set = 4, Delete = 5 }
     Position { Offset = 0, Start = 1, End = 2 }
     Marking { Keep = 0, Replace = 1 }
+    ClaimKind { Attend = 1, Take = 2, Release = 3, Leave = 4 }
 }
 
 impl Field for CreditLimits {

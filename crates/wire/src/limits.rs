@@ -304,8 +304,8 @@ pub const MAX_BUFFER_BYTES: usize = WRITE_WINDOW as usize;
 pub const CORE_APPEND_BYTES: usize = 4 * CONNECTION_APPEND_BYTES;
 
 /// Unanswered requests on one client connection. At this limit the node stops reading from it.
-/// Sixteen times what the client library sends.
-pub const CONNECTION_REQUESTS: usize = 16 * CLIENT_IN_FLIGHT;
+/// A reader of all shards waits on each of them, and must still be heard.
+pub const CONNECTION_REQUESTS: usize = MAX_SHARDS + CLIENT_IN_FLIGHT;
 
 /// Bytes of answers queued for a client's socket. At this limit the node stops reading its
 /// requests. One maximal answer always fits.
@@ -530,6 +530,30 @@ pub const STAR_WATCHERS: usize = MAX_CLUSTERS * MAX_NODES;
 
 /// Time between two heartbeats on a star connection. A change of role is sent at once.
 pub const WATCH_MS: u64 = 200;
+
+/// The same for the catalog and a free log. They are many, and take no records.
+pub const FREE_WATCH_MS: u64 = 1_000;
+
+/// Time between two signs of life of a group's worker.
+pub const ATTEND_MS: u64 = 1_000;
+
+/// A worker loses its shards after this long a silence. It outlasts an election and a reconnect.
+pub const WORKER_LEASE_MS: u64 = 10_000;
+
+/// A worker gives up its shards if its application makes no call for this long.
+pub const WORKER_IDLE_MS: u64 = 300_000;
+
+/// Workers that one leader remembers, over all groups: four groups with one for each shard.
+pub const WORKERS: usize = 4 * MAX_SHARDS;
+
+/// Answers that a reader of all shards fetches ahead. This bounds its memory.
+pub const READ_AHEAD_ANSWERS: usize = 8;
+
+/// Reads of all shards that a gateway serves at once. Each has its own connections and read-ahead.
+pub const GATEWAY_WHOLE_READS: usize = 32;
+
+/// Least `max_block_bytes` with a pool: a segment's first block also holds the tag.
+pub const POOL_BLOCK_BYTES: usize = 16 << 10;
 
 /// Shortest and longest time between two saves of a log's summary. A crash loses what changed since
 /// the last save. New segments are saved soon; mere running time is not worth wearing a disk.

@@ -4,7 +4,7 @@
 //! capability `SharedFacts`. `engine/src/membership.rs` decides what follows from them.
 
 use super::body::BodyError;
-use super::field::Field;
+use super::field::{Field, struct_fields};
 
 /// The limits above which a node trims its logs. `None` is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,21 +26,6 @@ pub struct NodeFacts {
     pub trims: TrimLimits,
 }
 
-impl Field for NodeFacts {
-    fn put(&self, out: &mut Vec<u8>) {
-        self.finalized.put(out);
-        self.started_blank.put(out);
-        self.trims.bytes.put(out);
-        self.trims.age_s.put(out);
-    }
-    fn take(from: &mut &[u8]) -> Result<NodeFacts, BodyError> {
-        Ok(NodeFacts {
-            finalized: Field::take(from)?,
-            started_blank: Field::take(from)?,
-            trims: TrimLimits {
-                bytes: Field::take(from)?,
-                age_s: Field::take(from)?,
-            },
-        })
-    }
+struct_fields! {
+    NodeFacts { finalized, started_blank, trims }
 }

@@ -54,6 +54,10 @@ pub enum ReadFrom {
 /// What to read.
 #[derive(Clone, Debug)]
 pub struct ReadPlan {
+    /// The stream.
+    pub stream: String,
+    /// Whether one reader reads all logs, from their start.
+    pub is_all: bool,
     /// Each log with the addresses to connect to.
     pub logs: Vec<(LogId, Vec<String>)>,
     /// Readers of each log.
@@ -185,8 +189,12 @@ impl Readers {
 
 impl ReadPlan {
     fn config(&self, log: LogId) -> ReaderConfig {
-        let config = ReaderConfig::new(log.shard.0)
-            .origin(log.origin.0)
+        self.completed(ReaderConfig::new(log.shard.0).origin(log.origin.0))
+    }
+
+    fn completed(&self, config: ReaderConfig) -> ReaderConfig {
+        let config = config
+            .stream(&self.stream)
             .credentials(credentials::current());
         if self.at_seed {
             config.at_seed()
@@ -218,8 +226,20 @@ impl ReadPlan {
     }
 }
 
-/// The readers, log by log, each with its first offset.
-async fn connect(plan: &ReadPlan) -> Result<Vec<(Reader, u64)>, String> {
+/// The readers, log by log, and the first offset of each in each of its logs.
+type Connected = (Vec<Reader>, Vec<u64>);
+
+async fn connect(plan: &ReadPlan) -> Result<Connected, String> {
+    if plan.is_all {
+        let firsts = plan
+            .ranges()
+            .await?
+            .iter()
+            .map(|[start, _]| *start)
+            .collect();
+        let reader = Reader::connect(&plan.logs[0].1, &plan.completed(ReaderConfig::all())).await;
+        return Ok((vec![reader.map_err(|error| error.to_string())?], firsts));
+    }
     let mut readers = Vec::new();
     for ((log, seeds), [start, end]) in plan.logs.iter().zip(plan.ranges().await?) {
         let first = if plan.from == ReadFrom::End {
@@ -237,7 +257,7 @@ async fn connect(plan: &ReadPlan) -> Result<Vec<(Reader, u64)>, String> {
             readers.push((reader.map_err(failed)?, first));
         }
     }
-    Ok(readers)
+    Ok(readers.into_iter().unzip())
 }
 
 /// What all readers have seen. Times are microseconds since the start of the load.
@@ -293,14 +313,21 @@ impl Tally {
     }
 }
 
-async fn follow(mut reader: Reader, index: usize, tally: &RefCell<Tally>) -> Result<(), String> {
+/// A reader of all logs has no `index`.
+async fn follow(
+    mut reader: Reader,
+    index: Option<usize>,
+    tally: &RefCell<Tally>,
+) -> Result<(), String> {
     let mut in_turn = 0;
     while let Some(batch) = reader
         .next_batch()
         .await
         .map_err(|error| error.to_string())?
     {
-        in_turn += tally.borrow_mut().enter(index, &batch)?;
+        in_turn += tally
+            .borrow_mut()
+            .enter(index.unwrap_or(batch.shard.0.into()), &batch)?;
         if in_turn >= TURN_RECORDS {
             in_turn = 0;
             yield_now().await;
@@ -324,7 +351,7 @@ async fn wait(tally: &RefCell<Tally>, limit: Duration, holds: impl Fn(&Tally) ->
 /// Runs the readers; none if the load never began.
 async fn supervise(
     plan: &ReadPlan,
-    readers: Vec<(Reader, u64)>,
+    (readers, positions): Connected,
     progress: &Progress,
     mut load_ends: oneshot::Receiver<()>,
     settles: oneshot::Receiver<Duration>,
@@ -339,7 +366,7 @@ async fn supervise(
         start,
         start_us,
         from_us: plan.warmup.as_micros() as u64,
-        positions: readers.iter().map(|(_, first)| *first).collect(),
+        positions,
         records: 0,
         measured: [0; 2],
         latency_us: histogram(),
@@ -348,8 +375,9 @@ async fn supervise(
         failure: None,
     }));
     let mut tasks = Vec::new();
-    for (index, (reader, _)) in readers.into_iter().enumerate() {
+    for (index, reader) in readers.into_iter().enumerate() {
         let (tally, log) = (tally.clone(), plan.logs[index / plan.each as usize].0);
+        let index = (!plan.is_all).then_some(index);
         tasks.push(spawn_local(async move {
             let result = follow(reader, index, &tally).await;
             let mut tally = tally.borrow_mut();
@@ -401,7 +429,11 @@ async fn conclude(
     let tally = tally.borrow();
     let per_s = |count: u64| (seconds > 0.0).then(|| count as f64 / seconds);
     ReadReport {
-        readers: positions.len() as u64,
+        readers: if plan.is_all {
+            1
+        } else {
+            positions.len() as u64
+        },
         records: tally.records,
         seconds,
         records_per_s: per_s(records).map(|rate| (rate * 10.0).round() / 10.0),

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use clap::builder::ArgPredicate;
 use clap::{Args, ValueEnum};
 use millrace_client::codec::Codec;
 use millrace_wire::body::MetadataOk;
@@ -24,6 +25,7 @@ use crate::load::driver::{self, Plan};
 use crate::load::readers::{ReadFrom, ReadPlan, Readers};
 use crate::load::report::{NodeReport, Report, SECONDS_LEAST};
 use crate::load::schedule::Rate;
+use crate::load::stream;
 use crate::measure::progress::Progress;
 use crate::measure::window::Meter;
 use crate::net::exchange;
@@ -93,6 +95,9 @@ pub struct RunArgs {
     /// Records a second over all connections (open loop), or max (closed loop)
     #[arg(long, default_value = "max")]
     pub rate: Rate,
+    /// The stream, which must exist. It implies --library [default: default]
+    #[arg(long, conflicts_with_all = ["turns", "max_bytes", "acks"])]
+    pub stream: Option<String>,
     /// Shards to write to, separated by commas [default: all]
     #[arg(long, value_delimiter = ',', value_parser = whole(0, u16::MAX))]
     pub shards: Vec<u16>,
@@ -103,6 +108,7 @@ pub struct RunArgs {
     /// Send through the client library with its default settings. Without --key-count and --shards
     /// the library chooses the shards
     #[arg(long, conflicts_with_all = ["turns", "max_bytes", "acks"])]
+    #[arg(default_value_if("stream", ArgPredicate::IsPresent, "true"))]
     pub library: bool,
     /// With --library: send --batch-records records in one call, instead of one call for each
     #[arg(long, requires = "library")]
@@ -147,6 +153,14 @@ pub struct RunArgs {
     pub turns: Option<PathBuf>,
 }
 
+impl RunArgs {
+    fn stream(&self) -> &str {
+        self.stream
+            .as_deref()
+            .unwrap_or(millrace_wire::streams::DEFAULT)
+    }
+}
+
 /// A codec by its name.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum CodecName {
@@ -185,8 +199,7 @@ pub(crate) fn parse_pid(text: &str) -> Result<(u64, u32), String> {
 
 /// Runs the load; returns whether there is a rate, so whether it got as far as it was to measure.
 pub fn run(args: &RunArgs) -> Result<bool, Failure> {
-    let metadata = exchange::any_metadata(&args.nodes)
-        .map_err(|error| Failure::Failed(format!("no node answers: {error}")))?;
+    let metadata = stream::metadata(&args.nodes, args.stream())?;
     // The report needs the status of the nodes.
     if let Err(error) = exchange::status(&args.nodes[0])
         && error.kind() == std::io::ErrorKind::PermissionDenied
@@ -214,11 +227,12 @@ pub fn run(args: &RunArgs) -> Result<bool, Failure> {
         let _ = writeln!(io::stderr(), "loadgen: {text}");
     }
     catch_signals();
-    let (mut report, entries) = load(args, &plan, &metadata, &addresses)?;
+    let (mut report, mut entries) = load(args, &plan, &metadata, &addresses)?;
     report.lag_us = slowest(&statuses(&addresses));
     let settle = settle_time(args);
     report.settled = nodes::wait_until_equal(&addresses, settle);
     report.nodes = node_reports(args, &statuses(&addresses), &before, &earlier);
+    stream::to_stored(&args.nodes, args.stream(), &mut entries)?;
     let ledger = Ledger {
         run: plan.run,
         shards: metadata.leaders.len() as u32,
@@ -261,6 +275,8 @@ fn load(
     let progress: Arc<Progress> = Arc::default();
     let read = |each| {
         let plan = ReadPlan {
+            stream: args.stream().to_owned(),
+            is_all: false,
             logs: plan.logs.iter().copied().zip(plan.nodes.clone()).collect(),
             each,
             from: args.read_from,
@@ -284,6 +300,7 @@ fn load(
     let meter = args.window.then(start);
     let outcome = if args.library {
         let library = Library {
+            stream: args.stream().to_owned(),
             is_bulk: args.bulk,
             names_shards: !args.shards.is_empty(),
             timeout: args.timeout_ms.map(|ms| Duration::from_millis(ms.into())),

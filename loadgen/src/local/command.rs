@@ -82,6 +82,9 @@ struct Shape {
     /// Run `millrace finalize`
     #[arg(long, global = true)]
     finalize: bool,
+    /// Add this many logs for streams, and take orders
+    #[arg(long, global = true, value_parser = whole(1, MAX_SHARDS as u16))]
+    stream_shards: Option<u16>,
     /// Also switch on compact records
     #[arg(long, global = true)]
     compact: bool,
@@ -104,15 +107,18 @@ pub fn cluster(args: &ClusterArgs) -> Result<bool, Failure> {
 }
 
 fn up(dir: &Path, nodes: u16, shape: &Shape) -> Result<String, Failure> {
+    let pool = shape
+        .stream_shards
+        .map(|it| format!("cluster.stream_shards={it}"));
     let setup = Setup {
         nodes: if shape.star { 2 * nodes } else { nodes },
         shards: shape.shards,
         cores: shape.cores,
-        settings: shape.set.clone(),
+        settings: pool.iter().chain(&shape.set).cloned().collect(),
         peer_ports: shape.peer_ports,
         is_mesh: shape.kind == "mesh",
         is_star: shape.star,
-        is_finalized: shape.finalize,
+        is_finalized: shape.finalize || pool.is_some(),
         is_compact: shape.compact,
         is_tls: shape.tls,
         ..Setup::default()

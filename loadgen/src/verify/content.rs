@@ -317,7 +317,8 @@ impl<'a> Content<'a> {
         if known && self.ledger.by_record {
             return self.single_records(at, prefix, bytes);
         }
-        if !known || (half.producer_id >> 32) as u32 != self.ledger.run {
+        // The catalog's batches have no producer.
+        if !known || half.producer_id == 0 || (half.producer_id >> 32) as u32 != self.ledger.run {
             self.foreign += count;
             return;
         }

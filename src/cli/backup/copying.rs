@@ -14,6 +14,7 @@ use millrace::wire::block;
 use millrace::wire::body::{BlocksOk, MetadataOk};
 use millrace::wire::checkpoint::LogStart;
 use millrace::wire::code::{Code, Retry};
+use millrace::wire::streams::Tag;
 use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -24,6 +25,7 @@ pub(super) const PAUSE: Duration = Duration::from_millis(100);
 /// The progress of copying one log.
 pub(super) struct OneLog {
     copy: Copy,
+    is_in_pool: bool,
     from: BlockNo,
     /// The high watermark of a leader that has fewer blocks than the copy.
     short_leader: Option<BlockNo>,
@@ -66,10 +68,11 @@ pub(super) enum Outcome {
 }
 
 impl OneLog {
-    pub(super) fn new(copy: Copy) -> OneLog {
+    pub(super) fn new(copy: Copy, is_in_pool: bool) -> OneLog {
         OneLog {
             from: copy.held().end.block,
             copy,
+            is_in_pool,
             short_leader: None,
             target: None,
             led: None,
@@ -169,7 +172,9 @@ impl OneLog {
             }
             let target = *target.get_or_insert(ok.committed_end);
             if run.is_empty() && first < ok.log_start {
-                if self.may_continue_at(log_start(&ok))? {
+                if self.follows_new_stream(client, log_start(&ok), patience)?
+                    || self.may_continue_at(log_start(&ok))?
+                {
                     continue;
                 }
                 return Ok(());
@@ -180,6 +185,33 @@ impl OneLog {
                 return Ok(());
             }
         }
+    }
+
+    /// Continues at `start` if the log has changed its stream since the copy's end. As in a first
+    /// backup, the copy of a new stream begins where that stream's log does.
+    fn follows_new_stream(
+        &mut self,
+        client: &mut Client,
+        start: LogStart,
+        patience: &mut Duration,
+    ) -> Result<bool, Stopped> {
+        if !self.is_in_pool {
+            return Ok(false);
+        }
+        let (ok, bytes) = fetch(client, self.held().log, start.block, 1, patience)?;
+        let tag = block::read_header(&bytes)
+            .ok()
+            .filter(|it| it.padded_len() <= bytes.len() && block::check_batches(&bytes, it).is_ok())
+            .and_then(|header| Tag::in_block(&bytes, &header));
+        if tag.is_none_or(|it| it.start.block < self.held().end.block) {
+            // If the log was trimmed again meanwhile, the caller asks again.
+            return Ok(ok.log_start > start.block);
+        }
+        self.from = start.block;
+        let begun = self.copy.begin_stream(start);
+        begun
+            .map(|()| true)
+            .map_err(|error| Stopped::Backup(error.to_string()))
     }
 
     /// Handles a node whose log starts after the requested block. If that would leave a gap, the

@@ -94,18 +94,20 @@ impl<'a> Run<'a> {
         let mut next = 0;
         while let Some(address) = self.addresses.get(next).cloned() {
             next += 1;
-            let mut client = match Client::connect_with(&address, &credentials()) {
-                Ok(client) => client,
-                Err(error) => {
-                    self.warn(error.to_string());
-                    continue;
-                }
-            };
+            let client = Client::connect_with(&address, &credentials());
+            let (shards, mut client) =
+                match client.and_then(|mut it| Ok((it.use_stored_logs()?, it))) {
+                    Ok(connected) => connected,
+                    Err(error) => {
+                        self.warn(error.to_string());
+                        continue;
+                    }
+                };
             let cluster = client.cluster().clone();
             if !asked.insert((cluster.cluster, cluster.node)) {
                 continue;
             }
-            self.open(&cluster)?;
+            self.open(&cluster, shards)?;
             let others = cluster.nodes.iter();
             let others = others.filter(|it| !asked.contains(&(cluster.cluster, it.node)));
             self.learn(others.map(|it| &it.address));
@@ -154,8 +156,7 @@ impl<'a> Run<'a> {
     }
 
     /// Opens the backup with the first node that answers; the others must be of the same cluster.
-    fn open(&mut self, cluster: &MetadataOk) -> Result<(), Failure> {
-        let shards = cluster.leaders.len() as u16;
+    fn open(&mut self, cluster: &MetadataOk, shards: u16) -> Result<(), Failure> {
         // Identify a set's backup by the origin of its logs. All clusters of a star share that
         // origin, so any of them can extend the backup.
         let is_set = cluster.default_read_level == ReadLevel::Committed.number();
@@ -169,11 +170,9 @@ impl<'a> Run<'a> {
             Some(backup) => backup.of(id, shards)?,
             None => Backup::create(self.directory, id, shards)?,
         };
-        if !self.logs.is_empty() {
-            self.backup = Some(backup);
-            return Ok(());
-        }
-        for shard in (0..shards).map(ShardId) {
+        // A node may have a larger pool than those before it.
+        let known = self.logs.keys().map(|it| it.shard.0 + 1).max().unwrap_or(0);
+        for shard in (known..cluster.leaders.len() as u16).map(ShardId) {
             for origin in cluster.origins.iter().copied() {
                 let log = LogId { origin, shard };
                 let copy = backup.copy(log)?;
@@ -184,7 +183,7 @@ impl<'a> Run<'a> {
                     self.warn(format!("log {log}: {why}; it is copied again"));
                     self.lost.insert(log, start);
                 }
-                self.logs.insert(log, OneLog::new(copy));
+                self.logs.insert(log, OneLog::new(copy, shard.0 > shards));
             }
         }
         self.backup = Some(backup);
@@ -238,7 +237,7 @@ impl<'a> Run<'a> {
         for (log, one) in &mut self.logs {
             let new = one.save()?;
             let (held, outcome) = (one.held(), one.outcome());
-            print(held, &format!("{new} blocks new"))?;
+            print(&backup, held, &format!("{new} blocks new"))?;
             if let Some(text) = explain(outcome) {
                 eprintln!("millrace: log {log}: {text}");
             }

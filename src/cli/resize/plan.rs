@@ -29,6 +29,8 @@ pub(super) struct Shard {
     pub(super) from: Group,
     pub(super) to: Group,
     bytes: u64,
+    /// The catalog and the free logs are no load, and take next to no space.
+    pub(in crate::cli) is_light: bool,
 }
 
 impl Shard {
@@ -64,6 +66,9 @@ impl Plan {
         cluster.answering().try_for_each(|(_, it)| takes_part(it))?;
         let first = cluster.newest().ok_or("no node answers")?;
         wanted.check_version(first)?;
+        cluster
+            .answering()
+            .try_for_each(|(_, it)| it.check_pool(first.stream_shards()))?;
         let is_listed = |id| cluster.members.iter().any(|it| it.id == id);
         let mut added = BTreeMap::new();
         for node in wanted.nodes.iter().filter(|it| !is_listed(it.id)) {
@@ -75,23 +80,36 @@ impl Plan {
         }
         let listed = cluster.members.iter().map(|it| it.id);
         let (mut shards, mut now) = (Vec::new(), Vec::new());
-        for shard in 0..first.settings.map_or(0, |it| it.shards.into()) {
+        for shard in 0..first.settings.map_or(0, |it| it.logs().into()) {
             let (from, to, bytes) = whereabouts(cluster, shard)?;
             let is_possible = to.nodes.iter().all(|it| wanted.node(it.0).is_some());
             // A move that the file does not allow turns back, if it can.
             let goes_on = is_possible && to.nodes.len() == wanted.copies();
             now.push(if goes_on { to.clone() } else { from.clone() });
-            shards.push(Shard { from, to, bytes });
+            let is_light = led(cluster, shard).is_some_and(|(_, it)| it.is_light());
+            shards.push(Shard {
+                from,
+                to,
+                bytes,
+                is_light,
+            });
         }
         let nodes = wanted.nodes.iter();
         let machines: Vec<Machine> = nodes
             .map(|it| (NodeId(it.id), it.rack.as_deref()))
             .collect();
-        let placed = placement::place(&now, &machines, wanted.copies());
-        shards
-            .iter_mut()
-            .zip(placed)
-            .for_each(|(it, to)| it.to = to);
+        for is_light in [false, true] {
+            let alike = shards
+                .iter_mut()
+                .zip(now.clone())
+                .filter(|(it, _)| it.is_light == is_light);
+            let (alike, now): (Vec<_>, Vec<_>) = alike.unzip();
+            let placed = placement::place(&now, &machines, wanted.copies());
+            alike
+                .into_iter()
+                .zip(placed)
+                .for_each(|(it, to)| it.to = to);
+        }
         let plan = Plan {
             removed: listed.filter(|id| wanted.node(*id).is_none()).collect(),
             wanted,
@@ -222,7 +240,7 @@ impl Plan {
         }
         let held = |shard: usize| status.shard(shard as u16).map_or(0, |it| it.damage.bytes);
         let shards = self.shards.iter().enumerate();
-        let lacking = shards.filter(|(_, it)| it.gains().any(|to| to == id));
+        let lacking = shards.filter(|(_, it)| !it.is_light && it.gains().any(|to| to == id));
         // A log takes whole segment files, and makes the next one in advance.
         let segment = status
             .resize
@@ -255,14 +273,15 @@ impl Plan {
             let noun = if ids.len() == 1 { "node" } else { "nodes" };
             (!ids.is_empty()).then(|| format!("{verb} {noun} {}", joined(&ids, ", ")))
         };
-        let moved = self.shards.iter().map(|it| it.gains().count());
+        let used = || self.shards.iter().filter(|it| !it.is_light);
+        let moved = used().map(|it| it.gains().count());
         let bytes = self
             .shards
             .iter()
             .map(|it| it.gains().count() as u64 * it.bytes);
         let (moved, bytes): (usize, u64) = (moved.sum(), bytes.sum());
-        let copies = self.shards.len() * self.wanted.copies();
-        let before: usize = self.shards.iter().map(|it| it.from.nodes.len()).sum();
+        let copies = used().count() * self.wanted.copies();
+        let before: usize = used().map(|it| it.from.nodes.len()).sum();
         let dropped = before.saturating_sub(copies);
         let parts = [
             nodes("add", self.added.keys().copied().collect()),

@@ -31,7 +31,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut plan = plan_file::read(&arguments.file, plans::star::parse)?;
     let mut watch = find_primary(&plan)?;
     for cluster in &mut plan.clusters {
-        cluster.shards = watch.shards().end;
+        cluster.shards = watch.first().setting(|it| it.shards);
     }
     let (current, version) = (watch.topology().ok().cloned(), watch.version());
     let order = Order::Apply(plan.clone());
@@ -298,6 +298,8 @@ fn misfit(node: &Seen, star: &Watch) -> Option<String> {
         )
     } else if differs(|it| it.star_fingerprint).is_some() {
         format!("does not fit: {}", Code::WrongStar.explain([0; 2]))
+    } else if let Err(why) = node.status.check_pool(primary.status.stream_shards()) {
+        format!("does not fit: {why}")
     } else if let Some(cause) = secret_refusal(node) {
         format!("is refused by {cause}")
     } else if !node.is_recovered() {
@@ -325,7 +327,7 @@ fn misfit(node: &Seen, star: &Watch) -> Option<String> {
 fn check_connections(node: &Seen, plan: &Plan) -> Result<(), Failure> {
     let nodes: u64 = plan.clusters.iter().map(|it| it.nodes.len() as u64).sum();
     let cores = node.status.cores.max(1);
-    let logs = u64::from(node.setting(|it| it.shards)).div_ceil(cores);
+    let logs = u64::from(node.setting(|it| it.logs())).div_ceil(cores);
     let (needed, limit) = (
         2 * logs * (nodes - 1),
         node.setting(|it| it.core_connections),

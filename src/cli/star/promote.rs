@@ -6,10 +6,13 @@
 
 use super::watch::{GRACE, PATIENCE, Seen, Watch};
 use super::{end_preview, order};
+use crate::cli::credentials::credentials;
 use crate::cli::nodes::Nodes;
 use crate::cli::table::aligned;
 use crate::cli::{Failure, say};
 use clap::Args;
+use millrace::StreamsConfig;
+use millrace::blocking::Streams;
 use millrace::star::change::{self, Order, OrderError};
 use millrace::status_json::{Log, MirrorState, Role};
 use millrace::types::OriginId;
@@ -48,6 +51,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         say(format_args!("cluster {here} was already promoted"))?;
         if arguments.yes {
             order::await_appends(&mut watch, here, current.reign)?;
+            repair_streams(&watch, here)?;
         }
         return Ok(());
     }
@@ -74,7 +78,28 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         return end_preview();
     }
     order::send(node, &Order::Force)?;
-    order::await_appends(&mut watch, here, version)
+    order::await_appends(&mut watch, here, version)?;
+    repair_streams(&watch, here)
+}
+
+/// A promotion may have lost a part of a create or a delete.
+fn repair_streams(watch: &Watch, here: OriginId) -> Result<(), Failure> {
+    if watch.first().status.stream_shards() == 0 {
+        return Ok(());
+    }
+    let nodes = Vec::from_iter(watch.nodes(here).map(|it| it.address.clone()));
+    let config = StreamsConfig::new().credentials(credentials());
+    Streams::connect(nodes, &config)
+        .and_then(|it| it.repair())
+        .map_err(|error| {
+            Failure::Failed(format!(
+                "cluster {here} takes appends, but its streams are not repaired: {error}; then run \
+             `millrace stream repair`"
+            ))
+        })?;
+    Ok(say(format_args!(
+        "the streams are repaired: see `millrace stream list`"
+    ))?)
 }
 
 fn named_cluster(watch: &Watch, nodes: &Nodes) -> Result<OriginId, Failure> {

@@ -17,6 +17,7 @@ use millrace::datadir::identity;
 use millrace::offline::salvage::tails::{self, Chain, Tail, Tails};
 use millrace::types::{BlockNo, LogId};
 use millrace::wire::block::{self, BlockHeader};
+use millrace::wire::streams::{DEFAULT_ID, LogKind, Tag};
 use millrace::wire::topology::{Cluster, Topology};
 use millrace::wire::{batch, record};
 use std::io::{self, Write};
@@ -59,27 +60,13 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let shard = log.shard.0;
         let leader = watch.leader(shard).ok_or_else(|| watch.no_leader(shard))?;
         let mut client = Client::connect_with(&leader.address, &credentials())?;
+        client.use_stored_logs()?;
         let tail = tails.find(log, |end| chain(&mut client, log, end));
-        let text = match tail.map_err(at(&data.join(log.to_string())))? {
-            None => "nothing to do".to_owned(),
-            Some(Tail {
-                is_whole_log: true,
-                records,
-                ..
-            }) => format!(
-                "retention has left no block in common with the primary, so the whole log is \
-                 moved aside; offsets {} up to {} may not have been mirrored",
-                records.start, records.end
-            ),
-            Some(tail) if tail.records.is_empty() => "only empty blocks differ".to_owned(),
-            Some(Tail { records, .. }) => {
-                format!(
-                    "records {} up to {} were not mirrored",
-                    records.start, records.end
-                )
-            }
-        };
-        say(format_args!("shard {shard}: {text}"))?;
+        let tail = tail.map_err(at(&data.join(log.to_string())))?;
+        let is_bare = tail.as_ref().is_none_or(|it| it.records.is_empty());
+        if !is_bare || shard < config.cluster.shards {
+            say(format_args!("shard {shard}: {}", describe(tail)))?;
+        }
     }
     if !arguments.yes {
         return if tails.is_empty() {
@@ -92,7 +79,17 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     if let Some(path) = &arguments.dump
         && !(tails.is_empty() && path.exists())
     {
-        let fill = |out: &mut dyn Write| tails.read(|header, bytes| dump(header, bytes, out));
+        // The tables in the catalog are no records of an application.
+        let has_records = |log| config.cluster.kind_of(log) != LogKind::Catalog;
+        let fill = |out: &mut dyn Write| {
+            tails.read(|header, bytes, tag| {
+                if has_records(header.log) {
+                    dump(header, bytes, tag, out)
+                } else {
+                    Ok(())
+                }
+            })
+        };
         tails::write_once(path, fill).map_err(at(path))?;
         say(format_args!("the records are in {}", path.display()))?;
         if identity::is_resized(&config) {
@@ -111,6 +108,28 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         "start the node, and it will follow cluster {}",
         watch.primary()
     ))?)
+}
+
+fn describe(tail: Option<Tail>) -> String {
+    match tail {
+        None => "nothing to do".to_owned(),
+        Some(Tail {
+            is_whole_log: true,
+            records,
+            ..
+        }) => format!(
+            "retention has left no block in common with the primary, so the whole log is \
+                 moved aside; offsets {} up to {} may not have been mirrored",
+            records.start, records.end
+        ),
+        Some(tail) if tail.records.is_empty() => "only empty blocks differ".to_owned(),
+        Some(Tail { records, .. }) => {
+            format!(
+                "records {} up to {} were not mirrored",
+                records.start, records.end
+            )
+        }
+    }
 }
 
 fn at(path: &Path) -> impl Fn(io::Error) -> Failure {
@@ -179,7 +198,7 @@ fn chain(client: &mut Client, log: LogId, end: BlockNo) -> io::Result<Chain> {
 }
 
 /// Writes the records of a block as `read --format json` does, each with its shard.
-fn dump(header: &BlockHeader, bytes: &[u8], out: &mut dyn Write) -> io::Result<()> {
+fn dump(header: &BlockHeader, bytes: &[u8], tag: &Tag, out: &mut dyn Write) -> io::Result<()> {
     for (bytes, prefix) in block::walk(bytes, header).filter(|it| it.1.record_count > 0) {
         let unreadable = || {
             io::Error::other(format!(
@@ -191,10 +210,16 @@ fn dump(header: &BlockHeader, bytes: &[u8], out: &mut dyn Write) -> io::Result<(
         let half = batch::client_half(bytes);
         let stored = &bytes[usize::from(prefix.header_len)..prefix.total_len()];
         let body = codec::decompress(&half, stored).map_err(|_| unreadable())?;
-        for (offset, record) in (prefix.base_offset.0..).zip(record::read_body(&half, &body)) {
+        for (offset, record) in
+            (tag.start.shown_offset(prefix.base_offset).0..).zip(record::read_body(&half, &body))
+        {
             let record = record.map_err(|_| unreadable())?;
             let mut line = Shown::new(&record, offset, half.flags & batch::FLAG_UPDATE != 0).json();
             line["shard"] = header.log.shard.0.into();
+            // The log may belong to another stream by now.
+            if let Some(label) = tag.label.filter(|it| it.id != DEFAULT_ID) {
+                (line["stream"], line["shard"]) = (label.name.as_str().into(), label.shard.into());
+            }
             writeln!(out, "{line}")?;
         }
     }

@@ -43,6 +43,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
         next => next?,
     };
+    watch.check_pools(&[current.primary, to])?;
     led?;
     let roster = |shard| watch.leader(shard)?.shard(shard)?.roster.as_ref();
     let moves = |shard: &u16| roster(*shard).is_some_and(|it| !it.is_stable());

@@ -75,7 +75,7 @@ impl Seen {
 
     /// Whether every log has read its checkpoint, so that the node's topology is known.
     pub(super) fn is_recovered(&self) -> bool {
-        let mut logs = (0..self.setting(|it| it.shards)).map(|it| self.shard(it));
+        let mut logs = (0..self.setting(|it| it.logs())).map(|it| self.shard(it));
         logs.all(|log| log.is_some_and(|log| log.role != Role::Recovering))
     }
 
@@ -113,6 +113,15 @@ pub(super) struct Watch {
 }
 
 impl Watch {
+    /// Refuses nodes whose pools differ, because some logs would have no mirror or no leader.
+    pub(super) fn check_pools(&self, clusters: &[OriginId]) -> Result<(), Failure> {
+        let own = self.first().status.stream_shards();
+        let mut nodes = self.all().filter(|it| clusters.contains(&it.cluster));
+        nodes
+            .try_for_each(|it| it.status.check_pool(own))
+            .map_err(Failure::Failed)
+    }
+
     /// Watches these nodes and the rest of their star. Fails unless one of them answers.
     pub(super) fn star(addresses: &[String]) -> Result<Watch, Failure> {
         let mut watch = Watch::only(addresses);
@@ -210,7 +219,7 @@ impl Watch {
     }
 
     pub(super) fn shards(&self) -> std::ops::Range<u16> {
-        0..self.first().setting(|it| it.shards)
+        0..self.first().setting(|it| it.logs())
     }
 
     /// The topology with the highest version that any node has reported.

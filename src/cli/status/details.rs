@@ -72,7 +72,16 @@ fn source(log: &Log) -> Option<Source> {
 pub(super) fn print(status: &Status) -> io::Result<()> {
     print_node(status)?;
     say(format_args!(""))?;
-    table(LOGS, &status.shards)?;
+    let stream: Column<Log> = ("stream", |log| match (&log.stream, &log.kind) {
+        (Some(it), _) => cell(format!("{}/{}", it.name, it.shard)),
+        (None, Some(kind)) => format!("({})", cell(kind)),
+        (None, None) => cell(log.stream_name()),
+    });
+    let mut columns = LOGS.to_vec();
+    if status.stream_shards() > 0 {
+        columns.insert(2, stream);
+    }
+    table(&columns, &status.shards)?;
     for log in &status.shards {
         let (origin, shard) = log.id();
         if !log.failed.is_empty() {

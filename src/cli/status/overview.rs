@@ -41,7 +41,9 @@ pub(super) fn print(cluster: &Cluster) -> io::Result<()> {
     let title = if cluster.is_set { "shard" } else { "log" };
     let titles = [title, "records"].map(str::to_owned);
     let mut lines: Vec<Vec<String>> = vec![titles.into_iter().chain(nodes).collect()];
-    for log in cluster.logs() {
+    let is_light = |log: &LogKey| cluster.best_copy(*log).is_some_and(Log::is_light);
+    let (light, used): (Vec<_>, Vec<_>) = cluster.logs().into_iter().partition(is_light);
+    for log in used {
         let leader = cluster
             .leader(log)
             .and_then(|leader| cluster.replica(leader, log));
@@ -61,7 +63,12 @@ pub(super) fn print(cluster: &Cluster) -> io::Result<()> {
         );
     }
     aligned(&lines)?;
+    // One of them is the catalog.
+    if let Some(free) = light.len().checked_sub(1) {
+        say(format_args!("free logs for streams: {free}"))?;
+    }
     print_moves(cluster)?;
+    print_groups(cluster)?;
     print_cursors(cluster, title)
 }
 
@@ -79,6 +86,42 @@ fn print_moves(cluster: &Cluster) -> io::Result<()> {
             ))
         }
     }
+}
+
+/// The groups that have workers. Without any, a group is just its cursors.
+fn print_groups(cluster: &Cluster) -> io::Result<()> {
+    let mut lines = vec![
+        ["group", "stream", "workers", "lag"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
+    let copy = |log| {
+        cluster
+            .leader(log)
+            .map_or(cluster.best_copy(log), |it| cluster.replica(it, log))
+    };
+    let logs = Vec::from_iter(cluster.logs().into_iter().filter_map(copy));
+    for first in &logs {
+        let shards = logs.iter().filter(|it| {
+            (it.origin, &it.kind, it.stream_name())
+                == (first.origin, &first.kind, first.stream_name())
+        });
+        for (name, workers) in &first.workers {
+            let cursors = shards.clone().flat_map(|it| &it.cursors);
+            let lag: u64 = cursors.filter(|it| it.name == *name).map(|it| it.lag).sum();
+            lines.push(vec![
+                cell(name),
+                cell(first.stream_name()),
+                cell(workers),
+                cell(lag),
+            ]);
+        }
+    }
+    if lines.len() == 1 {
+        return Ok(());
+    }
+    say(format_args!(""))?;
+    aligned(&lines)
 }
 
 fn print_cursors(cluster: &Cluster, title: &str) -> io::Result<()> {

@@ -43,6 +43,7 @@ fn batch(sequence: u32, base_offset: u64) -> BatchFacts {
 /// Block `block` with one batch of two records: append number `sequence`.
 fn block(block: u64, sequence: u32) -> Rc<BlockFacts> {
     Rc::new(BlockFacts {
+        tag: None,
         cursors: Vec::new(),
         sound: true,
         block,
@@ -417,6 +418,7 @@ fn a_search_that_passes_a_batch_is_seen() {
         .collect();
     for (number, one) in batches.iter().enumerate() {
         let block = Rc::new(BlockFacts {
+            tag: None,
             cursors: Vec::new(),
             sound: true,
             block: number as u64,

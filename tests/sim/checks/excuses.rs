@@ -139,6 +139,9 @@ rules! {
         "`switch` and `promote` refuse until a majority can vote.";
     /// No blocks of 4 KiB in a star with cursors, where the table would hold one producer.
     TABLE_FITS_A_BLOCK = "concepts/guarantees.md": "That table must fit into one block";
+    /// No pool in a mesh, or with small blocks.
+    POOL_NEEDS = "reference/configuration.md":
+        "Needs a set, and `log.max_block_bytes` of at least 16,384";
     /// No moves in a mesh.
     MESH_IS_NOT_RESIZED = "operating/resize.md":
         "the cluster is a mesh, or has `cluster.election = false`";

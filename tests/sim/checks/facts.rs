@@ -8,6 +8,7 @@
 use millrace::limits::{BATCH_HEADER, BLOCK_HEADER};
 use millrace::types::Level;
 use millrace::wire::cursors::Change;
+use millrace::wire::streams::Tag;
 use millrace::wire::{batch, block, record};
 
 /// Identifies an append by client and sequence number.
@@ -70,6 +71,8 @@ pub struct BlockFacts {
     pub batches: Vec<BatchFacts>,
     /// What it says about cursors. A segment's first block begins with an empty table here.
     pub cursors: Vec<Change>,
+    /// The tag that it brings or repeats.
+    pub tag: Option<Tag>,
 }
 
 /// The answer to a successful append.
@@ -168,6 +171,11 @@ pub fn block_facts(bytes: &[u8]) -> Option<BlockFacts> {
         digest: digest(whole),
         batches,
         cursors,
+        tag: if sound {
+            Tag::in_block(bytes, &header)
+        } else {
+            None
+        },
     })
 }
 

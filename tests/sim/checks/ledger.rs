@@ -14,7 +14,7 @@ use super::verdict::{Checked, Name, Verdict, ensure};
 use millrace::types::OriginId;
 use millrace::wire::batch::Kind;
 use millrace::wire::block;
-use millrace::wire::topology::Topology;
+use millrace::wire::topology::{Topology, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 use std::rc::Rc;
@@ -54,6 +54,8 @@ pub struct Ledger {
     kept: BTreeSet<Key>,
     /// Arguments of `fed` that can be judged only when their branch has begun.
     fed_early: Vec<(usize, Key, u32)>,
+    /// A shard added to a running star, and the version by then. No earlier switch needs it.
+    pub added: Option<(usize, Version)>,
 }
 
 impl Deref for Ledger {
@@ -83,6 +85,7 @@ impl Ledger {
             restored_over: BTreeSet::new(),
             kept: BTreeSet::new(),
             fed_early: Vec::new(),
+            added: None,
         }
     }
 
@@ -252,6 +255,7 @@ impl Ledger {
             let last = self.branch(shard, reign.branch()).committed.last();
             let topology = last.and_then(|it| self.topology_at(Key::of(shard, it)));
             topology.is_some_and(|it| it.version >= reign)
+                || self.added.is_some_and(|it| it.0 == shard && it.1 >= reign)
         };
         let is_alone = reign.0 == 0 || reign.is_forced() || (0..self.checkers.len()).all(is_closed);
         ensure(is_alone, Name::TwoWriters, || {

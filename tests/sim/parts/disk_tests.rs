@@ -95,6 +95,7 @@ fn names_are_durable_once_given_and_open_before() {
     let base = BlockNo(5);
     disk.submit(
         DiskOp::Provide {
+            is_sparse: false,
             may_reuse: false,
             ticket: Ticket(1),
             file,
@@ -146,6 +147,7 @@ fn faults_hit_the_write_they_were_set_for() {
     let file = FileId(1);
     disk.submit(
         DiskOp::Provide {
+            is_sparse: false,
             may_reuse: false,
             ticket: Ticket(1),
             file,

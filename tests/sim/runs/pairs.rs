@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The length of a slice, microseconds.
 pub const SLICE_US: u64 = 500_000;
 
-pub const FEATURES: [&str; 15] = [
+pub const FEATURES: [&str; 17] = [
     "retries",
     "cursors",
     "marks",
@@ -25,6 +25,8 @@ pub const FEATURES: [&str; 15] = [
     "mirrors",
     "switches",
     "promotions",
+    "streams",
+    "groups",
     "mesh",
 ];
 

@@ -47,6 +47,8 @@ pub struct Wanted {
     pub is_resized: Option<bool>,
     /// Whether clients use cursors and conditions.
     pub has_cursors: Option<bool>,
+    /// Whether a log is in the pool, with streams and groups.
+    pub has_pool: Option<bool>,
     /// The faults go on until so many batches are acknowledged at `quorum`.
     pub least_acked: u64,
 }
@@ -57,6 +59,7 @@ impl Wanted {
         members: None,
         is_resized: None,
         has_cursors: None,
+        has_pool: None,
         least_acked: 0,
     };
 
@@ -64,6 +67,7 @@ impl Wanted {
         Wanted {
             shape: Some(shape),
             is_resized: Some(is_resized),
+            has_pool: Some(false),
             ..Wanted::ANY
         }
     }
@@ -93,6 +97,14 @@ pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> 
     };
     let members = wanted.members.unwrap_or(*rng.pick(usual));
     let mut options = Options::of_members(members, &mut rng);
+    if wanted.has_pool.unwrap_or(seed % 3 == 1)
+        && !excuses::POOL_NEEDS.forbids(shape == Shape::Mesh)
+    {
+        while excuses::POOL_NEEDS.forbids(options.max_block_bytes < 16_384) {
+            options = Options::of_members(members, &mut rng);
+        }
+        options.has_pool = true;
+    }
     options.draw_cursors(wanted.has_cursors.unwrap_or(rng.flip()), &mut rng);
     options.mesh = shape == Shape::Mesh;
     options.electing &= !options.mesh;

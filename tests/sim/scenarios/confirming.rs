@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 
 /// Fails with a verdict, which `scripts/mutants` tells from any other panic.
 #[track_caller]
-fn judge(is_right: bool, details: &str) {
+pub fn judge(is_right: bool, details: &str) {
     if let Err(verdict) = ensure(is_right, verdict::Name::ReadWrong, || details.to_owned()) {
         panic!("{verdict}");
     }
@@ -31,9 +31,13 @@ fn set_of(count: u32) -> Lockstep {
 }
 
 impl Lockstep {
-    fn append(&mut self, id: u32, expected: Option<u64>) -> Request {
+    pub fn append(&mut self, id: u32, expected: Option<u64>) -> Request {
+        self.append_value(id, b"record", expected)
+    }
+
+    pub fn append_value(&mut self, id: u32, value: &[u8], expected: Option<u64>) -> Request {
         let mut builder = BatchBuilder::new();
-        builder.push(&Record::new(1, b"record"));
+        builder.push(&Record::new(1, value));
         let batch = builder.finish();
         let buffer = self.node(id).buffers.put(&batch).expect("room");
         self.ask(id, |request| Event::Append {
@@ -47,7 +51,7 @@ impl Lockstep {
         })
     }
 
-    fn commit_record(&mut self, id: u32) {
+    pub fn commit_record(&mut self, id: u32) {
         let append = self.append(id, None);
         self.settle();
         assert!(matches!(self.answer(append), Some(Body::AppendOk(_))));
@@ -63,7 +67,7 @@ impl Lockstep {
         })
     }
 
-    fn read_committed(&mut self, id: u32, offset: u64, wait_ms: u32) -> Request {
+    pub fn read_committed(&mut self, id: u32, offset: u64, wait_ms: u32) -> Request {
         self.ask(id, |request| Event::Read {
             request,
             offset: Offset(offset),
@@ -91,6 +95,7 @@ impl Lockstep {
         };
         self.ask(id, |request| {
             Event::Cursor(Box::new(CursorOrder {
+                claim: None,
                 request,
                 body,
                 stamp: None,
@@ -100,7 +105,7 @@ impl Lockstep {
         })
     }
 
-    fn refusal(&self, request: Request) -> Option<(Code, [u64; 2])> {
+    pub fn refusal(&self, request: Request) -> Option<(Code, [u64; 2])> {
         let Body::Error(error) = self.answer(request)? else {
             return None;
         };
@@ -119,7 +124,7 @@ impl Lockstep {
 
     /// Cuts node 1 off and stops its clock, so that it never doubts its leadership. Returns its
     /// successor, as soon as that node has opened its epoch.
-    fn depose_node_1(&mut self) -> u32 {
+    pub fn depose_node_1(&mut self) -> u32 {
         self.cut_off(1);
         self.node(1).is_clock_stopped = true;
         let successor = |set: &Lockstep| (2..=3).find(|id| set.status(*id).role == Role::Leader);

@@ -13,6 +13,7 @@ use millrace::shard::{
 use millrace::types::{ConnectionId, LogId, NodeId, OriginId, ShardId, Time};
 use millrace::wire::body::{Body, Channel};
 use millrace::wire::capability::Capabilities;
+use millrace::wire::streams::{LogKind, StreamKey};
 use std::collections::{BTreeMap, BTreeSet};
 
 const LOG: LogId = LogId {
@@ -52,6 +53,10 @@ pub struct Lockstep {
     pub frames: BTreeMap<&'static str, usize>,
     /// The disk operations begun so far.
     pub disk_operations: usize,
+    /// The stream that new requests name.
+    pub stream: Option<StreamKey>,
+    /// Bytes in the payload of the last answer.
+    pub payload_bytes: usize,
     connections: Vec<([u32; 2], Channel)>,
     travelling: Vec<Travelling>,
     requests: u64,
@@ -61,12 +66,16 @@ pub struct Lockstep {
 impl Lockstep {
     /// A set that prefers node 1 as its leader, and holds elections from three nodes on.
     pub fn new(count: u32) -> Lockstep {
+        Lockstep::of(count, LogKind::Default)
+    }
+
+    pub fn of(count: u32, kind: LogKind) -> Lockstep {
         let mut set = Lockstep::default();
         for id in 1..=count {
             let members = (1..=count).map(NodeId).collect();
             let mut config = LogSettings::with_defaults(NodeId(id), NodeId(1), LOG, members);
             (config.electing, config.new_member) = (count >= 3, count == 1);
-            config.wal.segment_bytes = SEGMENT_BYTES;
+            (config.wal.segment_bytes, config.wal.kind) = (SEGMENT_BYTES, kind);
             let disk = Disk::new(DiskOptions::sound(SEGMENT_BYTES), 1);
             let now = Time(1_000_000);
             let node = Node {
@@ -106,6 +115,9 @@ impl Lockstep {
             connection: ConnectionId(1_000_000 + self.requests),
             correlation: self.requests,
         };
+        if let Some(key) = self.stream {
+            self.handle(id, Event::Use(request.connection, Box::new(key)));
+        }
         self.handle(id, event(request));
         request
     }
@@ -140,7 +152,12 @@ impl Lockstep {
                 self.disk_operations += 1;
             }
             Action::Release(buffer) => node.buffers.release(buffer),
-            Action::Reply { request, body, .. } => {
+            Action::Reply {
+                request,
+                body,
+                part,
+            } => {
+                self.payload_bytes = part.map_or(0, |it| it.len);
                 self.answers.insert(request.correlation, body);
             }
             Action::Send {

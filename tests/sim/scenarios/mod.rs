@@ -26,6 +26,7 @@ mod producers;
 mod pulses;
 mod script;
 mod stops;
+mod streams;
 mod tests;
 mod writes;
 

@@ -145,10 +145,12 @@ pub struct Client {
 impl Client {
     /// A client that has sent nothing.
     pub fn new(id: u32, rng: Rng, options: &Options) -> Client {
-        let produces = (id as usize) < options.producers;
+        // A log forgets its producers with their stream, and these clients name no stream.
+        let shard = id as usize % options.shards;
+        let produces = (id as usize) < options.producers && !options.is_in_pool(shard);
         Client {
             id,
-            shard: id as usize % options.shards,
+            shard,
             rng,
             session: None,
             waiting: BTreeMap::new(),

@@ -45,11 +45,11 @@ impl Ages {
     pub fn check(&mut self, now_us: u64, status: &LogStatus) -> Checked {
         let decides = matches!(status.role, Role::Opening | Role::Leader | Role::Mirror);
         let ends = [status.log_start, status.high_watermark, status.log_end];
-        // `world_cursors.rs` checks the trims of a log with marks.
+        // `world_cursors.rs` checks the trims of a log with marks or a tag.
         let has_marks = status.cursors.iter().any(|it| it.trim_after_s.is_some());
         self.check_ends(
             now_us,
-            decides && !excuses::MARKS_PASS_RETENTION.covers(has_marks),
+            decides && status.tag.is_none() && !excuses::MARKS_PASS_RETENTION.covers(has_marks),
             ends.map(|it| it.0),
         )
     }

@@ -16,6 +16,7 @@ pub mod resizing;
 pub mod rest;
 pub mod rot;
 pub mod sites;
+pub mod tenants;
 pub mod world;
 
 mod late_requests;

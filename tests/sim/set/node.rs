@@ -25,6 +25,7 @@ use millrace::wal::op::{CHECKPOINT_FILE, DiskOp, FileName};
 use millrace::wire::checkpoint::{self, Checkpoint, History};
 use millrace::wire::disks::Standing;
 use millrace::wire::roster::Roster;
+use millrace::wire::streams::LogKind;
 use millrace::wire::summary::Summary;
 use millrace::wire::topology::Version;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -201,6 +202,8 @@ pub struct Node {
     pub branch: u32,
     /// The topology version that it knew when its disk was last idle.
     pub saved: Version,
+    /// Whether its machine has yet to get the pool that this log is in.
+    pub is_absent: bool,
     /// Whether `star.join` is set.
     pub joins: bool,
     /// Its disk completes no operation before this time.
@@ -247,6 +250,7 @@ impl Node {
             status: None,
             branch: 0,
             saved: Version(0),
+            is_absent: false,
             joins: site > 0,
             hangs_until_us: 0,
             remote_bytes: 0,
@@ -403,6 +407,9 @@ impl Node {
         let copies = options.copies.unwrap_or(options.members);
         config.cluster_nodes = options.is_resized.then(|| listed(options.members, copies));
         config.seed = options.election_seed.wrapping_add(self.run << 8);
+        if options.is_in_pool(self.shard) {
+            config.wal.kind = LogKind::Pool;
+        }
         config.mesh = options.mesh;
         config.new_member = self.new_member;
         config.wal.segment_bytes = options.disk.segment_bytes;

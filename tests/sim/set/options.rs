@@ -139,6 +139,8 @@ pub struct Options {
     pub copies: Option<usize>,
     /// Logs on each machine.
     pub shards: usize,
+    /// Whether the last of them is a log of the pool.
+    pub has_pool: bool,
     /// Index of the placed leader.
     pub leader: usize,
     /// Whether the set holds elections. If so, `leader` is only the preferred leader.
@@ -210,6 +212,7 @@ impl Options {
             is_resized: false,
             copies: None,
             shards: 1,
+            has_pool: false,
             leader: 0,
             electing: false,
             pulses: false,
@@ -316,7 +319,7 @@ impl Options {
 
     /// A star runs many more nodes for much longer, so each gets less to do.
     pub fn fit_to_star(&mut self, rng: &mut Rng) {
-        self.shards = *rng.pick(&[1, 2, 2]);
+        self.shards = (*rng.pick(&[1, 2, 2])).max(1 + usize::from(self.has_pool));
         self.clients = 2 * self.shards;
         self.client_every_us = self.client_every_us.max(20_000);
         self.value_bytes = self.value_bytes.min(200);
@@ -380,6 +383,10 @@ impl Options {
         self.link.handover_us = *rng.pick(&[50_000, 400_000, 2_000_000]);
         self.link.handover_most_us = 2 * self.link.handover_us;
         self.link.catch_up_bytes_per_s = *rng.pick(&[0, 1 << 20, 128 << 20]);
+    }
+
+    pub fn is_in_pool(&self, shard: usize) -> bool {
+        self.has_pool && shard + 1 == self.shards
     }
 
     /// Whether this kind of fault happens in the run.

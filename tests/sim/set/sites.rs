@@ -71,7 +71,8 @@ impl World {
     }
 
     pub fn shards(&self) -> Range<usize> {
-        0..self.options.shards
+        let last = &self.nodes[self.options.shards - 1];
+        0..self.options.shards - usize::from(last.is_absent)
     }
 
     pub fn options_of(&self, site: usize) -> &Options {

@@ -58,6 +58,8 @@ pub struct World {
     pub nodes: Vec<Node>,
     /// The clients.
     pub clients: Vec<Client>,
+    /// The users of the pool.
+    pub tenants: super::tenants::Tenants,
     /// Whether nodes compare their disks before they talk. Off only in scenarios that test what
     /// happens without the check.
     pub compares_disks: bool,
@@ -126,6 +128,8 @@ pub enum Task {
     },
     /// A client does something.
     Client(usize),
+    /// A user of the pool does something.
+    Tenant,
     /// A client's request arrives.
     Request {
         /// The node.
@@ -192,6 +196,7 @@ impl World {
             net,
             nodes,
             clients,
+            tenants: super::tenants::Tenants::new(&options),
             compares_disks: true,
             open_requests: BTreeMap::new(),
             clients_active: true,
@@ -234,6 +239,9 @@ impl World {
         for client in 0..self.clients.len() {
             self.after(1000, Task::Client(client));
         }
+        if self.options.has_pool {
+            self.after(1000, Task::Tenant);
+        }
         self.after(0, Task::Control);
         self.after(SLICE_US, Task::Slice);
         if self.options.pulses {
@@ -255,7 +263,7 @@ impl World {
     /// Starts the process of a node's machine.
     pub fn start_node(&mut self, node: usize) -> Checked {
         for node in self.beside(node) {
-            if self.nodes[node].process.is_some() {
+            if self.nodes[node].process.is_some() || self.nodes[node].is_absent {
                 continue;
             }
             self.note(format_args!("n{node} starts"));
@@ -371,6 +379,7 @@ impl World {
             }
             Task::Restart { .. } => Ok(()),
             Task::View(machine) => self.share_view(machine),
+            Task::Tenant => self.tenant_step(),
             Task::Client(client) => self.client_step(client),
             Task::Answer {
                 client,

@@ -368,6 +368,9 @@ impl World {
 
     /// A node answers a client.
     pub fn reply(&mut self, node: usize, request: Request, body: Body, payload: &[u8]) -> Checked {
+        if let Some(checked) = self.tenant_answered(node, request, &body, payload) {
+            return checked;
+        }
         let key = (request.connection, request.correlation);
         let Some((client, waiting)) = self.open_requests.remove(&key) else {
             let sessions = self.clients.iter().filter_map(|client| client.session);
@@ -629,6 +632,7 @@ fn cursor_event(
     stamp: Option<millrace::wire::cursors::Stamp>,
 ) -> Event {
     Event::Cursor(Box::new(millrace::shard::CursorOrder {
+        claim: None,
         request,
         body: body.clone(),
         stamp,
@@ -655,7 +659,7 @@ fn refuses(code: Code) -> bool {
 }
 
 /// The batches of a read's payload; none if it is anything else.
-fn batches_of(mut payload: &[u8]) -> Option<Vec<BatchFacts>> {
+pub fn batches_of(mut payload: &[u8]) -> Option<Vec<BatchFacts>> {
     let mut batches = Vec::new();
     while !payload.is_empty() {
         let prefix = batch::check(payload).ok()?;

@@ -14,6 +14,7 @@ use millrace::wire::batch;
 use millrace::wire::body::{Body, Cursor};
 use millrace::wire::code::Code;
 use millrace::wire::cursors::{self, Change, Entry, Marking, Operation, Position};
+use millrace::wire::streams::Tag;
 use std::collections::BTreeMap;
 
 /// More than the smallest blocks have room for.
@@ -27,12 +28,41 @@ pub struct Model {
     table: BTreeMap<cursors::Name, Entry>,
     /// Every entry that the table has had.
     past: Vec<Entry>,
-    /// The furthest that the marks have ever allowed a trim.
+    /// The furthest that marks and tags have ever allowed a trim.
     released: u64,
+    tag: Option<Tag>,
 }
 
 impl Model {
+    /// A change of the stream ends its cursors and records. A stream's limit may trim anything.
+    fn take_tag(&mut self, block: &BlockFacts) -> Checked {
+        let starts_segment = matches!(block.cursors.first(), Some(Change::Table(_)));
+        ensure(
+            !starts_segment || self.tag.is_none() || block.tag.is_some(),
+            Name::AckedLost,
+            || {
+                format!(
+                    "the segment of block {} does not say whose it is",
+                    block.block
+                )
+            },
+        )?;
+        if block
+            .tag
+            .is_some_and(|it| it.id() != self.tag.unwrap_or_default().id())
+        {
+            self.table.clear();
+            self.released = self.released.max(block.base_offset);
+        }
+        self.tag = block.tag.or(self.tag);
+        if self.tag.and_then(|it| it.label?.retention.bytes).is_some() {
+            self.released = self.released.max(block.end_offset);
+        }
+        Ok(())
+    }
+
     fn take_in(&mut self, block: &BlockFacts) -> Checked {
+        self.take_tag(block)?;
         let is_table = |change: &&Change| matches!(change, Change::Table(_));
         if let Some(Change::Table(table)) = block.cursors.iter().rfind(is_table) {
             ensure(
@@ -153,11 +183,12 @@ impl World {
         }
         let start = status.log_start_offset.0;
         // The log also starts later if retention trims it, or if a site skips the first records.
-        let has_retention = self.options.retention != Retention::default();
+        let is_in_pool = self.options.is_in_pool(shard);
+        let has_retention = self.options.retention != Retention::default() && !is_in_pool;
         let has_other_cause = excuses::RETENTION_PASSES_MARKS.covers(has_retention)
             || excuses::FROM_NOW.covers(self.sites.iter().any(|it| it.from_now));
         ensure(
-            !self.options.cursors || has_other_cause || start <= released,
+            !(self.options.cursors || is_in_pool) || has_other_cause || start <= released,
             Name::TrimmedEarly,
             || format!("node {node} starts at {start}; committed cursors allow {released}"),
         )
@@ -205,11 +236,18 @@ impl World {
         })
     }
 
-    /// Checks that every node's table is that of the committed log.
+    /// Checks that every node's table and tag are those of the committed log.
     pub fn check_cursor_tables(&mut self) -> Checked {
         for node in self.holding() {
-            let table = self.observe(node)?.cursors;
+            let LogStatus {
+                cursors: table,
+                tag,
+                ..
+            } = self.observe(node)?;
             let model = self.cursors_of(node);
+            ensure(tag == model.tag, Name::AckedLost, || {
+                format!("node {node} has {tag:?}, not {:?}", model.tag)
+            })?;
             ensure(
                 table.iter().eq(model.table.values()),
                 Name::AckedLost,

@@ -86,7 +86,9 @@ impl World {
         let (at, site) = (&self.nodes[node], &self.sites[self.nodes[node].site]);
         let is_joined = |machine: &usize| at.joins && !site.machines.contains(machine);
         let join = self.machines().filter(is_joined);
+        let first = &self.nodes[node - at.shard];
         star::Config {
+            has_topology: first.checkpoint().is_some_and(|it| it.topology.is_some()),
             cluster: site.cluster,
             join: join.map(|machine| self.address(machine)).collect(),
             lease_us: site.lease_us,
@@ -117,12 +119,16 @@ impl World {
     pub fn share_view(&mut self, machine: usize) -> Checked {
         self.after(VIEW_US, Task::View(machine));
         self.checker.go_on_with(self.version().branch());
-        let (nodes, unknown) = (self.nodes_on(machine..machine + 1), star::Status::default());
+        let (mut nodes, unknown) = (self.nodes_on(machine..machine + 1), star::Status::default());
+        nodes.end -= usize::from(self.nodes[nodes.end - 1].is_absent);
         if !self.nodes[nodes.start].awake() {
             return Ok(());
         }
         let all = self.nodes[nodes.clone()].iter();
         let mut view = NodeView::of(all.map(|node| node.live().map_or(&unknown, |it| &it.star)));
+        if self.options.has_pool {
+            view.first = self.nodes[nodes.start].live().and_then(|it| it.star.seat);
+        }
         let site = self.nodes[nodes.start].site;
         let moves = &self.moves[self.machines_of(site)];
         let neighbour = |(node, moves): (_, &u16)| Neighbour {

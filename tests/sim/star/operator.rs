@@ -82,17 +82,23 @@ impl Operator {
             let logs = set.iter().map(|log| &self.world.nodes[*log]);
             2 * logs.filter(is_ready).count() > set.len()
         };
-        let mut logs = self.world.nodes_of(site);
+        let mut logs = self
+            .world
+            .nodes_of(site)
+            .filter(|it| !self.world.nodes[*it].is_absent);
         logs.all(|log| self.world.voters(log).into_iter().all(is_enough))
     }
 
     /// Whether every log of a site holds the newest topology and can vote.
     pub fn is_complete(&self, site: usize) -> bool {
         let version = self.world.version();
-        self.logs(site).iter().all(|log| {
-            let star = log.status.as_ref().map(|it| &it.star);
-            star.is_some_and(|it| (it.can_vote || log.is_idle()) && it.held == version)
-        })
+        self.logs(site)
+            .iter()
+            .filter(|it| !it.is_absent)
+            .all(|log| {
+                let star = log.status.as_ref().map(|it| &it.star);
+                star.is_some_and(|it| (it.can_vote || log.is_idle()) && it.held == version)
+            })
     }
 
     /// Whether the newest topology has the current addresses of all its sites.

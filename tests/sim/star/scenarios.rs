@@ -2,6 +2,7 @@
 //!
 //! `scripts/mutants` runs these against the star's deliberate faults.
 
+mod pool;
 mod replacements;
 mod resizes;
 

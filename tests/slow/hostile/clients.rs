@@ -199,6 +199,8 @@ impl Attack<'_> {
                 &bytes,
                 false,
             );
+            // A connection takes one `Use`.
+            open &= !matches!(fate, Fate::Frame(Body::Use(_)));
         }
     }
 

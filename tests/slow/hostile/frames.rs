@@ -9,6 +9,7 @@ use millrace::limits::FRAME_HEADER;
 use millrace::types::LogId;
 use millrace::wire::body::{Body, TYPES};
 use millrace::wire::code::Code;
+use millrace::wire::cursors::ClaimKind;
 use millrace::wire::frame;
 use millrace::wire::record::{BatchBuilder, Record};
 
@@ -174,7 +175,12 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
         Body::Status(_) => Owed::Answer("StatusOk"),
         Body::Blocks(_) => Owed::Answer("BlocksOk"),
         Body::Star(_) => Owed::Answer("StarOk"),
-        Body::Token(_) | Body::Progress(_) | Body::Error(_) => Owed::Nothing,
+        Body::Tag(_) => Owed::Answer("TagOk"),
+        Body::Claim(it) => Owed::Answer(match it.kind {
+            ClaimKind::Take | ClaimKind::Release => "CursorOk",
+            ClaimKind::Attend | ClaimKind::Leave => "ClaimOk",
+        }),
+        Body::Use(_) | Body::Token(_) | Body::Progress(_) | Body::Error(_) => Owed::Nothing,
         Body::Hello(_)
         | Body::HelloOk(_)
         | Body::Where(_)
@@ -196,6 +202,9 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
         | Body::Roster(_)
         | Body::Doubt(_)
         | Body::CursorOk(_)
+        | Body::TagOk(_)
+        | Body::ClaimOk(_)
+        | Body::StreamReadOk(_)
         | Body::Watch(_)
         | Body::Report(_)
         | Body::Reign(_)

@@ -5,8 +5,10 @@ Their calls block. `millrace.aio` has the same classes for asyncio.
 """
 
 from . import aio
-from ._blocking import Cursors, Pending, PendingBulk, Producer, Reader, Transaction
+from ._base import Stream
+from ._blocking import Cursors, Pending, PendingBulk, Producer, Reader, Streams, Transaction
 from ._errors import (
+    AlreadyExists,
     Closed,
     CursorTaken,
     Damaged,
@@ -33,6 +35,7 @@ __version__ = VERSION
 
 __all__ = [
     "Ack",
+    "AlreadyExists",
     "Closed",
     "Credentials",
     "Cursor",
@@ -53,6 +56,8 @@ __all__ = [
     "Reader",
     "Record",
     "Stopped",
+    "Stream",
+    "Streams",
     "TooLarge",
     "Transaction",
     "Truncated",

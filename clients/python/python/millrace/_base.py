@@ -2,6 +2,7 @@
 
 import inspect
 from collections.abc import Callable, Iterator, Mapping
+from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
 from typing import Literal, Protocol, TypeVar
@@ -25,16 +26,19 @@ Labels = Mapping[str, Data] | Mapping[bytes, Data]
 Nodes = str | list[str] | tuple[str, ...]
 # An int counts microseconds since 1970. A str is a time as the command line takes it.
 Time = int | str | datetime
+# None leaves a limit as it is, and "none" removes it.
+ByteLimit = int | Literal["none"] | None
+AgeLimit = Seconds | Literal["none"] | None
 
 # How long a `with` block waits for its client after Ctrl-C or a cancellation, in seconds.
 INTERRUPTED_CLOSE_TIMEOUT = 1.0
 
 
 class Client:
-    _native: native.Producer | native.Reader | native.Cursors
+    _native: native.Producer | native.Reader | native.Cursors | native.Streams
 
     shards: int
-    """The cluster's number of shards. It is set once the client is connected."""
+    """The stream's number of shards, once connected. For `Streams`, the size of the pool."""
 
     def _created(self) -> None:
         """The blocking classes connect here."""
@@ -47,6 +51,7 @@ class Producer(Client):
         self,
         nodes: Nodes,
         *,
+        stream: str | None = None,
         level: Literal["local", "leader", "quorum"] | None = None,
         codec: Literal["none", "zstd", "auto"] | None = None,
         linger: Seconds | None = None,
@@ -74,6 +79,7 @@ class Producer(Client):
         self._native = native.Producer(
             nodes,
             reporter.watch,
+            stream=stream,
             level=level,
             codec=codec,
             linger=linger,
@@ -127,8 +133,10 @@ class Reader(Client):
     def __init__(
         self,
         nodes: Nodes,
-        shard: int,
+        shard: int | None = None,
         *,
+        stream: str | None = None,
+        group: str | None = None,
         offset: int | None = None,
         epoch: int | None = None,
         time_us: Time | None = None,
@@ -144,6 +152,9 @@ class Reader(Client):
     ) -> None:
         """Starts at `cursor` if that exists, else at `offset`, `time_us` or the oldest record.
 
+        Without `shard`, it reads all shards. The readers of one `group` divide them, and each
+        goes on from the last `commit` of a shard.
+
         `epoch` is that of the record before `offset`. If the log has dropped that record, reading
         raises `Truncated`. With `follow`, the reader waits at the end of the log. At the level
         `confirmed`, it misses no record that was acknowledged at `quorum` before a call.
@@ -151,6 +162,8 @@ class Reader(Client):
         self._native = native.Reader(
             nodes,
             shard,
+            stream=stream,
+            group=group,
             offset=offset,
             epoch=epoch,
             time_us=time_us,
@@ -184,6 +197,7 @@ class Cursors(Client):
         self,
         nodes: Nodes,
         *,
+        stream: str | None = None,
         origin: int | None = None,
         timeout: Seconds | None = None,
         connect_timeout: Seconds | None = None,
@@ -192,9 +206,42 @@ class Cursors(Client):
         """In a mesh, `origin` is the node whose logs are meant."""
         self._native = native.Cursors(
             nodes,
+            stream=stream,
             origin=origin,
             timeout=timeout,
             connect_timeout=connect_timeout,
             credentials=credentials,
+        )
+        self._created()
+
+
+@dataclass(frozen=True)
+class Stream:
+    """One stream of a cluster. Its limits hold for each shard, and the age is in seconds."""
+
+    name: str
+    shards: int
+    retention_bytes: int | None
+    retention_age: int | None
+    has_own_retention: bool
+    """False for `default` until it is set: the nodes' configuration decides then."""
+    is_deleting: bool
+    """A delete has begun and was not finished. Repeat it."""
+
+
+class Streams(Client):
+    _native: native.Streams
+
+    def __init__(
+        self,
+        nodes: Nodes,
+        *,
+        timeout: Seconds | None = None,
+        connect_timeout: Seconds | None = None,
+        credentials: Credentials | None = None,
+    ) -> None:
+        """A change that has failed may be half done: repeat it."""
+        self._native = native.Streams(
+            nodes, timeout=timeout, connect_timeout=connect_timeout, credentials=credentials
         )
         self._created()

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Literal
 
 from . import _base, _failures
-from ._base import Data, Labels, T, Time
+from ._base import Data, Labels, Stream, T, Time
 from ._errors import Error
 from ._native import Ack, Cursor, Outcome, Record
 from ._waiting import Seconds, seconds
@@ -142,7 +142,7 @@ class Producer(_base.Producer, _Client):
 
 
 class Reader(_base.Reader, _Client):
-    """An iterator over the records of one shard. An interrupted read loses no record."""
+    """An iterator over the records of one or all shards. An interrupted read loses no record."""
 
     def __iter__(self) -> "Reader":
         return self
@@ -235,3 +235,38 @@ class Cursors(_base.Cursors, _Client):
         At the level `confirmed`, it fails unless a majority confirms the leader's answer.
         """
         return range(*_wait(self._native.offsets(shard, level=level)))
+
+
+class Streams(_base.Streams, _Client):
+    """Creates, lists, changes and deletes streams. The other clients take `stream=`."""
+
+    def list(self) -> list[Stream]:
+        """All streams: `default`, then the others by name."""
+        return [Stream(*fields) for fields in _wait(self._native.list())]
+
+    def create(
+        self,
+        name: str,
+        shards: int = 1,
+        *,
+        retention_bytes: _base.ByteLimit = None,
+        retention_age: _base.AgeLimit = None,
+    ) -> Stream:
+        """Repeating it is safe. Raises `AlreadyExists` if the stream has other settings."""
+        limits = {"retention_bytes": retention_bytes, "retention_age": retention_age}
+        return Stream(*_wait(self._native.create(name, shards, **limits)))
+
+    def set(
+        self,
+        name: str,
+        *,
+        retention_bytes: _base.ByteLimit = None,
+        retention_age: _base.AgeLimit = None,
+    ) -> Stream:
+        """Changes the named limits; "none" removes one. A lower limit DELETES records at once."""
+        limits = {"retention_bytes": retention_bytes, "retention_age": retention_age}
+        return Stream(*_wait(self._native.set(name, **limits)))
+
+    def delete(self, name: str) -> None:
+        """DELETES a stream with its records and cursors. Raises `NotFound` if there is none."""
+        _wait(self._native.delete(name))

@@ -26,7 +26,7 @@ class TooLarge(Failed):
 
 
 class NotFound(Failed):
-    """The cluster has no such shard, origin or cursor."""
+    """The cluster has no such stream, shard, origin or cursor."""
 
 
 class Unauthenticated(Failed):
@@ -74,6 +74,10 @@ class WrongOffset(Failed):
 
 class CursorTaken(Failed):
     """A newer reader holds the cursor, or the cursor was set by hand."""
+
+
+class AlreadyExists(Failed):
+    """A stream of this name exists with other settings."""
 
 
 class Closed(Failed):

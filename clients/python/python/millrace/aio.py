@@ -13,7 +13,7 @@ from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from . import _base, _failures
-from ._base import Data, Labels, Time
+from ._base import Data, Labels, Stream, Time
 from ._errors import Error
 from ._native import Ack, Bell, Call, Cursor, Outcome, Record
 from ._waiting import Seconds, seconds, timed_out
@@ -21,7 +21,7 @@ from ._waiting import Seconds, seconds, timed_out
 if TYPE_CHECKING:
     from typing_extensions import Self
 
-__all__ = ["Cursors", "Pending", "PendingBulk", "Producer", "Reader", "Transaction"]
+__all__ = ["Cursors", "Pending", "PendingBulk", "Producer", "Reader", "Streams", "Transaction"]
 
 T = TypeVar("T")
 
@@ -331,3 +331,38 @@ class Cursors(_base.Cursors, _Client):
         At the level `confirmed`, it fails unless a majority confirms the leader's answer.
         """
         return range(*await _wait(self._native.offsets(shard, level=level)))
+
+
+class Streams(_base.Streams, _Client):
+    """Creates, lists, changes and deletes streams. The other clients take `stream=`."""
+
+    async def list(self) -> list[Stream]:
+        """All streams: `default`, then the others by name."""
+        return [Stream(*fields) for fields in await _wait(self._native.list())]
+
+    async def create(
+        self,
+        name: str,
+        shards: int = 1,
+        *,
+        retention_bytes: _base.ByteLimit = None,
+        retention_age: _base.AgeLimit = None,
+    ) -> Stream:
+        """Repeating it is safe. Raises `AlreadyExists` if the stream has other settings."""
+        limits = {"retention_bytes": retention_bytes, "retention_age": retention_age}
+        return Stream(*await _wait(self._native.create(name, shards, **limits)))
+
+    async def set(
+        self,
+        name: str,
+        *,
+        retention_bytes: _base.ByteLimit = None,
+        retention_age: _base.AgeLimit = None,
+    ) -> Stream:
+        """Changes the named limits; "none" removes one. A lower limit DELETES records at once."""
+        limits = {"retention_bytes": retention_bytes, "retention_age": retention_age}
+        return Stream(*await _wait(self._native.set(name, **limits)))
+
+    async def delete(self, name: str) -> None:
+        """DELETES a stream with its records and cursors. Raises `NotFound` if there is none."""
+        await _wait(self._native.delete(name))

@@ -9,9 +9,11 @@
 
 mod asking;
 mod background;
+mod streams;
 
 #[doc(hidden)]
 pub use asking::Client;
+pub use streams::Streams;
 
 use super::addresses::{Addresses, seeds};
 use super::error::Error;
@@ -22,7 +24,7 @@ use super::{
 use crate::{Bulk, Ends, Failure, NewRecord, RecordBatch, RecordRef, Start};
 use background::{Background, wait, wait_until};
 use millrace_wire::body::MetadataOk;
-use millrace_wire::types::{Epoch, Offset};
+use millrace_wire::types::{Epoch, Offset, ShardId};
 use std::fmt;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -249,7 +251,8 @@ impl Transaction<'_> {
     }
 }
 
-/// Reads one shard, forward only.
+/// Reads one shard or [all shards](ReaderConfig::all) of a stream, forward only. Dropping a group's
+/// worker hands its shards back, which takes at most 2 s.
 #[doc(alias("Consumer", "Subscriber"))]
 pub struct Reader {
     inner: driver::Reader,
@@ -273,6 +276,17 @@ impl Reader {
         self.inner.cluster()
     }
 
+    /// The shards that it reads now. Those of a group's worker change as workers come and go.
+    pub fn shards(&self) -> Vec<ShardId> {
+        self.inner.shards()
+    }
+
+    /// Says that the application has got the last batch only up to `offset`, or nothing of it.
+    #[doc(hidden)]
+    pub fn set_returned(&mut self, position: Option<(Offset, Epoch)>) {
+        self.inner.set_returned(position);
+    }
+
     /// The next batch. At the end of the log, a reader with `follow` set waits. Any other reader
     /// returns `None`, and a later call continues from there. Do not mix with `next_record`, which
     /// buffers the rest of its batch.
@@ -282,8 +296,13 @@ impl Reader {
 
     /// As `next_batch`, but also returns none if no batch arrives within `most`.
     pub fn next_batch_within(&mut self, most: Duration) -> Result<Option<RecordBatch>, Error> {
-        let deadline = Instant::now().checked_add(most);
-        wait_until(self.inner.next_batch(), deadline).unwrap_or(Ok(None))
+        self.poll_batch(most).unwrap_or(Ok(None))
+    }
+
+    /// The outcome of `next_batch`, if there is one within `most`.
+    #[doc(hidden)]
+    pub fn poll_batch(&mut self, most: Duration) -> Option<Result<Option<RecordBatch>, Error>> {
+        wait_until(self.inner.next_batch(), Instant::now().checked_add(most))
     }
 
     /// The next record. At the end of the log, waits if `follow` is set, and else returns `None`.
@@ -333,6 +352,12 @@ impl Reader {
     /// Continues from another position. Call it after `Truncated` and `OutOfRange`.
     pub fn seek(&mut self, start: Start) {
         self.inner.seek(start);
+    }
+}
+
+impl Drop for Reader {
+    fn drop(&mut self) {
+        wait(self.inner.leave());
     }
 }
 

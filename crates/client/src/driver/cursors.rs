@@ -9,7 +9,7 @@ use super::error::Error;
 use super::pending::Outcomes;
 use super::setup::{ReaderConfig, random_id};
 use super::{Credentials, Message};
-use crate::{Failure, Replied, Requests, Start, codec};
+use crate::{Failure, Replied, Requests, Scope, Start, codec};
 use bytes::Bytes;
 use millrace_wire::body::{self, Body, CursorOk, Find, MetadataOk};
 use millrace_wire::code::Code;
@@ -22,8 +22,8 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 /// The outcome of a request, whether an earlier attempt may have taken effect, and the payload.
-type Reply = (Result<Body, Failure>, bool, Bytes);
-type Session = Requests<oneshot::Sender<Reply>>;
+pub(super) type Reply = (Result<Body, Failure>, bool, Bytes);
+pub(super) type Session = Requests<oneshot::Sender<Reply>>;
 
 impl Machine for Session {
     fn settle(&mut self, _: &mut Outcomes) {
@@ -143,6 +143,17 @@ impl CursorsConfig {
         CursorsConfig(ReaderConfig::new(0))
     }
 
+    /// The stream whose cursors are meant. Default: the stream `default`.
+    pub fn stream(self, name: impl Into<String>) -> CursorsConfig {
+        CursorsConfig(self.0.stream(name))
+    }
+
+    /// As `stream`, for a stream that was looked up before.
+    #[doc(hidden)]
+    pub fn within(self, scope: Scope) -> CursorsConfig {
+        CursorsConfig(self.0.within(scope))
+    }
+
     /// In a mesh, the node whose logs are meant. Default: the first node that answers.
     pub fn origin(self, origin: u32) -> CursorsConfig {
         CursorsConfig(self.0.origin(origin))
@@ -184,18 +195,36 @@ impl Cursors {
         addresses: impl Addresses<A>,
         config: &CursorsConfig,
     ) -> Result<Cursors, Error> {
-        Cursors::start(seeds(addresses)?, &config.0, config.0.options.origin).await
+        let (seeds, config) = (seeds(addresses)?, &config.0);
+        let scope = config
+            .stream
+            .find(&seeds, config.connect_timeout, &config.credentials)
+            .await?;
+        Cursors::start(seeds, config, config.options.origin, scope).await
     }
 
-    async fn start(
+    pub(super) async fn run(
+        session: Session,
+        seeds: &[String],
+        config: &ReaderConfig,
+    ) -> Result<Cursors, Error> {
+        let names = seeds.join(", ");
+        let engine = Engine::start(session, &names, config.connect_timeout, &config.credentials);
+        Ok(Cursors(Arc::new(Closer(engine.await?))))
+    }
+
+    pub(super) fn default_shards(&self) -> u16 {
+        self.0.0.lock().session.default_shards() as u16
+    }
+
+    pub(super) async fn start(
         seeds: Vec<String>,
         config: &ReaderConfig,
         origin: Option<OriginId>,
+        scope: Scope,
     ) -> Result<Cursors, Error> {
-        let names = seeds.join(", ");
-        let session = Requests::new(seeds, origin, config.options.timeout_us);
-        let engine = Engine::start(session, &names, config.connect_timeout, &config.credentials);
-        let cursors = Cursors(Arc::new(Closer(engine.await?)));
+        let session = Requests::new(seeds.clone(), origin, config.options.timeout_us).within(scope);
+        let cursors = Cursors::run(session, &seeds, config).await?;
         if origin.is_some_and(|origin| !cursors.cluster().origins.contains(&origin)) {
             return Err(refused(Code::UnknownLog));
         }
@@ -254,7 +283,7 @@ impl Cursors {
         // The node names only the batch.
         let batch = self.batch_of(shard, ok.offset).await?;
         let first = batch.and_then(|(_, bytes)| first_at(&bytes, timestamp));
-        Ok(first.unwrap_or_default().max(ok.offset))
+        Ok(Offset(ok.offset.0.saturating_add(first.unwrap_or(0))))
     }
 
     /// The epoch and the bytes of the batch that has this record; none if it is not readable yet.
@@ -301,7 +330,10 @@ impl Cursors {
         }
     }
 
-    async fn unconfirmed_offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
+    pub(super) async fn unconfirmed_offsets(
+        &self,
+        shard: u16,
+    ) -> Result<std::ops::Range<u64>, Error> {
         let level = self.cluster().default_read_level;
         let (mut offset, mut start, mut is_last) = (u64::MAX, 0, false);
         loop {
@@ -357,22 +389,38 @@ impl Cursors {
         Ok(body)
     }
 
-    async fn order(&self, shard: u16, body: body::Cursor) -> Result<Vec<Cursor>, Error> {
-        match self.ask(shard, body.into()).await.0? {
-            Body::CursorOk(ok) => Ok(cursors_of(ShardId(shard), &ok)),
-            _ => Err(wrong_answer()),
-        }
+    pub(super) async fn order(
+        &self,
+        shard: u16,
+        body: impl Into<Body>,
+    ) -> Result<Vec<Cursor>, Error> {
+        cursors_in(ShardId(shard), self.ask(shard, body.into()).await)
     }
 
-    async fn ask(&self, shard: u16, body: Body) -> Reply {
+    pub(super) fn ask(&self, shard: u16, body: Body) -> impl Future<Output = Reply> + use<> {
+        self.ask_with(shard, body, Bytes::new())
+    }
+
+    /// Sends a request at once, so several may be in flight before the first is awaited.
+    pub(super) fn ask_with(
+        &self,
+        shard: u16,
+        body: Body,
+        payload: Bytes,
+    ) -> impl Future<Output = Reply> + use<> {
         let (token, reply) = oneshot::channel();
-        let push = |session: &mut Session, now| session.push(now, ShardId(shard), body, token);
-        match self.0.0.call(push) {
-            // A dropped sender means that the runtime shut down.
-            Ok(()) => reply
-                .await
-                .unwrap_or((Err(Failure::Unknown), false, Bytes::new())),
-            Err(failure) => (Err(failure), false, Bytes::new()),
+        let push = |session: &mut Session, now| {
+            session.push_with(now, ShardId(shard), body, payload, token)
+        };
+        let pushed = self.0.0.call(push);
+        async move {
+            match pushed {
+                // A dropped sender means that the runtime shut down.
+                Ok(()) => reply
+                    .await
+                    .unwrap_or((Err(Failure::Unknown), false, Bytes::new())),
+                Err(failure) => (Err(failure), false, Bytes::new()),
+            }
         }
     }
 }
@@ -383,49 +431,72 @@ impl fmt::Debug for Cursors {
     }
 }
 
-/// The cursor that a reader holds.
-pub(super) struct Held {
-    cursors: Cursors,
-    shard: u16,
-    /// A commit, but for its position.
-    commit: body::Cursor,
-    /// Whether the cursor is where the reader's time leads, so that the reader keeps that time.
-    pub(super) is_at_time: bool,
+/// The cursors of one name, as a reader opens and commits them.
+#[derive(Clone)]
+pub(super) struct Named {
+    pub(super) cursors: Cursors,
+    pub(super) name: Name,
 }
 
-impl Held {
-    /// Takes a cursor over, or creates it where `config` begins.
-    pub(super) async fn open(
-        seeds: Vec<String>,
-        config: &ReaderConfig,
-        name: Name,
-        origin: OriginId,
-    ) -> Result<(Held, Cursor), Error> {
-        let (shard, start) = (config.options.shard.0, config.options.start);
-        let cursors = Cursors::start(seeds, config, Some(origin)).await?;
-        let mut commit = request(Operation::Commit, Some(name));
-        commit.holder = random_id();
-        let to = CursorSetting::at(Some(start)).epoch(config.last_epoch);
-        let mut open = cursors.placed(shard, commit.clone(), to).await?;
-        open.operation = Operation::Open;
-        let first = open.offset;
-        let cursor = only(cursors.order(shard, open).await?)?;
-        let held = Held {
-            cursors,
-            shard,
-            commit,
-            is_at_time: matches!(start, Start::Time(_)) && cursor.offset == first,
-        };
-        Ok((held, cursor))
+/// A cursor that a reader has taken over.
+pub(super) struct Opened {
+    pub(super) cursor: Cursor,
+    /// The cursor's offset, or the reader's time if that leads to the cursor.
+    pub(super) start: Start,
+}
+
+impl Named {
+    /// A request of this holder, without a position.
+    pub(super) fn request(&self, operation: Operation, holder: u64) -> body::Cursor {
+        body::Cursor {
+            holder,
+            ..request(operation, Some(self.name))
+        }
     }
 
-    pub(super) async fn commit(&self, offset: Offset, epoch: Epoch) -> Result<(), Error> {
+    /// Takes a shard's cursor over, or creates it where `config` begins. `frame` wraps the request.
+    pub(super) async fn open(
+        &self,
+        shard: ShardId,
+        holder: u64,
+        config: &ReaderConfig,
+        frame: impl FnOnce(body::Cursor) -> Body,
+    ) -> Result<Opened, Error> {
+        let (start, epoch) = config.start_of(shard);
+        let to = CursorSetting::at(Some(start)).epoch(epoch);
+        let open = self.request(Operation::Open, holder);
+        let open = self.cursors.placed(shard.0, open, to).await?;
+        let first = open.offset;
+        let cursor = only(self.cursors.order(shard.0, frame(open)).await?)?;
+        let start = match start {
+            Start::Time(_) if cursor.offset == first => start,
+            _ => Start::Offset(cursor.offset),
+        };
+        Ok(Opened { cursor, start })
+    }
+
+    /// Sends a commit at once.
+    pub(super) fn commit(
+        &self,
+        shard: ShardId,
+        holder: u64,
+        offset: Offset,
+        epoch: Epoch,
+    ) -> impl Future<Output = Result<(), Error>> + use<> {
         let body = body::Cursor {
             offset,
             epoch,
-            ..self.commit.clone()
+            ..self.request(Operation::Commit, holder)
         };
-        self.cursors.order(self.shard, body).await.map(drop)
+        let reply = self.cursors.ask(shard.0, body.into());
+        async move { cursors_in(shard, reply.await).map(drop) }
+    }
+}
+
+fn cursors_in(shard: ShardId, reply: Reply) -> Result<Vec<Cursor>, Error> {
+    match reply.0? {
+        Body::CursorOk(ok) => Ok(cursors_of(shard, &ok)),
+        _ => Err(wrong_answer()),
     }
 }
 
@@ -461,15 +532,15 @@ fn cursors_of(shard: ShardId, ok: &CursorOk) -> Vec<Cursor> {
     cursors.collect()
 }
 
-/// The first record of at least this time in a batch.
-fn first_at(bytes: &[u8], time_us: u64) -> Option<Offset> {
+/// How many records of a batch come before the first one of at least this time.
+fn first_at(bytes: &[u8], time_us: u64) -> Option<u64> {
     let prefix = batch::check(bytes).ok()?;
     let half = batch::client_half(bytes);
     let body = bytes.get(usize::from(prefix.header_len)..prefix.total_len())?;
     let body = codec::decompress(&half, body).ok()?;
     let mut records = record::read_body(&half, &body).map_while(Result::ok);
     let place = records.position(|record| record.timestamp >= time_us)?;
-    Some(Offset(prefix.base_offset.0 + place as u64))
+    Some(place as u64)
 }
 
 fn only(mut cursors: Vec<Cursor>) -> Result<Cursor, Error> {

@@ -158,6 +158,17 @@ impl<S: Machine> Engine<S> {
         value
     }
 
+    /// As `call`, for a task that may outlive the session.
+    pub(super) fn call_if_open<V>(
+        self: &Arc<Self>,
+        call: impl FnOnce(&mut S, Time) -> V,
+    ) -> Option<V> {
+        let mut core = self.lock();
+        let value = (!core.closed).then(|| call(&mut core.session, self.clock.now()))?;
+        self.act(&mut core);
+        Some(value)
+    }
+
     /// Ends the session and its connections.
     pub(super) fn close(&self) {
         self.shut(&mut self.lock());

@@ -6,6 +6,7 @@
 use super::CredentialsError;
 use crate::Failure;
 use millrace_wire::code::{Code, Retry};
+use millrace_wire::types::ShardId;
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -31,7 +32,8 @@ pub enum Error {
         /// What went wrong last.
         problem: String,
     },
-    /// No connection, or it broke.
+    /// No connection, or it broke. It also carries a [failure](Error::failure) that names its
+    /// stream or shard.
     #[error("{}: {}{}", .0, .1, unless_fixed(.1, "check that the node runs and can be reached"))]
     Io(String, #[source] io::Error),
     /// The other side does not speak this protocol.
@@ -40,6 +42,14 @@ pub enum Error {
     /// A setting that no session can work with.
     #[error("{0}: {1}; fix: {2}")]
     Setting(&'static str, &'static str, &'static str),
+}
+
+/// A failure of one stream or shard, as the source of an [`Error::Io`].
+#[derive(Debug, thiserror::Error)]
+#[error("{failure}")]
+struct Placed {
+    shard: Option<ShardId>,
+    failure: Failure,
 }
 
 /// The class of an [`Error`]. A record that failed is not in the log, unless the kind is
@@ -55,13 +65,13 @@ pub enum ErrorKind {
     InvalidInput,
     /// The record, its key, a label or the transaction is too large.
     TooLarge,
-    /// The cluster has no such shard, origin or cursor.
+    /// The cluster has no such stream, shard, origin or cursor.
     NotFound,
     /// The node requires TLS, or does not accept the token or the certificate.
     Unauthenticated,
     /// The access rules do not allow the request.
     PermissionDenied,
-    /// The log has reached its size limit, or the disk is full.
+    /// The log has reached its size limit, the disk is full, or the pool has too few free logs.
     LogFull,
     /// The offset is below the log start or beyond the log end.
     OutOfRange,
@@ -77,6 +87,8 @@ pub enum ErrorKind {
     WrongOffset,
     /// A newer reader holds the cursor, or the cursor was set by hand.
     CursorTaken,
+    /// A stream of this name exists with other settings.
+    AlreadyExists,
     /// Any other refusal. A later version may give it a kind of its own.
     Other,
 }
@@ -103,16 +115,21 @@ impl ErrorKind {
         match code {
             BadBatch | EmptyBatch | UnknownLevel => ErrorKind::InvalidInput,
             TooLarge => ErrorKind::TooLarge,
-            UnknownLog | NoSuchCursor => ErrorKind::NotFound,
+            UnknownLog | NoSuchCursor | NoSuchStream => ErrorKind::NotFound,
+            StreamExists => ErrorKind::AlreadyExists,
             WrongOffset => ErrorKind::WrongOffset,
             CursorTaken => ErrorKind::CursorTaken,
             TlsRequired | WrongToken | WrongCertificate => ErrorKind::Unauthenticated,
             NoRights | NoAppendRight | NoReadRight | NoStatusRight | NoControlRight
-            | NoMirrorRight | NoCursorRight | NoTrimRight => ErrorKind::PermissionDenied,
-            RetentionFull | NoSpace => ErrorKind::LogFull,
+            | NoMirrorRight | NoCursorRight | NoTrimRight | NoStreamRight | OrdersOff => {
+                ErrorKind::PermissionDenied
+            }
+            RetentionFull | NoSpace | PoolFull => ErrorKind::LogFull,
             OutOfRange => ErrorKind::OutOfRange,
             Truncated => ErrorKind::Truncated,
-            Unsupported | WrongVersion | NotFinalized | CannotConfirm => ErrorKind::Unsupported,
+            Unsupported | WrongVersion | NotFinalized | CannotConfirm | NoPool => {
+                ErrorKind::Unsupported
+            }
             _ => match code.retry() {
                 Retry::Later | Retry::Elsewhere => ErrorKind::Unavailable,
                 Retry::UnknownOutcome => ErrorKind::UnknownOutcome,
@@ -165,10 +182,48 @@ impl From<CredentialsError> for Error {
 }
 
 impl Error {
+    /// Names the shard in a failure's text.
+    pub(super) fn in_shard(self, shard: ShardId) -> Error {
+        self.placed_in(format!("shard {shard}"), Some(shard))
+    }
+
+    /// Names the stream in a failure's text.
+    pub(super) fn in_stream(self, name: &str) -> Error {
+        self.placed_in(format!("stream {name}"), None)
+    }
+
+    fn placed_in(self, place: String, shard: Option<ShardId>) -> Error {
+        match self {
+            Error::Failed(failure) => Error::Io(place, io::Error::other(Placed { shard, failure })),
+            other => other,
+        }
+    }
+
+    fn placed(&self) -> Option<&Placed> {
+        match self {
+            Error::Io(_, error) => error.get_ref()?.downcast_ref(),
+            _ => None,
+        }
+    }
+
+    /// What the cluster or the session reported, also if the error names a stream or a shard.
+    pub fn failure(&self) -> Option<&Failure> {
+        match self {
+            Error::Failed(failure) => Some(failure),
+            _ => Some(&self.placed()?.failure),
+        }
+    }
+
+    /// The shard that failed, for a reader of [all shards](super::ReaderConfig::all).
+    pub fn shard(&self) -> Option<ShardId> {
+        self.placed()?.shard
+    }
+
     /// The class of this error.
     pub fn kind(&self) -> ErrorKind {
         match self {
             Error::Failed(failure) => ErrorKind::of_failure(failure),
+            Error::Io(..) if let Some(failure) = self.failure() => ErrorKind::of_failure(failure),
             Error::Io(_, error) if error.kind() == io::ErrorKind::InvalidInput => {
                 ErrorKind::InvalidInput
             }
@@ -192,6 +247,6 @@ impl Error {
 
     /// Whether the request may have taken effect despite the error.
     pub fn is_unknown(&self) -> bool {
-        matches!(self, Error::Failed(failure) if failure.is_unknown())
+        self.failure().is_some_and(Failure::is_unknown)
     }
 }

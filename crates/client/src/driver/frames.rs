@@ -65,7 +65,10 @@ impl Frames {
 
     /// Whether the frame that is begun must not be received without a turn.
     pub(super) fn lacks_turn(&self) -> bool {
-        let has_records = matches!(self.begun, Some((_, Body::ReadOk(_), 1..)));
+        let has_records = matches!(
+            self.begun,
+            Some((_, Body::ReadOk(_) | Body::StreamReadOk(_), 1..))
+        );
         self.takes_turns && has_records && self.turn.is_none()
     }
 

@@ -58,7 +58,12 @@ impl Producer {
     ) -> Result<Producer, Error> {
         let seeds = seeds(addresses)?;
         let names = seeds.join(", ");
-        let mut session = Producing::new(seeds, config.options()?);
+        let options = config.options()?;
+        let scope = config
+            .stream
+            .find(&seeds, config.connect_timeout, &config.credentials)
+            .await?;
+        let mut session = Producing::new(seeds, options).within(scope);
         if config.is_eager {
             session = session.eager();
         }

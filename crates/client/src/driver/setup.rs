@@ -5,9 +5,13 @@
 use super::Credentials;
 use super::error::Error;
 use super::failures::Handler;
-use crate::{At, Codec, NewRecord, ProducerOptions, ReaderOptions, Reading, RecordBatch, Start};
+use super::streams::Wanted;
+use crate::{
+    At, Codec, NewRecord, ProducerOptions, ReaderOptions, Reading, RecordBatch, Scope, Start,
+};
 use millrace_wire::record::Record;
 use millrace_wire::types::{Epoch, Level, NodeId, Offset, OriginId, ReadLevel, ShardId, Time};
+use std::collections::BTreeMap;
 use std::fmt;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -119,6 +123,7 @@ pub struct ProducerConfig {
     /// No `linger` was set.
     pub(super) is_eager: bool,
     pub(super) on_failure: Option<Handler>,
+    pub(super) stream: Wanted,
     pub(super) connect_timeout: Duration,
     pub(super) credentials: Credentials,
 }
@@ -140,9 +145,24 @@ impl ProducerConfig {
             options: ProducerOptions::new(1),
             is_eager: true,
             on_failure: None,
+            stream: Wanted::default(),
             connect_timeout: Duration::from_secs(10),
             credentials: Credentials::default(),
         }
+    }
+
+    /// Append to the stream of this name, whose shards and offsets count from 0. Default: the
+    /// stream `default`.
+    pub fn stream(mut self, name: impl Into<String>) -> ProducerConfig {
+        self.stream = Wanted::Named(name.into());
+        self
+    }
+
+    /// As `stream`, for a stream that was looked up before.
+    #[doc(hidden)]
+    pub fn within(mut self, scope: Scope) -> ProducerConfig {
+        self.stream = Wanted::Found(scope);
+        self
     }
 
     /// The ack level. Default: the cluster's default (`quorum` if `cluster.kind` is `set`).
@@ -268,7 +288,13 @@ pub struct ReaderConfig {
     pub(super) options: ReaderOptions,
     pub(super) last_epoch: Epoch,
     pub(super) cursor: Option<String>,
-    is_confirmed: bool,
+    /// Whether other readers share the cursor.
+    pub(super) is_group: bool,
+    pub(super) is_all: bool,
+    /// Where single shards begin, in a reader of all.
+    pub(super) resumed: BTreeMap<ShardId, (Offset, Epoch)>,
+    pub(super) is_confirmed: bool,
+    pub(super) stream: Wanted,
     pub(super) connect_timeout: Duration,
     pub(super) credentials: Credentials,
 }
@@ -280,19 +306,63 @@ impl ReaderConfig {
             options: ReaderOptions::new(ShardId(shard)),
             last_epoch: Epoch(0),
             cursor: None,
+            is_group: false,
+            is_all: false,
+            resumed: BTreeMap::new(),
             is_confirmed: false,
+            stream: Wanted::default(),
             connect_timeout: Duration::from_secs(10),
             credentials: Credentials::default(),
         }
     }
 
-    /// Reads the shard of `ack`, from the acknowledged record on.
+    /// Reads every shard of a stream, in turns. Order holds within each shard. The reader shares
+    /// its connections among the shards, and fetches at most eight responses ahead.
+    pub fn all() -> ReaderConfig {
+        ReaderConfig {
+            is_all: true,
+            ..ReaderConfig::new(0)
+        }
+    }
+
+    /// Read the stream of this name, whose shards and offsets count from 0. Default: the
+    /// stream `default`.
+    pub fn stream(mut self, name: impl Into<String>) -> ReaderConfig {
+        self.stream = Wanted::Named(name.into());
+        self
+    }
+
+    /// As `stream`, for a stream that was looked up before.
+    #[doc(hidden)]
+    pub fn within(mut self, scope: Scope) -> ReaderConfig {
+        self.stream = Wanted::Found(scope);
+        self
+    }
+
+    /// Divide the shards with the other readers of this group, its *workers*. Needs
+    /// [`all`](Self::all). A group is a [cursor](Self::cursor) on each shard. If a worker dies, the
+    /// others take its shards after 10 s, and get the records that it had not committed.
+    #[doc(alias("consumer_group"))]
+    pub fn group(mut self, name: impl Into<String>) -> ReaderConfig {
+        (self.cursor, self.is_group) = (Some(name.into()), true);
+        self
+    }
+
+    /// As [`resume`](Self::resume), for one shard in a reader of [`all`](Self::all).
+    pub fn resume_shard(mut self, shard: u16, offset: u64, epoch: Epoch) -> ReaderConfig {
+        self.resumed.insert(ShardId(shard), (Offset(offset), epoch));
+        self
+    }
+
+    /// Reads the shard of `ack`, from the acknowledged record on. Set the [`stream`](Self::stream)
+    /// again.
     pub fn at(ack: &Ack) -> ReaderConfig {
         ReaderConfig::new(ack.shard.0).from_offset(ack.offset.0)
     }
 
     /// Reads the shard of `message`, from the next record on. If the log has dropped `message`,
-    /// reading fails with `Truncated`. In a mesh, also set the [`origin`](Self::origin) again.
+    /// reading fails with `Truncated`. Set the [`stream`](Self::stream) again, and in a mesh the
+    /// [`origin`](Self::origin).
     pub fn after(message: &Message) -> ReaderConfig {
         let next = message.offset.0.saturating_add(1);
         ReaderConfig::new(message.shard.0).resume(next, message.epoch)
@@ -301,7 +371,7 @@ impl ReaderConfig {
     /// Begin at the cursor of this name, and take it over from any earlier reader. A new cursor
     /// begins where the other settings say. The cursor moves only when the reader commits.
     pub fn cursor(mut self, name: impl Into<String>) -> ReaderConfig {
-        self.cursor = Some(name.into());
+        (self.cursor, self.is_group) = (Some(name.into()), false);
         self
     }
 
@@ -401,11 +471,49 @@ impl ReaderConfig {
         self
     }
 
-    /// A new session with these settings.
-    pub(super) fn session(&self, seeds: Vec<String>) -> Result<Reading, Error> {
-        let options = self.options.clone();
+    /// A new session for one shard.
+    pub(super) fn session(&self, seeds: Vec<String>) -> Reading {
+        let new = if self.is_confirmed {
+            Reading::confirmed
+        } else {
+            Reading::new
+        };
+        new(seeds, self.options.clone()).after(self.last_epoch)
+    }
+
+    /// Where a shard begins without a cursor, and the epoch of the record before that.
+    pub(super) fn start_of(&self, shard: ShardId) -> (Start, Epoch) {
+        match self.resumed.get(&shard) {
+            Some((offset, epoch)) => (Start::Offset(*offset), *epoch),
+            None => (self.options.start, self.last_epoch),
+        }
+    }
+
+    /// Refuses settings that do not go together.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        let options = &self.options;
+        if !self.is_all && (self.is_group || !self.resumed.is_empty()) {
+            let key = if self.is_group {
+                "group"
+            } else {
+                "resume_shard"
+            };
+            return Err(Error::Setting(
+                key,
+                "it needs a reader of all shards",
+                "name no shard",
+            ));
+        }
+        if self.is_all && matches!(options.start, Start::Offset(Offset(1..))) {
+            let fix = "name a shard, or begin at a time";
+            return Err(Error::Setting(
+                "offset",
+                "each shard has its own offsets",
+                fix,
+            ));
+        }
         if !self.is_confirmed {
-            return Ok(Reading::new(seeds, options).after(self.last_epoch));
+            return Ok(());
         }
         let wrong = |rule, fix| Err(Error::Setting("confirmed", rule, fix));
         if options.level == Some(ReadLevel::Local) {
@@ -415,7 +523,7 @@ impl ReaderConfig {
             let fix = "leave at_node and at_seed out";
             return wrong("only the leader can confirm a read", fix);
         }
-        Ok(Reading::confirmed(seeds, options).after(self.last_epoch))
+        Ok(())
     }
 }
 

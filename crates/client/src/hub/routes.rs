@@ -6,6 +6,7 @@
 //! hand most of them to another core. The latest `Metadata` or `NotLeader` response names the
 //! leader. Read `hub.rs` next.
 
+use super::scope::Scope;
 use millrace_wire::body::{Error, MetadataOk};
 use millrace_wire::code::{Code, Retry};
 use millrace_wire::types::{Epoch, LogId, NodeId, OriginId, ShardId};
@@ -34,6 +35,7 @@ pub struct Refusal {
 /// What a client knows of a cluster.
 #[derive(Clone, Debug, Default)]
 pub struct Routes {
+    pub(crate) scope: Scope,
     cluster: Option<MetadataOk>,
     /// Each node's core count, as reported by that node.
     cores: BTreeMap<NodeId, u16>,
@@ -94,7 +96,7 @@ impl Routes {
         let named = self.ports.get(&(node, shard)).copied();
         let port = match named {
             Some(port) => port,
-            None => base.checked_add(shard.0 % self.cores.get(&node)?)?,
+            None => base.checked_add(self.scope.log_of(shard).0 % self.cores.get(&node)?)?,
         };
         let address = format!("{host}:{port}");
         Some(Route { node, address })

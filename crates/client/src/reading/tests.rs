@@ -2,6 +2,9 @@
 
 use super::*;
 use crate::test_kit::{FORCED, Faults, World, star};
+use bytes::Bytes;
+use millrace_wire::body::Body;
+use millrace_wire::code::Code;
 use millrace_wire::limits::BATCH_HEADER;
 use millrace_wire::record::{BatchBuilder, Record};
 use proptest::prelude::*;
@@ -396,7 +399,7 @@ fn an_end_found_for_an_earlier_call_is_not_told() {
         run.session.want(run.world.now);
         (0..steps).for_each(|_| run.step());
         if run.session.take(run.world.now).is_some() {
-            late_calls += usize::from(run.session.question.is_some());
+            late_calls += usize::from(run.session.shard.asked().is_some());
             run.add(&[(2, "b")]);
             assert!(matches!(run.next(), Next::Batch(_)), "after {steps} steps");
         }

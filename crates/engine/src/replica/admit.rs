@@ -148,7 +148,10 @@ pub fn judge(
         Place::Next | Place::Truncate(_) => headers.and_then(|all| check_chain(run, all, log)),
         _ => return place,
     };
-    let rolls = headers.is_ok_and(|all| all.iter().any(|header| header.first_in_segment));
+    // In the pool, a block without records may be the delete that ends a full disk.
+    let needs_file =
+        |it: &BlockHeader| it.first_in_segment && (it.record_count > 0 || !log.is_in_pool());
+    let rolls = headers.is_ok_and(|all| all.iter().any(needs_file));
     match chained {
         Err(Code::Diverged) => Place::Diverged(run.first.previous().unwrap_or_default()),
         Err(code) => Place::Refuse(code),

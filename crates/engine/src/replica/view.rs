@@ -9,6 +9,11 @@ use millrace_wire::types::{BlockNo, Epoch, Offset, Tick};
 
 /// A log as the replica protocol sees it.
 pub trait LogView {
+    /// Whether a tag may free this log, which needs no space.
+    fn is_in_pool(&self) -> bool {
+        false
+    }
+
     /// First block kept.
     fn log_start(&self) -> BlockNo;
 

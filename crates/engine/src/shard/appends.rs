@@ -6,24 +6,26 @@
 //! `shard.rs` seals the block and replicates it.
 
 use super::cursors::{self, Outcome};
+use super::groups::Groups;
 use super::held::{self, Release};
-use super::{Context, CursorOrder, Event, Request, Role, View, confirming, error_of};
+use super::{Context, CursorOrder, Event, Request, Role, View, confirming, error_of, users};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::link::Refused;
 use crate::replica::Pending;
 use crate::wal::{AppendRefusal, Common, Sequence};
 use millrace_wire::batch::{self, BatchError, ClientHalf};
-use millrace_wire::body::{AppendOk, Body, CursorOk, Progress};
+use millrace_wire::body::{AppendOk, Body, CursorOk, Progress, Tag, TagOk};
 use millrace_wire::code::Code;
-use millrace_wire::cursors::{Entry, Position};
+use millrace_wire::cursors::{ClaimKind, Entry, Position};
 use millrace_wire::limits::PENDING_APPENDS;
+use millrace_wire::streams::TagOrder;
 use millrace_wire::types::{
     BlockNo, Buckets, BufferId, ConnectionId, Epoch, Level, NodeId, Offset, Time,
 };
 use std::collections::VecDeque;
 
-/// The unanswered appends and cursor requests of one log.
+/// The unanswered appends, cursor requests and tags of one log.
 #[derive(Debug, Default)]
 pub(super) struct Appends {
     /// Requests that wait for room in the open block, oldest first.
@@ -55,6 +57,7 @@ struct Asked {
 enum What {
     Batch(Batch),
     Cursor(Box<CursorOrder>),
+    Tag(Box<Tag>),
 }
 
 #[derive(Debug)]
@@ -79,6 +82,7 @@ struct Accepted {
 #[derive(Debug)]
 enum Answer {
     Appended(AppendOk),
+    Tagged(Box<TagOk>),
     /// The cursor request has written an entry.
     Cursors(Vec<Entry>),
     /// The entry is not committed (`held.rs`), so the answer also waits for `confirming.rs`.
@@ -198,6 +202,42 @@ impl Appends {
         let asked = Asked::new(order.request, safe_level(cx), now, order.body.timeout_ms);
         let what = What::Cursor(order);
         let one = Waiting { asked, what };
+        let refusal = self.refusal_of(cx, &one.what);
+        // A worker must be heard even while the queue stands still.
+        if let (What::Cursor(order), None) = (&one.what, refusal)
+            && let Some((kind @ (ClaimKind::Attend | ClaimKind::Leave), worker)) = order.claim
+        {
+            let answer = cursors::attend(cx, now, &order.body, kind, worker);
+            return cx.reply(
+                asked.request,
+                answer.map_or_else(error_of, Body::from),
+                None,
+            );
+        }
+        self.queue_or_refuse(cx, now, one, buffers);
+    }
+
+    /// Handles an [`Event::Tag`].
+    pub fn on_tag(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        request: Request,
+        tag: Box<Tag>,
+        buffers: &mut dyn Buffers,
+    ) {
+        let asked = Asked::new(request, safe_level(cx), now, tag.timeout_ms);
+        let what = What::Tag(tag);
+        self.queue_or_refuse(cx, now, Waiting { asked, what }, buffers);
+    }
+
+    fn queue_or_refuse(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        one: Waiting,
+        buffers: &mut dyn Buffers,
+    ) {
         match self.refusal_of(cx, &one.what).or(self.overload()) {
             Some(refusal) => one.refuse(cx, refusal),
             None => self.queue(cx, now, one, buffers),
@@ -258,10 +298,10 @@ impl Appends {
         }
     }
 
-    /// As `refusal`. A cursor may be what lets a full log or disk be trimmed.
+    /// As `refusal`. A cursor or a tag may be what lets a full log or disk be trimmed.
     fn refusal_of(&self, cx: &Context, what: &What) -> Option<Refused> {
         match (what, self.refusal(cx)?) {
-            (What::Cursor(_), (Code::RetentionFull | Code::NoSpace, _)) => None,
+            (What::Cursor(_) | What::Tag(_), (Code::RetentionFull | Code::NoSpace, _)) => None,
             (_, refusal) => Some(refusal),
         }
     }
@@ -277,7 +317,14 @@ impl Appends {
         if cx.holds_appends_back() {
             return false;
         }
+        if let Some(refusal) = users::refusal(cx, one.asked.request.connection)
+            && !faults::active(Fault::TagCheckedBeforeQueue)
+        {
+            one.refuse(cx, refusal);
+            return true;
+        }
         match &one.what {
+            What::Tag(tag) => self.try_tag(cx, now, one.asked, &tag.order, buffers),
             What::Batch(batch) => self.try_append(cx, now, one.asked, batch, buffers),
             // A new leader's high watermark may still be below acknowledged records.
             What::Cursor(order)
@@ -387,6 +434,47 @@ impl Appends {
         true
     }
 
+    /// Even a refusal commits a block, because a deposed leader would call a used log free.
+    fn try_tag(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        mut asked: Asked,
+        order: &TagOrder,
+        buffers: &mut dyn Buffers,
+    ) -> bool {
+        let (before, epoch) = (
+            cx.log.tag().copied().unwrap_or_default(),
+            cx.replica.epoch(),
+        );
+        let mut is_accepted = false;
+        let make = |block, offset| {
+            let after = before.after(order, block, offset, epoch);
+            is_accepted = after.is_some();
+            after.unwrap_or(before)
+        };
+        match cx.log.append_tag(now, epoch, make, buffers) {
+            Ok(tag) => {
+                if tag.id() != before.id() {
+                    (cx.held, cx.groups) = (Default::default(), Groups::default());
+                }
+                if faults::active(Fault::AnswerWithoutCommit) {
+                    asked.level = Level::Local;
+                }
+                let ok = TagOk {
+                    is_accepted,
+                    epoch,
+                    tag,
+                };
+                self.await_log(cx, asked, Answer::Tagged(Box::new(ok)));
+            }
+            Err(AppendRefusal::Full) => return false,
+            Err(AppendRefusal::NoSpace) => cx.refuse(asked.request, Code::NoSpace, [0; 2]),
+            Err(_) => cx.refuse(asked.request, Code::NotReady, [0; 2]),
+        }
+        true
+    }
+
     /// Holds an answer that may rest on any block so far: a retry may have found its own entry
     /// there, and a condition may have failed on a record that is never committed.
     fn await_log(&mut self, cx: &Context, asked: Asked, answer: Answer) {
@@ -412,7 +500,8 @@ impl Appends {
         let was_blocked = core::mem::replace(&mut self.is_blocked, held::is_blocked(cx));
         if self.is_blocked && !was_blocked {
             // These would wait for the space that they are to free. Their retries will not.
-            let is_cursor = |it: &Accepted| !matches!(it.answer, Answer::Appended(_));
+            let is_cursor =
+                |it: &Accepted| !matches!(it.answer, Answer::Appended(_) | Answer::Tagged(_));
             self.pending.end_some(Code::Unknown, is_cursor);
         }
         while let Some(first) = self.waiting.pop_front() {
@@ -456,6 +545,7 @@ impl Appends {
                     self.latency.record(now.since_us(accepted.arrived));
                     cx.reply(accepted.request, ok.into(), None);
                 }
+                (Ok(()), Answer::Tagged(ok)) => cx.reply(accepted.request, (*ok).into(), None),
                 (Ok(()), Answer::Cursors(entries)) => {
                     cx.reply(accepted.request, cursors_ok(cx, entries), None);
                 }

@@ -4,9 +4,11 @@
 //! length of a call. They reach the shell only through the actions that they queue here.
 
 use super::confirming::Unconfirmed;
+use super::groups::Groups;
 use super::held::Held;
 use super::loading::Loading;
 use super::stamps::Stamps;
+use super::users::Users;
 use super::{Action, Counters, LogSettings, Notice, Part, Request, Role, View};
 use crate::link::Refused;
 use crate::replica::{self, Replica};
@@ -17,7 +19,6 @@ use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{Body, Error};
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
-use millrace_wire::node_facts::TrimLimits;
 use millrace_wire::roster::ClusterNodes;
 use millrace_wire::types::{BufferId, ConnectionId, Offset, Time};
 use std::collections::VecDeque;
@@ -33,6 +34,8 @@ pub(super) struct Context {
     pub unconfirmed: Unconfirmed,
     pub held: Held,
     pub stamps: Stamps,
+    pub groups: Groups,
+    pub users: Users,
     pub counters: Counters,
     pub actions: VecDeque<Action>,
     pub committed_offset: Offset,
@@ -45,12 +48,14 @@ impl Context {
         Context {
             log: Log::new(config.wal.clone(), files, now),
             replica: Replica::new(config.replica()),
-            star: Star::new(config.star.clone(), config.replica()),
+            star: Star::new(config.star.clone(), config.wal.kind, config.replica()),
             config,
             loads: Loading::default(),
             unconfirmed: Unconfirmed::default(),
             held: Held::default(),
             stamps: Stamps::default(),
+            groups: Groups::default(),
+            users: Users::default(),
             counters: Counters::default(),
             actions: VecDeque::new(),
             committed_offset: Offset(0),
@@ -88,13 +93,6 @@ impl Context {
         self.log.set_resized();
     }
 
-    pub fn set_trim_limits(&mut self, limits: TrimLimits) {
-        let retention = &mut self.config.wal.retention;
-        retention.trim_bytes = limits.bytes;
-        retention.age_us = limits.age_s.map(|it| it.saturating_mul(1_000_000));
-        self.log.set_retention(*retention);
-    }
-
     /// Sends a client on to the leader or a mirror, or asks it to wait for one.
     pub fn redirect(&self) -> Refused {
         match self.replica.leader().or(self.star.holder(&self.replica)) {
@@ -120,7 +118,8 @@ impl Context {
         self.star.run_sent(connection, headers, buffer_bytes);
     }
 
-    pub fn reply(&mut self, request: Request, body: Body, part: Option<Part>) {
+    pub fn reply(&mut self, request: Request, mut body: Body, part: Option<Part>) {
+        self.users.translate(request.connection, &mut body);
         self.actions.push_back(Action::Reply {
             request,
             body,

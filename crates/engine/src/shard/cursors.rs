@@ -11,9 +11,9 @@ use super::{Context, held, stamps};
 use crate::buffers::Buffers;
 use crate::link::Refused;
 use crate::wal::{AppendRefusal, Common};
-use millrace_wire::body::Cursor;
+use millrace_wire::body::{ClaimOk, Cursor};
 use millrace_wire::code::Code;
-use millrace_wire::cursors::{Entry, Marking, Name, Operation, Position};
+use millrace_wire::cursors::{ClaimKind, Entry, Marking, Name, Operation, Position};
 use millrace_wire::limits::cursors_of;
 use millrace_wire::types::{Epoch, Offset, Time};
 
@@ -29,6 +29,26 @@ pub(super) enum Outcome {
     Written(Vec<Entry>),
     /// The change is only in this leader's memory.
     Held(Vec<Entry>),
+}
+
+/// Notes that a worker lives or leaves.
+pub(super) fn attend(
+    cx: &mut Context,
+    now: Time,
+    body: &Cursor,
+    kind: ClaimKind,
+    worker: u64,
+) -> Result<ClaimOk, Refused> {
+    let name = body.name.ok_or((Code::NoSuchCursor, [0; 2]))?;
+    match kind {
+        ClaimKind::Leave => cx.groups.forget(name, worker),
+        _ => cx.groups.hear(now, name, worker)?,
+    }
+    let holds = held::cursor(cx, name).is_some_and(|it| it.holder == body.holder && it.holder != 0);
+    if holds {
+        cx.groups.renew(now, name);
+    }
+    Ok(cx.groups.standing(now, name, worker, holds))
 }
 
 /// Decides a request, and stores its change.
@@ -60,6 +80,10 @@ pub(super) fn carry_out(
             _ => {}
         }
     }
+    let takes = matches!(order.claim, Some((ClaimKind::Take, _)));
+    if takes && before.is_some_and(|it| it.holder != body.holder && cx.groups.is_leased(now, &it)) {
+        return Outcome::Refused((Code::CursorTaken, [0; 2]));
+    }
     let after = decide(cx, now, order, name);
     let change = after.ok().filter(|after| *after != before);
     match change.map(|after| held::store(cx, now, name, after, buffers)) {
@@ -67,6 +91,9 @@ pub(super) fn carry_out(
         Some(Err(AppendRefusal::Full)) => return Outcome::Waits,
         Some(Err(AppendRefusal::NoSpace)) => return Outcome::Refused((Code::NoSpace, [0; 2])),
         Some(Err(_)) => return Outcome::Refused((Code::LogFailed, [0; 2])),
+    }
+    if takes && after.is_ok() {
+        cx.groups.renew(now, name);
     }
     // A refusal counts too: a later copy might pass, after its client has given up.
     if !matches!(body.operation, Operation::Commit | Operation::List) {
@@ -90,7 +117,12 @@ fn decide(
 ) -> Result<Option<Entry>, Refused> {
     let (body, before) = (&order.body, held::cursor(cx, name));
     let refuse = |code| Err((code, [0; 2]));
+    let releases = matches!(order.claim, Some((ClaimKind::Release, _)));
     let after = match (body.operation, before) {
+        (_, Some(entry)) if releases && entry.holder == body.holder => {
+            Some(Entry { holder: 0, ..entry })
+        }
+        _ if releases => before,
         (Operation::List, _) => before,
         (Operation::Commit | Operation::Delete, None) => return refuse(Code::NoSuchCursor),
         (Operation::Delete, Some(_)) => None,
@@ -168,7 +200,11 @@ fn placed(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry,
 fn moved(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, Refused> {
     let (offset, epoch) = match body.position {
         Position::Offset => (body.offset, body.epoch),
-        Position::Start => (cx.log.log_start().offset, Epoch(0)),
+        Position::Start => {
+            // The records of the log's earlier stream may not be trimmed yet.
+            let first = cx.log.tag().map_or(Offset(0), |it| it.start.offset);
+            (cx.log.log_start().offset.max(first), Epoch(0))
+        }
         Position::End => (cx.committed_offset, Epoch(0)),
     };
     let is_inside = offset <= cx.log.open_end_offset();

@@ -7,12 +7,14 @@
 use crate::replica::Refused;
 use crate::star::{NodeView, Peer};
 use crate::wal::op::{DiskOp, DiskResult};
-use millrace_wire::body::{Body, Channel};
+use millrace_wire::body::{Body, Channel, Tag};
 use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
+use millrace_wire::cursors::ClaimKind;
 use millrace_wire::message::Message;
 use millrace_wire::node_facts::TrimLimits;
 use millrace_wire::roster::{ClusterNodes, Group};
+use millrace_wire::streams::StreamKey;
 use millrace_wire::types::{
     BlockNo, BufferId, ConnectionId, Epoch, Level, LogId, NodeId, Offset, ReadLevel, Ticket,
 };
@@ -46,6 +48,8 @@ pub struct CursorOrder {
     pub body: millrace_wire::body::Cursor,
     /// The stamp of a `CursorIf`.
     pub stamp: Option<millrace_wire::cursors::Stamp>,
+    /// The kind of a `Claim`, and its worker.
+    pub claim: Option<(ClaimKind, u64)>,
     /// Whether the node is finalized with the capability `cursors`.
     pub is_finalized: bool,
     /// Whether the client may add, change and remove marks.
@@ -74,6 +78,10 @@ pub enum Event {
     },
     /// A client reads or changes cursors.
     Cursor(Box<CursorOrder>),
+    /// A command changes the log's tag, or asks for it.
+    Tag(Request, Box<Tag>),
+    /// All later requests of this connection mean this stream. Nothing is answered.
+    Use(ConnectionId, Box<StreamKey>),
     /// A client reads whole batches from the one that holds `offset` on.
     Read {
         /// Where the answer goes.
@@ -232,6 +240,22 @@ pub enum Event {
     },
     /// Stop cleanly: refuse appends, finish writes, save the checkpoint, emit [`Action::Stopped`].
     Stop,
+}
+
+impl Event {
+    /// The client's request, if the event is one.
+    pub fn request(&self) -> Option<Request> {
+        match self {
+            Event::Append { request, .. }
+            | Event::Read { request, .. }
+            | Event::ConfirmedRead { request, .. }
+            | Event::Find { request, .. }
+            | Event::Tag(request, _) => Some(*request),
+            Event::Blocks(wanted) => Some(wanted.request),
+            Event::Cursor(order) => Some(order.request),
+            _ => None,
+        }
+    }
 }
 
 /// A part of a payload.

@@ -7,7 +7,8 @@
 
 use super::Part;
 use crate::buffers::Buffers;
-use crate::wal::{InMemory, Log};
+use crate::wal::{InMemory, Loaded, Log};
+use core::ops::Range;
 use millrace_wire::block::{self, BlockHeader};
 use millrace_wire::types::{BlockNo, BufferId, Epoch, Offset};
 
@@ -101,4 +102,31 @@ impl Picked {
         let start = 0;
         Some(Part { buffer, start, len })
     }
+}
+
+/// Copies recent blocks into one buffer, which the caller releases. Each small block has a buffer
+/// of its own, so a backup would else need a round trip for each. None if that gains nothing.
+pub(super) fn join_recent(
+    log: &Log,
+    mut wanted: Range<BlockNo>,
+    max_bytes: usize,
+    buffers: &mut dyn Buffers,
+) -> Option<Loaded> {
+    let (mut found, mut len) = (Vec::new(), 0);
+    while let Some(loaded) = log.recent(wanted.start, wanted.end, 1)
+        && let (header, start) = loaded.blocks[0]
+        && len + header.padded_len() <= max_bytes
+    {
+        found.push((loaded.buffer, start, (header, len)));
+        (wanted.start, len) = (header.block.next(), len + header.padded_len());
+    }
+    if found.first()?.0 == found.last()?.0 {
+        return None;
+    }
+    let buffer = buffers.take(len)?;
+    for (from, start, (header, at)) in &found {
+        buffers.copy(*from, *start..start + header.padded_len(), buffer, *at);
+    }
+    let blocks = found.into_iter().map(|(.., block)| block).collect();
+    Some(Loaded { buffer, blocks })
 }

@@ -11,9 +11,9 @@
 use super::answers::Answers;
 use super::event::BlocksWanted;
 use super::loading::Purpose;
-use super::picking::Picked;
+use super::picking::{Picked, join_recent};
 use super::view::View;
-use super::{Context, Event, LinkStatus, Part, Request, Role, confirming};
+use super::{Context, Event, LinkStatus, Part, Request, Role, confirming, users};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::link::Refused;
@@ -138,7 +138,7 @@ impl Reads {
     /// Serves or refuses the read. Returns false if it has to wait for records or for a buffer.
     fn try_read(&mut self, cx: &mut Context, read: &Read, buffers: &mut dyn Buffers) -> bool {
         let request = read.request;
-        if let Some((code, detail)) = refusal(cx, read) {
+        if let Some((code, detail)) = other_stream(cx, read).or_else(|| refusal(cx, read)) {
             cx.refuse(request, code, detail);
             return true;
         }
@@ -221,6 +221,9 @@ impl Reads {
         loaded: &Loaded,
         buffers: &mut dyn Buffers,
     ) {
+        if let Some((code, detail)) = other_stream(cx, &read) {
+            return cx.refuse(read.request, code, detail);
+        }
         if buffers.may_queue(read.request.connection) || cx.stopping {
             return self.answer(cx, &read, Some(loaded), buffers);
         }
@@ -288,7 +291,7 @@ impl Reads {
     pub fn on_removed(&mut self, cx: &mut Context, read: &Read) {
         self.room_freed = true;
         let trimmed = read.offset < cx.log.log_start().offset;
-        match refusal(cx, read) {
+        match other_stream(cx, read).or_else(|| refusal(cx, read)) {
             Some((code, detail)) if trimmed => cx.refuse(read.request, code, detail),
             _ => cx.refuse(read.request, Code::NotReady, [0; 2]),
         }
@@ -333,7 +336,12 @@ impl Reads {
         }
         let (id, from) = (cx.loads.next_id(), From::Block(first));
         match cx.log.load(id, from, end, wanted.max_bytes as usize) {
-            Load::Now(loaded) => self.answer_blocks(cx, request, Some(&loaded), buffers),
+            Load::Now(loaded) => {
+                let max_bytes = cx.config.wal.block_bytes().min(wanted.max_bytes as usize);
+                let joined = join_recent(&cx.log, first..end, max_bytes, buffers);
+                self.answer_blocks(cx, request, joined.as_ref().or(Some(&loaded)), buffers);
+                joined.iter().for_each(|it| cx.release(it.buffer));
+            }
             Load::Later => cx.loads.begin(id, Purpose::Blocks(wanted)),
             Load::NotHeld => cx.refuse(request, Code::NotReady, [0; 2]),
         }
@@ -512,6 +520,14 @@ fn why_spent(cx: &Context, now: Time) -> Option<u64> {
         MirrorState::Gap(..) => Some(MIRROR_GAP),
         _ => None,
     }
+}
+
+/// The refusal of a read whose stream has left the log since the read arrived.
+fn other_stream(cx: &Context, read: &Read) -> Option<Refused> {
+    if faults::active(Fault::ReadCrossesTag) {
+        return None;
+    }
+    users::refusal(cx, read.request.connection)
 }
 
 /// The reason to refuse a read at once, if there is one.

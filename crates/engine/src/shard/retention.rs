@@ -3,20 +3,27 @@
 //! A leader or a mirror trims by its own retention settings (`wal/retention.rs`) and by the marked
 //! cursors. A follower trims to its leader's log start.
 //!
+//! The retention in a log's tag overrules the node's settings. While a tag is not committed, the
+//! log keeps everything.
+//!
 //! A cursor counts once its entry is committed. While disks are too full for that, the leader's
 //! answer to the reader is enough (`held.rs`): a trim needs no space.
 
-use super::{Context, Role};
+use super::{Context, Retention, Role, WalConfig};
 use crate::faults::{self, Fault};
 use crate::wal::Mark;
-use millrace_wire::limits::TICK_AHEAD_S;
+use millrace_wire::limits::{TICK_AHEAD_S, bookkeeping_allowance};
 use millrace_wire::message::Message;
+use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::streams::LogKind;
 use millrace_wire::types::{BlockNo, Time};
 
 const SECOND_US: u64 = 1_000_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Trimming {
+    /// The retention without a tag, and its allowance for bookkeeping.
+    configured: (Retention, Option<u64>),
     /// Whether this process has warned of a tick that is ahead of its clock.
     has_warned: bool,
     /// What the marked cursors allow once the blocks below this end are committed.
@@ -25,7 +32,45 @@ pub(super) struct Trimming {
 }
 
 impl Trimming {
+    pub fn new(config: &WalConfig) -> Trimming {
+        Trimming {
+            configured: (config.retention, config.bookkeeping_allowance),
+            ..Trimming::default()
+        }
+    }
+
+    /// Replaces the configured limits with those on which the nodes agree.
+    pub fn set_limits(&mut self, limits: TrimLimits) {
+        let retention = &mut self.configured.0;
+        retention.trim_bytes = limits.bytes;
+        retention.age_us = limits.age_s.map(|it| it.saturating_mul(SECOND_US));
+    }
+
+    /// The retention that counts now, and its allowance for bookkeeping.
+    fn current(&self, cx: &Context) -> (Retention, Option<u64>) {
+        let Some((tag, label)) = cx.log.tag().and_then(|it| Some((it, it.label.as_ref()?))) else {
+            return match cx.config.wal.kind {
+                LogKind::Default => self.configured,
+                LogKind::Catalog | LogKind::Pool => Default::default(),
+            };
+        };
+        if tag.block >= cx.replica.high_watermark() && !faults::active(Fault::TrimByUncommittedTag)
+        {
+            return Default::default();
+        }
+        // With less than two segments, each roll would drop records that were just written.
+        let least = 2 * cx.config.wal.segment_bytes;
+        let retention = Retention {
+            trim_bytes: label.retention.bytes.map(|it| it.max(least)),
+            refuse_bytes: None,
+            age_us: label.retention.age_s.map(|it| it.saturating_mul(SECOND_US)),
+        };
+        (retention, retention.trim_bytes.map(bookkeeping_allowance))
+    }
+
     pub fn advance(&mut self, cx: &mut Context, now: Time) {
+        (cx.config.wal.retention, cx.config.wal.bookkeeping_allowance) = self.current(cx);
+        cx.log.set_retention(cx.config.wal.retention);
         self.note_committed_mark(cx);
         let mark = self.mark(cx);
         let (to, decides) = match cx.role() {
@@ -48,10 +93,15 @@ impl Trimming {
             && start != before
         {
             let (age_s, limit_s) = (age_us / SECOND_US, limit_us / SECOND_US);
+            let tag = cx.log.tag().copied().unwrap_or_default();
+            let setting = tag
+                .label
+                .map_or("log.retention_age_s", |_| "the stream's limit");
             let text = format!(
                 "trimmed records {} to {}: a segment is at least {age_s} s old, and \
-                 log.retention_age_s is {limit_s}",
-                before.offset, start.offset
+                 {setting} is {limit_s}",
+                tag.start.shown_offset(before.offset),
+                tag.start.shown_offset(start.offset)
             );
             cx.notice(Message::TrimmedByAge, text);
         }

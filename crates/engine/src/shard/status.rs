@@ -5,7 +5,10 @@
 
 pub use crate::link::{LinkStatus, PEER_FULL};
 pub use crate::replica::{Account, Following, LinkView, Obstacle, PAUSED_THERE, Refused};
+use millrace_wire::cursors::Name;
+use millrace_wire::streams::{DEFAULT_ID, Label, Tag};
 use millrace_wire::types::{BlockNo, Buckets, Epoch, LogId, NodeId, Offset};
+use std::collections::BTreeMap;
 
 /// This node's role for a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,6 +88,10 @@ pub struct LogStatus {
     pub size: Size,
     /// The cursors, as of the last sealed block, with the changes that the leader holds.
     pub cursors: Vec<millrace_wire::cursors::Entry>,
+    /// The newest tag in the sealed blocks. All offsets here count as the log does.
+    pub tag: Option<Tag>,
+    /// How many workers of each group this leader hears. All of them attend at a stream's shard 0.
+    pub workers: BTreeMap<Name, u32>,
     /// This leader's links to its followers.
     pub links: Vec<LinkView>,
     /// Who holds the log, in a resized cluster.
@@ -93,6 +100,30 @@ pub struct LogStatus {
     pub obstacle: Option<Obstacle>,
     /// The log's part in a star.
     pub star: crate::star::Status,
+}
+
+impl LogStatus {
+    /// The log's place in a stream other than `default`.
+    pub fn stream(&self) -> Option<Label> {
+        self.tag?.label.filter(|it| it.id != DEFAULT_ID)
+    }
+
+    /// An offset as the clients of the log's stream count.
+    pub fn shown(&self, offset: Offset) -> u64 {
+        self.tag
+            .map_or(offset, |it| it.start.shown_offset(offset))
+            .0
+    }
+
+    /// Each group with all its workers. Empty unless this node leads a stream's shard 0.
+    pub fn groups(&self) -> impl Iterator<Item = (Name, u32)> {
+        let shard = self.stream().map_or(self.log.shard.0, |it| it.shard);
+        let known = (shard == 0 && self.role == Role::Leader).then_some(&self.workers);
+        known
+            .into_iter()
+            .flatten()
+            .map(|(name, count)| (*name, *count))
+    }
 }
 
 /// The bytes of a log's files, without the unused part of the newest one.

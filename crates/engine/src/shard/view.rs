@@ -6,6 +6,7 @@
 use crate::replica::LogView;
 use crate::wal::Log;
 use millrace_wire::checkpoint::LogStart;
+use millrace_wire::streams::LogKind;
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{BlockNo, Epoch, Offset, Tick};
 
@@ -62,6 +63,10 @@ impl LogView for View<'_> {
 
     fn is_sealed(&self) -> bool {
         self.0.open_end_offset() == self.0.end_offset()
+    }
+
+    fn is_in_pool(&self) -> bool {
+        self.0.kind() == LogKind::Pool
     }
 
     fn is_full(&self) -> bool {

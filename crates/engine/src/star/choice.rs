@@ -16,6 +16,8 @@ use millrace_wire::types::{NodeId, OriginId};
 /// Everything that the choice depends on.
 pub struct Choice<'a> {
     pub cluster: OriginId,
+    /// Whether the mirror skips a gap.
+    pub may_reset: bool,
     pub standing: &'a Standing,
     pub sources: &'a Sources,
     pub mirror: &'a Mirror,
@@ -146,8 +148,9 @@ impl<'a> Choice<'a> {
     }
 
     fn continues(&self, source: &Seen) -> bool {
-        self.mirror
-            .can_continue_from(source.report.log_start, self.log)
+        let start = source.report.log_start;
+        let skips = self.may_reset && start >= self.replica.high_watermark();
+        skips || self.mirror.can_continue_from(start, self.log)
     }
 
     fn is_current(&self, source: &Seen) -> bool {

@@ -1,9 +1,9 @@
 //! The receiving side of a feed: admits blocks, acknowledges them and grants credit.
 //!
-//! A mirror applies the follower's rules (`replica/admit.rs`) with two exceptions. It never resets
-//! a log that holds blocks. After a forced promotion it never truncates records, because the old
-//! primary may have acknowledged them. A feed carries only committed blocks, so every local block
-//! that matches the feed is committed too.
+//! A mirror applies the follower's rules (`replica/admit.rs`) with two exceptions. It resets a log
+//! that holds blocks only in the pool. After a forced promotion it never truncates records, because
+//! the old primary may have acknowledged them. A feed carries only committed blocks, so every local
+//! block that matches the feed is committed too.
 //!
 //! A mirror stores the primary's blocks unchanged, including those without records. So offsets,
 //! epochs and producers are the same in every cluster, and the log itself is the mirror's position.
@@ -139,12 +139,13 @@ impl Mirror {
         body: &Replicate,
         headers: Option<&[BlockHeader]>,
         keeps_records: bool,
+        may_reset: bool,
         replica: &Replica,
         log: &dyn LogView,
     ) -> Place {
         // Only a run at the sender's log start can reset a log. To protect a log that holds blocks,
         // pass a start that no run can match.
-        let start = if log.is_empty() {
+        let start = if log.is_empty() || may_reset {
             body.log_start
         } else {
             BlockNo(u64::MAX)
@@ -326,7 +327,7 @@ mod tests {
             ..empty_run(log.last_epoch(), last[0].block, end, log)
         };
         for _ in 0..2 {
-            let place = Mirror::place(&run, Some(last), false, replica, log);
+            let place = Mirror::place(&run, Some(last), false, false, replica, log);
             let verdict = mirror.on_run(Time(0), &run, place, log, &mut out);
             assert_eq!(verdict, Ok(Verdict::AckAgain));
             mirror.advance(Time(0), replica, log, &mut out);

@@ -21,6 +21,8 @@ pub struct Config {
     pub join: Vec<String>,
     /// A primary refuses appends after this long without contact to another cluster; 0: never.
     pub lease_us: u64,
+    /// Whether the node's shard 0 had a topology at the start. It matters only to the pool.
+    pub has_topology: bool,
 }
 
 /// A node of some cluster. Cluster 0 stands for an entry of [`Config::join`].
@@ -41,6 +43,20 @@ impl fmt::Display for Peer {
     }
 }
 
+/// The role of a log that has a topology.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Seat {
+    /// It copies the primary, or waits to become a member.
+    Mirror,
+    /// It votes, leads or follows.
+    Member {
+        /// The version that made its cluster the primary.
+        reign: Version,
+        /// The cluster's slot.
+        slot: u8,
+    },
+}
+
 /// The star state combined over all logs of one node. The runtime passes each change to every log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NodeView {
@@ -50,16 +66,19 @@ pub struct NodeView {
     pub held: Version,
     /// The nodes of this cluster, as the node's member list has them.
     pub neighbours: Vec<Neighbour>,
+    /// The role of shard 0, once it has a topology. New logs of the pool follow it.
+    pub first: Option<Seat>,
 }
 
 impl NodeView {
-    /// Combines the statuses of all logs of a node. They do not tell the `neighbours`.
+    /// Combines the statuses of all logs of a node. The shell adds `neighbours` and `first`.
     pub fn of<'a>(logs: impl Iterator<Item = &'a Status> + Clone) -> NodeView {
         let known = logs.clone().filter_map(|log| log.topology.as_ref());
         NodeView {
             newest: known.max_by_key(|topology| topology.version).cloned(),
             held: logs.map(|log| log.held).min().unwrap_or_default(),
             neighbours: Vec::new(),
+            first: None,
         }
     }
 }
@@ -108,6 +127,8 @@ impl Outputs {
 /// One log's part in a star, for operators.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {
+    /// The log's role; none without a topology.
+    pub seat: Option<Seat>,
     /// The highest topology that is committed or was forced; none without a star.
     pub topology: Option<Topology>,
     /// The highest topology version in this log's committed blocks. An idle log takes the word of

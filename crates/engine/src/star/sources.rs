@@ -81,10 +81,23 @@ impl Sources {
     }
 
     /// Dials, sends heartbeats, and closes silent connections.
-    pub fn advance(&mut self, now: Time, watch: &Watch, config: &Config, out: &mut Outputs) {
+    pub fn advance(
+        &mut self,
+        now: Time,
+        watch: &Watch,
+        every_us: u64,
+        config: &Config,
+        out: &mut Outputs,
+    ) {
         let is_due = now >= self.watch_at;
         if is_due {
-            self.watch_at = now.plus_us(WATCH_MS * 1000);
+            // Slow heartbeats share a moment, so that one wake-up serves all free logs.
+            let late_us = if every_us > WATCH_MS * 1000 {
+                now.0 % every_us
+            } else {
+                0
+            };
+            self.watch_at = now.plus_us(every_us - late_us);
         }
         for (peer, source) in &mut self.all {
             if source.dial_at().is_some_and(|at| at <= now) {

@@ -8,8 +8,12 @@
 //! leads or follows) if the known topology names its cluster as primary and the log has joined that
 //! reign. Otherwise it is a *mirror*, which only copies committed blocks. Each forced promotion
 //! starts a new *branch* of the log, which may lack the old primary's last blocks.
+//!
+//! A log that is added to a running star has no topology, and `star.join` does not say who is the
+//! primary today. So it *borrows* the role of its node's shard 0. It saves nothing of that, because
+//! a log with a checkpoint is no longer blank, and could not be founded.
 
-use super::output::Config;
+use super::output::{Config, Seat};
 use crate::faults::{Fault, active};
 use crate::replica::{LogView, Membership};
 use core::ops::Range;
@@ -23,6 +27,8 @@ pub struct Standing {
     is_founder: bool,
     known: Option<Topology>,
     joined: Version,
+    /// The slot of a borrowed membership.
+    borrowed_slot: Option<u8>,
 }
 
 impl Standing {
@@ -32,6 +38,7 @@ impl Standing {
             is_founder: config.join.is_empty(),
             known,
             joined,
+            borrowed_slot: None,
         }
     }
 
@@ -44,7 +51,11 @@ impl Standing {
     }
 
     pub fn reign(&self) -> Version {
-        self.known().map(|it| it.reign).unwrap_or_default()
+        let borrowed = self.borrowed_slot.map(|_| self.joined);
+        self.known()
+            .map(|it| it.reign)
+            .or(borrowed)
+            .unwrap_or_default()
     }
 
     /// The last reign in which this log became a member.
@@ -83,6 +94,31 @@ impl Standing {
         is_news
     }
 
+    /// The role that new logs may borrow.
+    pub fn seat(&self) -> Option<Seat> {
+        let (reign, slot) = (self.joined, self.known()?.cluster(self.cluster)?.slot);
+        if self.is_member() && !self.is_levelling() {
+            return Some(Seat::Member { reign, slot });
+        }
+        Some(Seat::Mirror)
+    }
+
+    /// Takes the role of shard 0, unless this log's own topologies say otherwise.
+    pub fn borrow(&mut self, seat: Seat, log: &dyn LogView) {
+        if self.known.is_some() {
+            return;
+        }
+        (self.is_founder, self.joined, self.borrowed_slot) = match (seat, log.topology()) {
+            (Seat::Member { reign, slot }, logged) if logged.is_none_or(|it| it.reign == reign) => {
+                (true, reign, Some(slot))
+            }
+            // A log of the first reign that has yet to commit its topology is not new.
+            (_, Some(logged)) if logged.reign.0 == 0 => return,
+            _ if active(Fault::SecondaryFounds) => return,
+            _ => (false, Version(0), None),
+        };
+    }
+
     pub fn join(&mut self) {
         assert!(self.is_primary(), "only a log of the primary joins a reign");
         self.joined = self.reign();
@@ -109,7 +145,7 @@ impl Standing {
             .and_then(|it| it.cluster(self.cluster));
         self.is_member().then(|| Membership {
             reign: self.joined,
-            slot: own.map(|cluster| cluster.slot),
+            slot: own.map(|cluster| cluster.slot).or(self.borrowed_slot),
             // The successor continues at the block after the topology that names it. Later
             // elections here leave only empty blocks, which are truncated.
             commit_limit: self.closing(log).map(|it| it.block.next()),

@@ -6,6 +6,7 @@ use super::write::hints::HintBudget;
 use crate::faults::{Fault, active};
 use millrace_wire::checkpoint::Checkpoint;
 use millrace_wire::limits;
+use millrace_wire::streams::LogKind;
 use millrace_wire::types::{LogId, NodeId, padded};
 
 /// Settings of one log's WAL.
@@ -13,6 +14,8 @@ use millrace_wire::types::{LogId, NodeId, padded};
 pub struct Config {
     /// The log that is stored. Recovery refuses files of any other log.
     pub log: LogId,
+    /// What the log is for.
+    pub kind: LogKind,
     /// The replicas' node ids, ascending. Written into the checkpoint when the log is created.
     pub members: Vec<NodeId>,
     /// This node; 0 for a tool that only inspects the files, and keeps `repairs` as it is.
@@ -93,6 +96,7 @@ impl Config {
     pub fn with_defaults(log: LogId, members: Vec<NodeId>) -> Config {
         Config {
             log,
+            kind: LogKind::Default,
             members,
             node: NodeId(0),
             is_resized: false,

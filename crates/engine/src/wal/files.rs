@@ -23,6 +23,7 @@ use crate::faults::{self, Fault};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
 use millrace_wire::limits::SEGMENT_HEADER;
+use millrace_wire::streams::LogKind;
 use millrace_wire::types::{BlockNo, BufferId, Tick, Time};
 
 /// The components of one log. Each keeps its own state private.
@@ -294,6 +295,15 @@ impl Files {
         id
     }
 
+    /// Whether the log takes next to no records; see `segments.rs`.
+    pub(crate) fn is_light(&self) -> bool {
+        match self.config.kind {
+            LogKind::Default => false,
+            LogKind::Catalog => true,
+            LogKind::Pool => self.producers.tag().is_none_or(|it| it.label.is_none()),
+        }
+    }
+
     /// Continues a roll. A node that does not hold the log keeps no file for the next one.
     pub(crate) fn poll_segments(&mut self, buffers: &mut dyn Buffers) {
         let saved = self.saver.checkpoint();
@@ -303,12 +313,18 @@ impl Files {
             self.frees_next |= unused.is_some();
             return self.steps.push(Work::Trim, unused);
         }
+        let is_light = self.is_light();
+        if let Some(unfit) = self.segments.take_unfit_next(is_light) {
+            self.frees_next = true;
+            self.steps.push(Work::Trim, [Step::Free(unfit)]);
+        }
         self.frees_next &= !self.steps.is_empty() || self.disk.has_background_op();
         if self.frees_next {
             return;
         }
         let may_reuse = self.may_reuse();
-        self.segments.poll(may_reuse, &mut self.disk, buffers);
+        self.segments
+            .poll(may_reuse, is_light, &mut self.disk, buffers);
     }
 
     /// Queues the steps that delete all blocks. The first save decides it, even across a crash.

@@ -27,7 +27,7 @@ use super::scrub::Scrub;
 use super::scrub::damage::Range;
 use super::write::cursors::{Cursors, Mark};
 use super::write::hints::HintTimer;
-use super::write::open::{BlockSize, OpenBlock};
+use super::write::open::{BlockSize, News, OpenBlock};
 use super::write::producers::Sequence;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
@@ -40,6 +40,7 @@ use millrace_wire::limits::{
     BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER, STOP_ZERO_MS,
 };
 use millrace_wire::producers::{KnownBatch, Producer};
+use millrace_wire::streams::{LogKind, Tag};
 use millrace_wire::summary::Summary;
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{BlockNo, BufferId, Epoch, Offset, Tick, Ticket, Time, padded};
@@ -206,6 +207,12 @@ impl Log {
         files.saver.poll(&mut files.disk, buffers);
         if self.created.is_some_and(|id| files.saver.is_saved(id)) {
             files.poll_segments(buffers);
+            if files.config.kind == LogKind::Pool && !files.disk.has_background_op() {
+                // A roll may wait for the removal of an unfit file, and no other event need follow.
+                files
+                    .steps
+                    .start_next(&mut files.disk, &files.saver, buffers);
+            }
             files.writer.poll(&mut files.disk, &files.segments);
             if let Job::Scrub = self.job {
                 self.loads.poll(files, buffers);
@@ -530,11 +537,71 @@ impl Log {
         if self.is_ready()
             && self.seal_open(buffers)
             && self.files.writer.may_write(DISK_ALIGNMENT)
-            && let Some(open) =
-                OpenBlock::new(now, epoch, size, Some(topology), &mut self.files, buffers)
+            && let Some(open) = OpenBlock::new(
+                now,
+                epoch,
+                size,
+                Some(News::Topology(topology)),
+                &mut self.files,
+                buffers,
+            )
         {
             open.seal(&mut self.files, buffers);
         }
+    }
+
+    /// As leader: seals the open block, then appends and seals a block with a tag. `make` gets that
+    /// block's number and offset. A tag may end a full disk, so it does not wait for the next file.
+    pub fn append_tag(
+        &mut self,
+        now: Time,
+        epoch: Epoch,
+        make: impl FnOnce(BlockNo, Offset) -> Tag,
+        buffers: &mut dyn Buffers,
+    ) -> Result<Tag, AppendRefusal> {
+        if !self.is_ready() {
+            return Err(AppendRefusal::Closed);
+        }
+        let is_full = self.is_full();
+        let may_write = |files: &Files, len| is_full || files.writer.may_write(len);
+        let open = self.open.as_ref().map(OpenBlock::header);
+        if !may_write(
+            &self.files,
+            open.map_or(DISK_ALIGNMENT, BlockHeader::padded_len),
+        ) {
+            return Err(AppendRefusal::Full);
+        }
+        let block = open.map_or(self.log_end(), |it| it.block.next());
+        let tag = make(block, self.open_end_offset());
+        let frees = tag.label.is_none() && tag.start.block == block;
+        let kept = self.files.segments.reserved_bytes() / 2;
+        let has_room = !self.waits_for_space() && self.files.segments.fits(DISK_ALIGNMENT + kept);
+        if is_full && !frees && !has_room {
+            return Err(AppendRefusal::NoSpace);
+        }
+        if let Some(open) = self.open.take() {
+            open.seal(&mut self.files, buffers);
+        }
+        let (size, news) = (BlockSize::ONE_PAGE, Some(News::Tag(tag)));
+        let open = OpenBlock::new(now, epoch, size, news, &mut self.files, buffers);
+        open.ok_or(AppendRefusal::Full)?
+            .seal(&mut self.files, buffers);
+        Ok(tag)
+    }
+
+    /// The newest tag in the sealed blocks.
+    pub fn tag(&self) -> Option<&Tag> {
+        self.files.producers.tag()
+    }
+
+    /// What the log is for.
+    pub fn kind(&self) -> LogKind {
+        self.files.config.kind
+    }
+
+    /// Whether this is the catalog, or a free log of the pool.
+    pub fn is_light(&self) -> bool {
+        self.files.is_light()
     }
 
     /// The newest topology in the sealed blocks.
@@ -645,6 +712,11 @@ impl Log {
         let end = end.min(self.files.writer.durable_end());
         self.loads.push(request, goal, end, max_bytes);
         Load::Later
+    }
+
+    /// As [`Log::load`], but only if the block `from` is in memory.
+    pub fn recent(&self, from: BlockNo, end: BlockNo, max_bytes: usize) -> Option<Loaded> {
+        self.files.recent.load(from, end, max_bytes)
     }
 
     /// The blocks that share a buffer with the record at `offset`, from its block on. None if they
@@ -779,7 +851,14 @@ impl Log {
         mark: Option<Mark>,
         needed: Option<BlockNo>,
     ) -> Option<BlockNo> {
-        let point = retention::trim_point(now, mark, &self.files)?;
+        let point = retention::trim_point(now, mark, &self.files);
+        // The blocks before a committed change of stream belong to nobody, not even to a mirror.
+        let stream_start = self.tag().map(|it| it.start.block);
+        let stream_start = stream_start.filter(|it| *it < self.committed_end());
+        if stream_start > Some(self.log_start().block) {
+            return stream_start;
+        }
+        let point = point?;
         let Some(needed) = needed else {
             return Some(point);
         };

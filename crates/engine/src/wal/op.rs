@@ -54,6 +54,8 @@ pub enum DiskOp {
         file: FileId,
         /// Whether a file will do that this process has freed as reusable, from any log.
         may_reuse: bool,
+        /// The file will stay nearly empty, so no space is allocated for it.
+        is_sparse: bool,
     },
     /// Renames `next.seg` to the segment name for `base`, durably. The id stays.
     Name {

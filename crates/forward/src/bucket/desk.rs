@@ -109,7 +109,7 @@ fn report(bucket: &Bucket, paces: &mut [Pace], waits: &mut Waits, passed_s: f64)
     let base = &bucket.base;
     let store = bucket.store();
     let mut logs = BTreeMap::new();
-    for log in base.board.snapshot().shards {
+    for log in base.default_logs() {
         let extent = Extent {
             start: log.log_start_offset.0,
             committed: log.committed_offset.0,

@@ -162,6 +162,13 @@ pub(super) struct Run {
 }
 
 impl Base {
+    /// The status of the logs of `default`. A bucket covers no other stream.
+    pub(super) fn default_logs(&self) -> Vec<millrace_engine::shard::LogStatus> {
+        let mut logs = self.board.snapshot().shards;
+        logs.retain(|it| it.log.shard.0 < self.shards);
+        logs
+    }
+
     /// A new reader of this node's records.
     pub(super) fn records(&self) -> Records {
         Records::new(&self.node, &self.credentials)
@@ -229,7 +236,7 @@ impl Base {
     pub(super) fn recovered(&self, shard: u16) -> Option<(u64, Epoch)> {
         let (ends, looked) = &mut *lock(&self.run.recovered);
         if !ends.contains_key(&shard) && looked.is_none_or(|at| at.elapsed() >= RECOVERY_POLL) {
-            let logs = self.board.snapshot().shards;
+            let logs = self.default_logs();
             for log in logs.iter().filter(|it| it.log.origin == self.origin) {
                 let end = log.recovered_end.map(|(end, epoch)| (end.0, epoch));
                 ends.extend(end.map(|end| (log.log.shard.0, end)));
@@ -253,7 +260,10 @@ impl Base {
     /// snapshot of the whole node; once a second is often enough.
     pub(super) fn logs(&self) -> BTreeMap<u16, (u64, u64)> {
         let snapshot = self.board.snapshot();
-        let own = snapshot.shards.iter();
+        let own = snapshot
+            .shards
+            .iter()
+            .filter(|it| it.log.shard.0 < self.shards);
         let own = own.filter(|status| status.log.origin == self.origin);
         let ends = own.map(|status| {
             let ends = (status.log_start_offset.0, status.committed_offset.0);

@@ -121,6 +121,7 @@ pub(super) struct Cluster {
     pub(super) id: Option<Whole>,
     pub(super) kind: Option<String>,
     pub(super) shards: Option<Whole>,
+    pub(super) stream_shards: Option<Whole>,
     pub(super) copies: Option<Whole>,
     pub(super) join: Option<bool>,
     pub(super) election: Option<bool>,

@@ -42,6 +42,7 @@ keys! {
     "cluster.id", "none", "number of the cluster";
     "cluster.kind", "\"set\"", "set: one leader a log; mesh: every node leads logs of its own";
     "cluster.shards", "set: number of nodes; mesh: 1", "shards, fixed for the life of the cluster";
+    "cluster.stream_shards", "0", "logs that streams can use; can be raised, but never lowered";
     "cluster.copies", "number of nodes", "copies of each shard in a new cluster";
     "cluster.join", "false", "whether an empty node waits to be added to a resized cluster";
     "cluster.election", "sets of three nodes or more", "whether any node of a set may lead";

@@ -20,6 +20,10 @@ impl Config {
         let numbers = [
             ("cluster.shards", Some(self.cluster.shards.into())),
             (
+                "cluster.stream_shards",
+                Some(self.cluster.stream_shards.into()).filter(|it| *it > 0),
+            ),
+            (
                 "link.max_batch_bytes",
                 Some(self.log.max_batch_bytes as u64),
             ),

@@ -30,6 +30,7 @@ pub(crate) enum Job {
     Open(FileName),
     Provide {
         may_reuse: bool,
+        is_sparse: bool,
     },
     Name(BlockNo),
     /// Frees a file, which may be reused as it is if the flag is set.
@@ -81,9 +82,17 @@ impl LogDirectory {
         let mut is_reused = false;
         let done = match job {
             Job::Open(name) => open_direct(&self.path(name), false, self.dsync).map(Some),
-            Job::Provide { may_reuse } => {
+            Job::Provide {
+                may_reuse,
+                is_sparse,
+            } => {
                 let target = self.path(FileName::Next);
-                spares.provide(&target, may_reuse).and_then(|reused| {
+                let provided = if is_sparse {
+                    spares.provide_sparse(&target).map(|()| false)
+                } else {
+                    spares.provide(&target, may_reuse)
+                };
+                provided.and_then(|reused| {
                     is_reused = reused;
                     let opened = open_direct(&target, false, self.dsync);
                     if opened.is_err() {

@@ -327,6 +327,23 @@ impl Spares {
         synced.map(|()| is_reused)
     }
 
+    /// As `provide`, for a file that takes no space until it is written. It needs no room beside
+    /// the reserve, so a stream can be deleted on a full disk.
+    pub(crate) fn provide_sparse(&self, target: &Path) -> io::Result<()> {
+        let directory = File::open(target.parent().expect("a segment lies in a directory"))?;
+        let path = self.new_path("cold");
+        let made = (|| {
+            let file = files::open_direct(&path, true, false)?;
+            file.set_len(self.segment_bytes)?;
+            file.sync_all()?;
+            files::rename_new(&path, target)?;
+            directory
+                .sync_all()
+                .inspect_err(|_| _ = fs::remove_file(target))
+        })();
+        made.inspect_err(|_| _ = fs::remove_file(&path))
+    }
+
     /// The fallback when no spare is ready. Marks a dirty file's extents as unwritten, or else
     /// creates a file.
     fn provide_cold(&self, target: &Path) -> io::Result<()> {
@@ -357,7 +374,9 @@ impl Spares {
             }
         };
         let found = fs::metadata(path)?;
-        let is_reusable = found.len() == self.segment_bytes && found.nlink() == 1;
+        // A sparse file would bring no space with it.
+        let is_allocated = found.blocks() * 512 >= found.len();
+        let is_reusable = found.len() == self.segment_bytes && found.nlink() == 1 && is_allocated;
         if enough || !is_reusable {
             fs::remove_file(path)?;
         } else {

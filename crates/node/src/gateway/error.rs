@@ -93,21 +93,23 @@ impl HttpError {
 
 impl From<ClientError> for HttpError {
     fn from(error: ClientError) -> HttpError {
-        let (code, [one, two]) = match &error {
-            ClientError::Failed(Failure::Refused { code, details }) => (*code, *details),
-            ClientError::Failed(Failure::Truncated { last_common }) => (None, [*last_common, 0]),
-            ClientError::Failed(Failure::OutOfRange { start, end, .. }) => (None, [*start, *end]),
+        let (code, [one, two]) = match error.failure() {
+            Some(Failure::Refused { code, details }) => (*code, *details),
+            Some(Failure::Truncated { last_common }) => (None, [*last_common, 0]),
+            Some(Failure::OutOfRange { start, end, .. }) => (None, [*start, *end]),
             _ => (None, [0; 2]),
         };
         let new = |status, name| HttpError::new(status, name, error.to_string());
-        match error.kind() {
+        let refusal = match error.kind() {
             ErrorKind::InvalidInput if matches!(error, ClientError::Setting(..)) => {
                 new(400, "bad_request")
             }
             ErrorKind::Unsupported
                 if matches!(
                     code,
-                    Some(Code::Unsupported | Code::NotFinalized | Code::CannotConfirm)
+                    Some(
+                        Code::Unsupported | Code::NotFinalized | Code::CannotConfirm | Code::NoPool
+                    )
                 ) =>
             {
                 let mut refusal = new(409, "unsupported");
@@ -133,11 +135,17 @@ impl From<ClientError> for HttpError {
                 let refusal = HttpError::new(416, "out_of_range", message);
                 refusal.with("start", one).with("end", two)
             }
+            ErrorKind::AlreadyExists => new(409, "stream_exists"),
+            ErrorKind::LogFull if code == Some(Code::PoolFull) => new(409, "pool_full"),
             ErrorKind::LogFull => new(503, "log_full"),
             ErrorKind::UnknownOutcome => new(503, "unknown_outcome").with("outcome", "unknown"),
             _ if code == Some(Code::TooManyCursors) => new(409, "too_many_cursors"),
             _ => new(503, "unavailable"),
-        }
+        };
+        error
+            .shard()
+            .into_iter()
+            .fold(refusal, |it, shard| it.with("shard", shard.0))
     }
 }
 

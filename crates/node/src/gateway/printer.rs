@@ -67,11 +67,28 @@ impl Style {
     fn print(self, out: &mut Vec<u8>, batch: &RecordBatch, offset: Offset, record: &Record<'_>) {
         if self.is_events {
             out.extend_from_slice(event_id((Offset(offset.0 + 1), batch.epoch)).as_bytes());
+        }
+        self.print_data(out, batch, offset, record, false);
+    }
+
+    /// Prints a record without the id of its event.
+    pub(super) fn print_data(
+        self,
+        out: &mut Vec<u8>,
+        batch: &RecordBatch,
+        offset: Offset,
+        record: &Record<'_>,
+        names_shard: bool,
+    ) {
+        if self.is_events {
             out.extend_from_slice(b"data: ");
         }
         if self.is_json {
             let mut object = Shown::new(record, offset.0, batch.is_update()).json();
             object["epoch"] = batch.epoch.0.into();
+            if names_shard {
+                object["shard"] = batch.shard.0.into();
+            }
             write!(out, "{object}").expect("a vector takes any bytes");
         } else if self.is_events {
             // An event's data has one kind of line end, and each line has its own field.

@@ -18,6 +18,7 @@ use axum::http::{Method, Version};
 use axum::response::{IntoResponse, Response};
 use futures_lite::future::{or, poll_once};
 use futures_lite::stream;
+use millrace_client::driver::ReaderConfig;
 use millrace_client::time;
 use millrace_wire::limits::{EPOCH_MAX, GATEWAY_ANSWER_BYTES};
 use millrace_wire::types::{Epoch, Offset};
@@ -33,14 +34,14 @@ const WAIT_MOST: Duration = Duration::from_secs(300);
 /// How long a read waits for records once its client has closed its side of the connection.
 const HUNG_UP: Duration = Duration::from_secs(1);
 /// How often a waiting read checks whether its node is cut off.
-const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between the comments that keep an idle stream of events open in proxies.
-const HEARTBEAT: Duration = Duration::from_secs(15);
+pub(super) const HEARTBEAT: Duration = Duration::from_secs(15);
 /// How long a slow client keeps its turn while no other is free, and how long otherwise.
 const TURN: Duration = Duration::from_millis(50);
 const TURN_MOST: Duration = Duration::from_secs(2);
 /// How a stream of events begins. Its client reconnects after so many milliseconds.
-const RETRY: &str = "retry: 1000\n";
+pub(super) const RETRY: &str = "retry: 1000\n";
 
 /// Where a read begins.
 enum From {
@@ -61,7 +62,7 @@ struct Order {
     is_confirmed: bool,
 }
 
-fn now_us() -> u64 {
+pub(super) fn now_us() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64
 }
 
@@ -98,24 +99,35 @@ impl From {
     }
 }
 
+fn header<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
+    Some(head.headers.get(name)?.to_str().unwrap_or("?").trim())
+}
+
+pub(super) fn style(query: &Query, head: &Parts) -> Result<Style, HttpError> {
+    let format = query.word("format", "must be json, lines or events", |name| {
+        ["json", "lines", "events"]
+            .into_iter()
+            .find(|it| *it == name)
+    })?;
+    let accepted = header(head, ACCEPT.as_str())
+        .unwrap_or_default()
+        .to_ascii_lowercase();
+    Ok(Style {
+        is_json: format != Some("lines"),
+        is_events: format == Some("events") || accepted.starts_with("text/event-stream"),
+    })
+}
+
+/// Where a client goes on that reconnects. It sends its first address again.
+pub(super) fn last_event_id(head: &Parts, style: Style) -> Option<&str> {
+    header(head, "last-event-id").filter(|id| style.is_events && !id.is_empty())
+}
+
 impl Order {
     fn new(query: &Query, head: &Parts) -> Result<Order, HttpError> {
-        let header = |name| Some(head.headers.get(name)?.to_str().unwrap_or("?").trim());
-        let format = query.word("format", "must be json, lines or events", |name| {
-            ["json", "lines", "events"]
-                .into_iter()
-                .find(|it| *it == name)
-        })?;
-        let accepted = header(ACCEPT.as_str())
-            .unwrap_or_default()
-            .to_ascii_lowercase();
-        let style = Style {
-            is_json: format != Some("lines"),
-            is_events: format == Some("events") || accepted.starts_with("text/event-stream"),
-        };
+        let style = style(query, head)?;
         let from = From::new(query)?;
-        // A client that reconnects sends its first address again.
-        let id = header("last-event-id").filter(|id| style.is_events && !id.is_empty());
+        let id = last_event_id(head, style);
         let rule = "must be from 0 to 300 seconds";
         let wait = query.parsed("wait_s", rule, |text| {
             let unit = if text.parse::<f64>().is_ok() { "s" } else { "" };
@@ -202,7 +214,7 @@ pub(super) async fn run(
 }
 
 /// The event that says why a stream ends.
-fn failure(refusal: &HttpError) -> String {
+pub(super) fn failure(refusal: &HttpError) -> String {
     format!("event: failure\ndata: {}\n\n", refusal.json())
 }
 
@@ -230,6 +242,16 @@ async fn locate(
     })
 }
 
+/// Ends when it is no use to wait for records.
+pub(super) fn given_up(gateway: &Gateway, activity: &Activity) -> impl Future<Output = ()> + use<> {
+    let activity = activity.clone();
+    let hung_up = async move {
+        activity.hung_up().await;
+        sleep(HUNG_UP).await;
+    };
+    or(gateway.stopped(), hung_up)
+}
+
 impl Read {
     /// Reads the first batch, if there is one, and finds out where the read begins.
     async fn open(
@@ -242,7 +264,7 @@ impl Read {
         let shard = clients.shard(shard)?;
         let _opening = clients.shards.open_read(shard).await?;
         let next = locate(clients, shard, order).await?;
-        let config = gateway.reader_config(clients, shard);
+        let config = gateway.reader_config(clients, ReaderConfig::new(shard));
         let config = match (next, &order.from) {
             (Some((offset, epoch)), _) => config.resume(offset.0, epoch),
             (None, From::Time(time_us)) => config.from_time_us(*time_us),
@@ -251,7 +273,9 @@ impl Read {
         let mut read = Read {
             reader: gateway
                 .readers
-                .lend(shard, order.is_confirmed, config, || gateway.nodes())
+                .lend(&gateway.scope, shard, order.is_confirmed, config, || {
+                    gateway.nodes()
+                })
                 .await?,
             gateway: gateway.clone(),
             shard,
@@ -294,16 +318,6 @@ impl Read {
         }
     }
 
-    /// Ends when it is no use to wait for records.
-    fn given_up(&self) -> impl Future<Output = ()> + use<> {
-        let activity = self.activity.clone();
-        let hung_up = async move {
-            activity.hung_up().await;
-            sleep(HUNG_UP).await;
-        };
-        or(self.gateway.stopped(), hung_up)
-    }
-
     /// An answer that does not follow, and where the next one begins.
     async fn page(
         mut self,
@@ -313,7 +327,7 @@ impl Read {
         let waits = self.printer.wants_batch() && !order.wait.is_zero();
         if waits {
             self.reader.follow();
-            let over = or(sleep(order.wait), self.given_up());
+            let over = or(sleep(order.wait), given_up(&self.gateway, &self.activity));
             let over = async {
                 over.await;
                 Ok(false)
@@ -397,7 +411,7 @@ impl Read {
                     return;
                 }
             }
-            let given_up = self.given_up();
+            let given_up = given_up(&self.gateway, &self.activity);
             let given_up = async {
                 or(given_up, sender.closed()).await;
                 let text = "the gateway stops, or the client has hung up; fix: connect again";

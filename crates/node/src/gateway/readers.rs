@@ -4,6 +4,7 @@
 //! All readers share a few *turns*: only a reader with a turn holds records in memory.
 
 use super::HttpError;
+use millrace_client::Scope;
 use millrace_client::driver::ReaderConfig;
 use millrace_client::driver::tokio::Reader;
 use millrace_wire::limits::{GATEWAY_READS, GATEWAY_TURNS};
@@ -24,6 +25,7 @@ pub(super) struct Readers {
 
 struct Pooled {
     reader: Reader,
+    scope: Scope,
     shard: u16,
     is_confirmed: bool,
     made: Instant,
@@ -60,6 +62,7 @@ impl Readers {
     /// A reader with `config`, which names `shard`. A new one connects to `nodes`.
     pub(super) async fn lend(
         self: &Arc<Self>,
+        scope: &Scope,
         shard: u16,
         is_confirmed: bool,
         config: ReaderConfig,
@@ -75,7 +78,7 @@ impl Readers {
         } else {
             config
         };
-        let pooled = match self.take_idle(shard, is_confirmed) {
+        let pooled = match self.take_idle(scope, shard, is_confirmed) {
             Some(mut pooled) => {
                 pooled.reader.restart(&config);
                 Pooled { shard, ..pooled }
@@ -85,6 +88,7 @@ impl Readers {
                 reader.take_turns(self.turns.clone());
                 Pooled {
                     reader,
+                    scope: scope.clone(),
                     shard,
                     is_confirmed,
                     made: Instant::now(),
@@ -99,9 +103,9 @@ impl Readers {
     }
 
     /// Prefers a reader of the same shard, which has the right connection.
-    fn take_idle(&self, shard: u16, is_confirmed: bool) -> Option<Pooled> {
+    fn take_idle(&self, scope: &Scope, shard: u16, is_confirmed: bool) -> Option<Pooled> {
         let mut idle = self.idle();
-        let fits = |it: &Pooled| it.is_confirmed == is_confirmed;
+        let fits = |it: &Pooled| it.is_confirmed == is_confirmed && it.scope == *scope;
         let same = idle.iter().rposition(|it| fits(it) && it.shard == shard);
         if let Some(place) = same.or_else(|| idle.iter().rposition(fits)) {
             return Some(idle.remove(place));

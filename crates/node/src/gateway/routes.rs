@@ -5,7 +5,7 @@
 use super::error::json_answer;
 use super::query::Query;
 use super::upload::Upload;
-use super::{Gateway, HttpError, append, body, listing, metrics, read};
+use super::{Gateway, HttpError, append, body, listing, metrics, read, read_all, streams};
 use crate::admin::caller::{Names, other_page};
 use crate::admin::gate;
 use crate::admin::listen::Activity;
@@ -16,6 +16,8 @@ use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use millrace_client::driver::{Cursor, CursorSetting};
+use millrace_wire::streams::DEFAULT;
+use std::borrow::Cow;
 use std::sync::Arc;
 
 const OPENAPI: &str = include_str!("../../../../docs/openapi.json");
@@ -25,6 +27,12 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 enum Action {
     Append,
     Read,
+    ReadAll,
+    Streams,
+    GetStream,
+    CreateStream,
+    SetStream,
+    DeleteStream,
     Shards,
     Cursors,
     GetCursor,
@@ -44,6 +52,7 @@ struct Route {
     action: Action,
 }
 
+const STREAM: &str = "/v1/streams/{stream}";
 const SHARD: &str = "/v1/shards/{shard}";
 const CURSOR: &str = "/v1/shards/{shard}/cursors/{name}";
 const OF_READ: &[&str] = &[
@@ -57,6 +66,7 @@ const OF_READ: &[&str] = &[
     "follow",
     "level",
 ];
+const OF_READ_ALL: &[&str] = &["format", "from", "from_time", "count", "follow", "level"];
 const OF_APPEND: &[&str] = &["format", "key", "label", "if_offset", "if_epoch"];
 
 #[rustfmt::skip]
@@ -64,11 +74,17 @@ const ROUTES: &[Route] = &[
     route("append", "POST", SHARD, OF_APPEND, Action::Append),
     route("append_by_key", "POST", "/v1/records", &["format", "key", "label"], Action::Append),
     route("read", "GET", SHARD, OF_READ, Action::Read),
+    route("read_all", "GET", "/v1/records", OF_READ_ALL, Action::ReadAll),
     route("list_shards", "GET", "/v1/shards", &["level"], Action::Shards),
     route("list_cursors", "GET", "/v1/shards/{shard}/cursors", &[], Action::Cursors),
     route("get_cursor", "GET", CURSOR, &[], Action::GetCursor),
     route("set_cursor", "PUT", CURSOR, &[], Action::SetCursor),
     route("delete_cursor", "DELETE", CURSOR, &[], Action::DeleteCursor),
+    route("list_streams", "GET", "/v1/streams", &[], Action::Streams),
+    route("get_stream", "GET", STREAM, &[], Action::GetStream),
+    route("create_stream", "PUT", STREAM, &[], Action::CreateStream),
+    route("set_stream", "PATCH", STREAM, &[], Action::SetStream),
+    route("delete_stream", "DELETE", STREAM, &[], Action::DeleteStream),
     route("health", "GET", "/healthz", &[], Action::Health),
     route("metrics", "GET", "/metrics", &[], Action::Metrics),
     route("openapi", "GET", "/openapi.json", &[], Action::Describe),
@@ -87,6 +103,30 @@ const fn route(
         path,
         parameters,
         action,
+    }
+}
+
+/// The stream that a path names, and the path as it would be for `default`.
+struct Target<'a> {
+    stream: &'a str,
+    path: Cow<'a, str>,
+}
+
+impl Target<'_> {
+    fn of(path: &str) -> Target<'_> {
+        let below = path
+            .strip_prefix("/v1/streams/")
+            .and_then(|it| it.split_once('/'));
+        match below.filter(|(_, rest)| rest.starts_with("shards") || rest.starts_with("records")) {
+            Some((stream, rest)) => Target {
+                stream,
+                path: format!("/v1/{rest}").into(),
+            },
+            None => Target {
+                stream: DEFAULT,
+                path: path.into(),
+            },
+        }
     }
 }
 
@@ -120,10 +160,11 @@ pub(super) async fn handle(
 ) -> Response {
     let (head, body) = request.into_parts();
     let mut upload = Upload::new(&head.headers, body, activity);
+    let target = Target::of(head.uri.path());
     let of_path = || {
         ROUTES
             .iter()
-            .filter(|it| it.variables(head.uri.path()).is_some())
+            .filter(|it| it.variables(&target.path).is_some())
     };
     let route = of_path().find(|route| route.methods().any(|it| it == head.method));
     let name = route.map_or("unknown", |route| route.name);
@@ -134,11 +175,14 @@ pub(super) async fn handle(
             .join(", ")
     };
     let outcome = match route {
-        Some(route) => carry_out(&gateway, route, &head, &mut upload).await,
+        Some(route) => carry_out(&gateway, route, &target, &head, &mut upload).await,
         None => Err(no_route(&methods())),
     };
     let mut response = outcome.unwrap_or_else(|refusal| {
         gateway.log_refusal(name, &refusal);
+        if refusal.status == 404 {
+            gateway.streams.doubt(target.stream);
+        }
         match route.map(|route| route.action) {
             Some(Action::Append) => refusal.with("outcome", "failed").into_response(),
             None if refusal.status == 405 => ([(ALLOW, methods())], refusal).into_response(),
@@ -168,6 +212,7 @@ fn no_route(methods: &str) -> HttpError {
 async fn carry_out(
     gateway: &Arc<Gateway>,
     route: &Route,
+    target: &Target<'_>,
     head: &Parts,
     upload: &mut Upload,
 ) -> Result<Response, HttpError> {
@@ -175,7 +220,20 @@ async fn carry_out(
         admit(gateway, &head.headers)?;
     }
     let query = Query::parse(head.uri.query().unwrap_or_default(), route.parameters)?;
-    let variables = route.variables(head.uri.path()).unwrap_or_default();
+    let variables = route.variables(&target.path).unwrap_or_default();
+    let hold = upload.activity.hold();
+    let gateway = &streams::open(gateway, target.stream).await?;
+    drop(hold);
+    if let (Action::CreateStream | Action::SetStream, [name]) = (route.action, &variables[..]) {
+        let body = upload
+            .receive(gateway, gateway.clients().await?, None)
+            .await?;
+        let _hold = upload.activity.hold();
+        return match route.action {
+            Action::CreateStream => streams::create(gateway, name, &body.bytes).await,
+            _ => streams::set(gateway, name, &body.bytes).await,
+        };
+    }
     let shard = variables.first().copied();
     if route.action == Action::Append {
         return append::run(gateway, shard, &query, upload).await;
@@ -186,6 +244,10 @@ async fn carry_out(
     let _hold = upload.activity.hold();
     match (route.action, &variables[..]) {
         (Action::Read, [shard]) => read::run(gateway, shard, &query, head, &upload.activity).await,
+        (Action::ReadAll, _) => read_all::run(gateway, &query, head, &upload.activity).await,
+        (Action::Streams, _) => streams::list(gateway).await,
+        (Action::GetStream, [name]) => streams::get(gateway, name).await,
+        (Action::DeleteStream, [name]) => streams::delete(gateway, name).await,
         (Action::GetCursor, [shard, name]) => {
             let clients = gateway.clients().await?;
             Ok(position(

@@ -31,6 +31,7 @@ fn the_manual_names_every_path_and_parameter() {
     let page = include_str!("../../../../docs/clients/http.md");
     for route in ROUTES {
         let path = route.path.replace("{shard}", "N").replace("{name}", "NAME");
+        let path = path.replace("{stream}", "NAME");
         assert!(
             page.contains(&format!("{} {path}`", route.method)),
             "{path}"

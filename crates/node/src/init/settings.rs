@@ -3,6 +3,7 @@
 use crate::config::{ConfigError, known_key, scalar};
 use crate::machine::cpus::Cpus;
 use crate::reactor::names;
+use millrace_wire::limits::{MAX_SHARDS, POOL_BLOCK_BYTES};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::Path;
@@ -10,6 +11,8 @@ use toml::{Table, Value};
 
 /// Shards of a new cluster. They spread evenly over 1, 2, 3, 4, 6 or 12 nodes or cores.
 const SHARDS: usize = 12;
+/// Logs for streams. A free one costs next to nothing.
+const STREAM_SHARDS: i64 = 64;
 /// The HTTP port lies this far above the base port, beyond the ports of all cores.
 const ADMIN_PORT_ABOVE: u32 = 800;
 
@@ -98,6 +101,17 @@ impl Settings {
 
     /// The file of node `id`. `nodes` has the addresses, its own among them.
     pub fn into_file(mut self, id: u32, nodes: &BTreeMap<u32, String>) -> String {
+        let block = self
+            .values
+            .get("log.max_block_bytes")
+            .and_then(Value::as_integer);
+        // A node that joins has the cluster's pool, even if that is none.
+        if nodes.len() == 1 && block.is_none_or(|it| it >= POOL_BLOCK_BYTES as i64) {
+            let shards = self.values["cluster.shards"].as_integer().unwrap_or(1);
+            let room = (MAX_SHARDS as i64 - 1).saturating_sub(shards);
+            let pool = self.values.entry("cluster.stream_shards");
+            pool.or_insert(room.clamp(0, STREAM_SHARDS).into());
+        }
         if !self.has("cores.cpus") {
             let shards = self.values["cluster.shards"].as_integer().unwrap_or(1);
             self.values

@@ -163,6 +163,11 @@ impl Backup {
         Err(io::Error::new(io::ErrorKind::InvalidInput, text))
     }
 
+    /// How many shards the stream `default` has.
+    pub fn shards(&self) -> u16 {
+        self.manifest.shards
+    }
+
     /// Opens a backup that is there.
     pub fn open(directory: &Path) -> io::Result<Backup> {
         if !directory.join(MANIFEST).is_file() {
@@ -481,6 +486,24 @@ impl Copy {
         self.held.start = start;
         self.held.end = start;
         self.save()
+    }
+
+    /// As `begin_anew`, after a delete or a create. Nothing is missing then. The files of a deleted
+    /// stream move into `deleted/`, where no restore looks.
+    pub fn begin_stream(&mut self, start: LogStart) -> io::Result<()> {
+        self.begin_anew(start)?;
+        let deleted = self.directory.with_file_name("deleted");
+        for (from, to) in std::mem::take(&mut self.held.before) {
+            let name = part_name(self.held.log, from, to);
+            let part = self.directory.with_file_name(&name);
+            if from == to {
+                fs::remove_dir_all(part)?;
+            } else {
+                create_directory(&deleted)?;
+                fs::rename(part, deleted.join(name))?;
+            }
+        }
+        Ok(())
     }
 
     /// Makes durable what was added.

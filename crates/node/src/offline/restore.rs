@@ -80,7 +80,7 @@ pub fn shortfalls(backup: &Backup) -> Result<Vec<String>, RestoreError> {
 /// Restores a backup into the configured data directory. Returns what each copied log holds.
 pub fn restore(backup: &Backup, config: &Config) -> Result<Vec<Held>, RestoreError> {
     let logs = backup.logs()?;
-    check_same_logs(&logs, config)?;
+    check_same_logs(backup, config)?;
     let directory = &config.node.data_dir;
     let was_there = directory.exists();
     check_empty(directory)?;
@@ -236,13 +236,27 @@ fn copy(scan: &Scan, directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Checks that the backup has exactly the configured logs. A log cannot be renamed, because each
-/// block contains the log's id.
-fn check_same_logs(logs: &[LogId], config: &Config) -> Result<(), ConfigError> {
+/// Checks that the backup has the configured logs. Only the pool may have grown since. A log cannot
+/// be renamed, because each block contains the log's id.
+fn check_same_logs(backup: &Backup, config: &Config) -> Result<(), RestoreError> {
+    let (logs, cluster) = (&backup.logs()?[..], &config.cluster);
     let mut ours: Vec<LogId> = config.cluster.logs().collect();
     ours.sort_unstable();
-    if ours == logs {
+    let has_grown = cluster.stream_shards > 0 && ours.starts_with(logs);
+    if backup.shards() == cluster.shards && (ours == logs || has_grown) {
         return Ok(());
+    }
+    if let Some(pool) = logs
+        .last()
+        .and_then(|it| it.shard.0.checked_sub(backup.shards()))
+        && pool > cluster.stream_shards
+    {
+        let (key, rule) = (
+            "cluster.stream_shards",
+            "the backup has more logs for streams",
+        );
+        let fix = format!("set it to at least {pool}");
+        return Err(ConfigError::new(key, cluster.stream_shards, rule, fix).into());
     }
     let names = |logs: &[LogId]| match logs {
         [first, .., last] => format!("{first} to {last}, {} logs", logs.len()),
@@ -255,7 +269,7 @@ fn check_same_logs(logs: &[LogId], config: &Config) -> Result<(), ConfigError> {
     );
     let fix = "take cluster.id, cluster.kind and cluster.shards, and in a mesh the ids of the \
                 nodes, from the configuration of the old cluster; in a star, take star.origin too";
-    Err(ConfigError::new("cluster.id", value, &rule, fix))
+    Err(ConfigError::new("cluster.id", value, &rule, fix).into())
 }
 
 /// Refuses a directory that holds anything but what an interrupted restore left.

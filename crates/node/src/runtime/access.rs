@@ -75,17 +75,33 @@ pub(super) fn take_token(core: &Core, connection: &Connection, token: &str) -> b
     !connection.is_ending()
 }
 
-/// What a client's request needs; `None` for a frame that is no request.
-pub(super) fn need_of(body: &Body, log: LogId) -> Option<Need> {
-    match body {
-        Body::Append(_) | Body::AppendIf(_) => Some(Need::Append(Some(log.shard.0))),
-        Body::Read(_) | Body::Find(_) | Body::Blocks(_) | Body::Cursor(_) | Body::CursorIf(_) => {
-            Some(Need::Read(Some(log.shard.0)))
-        }
-        Body::Status(_) => Some(Need::Status),
-        Body::Token(_) | Body::Progress(_) | Body::Error(_) => None,
-        _ => Some(Need::Any),
-    }
+/// Whether a frame is a request for a log.
+pub(super) fn is_for_log(body: &Body) -> bool {
+    use Body::{Append, AppendIf, Blocks, Claim, Cursor, CursorIf, Find, Read, Tag};
+    matches!(
+        body,
+        Append(_)
+            | AppendIf(_)
+            | Blocks(_)
+            | Claim(_)
+            | Cursor(_)
+            | CursorIf(_)
+            | Find(_)
+            | Read(_)
+            | Tag(_)
+    )
+}
+
+/// Whether the client may send this frame. If not, refuses it.
+pub(super) fn admits(core: &Core, connection: &Connection, body: &Body, of: &FrameHeader) -> bool {
+    let need = match body {
+        _ if is_for_log(body) => connection.using.need_of(&core.node.config, body, of.log),
+        Body::Status(_) => Ok(Need::Status),
+        Body::Token(_) | Body::Use(_) | Body::Progress(_) | Body::Error(_) => return true,
+        _ => Ok(Need::Any),
+    };
+    let need = need.inspect_err(|code| connection.refuse(*code, [0, 0], of.correlation, of.log));
+    need.is_ok_and(|need| allows(core, connection, need, of))
 }
 
 /// Whether the client has a right. If not, refuses the request.

@@ -21,12 +21,13 @@ use millrace_wire::body::{
 };
 use millrace_wire::capability::Capability;
 use millrace_wire::code::Code;
-use millrace_wire::cursors::{Operation, Stamp};
+use millrace_wire::cursors::{ClaimKind, Operation, Stamp};
 use millrace_wire::frame::FrameHeader;
 use millrace_wire::limits;
 use millrace_wire::types::{BufferId, Epoch, Level, LogId, Offset, ReadLevel};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 /// The frames of one client, from the first one on.
 pub(super) async fn serve(
@@ -84,6 +85,9 @@ fn append_buffered(
             connection.attached_logs.borrow_mut().insert(log);
             core.visit(log)
         });
+        if let Some(key) = connection.using.news_for(frame.log) {
+            visit.deliver(Event::Use(connection.id, key));
+        }
         visit.deliver(frame.event(connection, level, buffer, 0));
         if connection.is_at_limit() || connection.is_ending() {
             return Ok(None);
@@ -101,8 +105,7 @@ fn is_allowed(core: &Core, connection: &Connection, incoming: &Incoming) -> bool
     let Some(Ok(body)) = &incoming.body else {
         return true;
     };
-    let need = access::need_of(body, incoming.header.log);
-    need.is_none_or(|need| access::allows(core, connection, need, &incoming.header))
+    access::admits(core, connection, body, &incoming.header)
 }
 
 /// Handles one frame; false if it ends the connection.
@@ -117,7 +120,8 @@ async fn handle(
     if !is_allowed(core, connection, &incoming) {
         return reader.skip(header.payload_len).await.map(|()| true);
     }
-    if needs_seat(&incoming) && !seats::take(core, connection) {
+    let needs_seat = matches!(&incoming.body, Some(Ok(it)) if access::is_for_log(it));
+    if needs_seat && !seats::take(core, connection) {
         return turn_away(core, connection, reader, &header).await;
     }
     if let Some(frame) = append_frame(&incoming) {
@@ -144,26 +148,10 @@ async fn handle(
         Some(Ok(Body::Metadata(_))) => metadata::answer(core, connection, correlation, log),
         Some(Ok(Body::Star(_))) => connection.send_body(metadata::star(core), correlation, log),
         Some(Ok(Body::Status(_))) => connection.send(status_frame(core, query)),
-        Some(Ok(Body::Read(body))) => return Ok(read(core, connection, &body, query).await),
-        Some(Ok(Body::Find(Find { timestamp }))) => {
-            let event = |request| Event::Find { request, timestamp };
-            return Ok(submit_query(core, connection, query, event).await);
+        Some(Ok(body)) if access::is_for_log(&body) => {
+            return Ok(ask_log(core, connection, body, &header).await);
         }
-        Some(Ok(Body::Blocks(Blocks { first, max_bytes }))) => {
-            let wanted = |request| BlocksWanted {
-                request,
-                first,
-                max_bytes: max_bytes.min(limits::MAX_BUFFER_BYTES as u32),
-            };
-            let event = |request| Event::Blocks(wanted(request));
-            return Ok(submit_query(core, connection, query, event).await);
-        }
-        Some(Ok(Body::Cursor(body))) => {
-            return Ok(cursor(core, connection, body, None, &header).await);
-        }
-        Some(Ok(Body::CursorIf(it))) => {
-            return Ok(cursor(core, connection, it.request, Some(it.stamp), &header).await);
-        }
+        Some(Ok(Body::Use(body))) if connection.using.set(&body) => {}
         Some(Ok(Body::Token(body))) => {
             return Ok(access::take_token(core, connection, &body.token));
         }
@@ -177,6 +165,54 @@ async fn handle(
         }
     }
     Ok(true)
+}
+
+/// Handles a request for a log that is no append; false if the connection ends.
+async fn ask_log(core: &Rc<Core>, connection: &Connection, body: Body, of: &FrameHeader) -> bool {
+    let query = Query {
+        correlation: of.correlation,
+        log: of.log,
+    };
+    match body {
+        Body::Read(body) => read(core, connection, &body, query).await,
+        Body::Find(Find { timestamp }) => {
+            let event = |request| Event::Find { request, timestamp };
+            submit_query(core, connection, query, event).await
+        }
+        Body::Blocks(Blocks { first, max_bytes }) => {
+            if core.node.config.cluster.stream_shards > 0 && !connection.using.is_set() {
+                core.node.old_backup_at.put(Some(Instant::now()));
+            }
+            let max_bytes = max_bytes.min(limits::MAX_BUFFER_BYTES as u32);
+            let event = |request| {
+                Event::Blocks(BlocksWanted {
+                    request,
+                    first,
+                    max_bytes,
+                })
+            };
+            submit_query(core, connection, query, event).await
+        }
+        Body::Tag(tag) => {
+            let event = |request| Event::Tag(request, Box::new(tag));
+            submit_query(core, connection, query, event).await
+        }
+        Body::Cursor(body) => cursor(core, connection, body, None, None, of).await,
+        Body::CursorIf(it) => cursor(core, connection, it.request, Some(it.stamp), None, of).await,
+        Body::Claim(mut it) => {
+            it.request.operation = Operation::Open;
+            cursor(
+                core,
+                connection,
+                it.request,
+                None,
+                Some((it.kind, it.worker)),
+                of,
+            )
+            .await
+        }
+        _ => unreachable!("appends have a payload, and take their own way"),
+    }
 }
 
 /// Refuses a request for which no seat is free, and ends the connection.
@@ -197,21 +233,6 @@ async fn turn_away(
     );
     connection.close_after_queue(core.close_deadline());
     Ok(false)
-}
-
-/// Whether a frame is a request for a log.
-fn needs_seat(incoming: &Incoming) -> bool {
-    use Body::{Append, AppendIf, Blocks, Cursor, CursorIf, Find, Read};
-    matches!(
-        incoming.body,
-        Some(Ok(Append(_)
-            | AppendIf(_)
-            | Cursor(_)
-            | CursorIf(_)
-            | Read(_)
-            | Find(_)
-            | Blocks(_)))
-    )
 }
 
 /// The answer to `Status`.
@@ -335,6 +356,25 @@ async fn submit(
     log: LogId,
     event: Event,
 ) -> bool {
+    if let Some(key) = connection.using.news_for(log) {
+        let is_told = deliver(core, connection, home, log, Event::Use(connection.id, key)).await;
+        if !is_told {
+            if let Event::Append { buffer, .. } = event {
+                core.pool.borrow_mut().release(buffer);
+            }
+            return false;
+        }
+    }
+    deliver(core, connection, home, log, event).await
+}
+
+async fn deliver(
+    core: &Rc<Core>,
+    connection: &Connection,
+    home: Home,
+    log: LogId,
+    event: Event,
+) -> bool {
     match home {
         Home::Here(local) => {
             connection.attached_logs.borrow_mut().insert(local);
@@ -386,6 +426,7 @@ async fn cursor(
     connection: &Connection,
     body: Cursor,
     stamp: Option<Stamp>,
+    claim: Option<(ClaimKind, u64)>,
     of: &FrameHeader,
 ) -> bool {
     let (correlation, log, node) = (of.correlation, of.log, &core.node);
@@ -410,7 +451,10 @@ async fn cursor(
         },
         body,
         stamp,
-        is_finalized: node.members.finalized().has(Capability::Cursors),
+        claim,
+        // Every node that has a pool knows cursors.
+        is_finalized: node.members.finalized().has(Capability::Cursors)
+            || log.shard.0 > node.config.cluster.shards,
         may_mark: node.config.node.admin_control && has_control,
     };
     submit(core, connection, home, log, Event::Cursor(order.into())).await

@@ -90,6 +90,8 @@ pub(super) struct Connection {
     pub(super) agreed: Cell<Agreed>,
     /// The client wants the metadata again whenever the node list changes.
     pub(super) watches_nodes: Cell<bool>,
+    /// The stream that the client has named.
+    pub(super) using: super::streams::Using,
     queue: RefCell<VecDeque<Frame>>,
     /// Memory held by the send queue. A buffer counts in full, once for each frame.
     held_bytes: Cell<usize>,
@@ -168,6 +170,7 @@ impl Connection {
             zero_copy: Rc::default(),
             agreed: Cell::new(None),
             watches_nodes: Cell::new(false),
+            using: Default::default(),
             queue: RefCell::default(),
             held_bytes: Cell::new(0),
             core_queued_bytes,

@@ -61,6 +61,13 @@ pub(super) struct Outcome {
     write_began: Option<Instant>,
 }
 
+fn provide_job(may_reuse: bool, is_sparse: bool) -> Job {
+    Job::Provide {
+        may_reuse,
+        is_sparse,
+    }
+}
+
 impl Request {
     /// Runs the job, blocking the calling thread.
     pub(super) fn carry_out(self) -> Outcome {
@@ -267,8 +274,11 @@ impl Disk {
         match operation {
             DiskOp::Open { file, name, .. } => self.queue_job(log, ticket, file, Job::Open(name)),
             DiskOp::Provide {
-                file, may_reuse, ..
-            } => self.queue_job(log, ticket, file, Job::Provide { may_reuse }),
+                file,
+                may_reuse,
+                is_sparse,
+                ..
+            } => self.queue_job(log, ticket, file, provide_job(may_reuse, is_sparse)),
             DiskOp::Name { file, base, .. } => self.change(log, ticket, file, Change::Name(base)),
             DiskOp::Free {
                 file, is_reusable, ..

@@ -119,6 +119,7 @@ impl Rig {
         let ticket = self.ticket();
         assert_eq!(
             self.run(DiskOp::Provide {
+                is_sparse: false,
                 ticket,
                 file,
                 may_reuse: false
@@ -322,7 +323,10 @@ fn a_file_that_may_not_be_used_is_named() {
 #[test]
 fn naming_a_segment_does_not_wait_for_other_file_operations() {
     let mut rig = Rig::new();
-    let provide = Job::Provide { may_reuse: true };
+    let provide = Job::Provide {
+        is_sparse: false,
+        may_reuse: true,
+    };
     let name = Job::Name(BlockNo(0));
     for job in [provide, Job::Free(FileName::Next, true), name, name] {
         let ticket = rig.ticket();

@@ -13,6 +13,7 @@ use super::preflight::{self, refused_address};
 use super::{deadlines, handoff, housekeeping, memory, resize, server, snapshots, summaries};
 use crate::config::{ConfigError, Kind};
 use crate::datadir::files::{LogDirectory, open_direct, refused_file};
+use crate::datadir::identity;
 use crate::datadir::summaries::read as read_summary;
 use crate::reactor::event_loop::{self, SharedRing};
 use crate::reactor::local::Signal;
@@ -26,6 +27,7 @@ use millrace_engine::shard::{
     FileEntry, FileName, LinkConfig, LogSettings, ReplicatedLog, Retention, WalConfig,
 };
 use millrace_wire::limits;
+use millrace_wire::streams::LogKind;
 use millrace_wire::types::LogId;
 use std::cell::RefCell;
 use std::os::fd::AsRawFd;
@@ -132,6 +134,7 @@ fn build(
 fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
     let (config, shards) = (&node.config, &node.options.new_shards);
     let place = usize::from(log.shard.0) / config.cores.count;
+    let kind = config.cluster.kind_of(log);
     let link = LinkConfig {
         initial_credit: config.link.initial_credit,
         initial_credit_bytes: config.link.initial_credit_bytes,
@@ -144,6 +147,7 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
         ..LinkConfig::default()
     };
     let wal = WalConfig {
+        kind,
         segment_bytes: config.log.segment_bytes,
         max_block_bytes: config.log.max_block_bytes,
         max_batch_bytes: config.log.max_batch_bytes,
@@ -185,8 +189,16 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
             cluster: config.cluster.id,
             join: config.star.join.clone(),
             lease_us: config.star.lease_ms * 1000,
+            has_topology: kind != LogKind::Default && first_has_topology(node),
         },
     }
+}
+
+/// Whether shard 0 has saved a topology.
+fn first_has_topology(node: &Node) -> bool {
+    let first = node.config.cluster.logs().take(1);
+    let mut saved = first.flat_map(|log| identity::checkpoints(&node.config, log));
+    saved.any(|it| it.topology.is_some())
 }
 
 /// The wall clock in nanoseconds, as a random seed. It differs even between nodes started together,

@@ -31,6 +31,7 @@ use std::task::Poll;
 
 /// What goes to the core that owns a log.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "nearly all messages are events")]
 pub(super) enum Message {
     /// A client request. An append carries its batch here; its event has no buffer yet.
     Event {
@@ -350,7 +351,7 @@ async fn handle_request(core: &Core, neighbour: &Home, message: Message) {
                 .index_of(log)
                 .expect("the sender looked up the owner");
             let event = with_buffer(core, event, batch).await;
-            let connection = request_of(&event).connection;
+            let connection = connection_of(&event);
             let mut known = neighbour.known.borrow_mut();
             known.entry(connection).or_default().insert(local);
             drop(known);
@@ -392,16 +393,15 @@ async fn with_buffer(core: &Core, mut event: Event, batch: Vec<u8>) -> Event {
     event
 }
 
-/// The client request that an event belongs to.
-fn request_of(event: &Event) -> Request {
-    match event {
-        Event::Append { request, .. }
-        | Event::Read { request, .. }
-        | Event::ConfirmedRead { request, .. }
-        | Event::Find { request, .. } => *request,
-        Event::Blocks(wanted) => wanted.request,
-        Event::Cursor(order) => order.request,
-        _ => panic!("only a client's requests are handed over"),
+/// The client that an event comes from.
+fn connection_of(event: &Event) -> ConnectionId {
+    match (event, event.request()) {
+        (Event::Use(connection, _), _) => *connection,
+        (_, request) => {
+            request
+                .expect("only a client's requests are handed over")
+                .connection
+        }
     }
 }
 

@@ -11,6 +11,7 @@ use crate::status::Slot;
 use millrace_engine::shard::{LogStatus, Role};
 use millrace_engine::star::NodeView;
 use millrace_wire::body::{Body, MetadataOk, NodeAddress, PROTOCOL, StarOk};
+use millrace_wire::catalog::PoolLeaders;
 use millrace_wire::cluster_number::{self, UNASKED, WATCH};
 use millrace_wire::types::{Level, LogId, NodeId, ReadLevel, ShardId};
 use std::collections::BTreeMap;
@@ -37,15 +38,18 @@ pub(super) fn announce(core: &Core) {
 /// Newer facts are in the payload, because older clients skip a payload but refuse a longer body.
 fn frame(core: &Core, correlation: u64, log: LogId) -> Vec<u8> {
     let members = &core.node.members;
-    let payload = if log == WATCH {
-        cluster_number::to_payload(
-            members.finalized(),
-            members.cluster_number(&core.node.config),
-        )
-    } else {
-        members.finalized().to_payload()
+    let (mut known, shards) = (cluster(core), usize::from(core.node.config.cluster.shards));
+    let pool = PoolLeaders {
+        leaders: known.leaders.split_off(shards),
+        epochs: known.epochs.split_off(shards),
     };
-    let head = Body::from(cluster(core)).encode(correlation, log, payload.len());
+    let mut payload = members.finalized().to_payload();
+    if log == WATCH {
+        let number = members.cluster_number(&core.node.config);
+        payload = cluster_number::to_payload(members.finalized(), number);
+        pool.add_to(&mut payload);
+    }
+    let head = Body::from(known).encode(correlation, log, payload.len());
     [head, payload].concat()
 }
 
@@ -77,7 +81,7 @@ fn secondary_logs(core: &Core) -> BTreeMap<LogId, NodeId> {
     logs
 }
 
-/// This node's view of the nodes, the leaders, and which leaders accept appends.
+/// This node's view of the nodes, the leaders of all logs, and which leaders accept appends.
 fn cluster(core: &Core) -> MetadataOk {
     let Config {
         node,
@@ -93,7 +97,7 @@ fn cluster(core: &Core) -> MetadataOk {
         cores: if id == node.id { cores.count as u16 } else { 0 },
     };
     let origin = cluster.origin_of(node.id);
-    let shards = (0..cluster.shards).map(ShardId);
+    let shards = (0..cluster.log_count()).map(ShardId);
     let logs: Vec<LogId> = shards.map(|shard| LogId { origin, shard }).collect();
     let open = snapshots::open_epochs(core);
     let epoch = |log: &LogId| open.get(log).copied().unwrap_or_default();

@@ -55,6 +55,8 @@ pub(super) struct Node {
     pub(super) bucket: BucketDesk,
     pub(super) star_orders: Mailbox<StarOrder>,
     pub(super) started: Instant,
+    /// When a program last copied blocks without knowing that this cluster has streams.
+    pub(super) old_backup_at: Slot<Option<Instant>>,
     /// The clock of all cores.
     pub(super) clock: Clock,
     pub(super) scrub_budget: ScrubBudget,

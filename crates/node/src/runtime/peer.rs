@@ -83,7 +83,9 @@ fn refuse_accepted(
         }
         HandshakeError::There(why) => (why, "the peer refuses this node"),
     };
-    if code != Code::WrongCore {
+    // While a pool is raised, peers ask for logs that this node lacks. `status` reports that.
+    let is_of_pool = code == Code::UnknownLog && log.shard.0 >= core.node.config.cluster.shards;
+    if code != Code::WrongCore && !is_of_pool {
         core.notify_refused(node, (code, details));
         if throttle::should_log_refusal(core, Stage::Accepting, node, about, code) {
             let address = connection.address;

@@ -112,6 +112,8 @@ pub(super) fn share_view(core: &Core, last_sent: &mut NodeView) {
     let mut view = NodeView::of(logs.clone().map(|log| &log.star));
     if view.newest.is_some() {
         view.neighbours = neighbours(core);
+        let first = logs.clone().find(|it| it.log.shard == ShardId(0));
+        view.first = first.and_then(|it| it.star.seat);
     }
     if view == *last_sent || logs.count() < config.cluster.logs().count() {
         return;
@@ -206,7 +208,7 @@ pub(super) fn check_room(
     let clusters = known.iter().flat_map(|it| &it.clusters);
     let before = clusters.filter(|it| !it.removed).map(|it| it.nodes.len());
     let before: usize = before.sum();
-    let logs = usize::from(node.config.cluster.shards).div_ceil(node.config.cores.count);
+    let logs = usize::from(node.config.cluster.log_count()).div_ceil(node.config.cores.count);
     // Each log dials every other node and is dialed by it. Half of the files stay for clients.
     let needed = 2 * nodes.saturating_sub(1) * logs;
     let room = node.connections.files / 2;

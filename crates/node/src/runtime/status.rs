@@ -15,8 +15,10 @@ use millrace_engine::star::{self, MirrorState, MirrorView, NodeView};
 use millrace_wire::body::{CreditLimits, PROTOCOL};
 use millrace_wire::capability::Capabilities;
 use millrace_wire::record;
+use millrace_wire::streams::LogKind;
 use millrace_wire::topology::{Cluster, Topology};
 use millrace_wire::types::{BlockNo, LogId, OriginId};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Instant;
@@ -36,6 +38,7 @@ pub(super) fn snapshot(node: &Node) -> Snapshot {
         cores,
         resources,
         bucket,
+        old_backup_at: *node.old_backup_at.read(),
         lost_member_list: is_lost.then(|| identity::lost_list(&node.config)),
     };
     snapshot.status.bucket = (*snapshot.bucket).as_ref().map(|bucket| bucket.status());
@@ -88,7 +91,10 @@ fn document(
             open_files: found.open_files,
             open_files_limit: found.open_files_limit,
         }),
-        shards: logs.iter().map(|it| log(it, usage(it.log))).collect(),
+        shards: logs
+            .iter()
+            .map(|it| log(it, config.cluster.kind_of(it.log), usage(it.log)))
+            .collect(),
         links: links.collect(),
         feeds: feeds.collect(),
         counters: counters(node, logs, cores),
@@ -96,6 +102,7 @@ fn document(
         settings: Some(json::Settings {
             origin: config.cluster.origin.0,
             shards: config.cluster.shards,
+            stream_shards: Some(config.cluster.stream_shards).filter(|it| *it > 0),
             star_fingerprint: config.star_fingerprint(),
             core_connections: node.connections.clients as u64,
         }),
@@ -135,7 +142,7 @@ fn counters(node: &Node, logs: &[LogStatus], cores: &[Arc<CoreReport>]) -> json:
     serde_json::from_value(counters).expect("every released counter has a value")
 }
 
-fn log(status: &LogStatus, usage: Option<&ShardUsage>) -> json::Log {
+fn log(status: &LogStatus, kind: LogKind, usage: Option<&ShardUsage>) -> json::Log {
     let leader = status.leader.map(|leader| leader.0);
     let behind = |usage: &ShardUsage| {
         Some(json::Behind {
@@ -146,17 +153,20 @@ fn log(status: &LogStatus, usage: Option<&ShardUsage>) -> json::Log {
     json::Log {
         origin: status.log.origin.0,
         shard: status.log.shard.0,
+        kind: kind_name(kind).map(str::to_owned),
+        stream: stream_shard(status),
+        workers: workers(status),
         role: role(status.role),
         leader,
         epoch: status.epoch.0,
         open: status.open_epoch.is_some(),
         log_start: status.log_start.0,
-        log_start_offset: status.log_start_offset.0,
+        log_start_offset: status.shown(status.log_start_offset),
         high_watermark: status.high_watermark.0,
         durable_end: status.durable_end.0,
         log_end: status.log_end.0,
-        durable_offset: status.durable_offset.0,
-        committed_offset: status.committed_offset.0,
+        durable_offset: status.shown(status.durable_offset),
+        committed_offset: status.shown(status.committed_offset),
         disk_full: status.is_full,
         disk_waits_us: status.disk_waits_us,
         verified_end: status.verified_end.0,
@@ -199,13 +209,36 @@ fn log(status: &LogStatus, usage: Option<&ShardUsage>) -> json::Log {
 fn cursors(status: &LogStatus) -> Vec<json::Cursor> {
     let cursors = status.cursors.iter().map(|it| json::Cursor {
         name: it.name.to_string(),
-        offset: it.offset.0,
+        offset: status.shown(it.offset),
         lag: status.committed_offset.0.saturating_sub(it.offset.0),
         missed: status.log_start_offset.0.saturating_sub(it.offset.0),
         moved_us: it.moved_us,
         trim_after_s: it.trim_after_s,
     });
     cursors.collect()
+}
+
+fn kind_name(kind: LogKind) -> Option<&'static str> {
+    match kind {
+        LogKind::Default => None,
+        LogKind::Catalog => Some("catalog"),
+        LogKind::Pool => Some("pool"),
+    }
+}
+
+fn stream_shard(status: &LogStatus) -> Option<json::StreamShard> {
+    let label = status.stream()?;
+    Some(json::StreamShard {
+        name: label.name.to_string(),
+        shard: label.shard,
+    })
+}
+
+fn workers(status: &LogStatus) -> BTreeMap<String, u32> {
+    let all = status
+        .groups()
+        .map(|(name, workers)| (name.to_string(), workers));
+    all.collect()
 }
 
 fn role(role: Role) -> json::Role {

@@ -92,7 +92,7 @@ impl Pass {
             if name == ANONYMOUS {
                 security.count_anonymous();
             }
-            if matches!(need, Need::Read(_) | Need::Mirror) {
+            if matches!(need, Need::Read(_) | Need::ReadFrom(_) | Need::Mirror) {
                 self.lasting.insert(need);
             }
             return Ok(());
@@ -104,6 +104,7 @@ impl Pass {
             Need::Any => (name, Code::NoRights),
             Need::Append(_) => (name, Code::NoAppendRight),
             Need::Read(_) => (name, Code::NoReadRight),
+            Need::AppendTo(_) | Need::ReadFrom(_) => (name, Code::NoStreamRight),
             Need::Cursor(_) => (name, Code::NoCursorRight),
             Need::Status => (name, Code::NoStatusRight),
             Need::Control => (name, Code::NoControlRight),

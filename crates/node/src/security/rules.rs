@@ -4,8 +4,8 @@
 //! [billing]
 //! tokens = ["sha256:…"]                   # hashes, as `millrace token new` writes them
 //! certificates = ["billing.example.com"]  # DNS names
-//! append = [0, 1]                         # these shards
-//! read = true                             # all shards
+//! append = [0, 1, "orders"]               # these shards of `default`, and this stream
+//! read = true                             # all streams
 //! cursors = ["billing"]                   # these cursors, on shards that it may read
 //! ```
 //!
@@ -15,6 +15,7 @@
 use millrace_client::transport::pem::Unusable;
 use millrace_wire::cursors::Name;
 use millrace_wire::limits::{MAX_SHARDS, NAME_BYTES};
+use millrace_wire::streams::{DEFAULT, stream_name};
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -34,8 +35,12 @@ pub enum Need {
     Any,
     /// To append to this shard.
     Append(Option<u16>),
+    /// To append to this stream.
+    AppendTo(Name),
     /// To read this shard.
     Read(Option<u16>),
+    /// To read this stream.
+    ReadFrom(Name),
     /// To open, commit, set or delete a cursor.
     Cursor(Option<Name>),
     /// To see the status and the metrics.
@@ -51,8 +56,8 @@ impl Need {
     pub fn name(self) -> &'static str {
         match self {
             Need::Any => "any",
-            Need::Append(_) => "append",
-            Need::Read(_) => "read",
+            Need::Append(_) | Need::AppendTo(_) => "append",
+            Need::Read(_) | Need::ReadFrom(_) => "read",
             Need::Cursor(_) => "cursors",
             Need::Status => "status",
             Need::Control => "control",
@@ -113,13 +118,19 @@ impl Rule {
     pub fn allows(&self, need: Need) -> bool {
         let wider = match need {
             Need::Any => return self.rights().any(|right| right != Need::Mirror),
-            Need::Append(_) => Need::Append(None),
-            Need::Read(_) => Need::Read(None),
+            Need::Append(_) | Need::AppendTo(_) => Need::Append(None),
+            Need::Read(_) | Need::ReadFrom(_) => Need::Read(None),
             Need::Cursor(_) => Need::Cursor(None),
             Need::Status => Need::Control,
             Need::Control | Need::Mirror => need,
         };
-        self.rights.contains(&need) || self.rights.contains(&wider)
+        let by_name = || match need {
+            Need::Append(Some(_)) => Name::new(DEFAULT).map(Need::AppendTo),
+            Need::Read(Some(_)) => Name::new(DEFAULT).map(Need::ReadFrom),
+            _ => None,
+        };
+        let has = |right| self.rights.contains(&right);
+        has(need) || has(wider) || by_name().is_some_and(has)
     }
 
     /// Takes in one key of the name's table. An error says what the key must be.
@@ -133,13 +144,17 @@ impl Rule {
             "certificates" => return add("must be a list of DNS names", certificate),
             "clusters" => return add("must be a list of cluster ids", cluster),
             "append" | "read" if value.is_array() => {
-                let shards = list(value, shard).ok_or("must list shards from 0 to 1023")?;
-                let need = [Need::Read, Need::Append][usize::from(key == "append")];
-                self.rights.extend(shards.into_iter().map(Some).map(need));
+                let right = if key == "append" {
+                    append_right
+                } else {
+                    read_right
+                };
+                let rule = "must list shards from 0 to 1023, and names of streams";
+                self.rights.extend(list(value, right).ok_or(rule)?);
                 return Ok(());
             }
             "append" | "read" if !value.is_bool() => {
-                return Err("must be true, false or a list of shards");
+                return Err("must be true, false or a list of shards and streams");
             }
             "cursors" if !value.is_bool() => {
                 let names = list(value, |name| Name::new(name.as_str()?));
@@ -188,6 +203,20 @@ fn certificate(value: &Value) -> Option<Identity> {
 fn cluster(value: &Value) -> Option<Identity> {
     let id = u32::try_from(value.as_integer()?).ok()?;
     (id > 0).then_some(Identity::Cluster(id))
+}
+
+fn append_right(value: &Value) -> Option<Need> {
+    let of_shard = shard(value).map(Some).map(Need::Append);
+    of_shard.or_else(|| stream(value).map(Need::AppendTo))
+}
+
+fn read_right(value: &Value) -> Option<Need> {
+    let of_shard = shard(value).map(Some).map(Need::Read);
+    of_shard.or_else(|| stream(value).map(Need::ReadFrom))
+}
+
+fn stream(value: &Value) -> Option<Name> {
+    stream_name(value.as_str()?)
 }
 
 fn shard(value: &Value) -> Option<u16> {
@@ -308,7 +337,9 @@ fn digest_of(rules: &Rules) -> String {
             Need::Append(Some(shard)) | Need::Read(Some(shard)) => {
                 format!("{}:{shard}", right.name())
             }
-            Need::Cursor(Some(name)) => format!("{}:{name}", right.name()),
+            Need::Cursor(Some(name)) | Need::AppendTo(name) | Need::ReadFrom(name) => {
+                format!("{}:{name}", right.name())
+            }
             _ => right.name().to_owned(),
         });
         let facts = identities.chain(rights);

@@ -3,7 +3,7 @@
 //! Each node knows only its own logs and links. This puts them together: who leads a log, who
 //! votes, and how each follower is doing. `problems/cluster.rs` judges the result.
 
-use crate::status_json::{Cursor, Link, Log, Role, Status};
+use crate::status_json::{Cursor, Link, Log, Role, Status, StreamShard};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -121,7 +121,31 @@ impl Cluster {
 
     /// A log's display name. In a set it is just the shard.
     pub fn name(&self, log: LogKey) -> String {
-        log_name(self.is_set, log)
+        match self.stream(log) {
+            Some(it) => format!("{} ({}/{})", log.1, it.name, it.shard),
+            None => log_name(self.is_set, log),
+        }
+    }
+
+    fn copies(&self, log: LogKey) -> impl Iterator<Item = &Log> {
+        self.answering()
+            .filter_map(move |(_, status)| status.log(log))
+    }
+
+    /// The copy that has committed most.
+    pub fn best_copy(&self, log: LogKey) -> Option<&Log> {
+        self.copies(log)
+            .max_by_key(|it| (it.high_watermark, it.role == Role::Leader))
+    }
+
+    /// The shard of a stream that a log of the pool is.
+    pub fn stream(&self, log: LogKey) -> Option<&StreamShard> {
+        self.best_copy(log)?.stream.as_ref()
+    }
+
+    /// Whether a log was added to the pool, and waits for the nodes that lack it.
+    pub fn is_unfounded(&self, log: LogKey) -> bool {
+        self.copies(log).all(Log::is_unfounded)
     }
 
     /// The groups of nodes of which a log needs a majority each, as far as any node knows.

@@ -87,6 +87,10 @@ problems! {
         DataGone {} => Unhealthy,
             text("{}", Message::DataGone.meaning()),
             fix("{}", Message::DataGone.fix());
+        BackupLacksStreams {} => Unhealthy,
+            text("within the last day an older `millrace backup` ran, which copies only the stream \
+                  `default`"),
+            fix("upgrade the program that makes the backups, and run it again");
         MemberListLost { why: String } => Unhealthy,
             text("{why}");
 
@@ -377,6 +381,11 @@ problems! {
             text("shard {shard} has reached {percent} percent of its limit, at which it refuses \
                   appends"),
             fix("{}", Code::RetentionFull.fix());
+        PoolWaits { logs: usize } => Warning,
+            text("{logs} new logs for streams have no leader yet, because they need every \
+                  node once"),
+            fix("start all nodes, with the same cluster.stream_shards; in a star, also those of \
+                 the primary");
         ShardCursorMissed { cursor: String, shard: String, records: u64, flags: String }
             => Warning,
             text("cursor {cursor} of shard {shard} has missed {records} records, which retention \

@@ -22,6 +22,7 @@ pub(crate) fn document(kind: &str, node: u32, members: &[(u32, &str)]) -> Status
 
 pub(crate) fn node(report: CoreReport) -> Snapshot {
     Snapshot {
+        old_backup_at: None,
         resources: None,
         lost_member_list: None,
         bucket: Arc::default(),
@@ -33,6 +34,8 @@ pub(crate) fn node(report: CoreReport) -> Snapshot {
 
 pub(crate) fn shard(role: Role) -> LogStatus {
     LogStatus {
+        tag: None,
+        workers: Default::default(),
         roster: None,
         obstacle: None,
         cursors: Vec::new(),

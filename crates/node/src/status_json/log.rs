@@ -4,6 +4,7 @@
 
 use super::{LinkState, LogStar, Mirror, MirrorState, Units};
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// A node's copy of one log.
@@ -14,6 +15,16 @@ pub struct Log {
     pub origin: u32,
     /// The log's shard.
     pub shard: u16,
+    /// `catalog` or `pool`; none for a shard of `default`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kind: Option<String>,
+    /// Whose shard a log of the pool is. Its offsets here then count as in that stream. None if the
+    /// log is free, or other nodes hold it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stream: Option<StreamShard>,
+    /// The live workers of each group. Only the leader of a stream's shard 0 knows them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub workers: BTreeMap<String, u32>,
     /// The node's role.
     pub role: Role,
     /// The leader, as far as the node knows.
@@ -266,7 +277,39 @@ macro_rules! log_counters {
 
 millrace_engine::with_log_counters!(log_counters);
 
+/// One shard of a stream.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct StreamShard {
+    /// The stream's name.
+    pub name: String,
+    /// The shard's number in it.
+    pub shard: u16,
+}
+
 impl Log {
+    /// Whether this copy belongs to no stream: the log is the catalog, is free, or is elsewhere.
+    pub fn is_light(&self) -> bool {
+        self.kind.is_some() && self.stream.is_none()
+    }
+
+    /// Whether the log was added to the pool, and waits for the nodes that lack it.
+    pub fn is_unfounded(&self) -> bool {
+        let is_blank = self.epoch == 0 && self.log_end == 0 && !self.open && self.failed.is_empty();
+        let has_topology = self.star.as_ref().is_some_and(|it| it.version.is_some());
+        self.kind.is_some()
+            && is_blank
+            && !has_topology
+            && self.roster.as_ref().is_none_or(|it| it.epoch == 0)
+    }
+
+    /// The name of its stream, if it [has one](Log::is_light).
+    pub fn stream_name(&self) -> &str {
+        self.stream
+            .as_ref()
+            .map_or(millrace_wire::streams::DEFAULT, |it| &it.name)
+    }
+
     /// The log's origin and shard.
     pub fn id(&self) -> (u32, u16) {
         (self.origin, self.shard)

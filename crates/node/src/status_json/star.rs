@@ -51,10 +51,20 @@ pub struct Settings {
     pub origin: u32,
     /// The number of shards.
     pub shards: u16,
+    /// The number of logs for streams; none without a pool.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stream_shards: Option<u16>,
     /// A checksum of the settings that all clusters of a star must share.
     pub star_fingerprint: u32,
     /// The connection limit of each core.
     pub core_connections: u64,
+}
+
+impl Settings {
+    /// How many logs the node has: the shards of `default`, the catalog and the pool.
+    pub fn logs(&self) -> u16 {
+        millrace_wire::streams::log_count(self.shards, self.stream_shards.unwrap_or(0))
+    }
 }
 
 /// A log's part in a star.

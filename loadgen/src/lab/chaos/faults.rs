@@ -703,7 +703,9 @@ impl<'a> Faults<'a> {
             let Ok(status) = self.fleet.status(*node) else {
                 continue;
             };
-            leaders.extend(status.leads().iter().map(|log| (log.1 as u16, *node)));
+            let led = status.leads().into_iter().map(|log| log.1 as u16);
+            let is_loaded = |it: &u16| status.0.shard(*it).is_some_and(|it| it.kind.is_none());
+            leaders.extend(led.filter(is_loaded).map(|shard| (shard, *node)));
         }
         leaders
     }

@@ -169,7 +169,11 @@ impl Fleet {
     pub fn trimmed_too_far(&self) -> io::Result<Vec<String>> {
         let mut found = Vec::new();
         for data in self.data() {
-            for folder in walk::logs(&data)?.into_values() {
+            // The shards of `default` come first, one for each node.
+            for folder in walk::logs(&data)?
+                .into_values()
+                .take(self.cluster_of(1).len())
+            {
                 let bases = walk::segment_bases(&folder)?;
                 let is_trimmed = bases.first().is_some_and(|first| first.0 > 0);
                 // A truncation may have removed the newest segment since the last trim.
@@ -251,6 +255,7 @@ impl Fleet {
         let mut config = Config::new(cluster.into(), id.into(), &self.disk(node).join("data"));
         config.take_orders_at(&format!("{}:{ADMIN}", Net::host(node)));
         config.set("cores.cpus", vec![u32::from((node - 1) % cpus)]);
+        config.set("cluster.stream_shards", u32::from(super::tenants::POOL));
         config.set("log.segment_bytes", SEGMENT_BYTES);
         config.set("log.max_block_bytes", BLOCK_BYTES);
         // The last scrub must read all logs within the time for a command.

@@ -14,6 +14,7 @@ pub(super) mod load;
 mod mover;
 mod net;
 pub(super) mod report;
+mod tenants;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,6 +24,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
 use millrace_node::status_json::LinkState;
+use millrace_wire::streams::log_count;
 use millrace_wire::types::{ReadLevel, whole};
 
 use super::accounts::{self, Account};
@@ -40,6 +42,7 @@ use history::{Cut, History, Readback};
 use load::{Clients, Setting};
 use mover::Mover;
 use net::Net;
+use tenants::Tenants;
 
 /// Producers, and the appends a second that they make together.
 const PRODUCERS: u32 = 6;
@@ -115,8 +118,8 @@ struct Seen {
     shards: u16,
     /// The kinds of faults in the deck.
     kinds: &'static [Kind],
-    /// The report's lines about the star; empty without one.
-    star: String,
+    /// The report's lines about the star, the moves and the streams.
+    lines: String,
     /// Whether clocks could be set wrong.
     has_clocks: bool,
     /// So many times each kind of fault has to come about.
@@ -283,6 +286,7 @@ fn disturbed(
     let setting = setting(args, fleet, seed, run);
     let (rate, gap_ms) = rate_and_gap(args);
     let clients = Clients::start(&setting, PRODUCERS, rate)?;
+    let tenants = Tenants::start(setting.clone());
     rest(BEFORE)?;
     let mut faults = Faults::new(fleet, net, paths, star.as_ref(), &setting);
     let mover = Mover {
@@ -303,13 +307,14 @@ fn disturbed(
     let lasted_us = setting.start.elapsed().as_micros() as u64;
     say("all is healed; waiting for the last answers");
     let (producers, reads) = clients.finish();
+    let tenants = tenants.join().expect("a panic ends the process");
     let (accounts, mut failures) = settle(fleet, star.as_ref())?;
+    lines += &tenants.judge(tail.as_ref().map(|it| it.promoted_us), &mut failures);
     setting.damaged.map_or(Ok(()), |node| fleet.scrub(node))?;
-    let readbacks = read_back(&setting, fleet)?;
     let mut history = History {
         producers,
         reads,
-        readbacks,
+        readbacks: read_back(&setting, fleet)?,
         cuts: cuts(fleet)?,
         damages_us,
         trims: true,
@@ -323,7 +328,7 @@ fn disturbed(
         seed,
         shards: args.size(),
         kinds: if args.star { &Kind::STAR } else { &Kind::ALL },
-        star: lines,
+        lines,
         has_clocks: fleet.has_clocks(),
         least_of_a_kind: least_of_a_kind(args),
         leader_changes: args.leader_changes,
@@ -412,7 +417,8 @@ fn come_to_rest(fleet: &Fleet) -> Result<(), String> {
 
 /// What is not at rest; an account of credit that is not whole says that something is in flight.
 fn unrest(fleet: &Fleet) -> Option<String> {
-    let shards = fleet.ids().count();
+    let nodes = fleet.ids().count();
+    let shards = usize::from(log_count(nodes as u16, tenants::POOL));
     let mut led = 0;
     let mut links = 0;
     for node in fleet.ids() {
@@ -431,7 +437,7 @@ fn unrest(fleet: &Fleet) -> Option<String> {
             }
         }
     }
-    let expected = shards * (shards - 1);
+    let expected = shards * (nodes - 1);
     let accounts = accounts::all(&fleet.addresses()).unwrap_or_default();
     if let Some(failure) = accounts.iter().find_map(Account::failure) {
         return Some(failure);

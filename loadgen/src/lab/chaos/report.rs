@@ -192,7 +192,7 @@ pub(super) fn show(seen: &Seen) -> Result<(), Failure> {
         let _ = writeln!(out, "gaps        longest of each shard, ms: {gaps:?}");
     }
     out.push_str(&figures(seen));
-    out.push_str(&seen.star);
+    out.push_str(&seen.lines);
     for (what, is_found) in seen.red {
         let found = if is_found { "found" } else { "NOT FOUND" };
         let _ = writeln!(out, "checker     {what}: {found}");

@@ -20,6 +20,7 @@ use crate::lab::{rest, say};
 /// A line of `millrace star rejoin --dump`.
 #[derive(Deserialize)]
 struct Dumped {
+    stream: Option<String>,
     shard: u16,
     offset: u64,
     /// `None` if the value is not text.
@@ -41,7 +42,7 @@ pub struct Tail {
     /// The primary's committed offsets before the line failed. No earlier record may be lost.
     safe: Offsets,
     /// When the promotion was ordered. Later acks come from the new primary.
-    promoted_us: u64,
+    pub promoted_us: u64,
 }
 
 impl Tail {
@@ -97,10 +98,15 @@ impl Tail {
         let text = fs::read_to_string(star.dir.join(dump)).unwrap_or_default();
         for line in text.lines() {
             let Dumped {
+                stream,
                 shard,
                 offset,
                 value,
             } = serde_json::from_str(line).map_err(Failure::failed)?;
+            // The load goes to `default`.
+            if stream.is_some() {
+                continue;
+            }
             let content = Content::of(run, value.unwrap_or_default().as_bytes());
             let is_late = self
                 .safe

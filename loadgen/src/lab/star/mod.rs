@@ -163,7 +163,7 @@ impl Star {
 
     /// Returns the primary if every link and mirror replicates and has reached `ends`.
     fn replicates(&self, ends: &Offsets) -> Result<u16, Failure> {
-        let (mut links, mut mirrors) = ([0; 2], [0; 2]);
+        let (mut links, mut mirrors, mut logs) = ([0; 2], [0; 2], 0);
         for node in 1..=2 * SIZE {
             let (status, side) = (self.status(node)?, usize::from(node > SIZE));
             for link in status.links.iter().chain(&status.feeds) {
@@ -172,7 +172,12 @@ impl Star {
                 })?;
             }
             links[side] += status.links.len();
-            for (log, end) in status.shards.iter().zip(ends) {
+            logs = status.shards.len().max(SIZE.into());
+            for (log, end) in status
+                .shards
+                .iter()
+                .zip(ends.iter().chain(std::iter::repeat(&0)))
+            {
                 let (shard, role, at) = (log.shard, &log.role, log.committed_offset);
                 let is_fed = log.mirror_is(MirrorState::Replicating);
                 let works = is_fed || matches!(role, Role::Leader | Role::Follower);
@@ -183,10 +188,10 @@ impl Star {
                 mirrors[side] += usize::from(is_fed);
             }
         }
-        // Each of the three shards has two followers and three mirrors.
+        // Each log has two followers and three mirrors.
         match (links, mirrors) {
-            ([6, 0], [0, 9]) => Ok(1),
-            ([0, 6], [9, 0]) => Ok(2),
+            ([led, 0], [0, fed]) if [led, fed] == [2 * logs, 3 * logs] => Ok(1),
+            ([0, led], [fed, 0]) if [led, fed] == [2 * logs, 3 * logs] => Ok(2),
             _ => Err(Failure::Failed(format!(
                 "the clusters have {links:?} links and {mirrors:?} mirrors"
             ))),

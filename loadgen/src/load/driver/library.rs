@@ -4,7 +4,7 @@
 //! sending. The clock is read and the latency is sampled once a group: from its due time to its
 //! last ack. The library forms the batches and retries as it does for any application.
 //!
-//! Records are numbered by *stream*: a producer has one for each shard if the generator knows a
+//! Records are numbered by *series*: a producer has one for each shard if the generator knows a
 //! record's shard, and otherwise one in all. So the records of a batch have consecutive numbers and
 //! offsets, and take one entry in the ledger. Read `pacer.rs` next.
 
@@ -46,6 +46,8 @@ const TURN_RECORDS: u32 = 1024;
 /// What the library's producers need beyond the plan.
 #[derive(Clone, Debug)]
 pub struct Library {
+    /// The stream.
+    pub stream: String,
     /// Whether a group is sent in one call.
     pub is_bulk: bool,
     /// Whether records without a key name their shard; otherwise the library chooses it.
@@ -120,6 +122,7 @@ async fn supervise(plan: Plan, library: Library, progress: Arc<Progress>) -> io:
 async fn connect(plan: &Plan, library: &Library, routes: &[Route]) -> io::Result<Vec<Producer>> {
     let files = nodes::raise_open_files();
     let mut config = ProducerConfig::new()
+        .stream(&library.stream)
         .level(plan.level)
         .codec(plan.codec)
         .credentials(credentials::current());
@@ -160,7 +163,7 @@ enum Choice {
 /// Where one producer's records go.
 struct Route {
     choice: Choice,
-    /// The stream's logs, as indices into the plan. They have one origin.
+    /// The series's logs, as indices into the plan. They have one origin.
     logs: Range<usize>,
 }
 
@@ -182,7 +185,7 @@ impl Route {
         Route { choice, logs }
     }
 
-    fn streams(&self) -> usize {
+    fn series_count(&self) -> usize {
         match self.choice {
             Choice::Library => 1,
             Choice::Key | Choice::Named => self.logs.len(),
@@ -199,10 +202,10 @@ impl Route {
     }
 }
 
-/// Consecutive records of one stream that share an outcome.
+/// Consecutive records of one series that share an outcome.
 #[derive(Clone, Copy)]
 struct Part {
-    stream: u32,
+    series: u32,
     records: u32,
 }
 
@@ -216,11 +219,11 @@ struct Group {
     parts: Vec<Sent>,
 }
 
-/// The records of one stream that have an outcome.
+/// The records of one series that have an outcome.
 #[derive(Clone, Default)]
-struct Stream {
+struct Series {
     ended: u32,
-    /// The stream's last entry in the ledger.
+    /// The series's last entry in the ledger.
     entry: Option<usize>,
 }
 
@@ -236,9 +239,9 @@ struct Writer {
 }
 
 impl Writer {
-    /// The producer number of a stream in payloads and in the ledger.
-    fn number(&self, stream: u32) -> u32 {
-        1 + self.index * self.route.streams() as u32 + stream
+    /// The producer number of a series in payloads and in the ledger.
+    fn number(&self, series: u32) -> u32 {
+        1 + self.index * self.route.series_count() as u32 + series
     }
 
     /// Waits for room and for the timetable. Returns the due time and the current time, or none if
@@ -263,45 +266,45 @@ impl Writer {
         );
         let mut maker = PayloadMaker::new(plan.payload, texts, seed, plan.run, plan.record_bytes);
         let mut random = Random::new(!seed);
-        let mut next = vec![0_u32; route.streams()];
-        let (mut stream, mut in_turn) = (0, 0);
-        let (mut bulk, mut bulk_streams) = (self.client.bulk(), Vec::new());
+        let mut next = vec![0_u32; route.series_count()];
+        let (mut series, mut in_turn) = (0, 0);
+        let (mut bulk, mut bulk_series) = (self.client.bulk(), Vec::new());
         while let Some((due_ns, sent_ns)) = self.next_turn(pacer, &schedule).await {
             schedule.advance();
             run.stats.borrow_mut().sent(count, due_ns);
             let timestamp_us = run.record_time_us(due_ns, &mut random);
             let mut parts = Vec::with_capacity(if self.is_bulk { 1 } else { count as usize });
-            stream = (stream + 1) % next.len();
-            maker.producer(self.number(stream as u32));
+            series = (series + 1) % next.len();
+            maker.producer(self.number(series as u32));
             for _ in 0..count {
                 let (mut record, key) = (RecordRef::new(b""), &mut [0; keys::KEY_BYTES]);
                 record.timestamp_us = timestamp_us;
                 match route.choice {
                     Choice::Library => {}
-                    Choice::Named => record.shard = Some(self.log(stream).shard),
+                    Choice::Named => record.shard = Some(self.log(series).shard),
                     Choice::Key => {
-                        stream = random.below(next.len() as u64) as usize;
-                        maker.producer(self.number(stream as u32));
-                        *key = keys::name(plan.keys[route.logs.start + stream].draw(&mut random));
+                        series = random.below(next.len() as u64) as usize;
+                        maker.producer(self.number(series as u32));
+                        *key = keys::name(plan.keys[route.logs.start + series].draw(&mut random));
                         record.key = key;
                     }
                 }
-                record.value = maker.make(next[stream], record.key);
-                next[stream] += 1;
-                // A stream cannot number a further group.
-                if next[stream] >= u32::MAX - count {
+                record.value = maker.make(next[series], record.key);
+                next[series] += 1;
+                // A series cannot number a further group.
+                if next[series] >= u32::MAX - count {
                     run.ends_early.set(true);
                 }
                 if self.is_bulk {
                     bulk.push(record).expect("the flags were checked");
-                    bulk_streams.push(stream as u32);
+                    bulk_series.push(series as u32);
                 } else {
-                    parts.push(self.send_owned(stream as u32, record).await);
+                    parts.push(self.send_owned(series as u32, record).await);
                 }
             }
             if self.is_bulk {
-                self.send_bulk(&mut bulk, &bulk_streams, &mut parts).await;
-                bulk_streams.clear();
+                self.send_bulk(&mut bulk, &bulk_series, &mut parts).await;
+                bulk_series.clear();
             }
             let group = Group {
                 due_ns,
@@ -320,7 +323,7 @@ impl Writer {
     }
 
     /// Sends a record as a program does that allocates each one.
-    async fn send_owned(&self, stream: u32, record: RecordRef<'_>) -> Sent {
+    async fn send_owned(&self, series: u32, record: RecordRef<'_>) -> Sent {
         let sent = self.client.send(NewRecord {
             shard: record.shard,
             timestamp_us: record.timestamp_us,
@@ -329,31 +332,31 @@ impl Writer {
             value: record.value.to_vec(),
         });
         let sent = sent.await.map_err(|error| self.state_of(&error));
-        (Part { stream, records: 1 }, sent)
+        (Part { series, records: 1 }, sent)
     }
 
-    /// `streams` has the stream of each record. Records of one batch are of one stream.
-    async fn send_bulk(&self, bulk: &mut Bulk, mut streams: &[u32], parts: &mut Vec<Sent>) {
+    /// `all_series` has the series of each record. Records of one batch are of one series.
+    async fn send_bulk(&self, bulk: &mut Bulk, mut all_series: &[u32], parts: &mut Vec<Sent>) {
         match self.client.send_bulk(bulk).await {
             Ok(pending) => parts.extend(pending.into_parts().map(|(count, first)| {
-                let (stream, records) = (streams[0], count as u32);
-                streams = &streams[count..];
-                (Part { stream, records }, Ok(first))
+                let (series, records) = (all_series[0], count as u32);
+                all_series = &all_series[count..];
+                (Part { series, records }, Ok(first))
             })),
             Err(error) => {
-                let failed = |&stream| (Part { stream, records: 1 }, Err(self.state_of(&error)));
-                parts.extend(streams.iter().map(failed));
+                let failed = |&series| (Part { series, records: 1 }, Err(self.state_of(&error)));
+                parts.extend(all_series.iter().map(failed));
                 *bulk = self.client.bulk();
             }
         }
     }
 
-    fn log(&self, stream: usize) -> LogId {
-        self.run.plan.logs[self.route.logs.start + stream]
+    fn log(&self, series: usize) -> LogId {
+        self.run.plan.logs[self.route.logs.start + series]
     }
 
     async fn collect(&self, mut groups: mpsc::UnboundedReceiver<Group>) {
-        let mut streams = vec![Stream::default(); self.route.streams()];
+        let mut all_series = vec![Series::default(); self.route.series_count()];
         let mut outcomes = Vec::new();
         while let Some(mut group) = groups.recv().await {
             for (part, sent) in group.parts.drain(..) {
@@ -363,7 +366,7 @@ impl Writer {
                 };
                 outcomes.push((part, outcome));
             }
-            self.enter(&group, &outcomes, &mut streams);
+            self.enter(&group, &outcomes, &mut all_series);
             outcomes.clear();
             self.room.add_permits(1);
         }
@@ -387,14 +390,14 @@ impl Writer {
         &self,
         group: &Group,
         outcomes: &[(Part, Result<Ack, State>)],
-        streams: &mut [Stream],
+        all_series: &mut [Series],
     ) {
         let (run, due_ns, now_ns) = (&self.run, group.due_ns, self.run.now_ns());
         let (mut stats, mut entries) = (run.stats.borrow_mut(), run.entries.borrow_mut());
         let mut acked = 0;
         for &(part, outcome) in outcomes {
-            let (number, count) = (part.stream, part.records);
-            let stream = &mut streams[number as usize];
+            let (number, count) = (part.series, part.records);
+            let series = &mut all_series[number as usize];
             let (mut log, mut place) = (self.log(number as usize), number as usize);
             // For a key, the ledger keeps the expected shard, so `verify` checks the library's.
             if self.route.choice == Choice::Library {
@@ -403,17 +406,17 @@ impl Writer {
             }
             let record = Entry {
                 producer: self.number(number),
-                first: stream.ended,
+                first: series.ended,
                 count,
                 log,
                 state: outcome.map_or_else(|state| state, |ack| State::Acked(ack.offset)),
             };
-            stream.ended += count;
-            if !stream
+            series.ended += count;
+            if !series
                 .entry
                 .is_some_and(|last| entries[last].extend(&record))
             {
-                stream.entry = Some(entries.len());
+                series.entry = Some(entries.len());
                 entries.push(record);
             }
             stats.count(

@@ -14,8 +14,8 @@ use millrace_wire::types::whole;
 use super::{ReadFrom, ReadPlan, Readers};
 use crate::Failure;
 use crate::load::run::{parse_pid, places};
+use crate::load::stream;
 use crate::measure::progress::Progress;
-use crate::net::exchange;
 use crate::net::nodes::Process;
 use crate::output::{print, write_json};
 use crate::signals::catch_signals;
@@ -26,6 +26,12 @@ pub struct ReadArgs {
     /// Base addresses of nodes, host:port, separated by commas
     #[arg(long, required = true, value_delimiter = ',')]
     nodes: Vec<String>,
+    /// The stream
+    #[arg(long, default_value = "default")]
+    stream: String,
+    /// Read all shards of a set with one reader
+    #[arg(long, conflicts_with_all = ["shards", "readers"])]
+    all: bool,
     /// Shards to read, separated by commas [default: all]
     #[arg(long, value_delimiter = ',', value_parser = whole(0, u16::MAX))]
     shards: Vec<u16>,
@@ -49,9 +55,15 @@ pub struct ReadArgs {
 
 /// Reads the logs and prints the report.
 pub fn read(args: &ReadArgs) -> Result<bool, Failure> {
-    let metadata = exchange::any_metadata(&args.nodes)
-        .map_err(|error| Failure::Failed(format!("no node answers: {error}")))?;
+    let metadata = stream::metadata(&args.nodes, &args.stream)?;
+    if args.all && metadata.origins.len() > 1 {
+        return Err(Failure::BadInput(
+            "--all: it needs a set; leave it out".to_owned(),
+        ));
+    }
     let plan = ReadPlan {
+        stream: args.stream.clone(),
+        is_all: args.all,
         logs: places(&args.nodes, &args.shards, &metadata)?
             .into_iter()
             .collect(),

@@ -5,11 +5,14 @@ use millrace::gateway::HttpError;
 use millrace::gateway::body::{Collector, Format, Records, position};
 use millrace::gateway::media::format_of;
 use millrace::gateway::query::Query;
+use millrace::gateway::{read_all, streams};
+use millrace::wire::catalog::{PoolLeaders, Table};
 use millrace::wire::cursors::Change;
+use millrace::wire::streams::Tag;
 
 const BATCH_BYTES: usize = 1024;
 
-/// The input is a body, and its first line a query. It is also a stored cursor.
+/// The input is a body, and its first line a query. It is also a stored cursor, tag or table.
 pub fn play(bytes: &[u8]) {
     let line = bytes
         .split(|byte| *byte == b'\n')
@@ -41,6 +44,12 @@ pub fn play(bytes: &[u8]) {
     });
     records(bytes);
     assert!(Change::decode(bytes).is_none_or(|change| change.encode() == bytes));
+    assert!(Tag::decode(bytes).is_none_or(|tag| tag.encode() == bytes));
+    assert!(Table::decode(bytes).is_none_or(|table| table.encode() == bytes));
+    assert!(PoolLeaders::from_payload(bytes).leaders.len() <= bytes.len() / 4);
+    streams::settings(bytes).map_or_else(names_a_fix, drop);
+    let named = read_all::positions(&first_line);
+    assert!(named.is_none_or(|it| it.len() == first_line.split(',').count()));
 }
 
 fn records(body: &[u8]) {

@@ -2,17 +2,18 @@
 //!
 //! It needs no session and no thread: it uses one socket and never retries.
 
-use crate::Failure;
 use crate::driver::confirming::{ends_in, ends_request, is_unconfirmable};
 use crate::driver::error::Error;
 use crate::driver::frames::Frames;
 use crate::driver::setup::CONNECT_TIMEOUT;
 use crate::driver::{Credentials, in_time};
 use crate::transport::{Stream, TOKEN_CORRELATION};
+use crate::{Failure, Scope};
 use bytes::Bytes;
 use millrace_wire::body::{
-    Blocks, BlocksOk, Body, Metadata, MetadataOk, PROTOCOL, Progress, Star, Status,
+    Blocks, BlocksOk, Body, Metadata, MetadataOk, PROTOCOL, Progress, Star, Status, Use,
 };
+use millrace_wire::cluster_number::{UNASKED, WATCH};
 use millrace_wire::code::Code;
 use millrace_wire::limits::CLIENT_PROGRESS_MS;
 use millrace_wire::topology::Topology;
@@ -61,6 +62,25 @@ impl Client {
     /// The cluster's metadata, as the node reported it.
     pub fn cluster(&self) -> &MetadataOk {
         &self.cluster
+    }
+
+    /// From now on, sees all logs as they are stored: the metadata lists the catalog and the pool
+    /// after the configured shards. Returns the number of configured shards.
+    pub fn use_stored_logs(&mut self) -> Result<u16, Error> {
+        let (Body::MetadataOk(cluster), payload) =
+            self.line.ask(WATCH, Metadata { protocol: PROTOCOL })?
+        else {
+            return Err(self.line.unexpected("no answer to Metadata"));
+        };
+        let shards = cluster.leaders.len();
+        self.cluster = cluster;
+        Scope::Stored.show(&mut self.cluster, &payload, 0);
+        if self.cluster.leaders.len() > shards {
+            let frame = Body::from(Use { stream: None }).encode(0, LogId::default(), 0);
+            let sent = self.line.stream.write_all(&frame);
+            sent.map_err(|error| Error::Io(self.line.address.clone(), error))?;
+        }
+        Ok(shards as u16)
     }
 
     /// The status of the node, as JSON.
@@ -125,7 +145,7 @@ impl Line {
         loop {
             let bad = |what| Error::Protocol(self.address.clone(), what);
             match self.frames.next().map_err(bad)? {
-                Some((_, Body::Progress(_), _)) => continue,
+                Some((_, Body::Progress(_), _) | (UNASKED, Body::MetadataOk(_), _)) => continue,
                 // A late answer to a request that has timed out.
                 Some((number, ..)) if (1..self.asked).contains(&number) => continue,
                 Some((_, Body::Error(error), _)) => {

@@ -40,7 +40,11 @@ pub(crate) fn install((layout, mut found, producers): Scanned, files: &mut Files
     };
     files.segments = Segments::new(kept.iter().map(segment).collect(), segment_bytes);
     files.segments.truncate(tail.next, found.end);
-    if saved.has_leftovers && found.sweep.is_none() {
+    // A log that is known to be free never has a reused file, and zeros would fill its sparse one.
+    let is_free = producers
+        .tag()
+        .is_some_and(|it| it.label.is_none() && it.start.block.0 > 0);
+    if saved.has_leftovers && found.sweep.is_none() && !is_free {
         files.segments.expect_leftovers();
     }
     files.index = core::mem::take(&mut found.index);

@@ -15,6 +15,7 @@ use millrace_wire::batch::{self, ClientHalf, Kind, LeaderHalf};
 use millrace_wire::block::{self, BatchesCrc, BlockHeader};
 use millrace_wire::cursors::{Change, Entry, Name};
 use millrace_wire::limits::{BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, POSITION_MAX};
+use millrace_wire::streams::Tag;
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{BufferId, Epoch, Offset, Tick, Time, padded};
 
@@ -43,13 +44,20 @@ impl BlockSize {
     };
 }
 
+/// A new state that a block brings into the log, and that later segments repeat.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum News<'a> {
+    Topology(&'a Topology),
+    Tag(Tag),
+}
+
 impl OpenBlock {
-    /// Opens a block; none without a buffer. A block with a new `topology` must be sealed at once.
+    /// Opens a block; none without a buffer. A block with `news` must be sealed at once.
     pub(crate) fn new(
         now: Time,
         epoch: Epoch,
         size: BlockSize,
-        topology: Option<&Topology>,
+        news: Option<News<'_>>,
         files: &mut Files,
         buffers: &mut dyn Buffers,
     ) -> Option<OpenBlock> {
@@ -59,25 +67,30 @@ impl OpenBlock {
         let may_roll = !files.producers.is_empty() && !files.segments.fits(most);
         let last = tail.next.previous().and_then(|last| files.index.held(last));
         // A block that may start a segment needs room for the tables that each segment repeats.
-        let bytes = if may_roll || topology.is_some() {
+        let bytes = if may_roll || news.is_some() {
             files.config.block_bytes()
         } else {
             last.map_or(0, |last| last.padded_len()).clamp(least, most)
         };
         let buffer = files.disk.take(bytes, buffers)?;
         let mut starts_copy = false;
-        if let Some(topology) = topology {
+        if let Some(News::Topology(topology)) = news {
             let placed = topology.placed(files.producers.topology(), tail.next, epoch);
             // A mirror that begins at this block needs a new segment: logs start only at segments.
             starts_copy = placed.clusters.iter().any(|it| it.first == tail.next);
             files.producers.set_topology(placed);
         }
+        // So does a new stream, because only whole segments are trimmed.
+        let starts_stream = match news {
+            Some(News::Tag(tag)) => files.producers.set_tag(tag),
+            _ => false,
+        };
         // A new segment must begin with the producer snapshot, if any, so decide now whether to
         // roll. Never roll after just one block: the snapshot alone may have filled that block.
         let decides = !files.producers.is_empty() && !files.segments.fits(most);
         let newest = files.segments.of(tail.next);
         let rolls = decides.then(|| newest.is_none_or(|one| one.base().next() != tail.next));
-        let rolls = starts_copy.then_some(true).or(rolls);
+        let rolls = (starts_copy || starts_stream).then_some(true).or(rolls);
         let header = BlockHeader {
             log: files.config.log,
             epoch,
@@ -100,14 +113,22 @@ impl OpenBlock {
             open.add_own(now, Kind::Local, &files.producers.snapshot(), buffers);
         }
         if let Some(newest) = files.producers.topology()
-            && (rolls == Some(true) || topology.is_some())
+            && (rolls == Some(true) || matches!(news, Some(News::Topology(_))))
         {
             open.add_own(now, Kind::Config, &newest.encode(), buffers);
         }
         let cursors = &files.producers.cursors;
-        if rolls == Some(true) && !cursors.is_empty() && !faults::active(Fault::NoCursorTable) {
+        let keeps_cursors = !starts_stream || faults::active(Fault::CursorsSurviveDelete);
+        let has_cursors = keeps_cursors && !cursors.is_empty();
+        if rolls == Some(true) && has_cursors && !faults::active(Fault::NoCursorTable) {
             let table = Change::Table(cursors.sealed().collect());
             open.add_own(now, Kind::Local, &table.encode(), buffers);
+        }
+        let repeats_tag = rolls == Some(true) && !faults::active(Fault::NoTagAtRoll);
+        if let Some(tag) = files.producers.tag()
+            && (repeats_tag || matches!(news, Some(News::Tag(_))))
+        {
+            open.add_own(now, Kind::Local, &tag.encode(), buffers);
         }
         Some(open)
     }
@@ -260,7 +281,7 @@ impl OpenBlock {
         } else {
             len
         };
-        files.writer.may_write(len) && files.segments.takes_records(needed)
+        files.writer.may_write(len) && (files.segments.takes_records(needed) || files.is_light())
     }
 
     pub(crate) fn seal(self, files: &mut Files, buffers: &mut dyn Buffers) {

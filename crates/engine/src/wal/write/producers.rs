@@ -4,8 +4,8 @@
 //! evicts the producer with the oldest tick. A segment's first block holds a snapshot of the table.
 //! Batches of the open block are tracked separately, as that block may be dropped.
 //!
-//! The star's newest topology and the cursors are kept here too: they also come from sealed blocks,
-//! and are repeated at the start of each segment.
+//! The star's newest topology, the cursors and the tag are kept here too: they also come from
+//! sealed blocks, and are repeated at the start of each segment.
 
 use super::cursors::Cursors;
 use millrace_wire::batch::{self, ClientHalf, Kind};
@@ -15,6 +15,7 @@ use millrace_wire::limits::{
     BATCH_HEADER, BLOCK_HEADER, PRODUCER_BATCHES, PRODUCERS, TOPOLOGY_BYTES, cursors_of,
 };
 use millrace_wire::producers::{self, KnownBatch, Producer};
+use millrace_wire::streams::{TAG_BYTES, Tag};
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{Offset, Tick};
 use std::collections::{BTreeMap, VecDeque};
@@ -56,6 +57,7 @@ pub(crate) struct Producers {
     /// Bytes of a block that a snapshot may fill.
     room: usize,
     topology: Option<Topology>,
+    tag: Option<Tag>,
     pub(crate) cursors: Cursors,
 }
 
@@ -83,6 +85,7 @@ impl Producers {
 
     fn most_beside(&self, has_topology: bool, has_cursors: bool) -> usize {
         let reserved = usize::from(has_topology) * (BATCH_HEADER + TOPOLOGY_BYTES)
+            + usize::from(self.tag.is_some()) * (BATCH_HEADER + TAG_BYTES)
             + usize::from(has_cursors) * (BATCH_HEADER + cursors::max_len(self.most_cursors()));
         (self.room.saturating_sub(reserved) / producers::max_len(1)).clamp(1, PRODUCERS)
     }
@@ -101,6 +104,17 @@ impl Producers {
         self.shrink_to(self.most());
     }
 
+    pub(crate) fn tag(&self) -> Option<&Tag> {
+        self.tag.as_ref()
+    }
+
+    /// Sets the tag. Returns whether the log changes its stream, which ends producers and cursors.
+    pub(crate) fn set_tag(&mut self, tag: Tag) -> bool {
+        let is_new = self.tag.replace(tag).unwrap_or_default().id() != tag.id();
+        self.shrink_to(if is_new { 0 } else { self.most() });
+        is_new
+    }
+
     fn shrink_to(&mut self, len: usize) {
         while self.sealed.len() > len {
             let ticks = self.sealed.values().map(|one| (one.last_tick, one.id));
@@ -109,9 +123,12 @@ impl Producers {
         }
     }
 
-    /// Whether a new segment needs no snapshot: the log has no producer, topology or cursor.
+    /// Whether a new segment needs no snapshot: the log has no producer, topology, cursor or tag.
     pub(crate) fn is_empty(&self) -> bool {
-        self.sealed.is_empty() && self.topology.is_none() && self.cursors.is_empty()
+        self.sealed.is_empty()
+            && self.topology.is_none()
+            && self.cursors.is_empty()
+            && self.tag.is_none()
     }
 
     pub(crate) fn sealed(&self) -> impl Iterator<Item = &Producer> {
@@ -177,6 +194,9 @@ impl Producers {
                     self.sealed = producers.into_iter().map(|one| (one.id, one)).collect();
                 }
                 changes.extend(Change::decode(body()));
+                if let Some(tag) = Tag::decode(body()) {
+                    self.tag = Some(tag);
+                }
                 continue;
             }
             if prefix.kind == Kind::Config.number()

@@ -8,7 +8,10 @@
 //! *leftovers*. They lie below the log's start or belong to another log, so no search takes them
 //! for data. A record could imitate any block, so only a file without such a record is reused. The
 //! leftovers at the end of a segment are zeroed before the next segment gets its name, and at a
-//! stop. Read `writer.rs` next.
+//! stop.
+//!
+//! A *light* log (the catalog, or a free log of the pool) keeps no `next.seg`, and rolls into
+//! sparse files. Read `writer.rs` next.
 
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
@@ -76,6 +79,7 @@ pub(crate) struct Segments {
     /// Bytes of a new file.
     segment_bytes: u64,
     is_next_reused: bool,
+    is_next_sparse: bool,
     /// Whether zeros are being written over leftovers.
     is_zeroing: bool,
 }
@@ -87,6 +91,7 @@ impl Segments {
             next: Next::Missing,
             segment_bytes,
             is_next_reused: false,
+            is_next_sparse: false,
             is_zeroing: false,
         }
     }
@@ -221,17 +226,22 @@ impl Segments {
     pub(crate) fn poll(
         &mut self,
         may_reuse: bool,
+        is_light: bool,
         disk: &mut Disk,
         buffers: &mut dyn Buffers,
     ) -> Option<()> {
         self.next = match self.next {
             _ if disk.retry_at().is_some() => return None,
+            // Only a new file shows that a full disk has space again.
+            Next::Missing if is_light && !self.needs_file() && !disk.is_full() => return None,
             Next::Missing => {
+                self.is_next_sparse = is_light;
                 let file = disk.new_file();
                 disk.submit(Purpose::Provide, |ticket| DiskOp::Provide {
                     ticket,
                     file,
-                    may_reuse,
+                    may_reuse: may_reuse && !is_light,
+                    is_sparse: is_light,
                 });
                 Next::Providing(file)
             }
@@ -304,6 +314,14 @@ impl Segments {
         };
         self.next = Next::Missing;
         Some(file)
+    }
+
+    /// Gives up the file that is ready, if the log has become light since, or is no longer.
+    pub(crate) fn take_unfit_next(&mut self, is_light: bool) -> Option<FileId> {
+        if self.is_next_sparse == is_light {
+            return None;
+        }
+        self.take_next()
     }
 
     pub(crate) fn on_provided(&mut self, is_reused: bool) {

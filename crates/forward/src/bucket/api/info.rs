@@ -118,7 +118,7 @@ fn count(source: &Source, store: &Store) -> Result<Census, ApiError> {
         }));
     }
     let base = source.base();
-    let logs = base.board.snapshot().shards;
+    let logs = base.default_logs();
     let own = logs
         .iter()
         .filter(|status| status.log.origin == base.origin);

@@ -12,6 +12,8 @@ use std::collections::BTreeSet;
 /// The format without a record of runs.
 const UNRECORDED: u32 = 1;
 const FORMAT: u32 = 2;
+/// The format with a pool. An older version would extend only `default`, so it must refuse it.
+const WITH_POOL: u32 = 3;
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -19,6 +21,8 @@ pub(super) struct Manifest {
     format: u32,
     pub(super) cluster: u32,
     pub(super) shards: u16,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) stream_shards: Option<u16>,
     #[serde(skip_serializing_if = "Option::is_none")]
     complete: Option<CompleteRun>,
 }
@@ -61,6 +65,7 @@ impl Manifest {
             format: FORMAT,
             cluster: cluster.0,
             shards,
+            stream_shards: None,
             complete: None,
         }
     }
@@ -73,10 +78,16 @@ impl Manifest {
         let table: toml::Table = text.parse().map_err(damaged)?;
         // A later format may have other keys, so its number is judged first.
         match table.get("format").and_then(toml::Value::as_integer) {
-            Some(other) if ![UNRECORDED, FORMAT].map(i64::from).contains(&other) => Err(format!(
-                "its format is {other}, but this version reads formats {UNRECORDED} and {FORMAT}; \
-                 fix: use the version of millrace that wrote it, or a newer one"
-            )),
+            Some(other)
+                if ![UNRECORDED, FORMAT, WITH_POOL]
+                    .map(i64::from)
+                    .contains(&other) =>
+            {
+                Err(format!(
+                    "its format is {other}, but this version reads formats {UNRECORDED} to \
+                 {WITH_POOL}; fix: use the version of millrace that wrote it, or a newer one"
+                ))
+            }
             _ => table.try_into().map_err(damaged),
         }
     }
@@ -95,8 +106,11 @@ impl Manifest {
             end_offset: held.end.offset.0,
             end_block: held.end.block.0,
         };
+        let last = logs.iter().map(|(held, _)| held.log.shard.0).max();
         let logs = logs.iter().map(copied).collect();
-        (self.format, self.complete) = (FORMAT, Some(CompleteRun { began, logs }));
+        self.stream_shards = last.and_then(|it| it.checked_sub(self.shards));
+        self.format = self.stream_shards.map_or(FORMAT, |_| WITH_POOL);
+        self.complete = Some(CompleteRun { began, logs });
     }
 
     pub(super) fn last_run(&self) -> LastRun {

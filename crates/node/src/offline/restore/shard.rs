@@ -30,7 +30,7 @@ pub fn restore_shard(
     peers: &[Status],
 ) -> Result<Held, RestoreError> {
     let refused = |(rule, fix): Refusal| ConfigError::new("--shard", shard, rule, fix);
-    check_same_logs(&backup.logs()?, config)?;
+    check_same_logs(backup, config)?;
     let data = &config.node.data_dir;
     let log = LogId {
         origin: config.cluster.origin,

@@ -15,6 +15,7 @@ use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::LogStart;
 use millrace_wire::limits::SEGMENT_HEADER;
 use millrace_wire::sealed::{self, Contents};
+use millrace_wire::streams::Tag;
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{BlockNo, LogId, ShardId};
 use serde::{Deserialize, Serialize};
@@ -177,7 +178,7 @@ impl<'a> Tails<'a> {
     /// Visits every block of the tails, including those that an interrupted run has moved.
     pub fn read(
         &self,
-        mut visit: impl FnMut(&BlockHeader, &[u8]) -> io::Result<()>,
+        mut visit: impl FnMut(&BlockHeader, &[u8], &Tag) -> io::Result<()>,
     ) -> io::Result<()> {
         for tail in &self.found {
             let log = self.log(tail);
@@ -192,6 +193,7 @@ impl<'a> Tails<'a> {
             let mut starts = files.iter().filter_map(|it| it.start);
             let own = starts.find(|it| it.block.0 == tail.blocks.start);
             let mut next = own.unwrap_or(self.start_before(tail)?);
+            let mut tag = Tag::default();
             for file in files.chunks(1) {
                 let mut headers = Vec::new();
                 let take = |header: &BlockHeader| {
@@ -201,10 +203,14 @@ impl<'a> Tails<'a> {
                 next = walk(file, next, log, Headers::Optional, take)?.end;
                 let (file, mut position) = (File::open(&file[0].path)?, SEGMENT_HEADER);
                 for header in headers {
-                    if tail.blocks.contains(&header.block.0) {
+                    let is_wanted = tail.blocks.contains(&header.block.0);
+                    if is_wanted || header.first_in_segment {
                         let mut bytes = vec![0; header.padded_len()];
                         file.read_exact_at(&mut bytes, position as u64)?;
-                        visit(&header, &bytes)?;
+                        tag = Tag::in_block(&bytes, &header).unwrap_or(tag);
+                        if is_wanted {
+                            visit(&header, &bytes, &tag)?;
+                        }
                     }
                     position += header.padded_len();
                 }

@@ -10,8 +10,8 @@ use crate::datadir::identity;
 use millrace_engine::shard::least_remembered;
 use millrace_wire::checkpoint::{self, Checkpoint};
 use millrace_wire::code::Code;
-use millrace_wire::limits::{BLOCK_HEADER, CHECKPOINT_COPY, PRODUCERS};
-use millrace_wire::types::{LogId, NodeId, padded};
+use millrace_wire::limits::{BLOCK_HEADER, CHECKPOINT_COPY, MAX_SHARDS, PRODUCERS};
+use millrace_wire::types::{LogId, NodeId, ShardId, padded};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use std::fs;
 use std::io;
@@ -25,6 +25,7 @@ pub fn stored_members(config: &Config) -> Result<(), ConfigError> {
         return Err(ConfigError::new("node.id", config.node.id, rule, fix));
     }
     crate::runtime::resize::check_settings(config, identity::check(config, false)?)?;
+    pool_is_whole(config)?;
     if identity::is_resized(config) {
         return Ok(());
     }
@@ -56,6 +57,37 @@ pub fn stored_members(config: &Config) -> Result<(), ConfigError> {
     );
     let fix = "restore the former [[cluster.nodes]]; add and remove nodes with `millrace resize`";
     Err(ConfigError::new("cluster.nodes", ids(&ours), rule, fix))
+}
+
+/// Refuses a pool that is smaller than it was, because its last logs may hold streams.
+fn pool_is_whole(config: &Config) -> Result<(), ConfigError> {
+    let (cluster, origin) = (&config.cluster, config.cluster.origin);
+    // A log that was never founded holds nothing, so a mistyped raise can be taken back.
+    let exists = |it: &u16| {
+        !identity::checkpoints(
+            config,
+            LogId {
+                origin,
+                shard: ShardId(*it),
+            },
+        )
+        .is_empty()
+    };
+    let Some(last) = (cluster.log_count()..MAX_SHARDS as u16).rfind(exists) else {
+        return Ok(());
+    };
+    let (directory, least) = (
+        config.node.data_dir.display(),
+        (last - cluster.shards).max(1),
+    );
+    let rule = format!("{directory} has {least} logs for streams, and a pool never shrinks");
+    let fix = format!("set it to at least {least}");
+    Err(ConfigError::new(
+        "cluster.stream_shards",
+        cluster.stream_shards,
+        rule,
+        fix,
+    ))
 }
 
 /// Checks that this user may use the lock, the spare segments and the files of all logs.

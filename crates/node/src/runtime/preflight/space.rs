@@ -24,7 +24,7 @@ pub fn space(config: &Config) -> Result<Option<String>, ConfigError> {
     let spare_bytes: u64 = segment_sizes(&data.join("spare")).iter().sum();
     let room = free.saturating_sub(SPACE_RESERVE) + spare_bytes;
     let is_resized = identity::is_resized(config);
-    let logs = config.cluster.logs();
+    let logs = config.cluster.default_logs();
     // `millrace resize` checks the space for the logs that it moves here.
     let logs: Vec<Vec<u64>> = logs
         .map(|log| segment_sizes(&data.join(log.to_string())))
@@ -72,7 +72,7 @@ pub fn space(config: &Config) -> Result<Option<String>, ConfigError> {
 /// `log.retention_bytes`. Each segment keeps one open.
 pub fn few_descriptors(config: &Config) -> Option<String> {
     let (data, segment_bytes) = (&config.node.data_dir, config.log.segment_bytes);
-    let logs = || config.cluster.logs();
+    let logs = || config.cluster.default_logs();
     let held = logs().flat_map(|log| segment_sizes(&data.join(log.to_string())));
     let fit = held.count() as u64 + available(nearest_directory(data)).ok()? / segment_bytes;
     let retained = |limit| (limit / segment_bytes + FILES_OF_LOG) * logs().count() as u64;

@@ -30,7 +30,11 @@ pub fn problems(cluster: &Cluster) -> Vec<Problem> {
     );
     missing_rules(&mut found, cluster);
     different_rules(&mut found, cluster);
-    for log in cluster.logs() {
+    for log in cluster
+        .logs()
+        .into_iter()
+        .filter(|it| !cluster.is_unfounded(*it))
+    {
         for member in &cluster.members {
             if let Some(copy) = cluster.replica(member, log) {
                 replica(&mut found, member, copy);
@@ -134,8 +138,19 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
             found.push(Problem::ShardNearLimit { shard, percent });
         }
     }
+    let logs = cluster
+        .logs()
+        .into_iter()
+        .filter(|it| cluster.is_unfounded(*it))
+        .count();
+    if logs > 0 && !cluster.newest().is_some_and(Status::waits_to_join) {
+        found.push(Problem::PoolWaits { logs });
+    }
     for (log @ (origin, shard), cursor) in cluster.cursors().filter(|(_, it)| it.missed > 0) {
-        let mut flags = format!(" --shard {shard}");
+        let mut flags = match cluster.stream(log) {
+            Some(it) => format!(" --stream {} --shard {}", it.name, it.shard),
+            None => format!(" --shard {shard}"),
+        };
         if !cluster.is_set {
             flags += &format!(" --origin {origin}");
         }
@@ -192,7 +207,7 @@ fn whole_node(found: &mut Vec<Problem>, member: &Member) {
         found.push(Problem::NodeStopping { node });
     }
     if status.resize.as_ref().is_some_and(|it| it.needs_join) {
-        let shards = status.shards.len();
+        let shards = status.shards.iter().filter(|it| it.kind.is_none()).count();
         found.push(Problem::NodeListedAlone { node, shards });
     }
     if status.counters.disk_nearly_full {

@@ -34,6 +34,9 @@ const BEHIND: Duration = Duration::from_secs(5);
 /// How long a loss of forwarded records makes the node unhealthy.
 const LOSS_SHOWN: Duration = Duration::from_secs(3600);
 
+/// How long a backup without the streams does so. Most backups are daily.
+const OLD_BACKUP_SHOWN: Duration = Duration::from_secs(24 * 3600);
+
 /// The node's problems at `now`. Those that make it unready come first.
 pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     let mut found = Vec::new();
@@ -42,8 +45,24 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     if let Some(why) = security.as_ref().and_then(Security::lockout).cloned() {
         found.push(Problem::ClientsLockedOut { why });
     }
-    let shards = snapshot.shards.iter();
-    found.extend(shards.filter_map(|shard| unready_log(snapshot, shard, now)));
+    // A rolling restart that raises the pool must not wait for logs that need its end.
+    let is_new = |it: &LogStatus| {
+        let is_added = snapshot
+            .status
+            .settings
+            .is_some_and(|all| it.log.shard.0 >= all.shards);
+        is_added
+            && snapshot
+                .status
+                .shard(it.log.shard.0)
+                .is_some_and(|it| it.is_unfounded())
+    };
+    let shards = snapshot.shards.iter().filter(|it| !is_new(it));
+    found.extend(
+        shards
+            .clone()
+            .filter_map(|shard| unready_log(snapshot, shard, now)),
+    );
     if let Some(why) = bucket.as_ref().and_then(|it| it.unready.clone()) {
         found.push(Problem::BucketUnready { why });
     }
@@ -56,7 +75,13 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     if let Some(bucket) = bucket {
         forwarding(&mut found, bucket);
     }
-    for shard in &snapshot.shards {
+    if snapshot
+        .old_backup_at
+        .is_some_and(|at| now - at < OLD_BACKUP_SHOWN)
+    {
+        found.push(Problem::BackupLacksStreams {});
+    }
+    for shard in shards {
         unhealthy_log(&mut found, &snapshot.status, shard);
     }
     if let Some(why) = snapshot.lost_member_list.clone() {

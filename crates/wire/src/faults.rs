@@ -187,6 +187,38 @@ pub enum Fault {
     IgnorePlanVersion,
     /// Trim by this node's retention, whatever the others keep.
     TrimAlone,
+    /// Append the table of streams although another command has changed it.
+    AppendWithoutCondition,
+    /// Carry out an order whose stamp is below the log's.
+    LabelIgnoresStamp,
+    /// Give a log to a stream although another stream has it.
+    LabelIgnoresId,
+    /// Free a stream's logs without marking its entry first.
+    DeleteWithoutMark,
+    /// Answer a probe without raising the log's stamp.
+    ProbeKeepsStamp,
+    /// Answer an order about a tag before its block is committed.
+    AnswerWithoutCommit,
+    /// In a repair, free the logs of a stream that the table lacks.
+    RepairFreesUnlisted,
+    /// End a repair although a forced promotion came during it.
+    RepairSpansCut,
+    /// Start a segment without the tag.
+    NoTagAtRoll,
+    /// Check an append's stream only when it arrives.
+    TagCheckedBeforeQueue,
+    /// Check a read's stream only when it arrives.
+    ReadCrossesTag,
+    /// Trim by a tag that is not committed.
+    TrimByUncommittedTag,
+    /// Carry the cursors over into a log's next stream.
+    CursorsSurviveDelete,
+    /// Reset a mirror in the pool that may hold records which the primary lacks.
+    DivergedMirrorResets,
+    /// Let `star.join` decide whether a new log of the pool is founded here.
+    SecondaryFounds,
+    /// Give a worker a shard while another worker's lease runs.
+    TakeIgnoresLease,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -290,6 +322,22 @@ impl Fault {
         (Fault::DeafToOwnCluster, "deaf_to_own_cluster"),
         (Fault::IgnorePlanVersion, "ignore_plan_version"),
         (Fault::TrimAlone, "trim_alone"),
+        (Fault::AppendWithoutCondition, "append_without_condition"),
+        (Fault::LabelIgnoresStamp, "label_ignores_stamp"),
+        (Fault::LabelIgnoresId, "label_ignores_id"),
+        (Fault::DeleteWithoutMark, "delete_without_mark"),
+        (Fault::ProbeKeepsStamp, "probe_keeps_stamp"),
+        (Fault::AnswerWithoutCommit, "answer_without_commit"),
+        (Fault::RepairFreesUnlisted, "repair_frees_unlisted"),
+        (Fault::RepairSpansCut, "repair_spans_cut"),
+        (Fault::NoTagAtRoll, "no_tag_at_roll"),
+        (Fault::TagCheckedBeforeQueue, "tag_checked_before_queue"),
+        (Fault::ReadCrossesTag, "read_crosses_tag"),
+        (Fault::TrimByUncommittedTag, "trim_by_uncommitted_tag"),
+        (Fault::CursorsSurviveDelete, "cursors_survive_delete"),
+        (Fault::DivergedMirrorResets, "diverged_mirror_resets"),
+        (Fault::SecondaryFounds, "secondary_founds"),
+        (Fault::TakeIgnoresLease, "take_ignores_lease"),
     ];
 }
 

@@ -1,0 +1,124 @@
+"""Streams, readers of all shards, and the workers of the example."""
+
+import collections
+import contextlib
+import json
+import os
+import subprocess
+import sys
+import time
+import zlib
+from pathlib import Path
+from typing import Any
+
+import millrace
+import pytest
+from conftest import ENVIRONMENT, Node, free_address, program, run
+
+EXAMPLE = Path(__file__).parents[3] / "examples/orders.py"
+
+
+def test_a_stream_is_created_changed_and_deleted(api: Any, nodes: str) -> None:
+    with api.Streams(nodes) as streams:
+        made = streams.create("short", 2, retention_age=60)
+        assert made in streams.list() and (made.shards, made.retention_age) == (2, 60)
+        with pytest.raises(millrace.AlreadyExists):
+            streams.create("short", 3)
+        changed = streams.set("short", retention_bytes=1 << 30, retention_age="none")
+        assert (changed.retention_bytes, changed.retention_age) == (1 << 30, None)
+        with api.Reader(nodes, stream="short") as reader:
+            streams.delete("short")
+            with pytest.raises(millrace.NotFound):
+                reader.read()
+
+
+def test_keys_go_to_their_shards_and_a_commit_covers_what_was_returned(
+    api: Any, nodes: str
+) -> None:
+    keys = [f"key-{number}".encode() for number in range(10_000)]
+    with millrace.Streams(nodes) as streams:
+        streams.create("keys", 5)
+        with api.Producer(nodes, stream="keys") as producer:
+            producer.send_many(keys, keys=keys)
+        records = []
+        for count in (1, 4_321, 5_678):
+            with api.Reader(nodes, stream="keys", group="all") as reader:
+                records += [next(reader) for _ in range(count)]
+                reader.commit()
+        assert sorted(it.value for it in records) == sorted(keys)
+        assert all(it.shard == zlib.crc32(it.key) % 5 for it in records)
+        streams.delete("keys")
+
+
+class Service:
+    """Three nodes and three workers."""
+
+    def __init__(self, folder: Path, stack: contextlib.ExitStack) -> None:
+        self.folder, self.stack = folder, stack
+        self.addresses = [free_address() for _ in range(3)]
+        self.nodes = [self.node(place) for place in range(3)]
+        self.nodes[0].retry("stream", "create", "orders", "--shards", "6")
+        self.nodes[0].retry("stream", "create", "invoices")
+        self.outputs: list[Path] = []
+        self.workers = [self.example("bill") for _ in range(3)]
+
+    def node(self, place: int) -> Node:
+        folder = self.folder / str(place)
+        folder.mkdir(exist_ok=True)
+        admin = (f"node.admin={free_address()}", "node.admin_control=true")
+        node = Node(
+            folder, "cluster.stream_shards=8", *admin, addresses=self.addresses, number=place + 1
+        )
+        return self.stack.enter_context(contextlib.closing(node))
+
+    def example(self, *words: str) -> "subprocess.Popen[bytes]":
+        environment = ENVIRONMENT | {"MILLRACE_NODES": ",".join(self.addresses)}
+        self.outputs.append(self.folder / f"output-{len(self.outputs)}")
+        with self.outputs[-1].open("w") as output:
+            child = subprocess.Popen(
+                [sys.executable, EXAMPLE, *words], env=environment, stdout=output
+            )
+        self.stack.callback(self.stack.enter_context(child).kill)
+        return child
+
+    def kill(self, worker: int) -> None:
+        """Kills and restarts a worker, and the node that leads most shards of the orders."""
+        lines = run(program(), "status", "--json", "--node", ",".join(self.addresses)).splitlines()
+        logs = [(it["node"], log) for it in map(json.loads, lines) for log in it["shards"]]
+        leaders = [node for node, log in logs if log["role"] == "leader" and "stream" in log]
+        place = collections.Counter(leaders).most_common()[0][0] - 1
+        assert self.workers[worker].poll() is None, "a worker has ended by itself"
+        self.workers[worker].kill()
+        self.nodes[place].close()
+        time.sleep(0.5)
+        self.nodes[place], self.workers[worker] = self.node(place), self.example("bill")
+
+    def values(self, stream: str) -> list[bytes]:
+        with millrace.Reader(self.addresses, stream=stream, level="confirmed") as reader:
+            return [record.value for record in reader]
+
+
+def test_the_example_bills_every_order_while_workers_and_leaders_die(tmp_path: Path) -> None:
+    kills = int(os.environ.get("TEST_KILLS", "2"))
+    with contextlib.ExitStack() as stack:
+        service = Service(tmp_path, stack)
+        began, placing = time.monotonic(), []
+        for number in range(kills):
+            time.sleep(max(0, began + 5 * number + 4.6 - time.monotonic()))
+            placing.append(service.example("place", "5000"))
+            time.sleep(0.4)
+            service.kill(number % 3)
+        assert all(child.wait(60) == 0 for child in placing)
+        with millrace.Cursors(service.addresses, stream="orders") as cursors:
+            deadline = time.monotonic() + 90
+            while any(cursors.get(shard, "billing").lag for shard in range(6)):
+                assert time.monotonic() < deadline, "the workers do not finish"
+                time.sleep(0.2)
+        orders = set(service.values("orders"))
+        invoices = [it.removeprefix(b"invoice for ") for it in service.values("invoices")]
+    assert len(orders) == 5_000 * kills and set(invoices) == orders
+    # A worker prints after its commit, and holds at most 1,000 orders before it.
+    billed = [it for path in service.outputs for it in path.read_bytes().split() if it in orders]
+    repeated = len(invoices) - len(orders)
+    print(f"{kills} kills: {len(orders)} orders, {repeated} handled twice")
+    assert len(billed) == len(set(billed)) and repeated <= 1_000 * kills

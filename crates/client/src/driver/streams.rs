@@ -1,0 +1,457 @@
+//! Streams for applications: create, list, change and delete them, and look one up for a client.
+//!
+//! `../streams.rs` has the commands. This file gives them the catalog and the logs.
+
+use super::addresses::{Addresses, seeds};
+use super::cursors::{Cursors, refused};
+use super::error::{Error, ErrorKind};
+use super::setup::{random_id, wall_clock_us};
+use super::{Credentials, ReaderConfig};
+use crate::streams::{self as commands, Logs, Position};
+use crate::{Failure, Requests, Scope};
+use bytes::Bytes;
+use millrace_wire::batch;
+use millrace_wire::body::{AppendIf, Body, Tag, TagOk};
+use millrace_wire::catalog::{Entry, Table};
+use millrace_wire::code::Code;
+use millrace_wire::cursors::Name;
+use millrace_wire::limits::MAX_SHARDS;
+use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::record::{self, BatchBuilder, Record};
+use millrace_wire::streams::{DEFAULT, DEFAULT_ID, NAME_RULE, TagOrder, stream_name};
+use millrace_wire::types::{Level, NodeId, Offset};
+use std::time::Duration;
+
+/// Limits on what each shard of a stream keeps. Whole segments are trimmed, the oldest first.
+///
+/// A limit that is not named stays as it is. A new stream has none, and keeps everything.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Retention {
+    bytes: Option<Option<u64>>,
+    age_s: Option<Option<u64>>,
+}
+
+impl Retention {
+    /// Names no limit.
+    pub fn new() -> Retention {
+        Retention::default()
+    }
+
+    /// Bytes for each shard; `None` removes the limit. A shard keeps at least two segments.
+    pub fn bytes(mut self, bytes: impl Into<Option<u64>>) -> Retention {
+        self.bytes = Some(bytes.into());
+        self
+    }
+
+    /// The age at which a segment goes, rounded up to seconds; `None` removes the limit.
+    pub fn age(mut self, age: impl Into<Option<Duration>>) -> Retention {
+        let seconds = |age: Duration| {
+            age.as_secs()
+                .saturating_add((age.subsec_nanos() > 0).into())
+        };
+        self.age_s = Some(age.into().map(seconds));
+        self
+    }
+
+    fn applied_to(self, old: TrimLimits) -> TrimLimits {
+        TrimLimits {
+            bytes: self.bytes.unwrap_or(old.bytes),
+            age_s: self.age_s.unwrap_or(old.age_s),
+        }
+    }
+
+    fn check(self) -> Result<(), Error> {
+        if [self.bytes, self.age_s].contains(&Some(Some(0))) {
+            let fix = "name a larger limit, or none";
+            return Err(Error::Setting(
+                "retention",
+                "a limit of 0 would keep nothing",
+                fix,
+            ));
+        }
+        Ok(())
+    }
+}
+
+/// One stream of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StreamInfo {
+    /// The name that clients open it by.
+    pub name: String,
+    /// Tells it from earlier and later streams of that name; 0 for `default`.
+    pub id: u64,
+    /// How many shards it has.
+    pub shards: u16,
+    /// See [`Retention::bytes`].
+    pub retention_bytes: Option<u64>,
+    /// See [`Retention::age`].
+    pub retention_age: Option<Duration>,
+    /// False for `default` until it is set: the nodes' configuration decides then.
+    pub has_own_retention: bool,
+    /// A delete has begun and was not finished. Repeat it.
+    pub is_deleting: bool,
+    /// The number of each shard's log in `millrace status`. None if a repair found no free log.
+    pub logs: Vec<Option<u16>>,
+}
+
+impl From<Entry> for StreamInfo {
+    fn from(entry: Entry) -> StreamInfo {
+        StreamInfo {
+            name: entry.key.name.to_string(),
+            id: entry.key.id,
+            shards: entry.logs.len() as u16,
+            retention_bytes: entry.retention.bytes,
+            retention_age: entry.retention.age_s.map(Duration::from_secs),
+            has_own_retention: entry.key.stamp > 0,
+            is_deleting: entry.is_deleting,
+            logs: entry.logs,
+        }
+    }
+}
+
+/// How [`Streams`] connects. Every setting has a default.
+#[derive(Clone, Debug)]
+pub struct StreamsConfig {
+    connection: ReaderConfig,
+    only_lists: bool,
+}
+
+impl Default for StreamsConfig {
+    fn default() -> StreamsConfig {
+        StreamsConfig::new()
+    }
+}
+
+impl StreamsConfig {
+    /// The defaults.
+    pub fn new() -> StreamsConfig {
+        StreamsConfig {
+            connection: ReaderConfig::new(0),
+            only_lists: false,
+        }
+    }
+
+    /// How long each request of a command is retried. Default: 30 s.
+    pub fn timeout(mut self, timeout: Duration) -> StreamsConfig {
+        self.connection = self.connection.timeout(timeout);
+        self
+    }
+
+    /// TLS, and who the client is. Default: a plain connection without a name.
+    pub fn credentials(mut self, credentials: Credentials) -> StreamsConfig {
+        self.connection.credentials = credentials;
+        self
+    }
+
+    /// How long `connect` waits for a node. Default: 10 s.
+    pub fn connect_timeout(mut self, timeout: Duration) -> StreamsConfig {
+        self.connection.connect_timeout = timeout;
+        self
+    }
+
+    /// Stay in a secondary cluster of a star, which needs no primary and can only list.
+    #[doc(hidden)]
+    pub fn only_lists(mut self) -> StreamsConfig {
+        self.only_lists = true;
+        self
+    }
+}
+
+/// Creates, lists, changes and deletes streams, on tokio. Clones are cheap, and share connections.
+///
+/// Any client may list. A change needs `node.admin_control`, and the right `control` if there are
+/// rules. A change that failed or was cancelled may be half done: repeat it.
+#[derive(Clone, Debug)]
+#[doc(alias("Topics", "Admin"))]
+pub struct Streams(Catalog);
+
+#[derive(Clone, Debug)]
+struct Catalog {
+    /// Its shards are all logs of the cluster.
+    logs: Cursors,
+    only_lists: bool,
+}
+
+impl Streams {
+    /// Connects to a cluster through any of the [`Addresses`], such as `"a:7200,b:7200"`.
+    pub async fn connect<A>(
+        addresses: impl Addresses<A>,
+        config: &StreamsConfig,
+    ) -> Result<Streams, Error> {
+        let (seeds, only_lists) = (seeds(addresses)?, config.only_lists);
+        let timeout_us = config.connection.options.timeout_us;
+        let session = if only_lists {
+            Requests::for_reads(seeds.clone(), timeout_us)
+        } else {
+            Requests::new(seeds.clone(), None, timeout_us)
+        };
+        let logs = Cursors::run(session.within(Scope::Stored), &seeds, &config.connection).await?;
+        Ok(Streams(Catalog { logs, only_lists }))
+    }
+
+    /// How many shards all streams except `default` can have together.
+    pub fn pool_size(&self) -> u16 {
+        self.0.pool_size()
+    }
+
+    /// All streams: `default`, then the others by name.
+    pub async fn list(&self) -> Result<Vec<StreamInfo>, Error> {
+        let mut entries = Vec::new();
+        if self.pool_size() > 0 {
+            entries = self.0.table().await?.0.entries;
+        }
+        if entries.iter().all(|it| it.key.id != DEFAULT_ID) {
+            entries.push(commands::default_entry(self.0.catalog()));
+        }
+        entries.sort_by_key(|it| it.key.id != DEFAULT_ID);
+        Ok(entries.into_iter().map(StreamInfo::from).collect())
+    }
+
+    /// One stream. If there is none of this name, the error's kind is `NotFound`.
+    pub async fn get(&self, name: &str) -> Result<StreamInfo, Error> {
+        checked_name(name)?;
+        let found = self.list().await?.into_iter().find(|it| it.name == name);
+        found.ok_or_else(|| refused(Code::NoSuchStream).in_stream(name))
+    }
+
+    /// Creates a stream. Its number of shards is fixed, because keys would move. Repeating the call
+    /// is safe. If the stream exists with other settings, the error's kind is `AlreadyExists`.
+    pub async fn create(
+        &self,
+        name: &str,
+        shards: u16,
+        retention: Retention,
+    ) -> Result<StreamInfo, Error> {
+        if name == DEFAULT || name.starts_with("found-") {
+            let rule = "`default` and names that begin with `found-` are reserved";
+            return Err(Error::Setting("stream", rule, "choose another name"));
+        }
+        if !(1..=MAX_SHARDS).contains(&shards.into()) {
+            let fix = "name as many as workers may share the stream";
+            return Err(Error::Setting("shards", "must be from 1 to 1024", fix));
+        }
+        retention.check()?;
+        let limits = retention.applied_to(TrimLimits::default());
+        let created = commands::create(&self.0, checked_name(name)?, shards, limits).await;
+        named(name, created).map(Into::into)
+    }
+
+    /// Changes what a stream keeps. **A lower limit deletes records at once.** For `default`, the
+    /// result overrules the nodes' configuration from now on.
+    pub async fn set(&self, name: &str, retention: Retention) -> Result<StreamInfo, Error> {
+        if retention == Retention::new() {
+            return Err(Error::Setting(
+                "retention",
+                "it names no limit",
+                "name bytes or an age",
+            ));
+        }
+        retention.check()?;
+        let change = move |old| retention.applied_to(old);
+        named(
+            name,
+            commands::set(&self.0, checked_name(name)?, change).await,
+        )
+        .map(Into::into)
+    }
+
+    /// **Deletes a stream with its records** and cursors. Its clients get the kind `NotFound`, and
+    /// so does this call if there is no such stream.
+    pub async fn delete(&self, name: &str) -> Result<(), Error> {
+        if name == DEFAULT {
+            let fix = "limit its retention instead";
+            return Err(Error::Setting("stream", "`default` cannot be deleted", fix));
+        }
+        named(name, commands::delete(&self.0, checked_name(name)?).await).map(drop)
+    }
+
+    /// Lists every stream again that has records, after a forced promotion or a restore. It needs
+    /// the leaders of all logs, and deletes only what a delete has named.
+    pub async fn repair(&self) -> Result<(), Error> {
+        if self.pool_size() == 0 {
+            return Ok(());
+        }
+        Ok(commands::repair(&self.0).await?)
+    }
+
+    /// The logs of a stream.
+    #[doc(hidden)]
+    pub async fn scope(&self, name: &str) -> Result<Scope, Error> {
+        if name == DEFAULT {
+            return Ok(Scope::Default);
+        }
+        let checked = checked_name(name)?;
+        match named(name, self.0.table().await)?.0.get(checked) {
+            Some(entry) if !entry.is_deleting => Ok(Scope::Stream(entry.clone())),
+            _ => Err(refused(Code::NoSuchStream).in_stream(name)),
+        }
+    }
+}
+
+fn checked_name(name: &str) -> Result<Name, Error> {
+    stream_name(name).ok_or(Error::Setting("stream", NAME_RULE, "choose another name"))
+}
+
+fn named<T>(name: &str, result: Result<T, Failure>) -> Result<T, Error> {
+    result.map_err(|failure| Error::from(failure).in_stream(name))
+}
+
+/// The stream that a client's settings name.
+#[derive(Clone, Debug)]
+pub(super) enum Wanted {
+    Named(String),
+    Found(Scope),
+}
+
+impl Default for Wanted {
+    fn default() -> Wanted {
+        Wanted::Found(Scope::Default)
+    }
+}
+
+impl Wanted {
+    /// Looks the stream up in the catalog, if that is needed.
+    pub(super) async fn find(
+        &self,
+        seeds: &[String],
+        timeout: Duration,
+        credentials: &Credentials,
+    ) -> Result<Scope, Error> {
+        let name = match self {
+            Wanted::Found(scope) => return Ok(scope.clone()),
+            Wanted::Named(name) if name == DEFAULT => return Ok(Scope::Default),
+            Wanted::Named(name) => checked_name(name)?,
+        };
+        let config = StreamsConfig::new()
+            .timeout(timeout)
+            .connect_timeout(timeout);
+        let config = config.credentials(credentials.clone()).only_lists();
+        let streams = Streams::connect(seeds, &config).await?;
+        streams.scope(name.as_str()).await
+    }
+}
+
+impl Catalog {
+    fn pool_size(&self) -> u16 {
+        (self.logs.cluster().leaders.len() as u16).saturating_sub(self.catalog() + 1)
+    }
+
+    async fn end(&self) -> Result<u64, Error> {
+        let log = self.catalog();
+        // A secondary cluster has no epochs, and can confirm nothing.
+        if self.only_lists && self.logs.cluster().epochs[usize::from(log)].0 == 0 {
+            return Ok(self.logs.unconfirmed_offsets(log).await?.end);
+        }
+        Ok(self.logs.offsets(log).await?.end)
+    }
+
+    async fn read(&self) -> Result<(Table, Position), Error> {
+        if self.pool_size() == 0 {
+            return Err(refused(Code::NoPool));
+        }
+        loop {
+            let Some(last) = self.end().await?.checked_sub(1) else {
+                return Ok(Default::default());
+            };
+            match self.logs.batch_of(self.catalog(), Offset(last)).await {
+                Ok(Some((epoch, bytes))) => {
+                    let table = table_in(&bytes).ok_or(unreadable(last))?;
+                    return Ok((table, (Offset(last + 1), epoch)));
+                }
+                Err(error) if error.kind() != ErrorKind::OutOfRange => return Err(error),
+                // The leader has changed between the two requests.
+                _ => {}
+            }
+        }
+    }
+}
+
+impl Logs for Catalog {
+    fn catalog(&self) -> u16 {
+        self.logs.default_shards()
+    }
+
+    fn leaders(&self) -> Vec<Option<(NodeId, u16)>> {
+        let cluster = self.logs.cluster();
+        // Only the answering node tells its cores. The others probably have as many.
+        let cores = cluster.nodes.iter().map(|it| it.cores).fold(1, u16::max);
+        let logs = (0_u16..).zip(cluster.leaders).zip(cluster.epochs);
+        logs.map(|((log, node), epoch)| (epoch.0 > 0).then_some((node, log % cores)))
+            .collect()
+    }
+
+    fn random_id(&self) -> u64 {
+        random_id()
+    }
+
+    async fn table(&self) -> Result<(Table, Position), Failure> {
+        let read = self.read().await;
+        read.map_err(|error| error.failure().cloned().unwrap_or(unreadable(0)))
+    }
+
+    async fn append(&self, table: &Table, (offset, epoch): Position) -> Result<bool, Failure> {
+        let append = AppendIf {
+            level: Level::Quorum.number(),
+            timeout_ms: 0,
+            offset,
+            epoch,
+        };
+        match self
+            .logs
+            .ask_with(self.catalog(), append.into(), batch_with(table))
+            .await
+            .0
+        {
+            Err(Failure::Refused {
+                code: Some(Code::WrongOffset | Code::Truncated),
+                ..
+            }) => Ok(false),
+            outcome => outcome.map(|_| true),
+        }
+    }
+
+    async fn tag(&self, orders: Vec<(u16, TagOrder)>) -> Result<Vec<TagOk>, Failure> {
+        let ask = |(log, order)| {
+            self.logs.ask(
+                log,
+                Tag {
+                    order,
+                    timeout_ms: 0,
+                }
+                .into(),
+            )
+        };
+        let mut answers = Vec::new();
+        for reply in Vec::from_iter(orders.into_iter().map(ask)) {
+            match reply.await.0? {
+                Body::TagOk(ok) => answers.push(ok),
+                _ => return Err(Failure::Unknown),
+            }
+        }
+        Ok(answers)
+    }
+}
+
+fn unreadable(offset: u64) -> Failure {
+    let what = "it is no table of streams that this version knows";
+    Failure::Damaged { offset, what }
+}
+
+/// A batch whose only record is the table. It needs no producer: its condition stops a retry.
+fn batch_with(table: &Table) -> Bytes {
+    let mut batch = BatchBuilder::new();
+    batch.push(&Record::new(wall_clock_us(), &table.encode()));
+    batch.finish().into()
+}
+
+fn table_in(bytes: &[u8]) -> Option<Table> {
+    let prefix = batch::check(bytes).ok()?;
+    let body = bytes.get(usize::from(prefix.header_len)..prefix.total_len())?;
+    Table::decode(
+        record::read_body(&batch::client_half(bytes), body)
+            .next()?
+            .ok()?
+            .value,
+    )
+}

@@ -1,0 +1,283 @@
+//! The commands that create, change, delete and repair streams. There is no controller.
+//!
+//! A command first appends the table with the next stamp, on the condition that no other command
+//! came between. That one commit decides. Then it tags the logs, which any later command can do as
+//! well. So a command that was killed is finished by repeating it.
+//!
+//! The functions are async only to wait for [`Logs`]. They have no clock and no I/O, so the
+//! simulator runs them as they are. `streams/repair.rs` rebuilds the table from the tags.
+
+mod repair;
+
+pub use repair::repair;
+
+use crate::Failure;
+use millrace_wire::body::TagOk;
+use millrace_wire::catalog::{Entry, Table};
+use millrace_wire::code::Code;
+use millrace_wire::cursors::Name;
+use millrace_wire::faults::{Fault, active};
+use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::streams::{DEFAULT, DEFAULT_ID, Label, StreamKey, TagChange, TagOrder};
+use millrace_wire::types::{Epoch, NodeId, Offset};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The end of the catalog, and the epoch of its last record.
+pub type Position = (Offset, Epoch);
+
+/// A cluster's logs, as the commands use them.
+#[allow(async_fn_in_trait)]
+pub trait Logs {
+    /// How many shards `default` has, which is the catalog's number.
+    fn catalog(&self) -> u16;
+    /// The node and the core that lead each log of the cluster, if a leader is known.
+    fn leaders(&self) -> Vec<Option<(NodeId, u16)>>;
+    /// A random number that is not 0.
+    fn random_id(&self) -> u64;
+    /// The newest table, and where the catalog ends.
+    async fn table(&self) -> Result<(Table, Position), Failure>;
+    /// Appends a table if the catalog still ends there. After `false`, a retry may have done so.
+    async fn append(&self, table: &Table, at: Position) -> Result<bool, Failure>;
+    /// Sends orders to logs, all at once. The answers come in the same order.
+    async fn tag(&self, orders: Vec<(u16, TagOrder)>) -> Result<Vec<TagOk>, Failure>;
+}
+
+fn refused<T>(code: Code, details: [u64; 2]) -> Result<T, Failure> {
+    let code = Some(code);
+    Err(Failure::Refused { code, details })
+}
+
+/// Creates a stream, or finishes an earlier create with the same settings.
+pub async fn create(
+    logs: &impl Logs,
+    name: Name,
+    shards: u16,
+    retention: TrimLimits,
+) -> Result<Entry, Failure> {
+    let mut own_id = None;
+    loop {
+        let (table, at) = logs.table().await?;
+        let entry = match table.get(name) {
+            Some(it) if it.is_deleting || Some(it.key.id) == own_id => Some(it.clone()),
+            Some(it) if (it.logs.len(), it.retention) == (shards.into(), retention) => {
+                Some(it.clone())
+            }
+            Some(it) => return refused(Code::StreamExists, [it.logs.len() as u64, 0]),
+            None => {
+                let (id, stamp) = (*own_id.insert(logs.random_id()), table.stamp);
+                let entry = Entry {
+                    key: StreamKey { name, id, stamp },
+                    retention,
+                    logs: choose_logs(logs, &table, shards)?,
+                    is_deleting: false,
+                };
+                put(logs, &table, at, entry).await?
+            }
+        };
+        if let Some(entry) = entry
+            && carry_out(logs, &table, &entry).await?
+            && !entry.is_deleting
+        {
+            return Ok(entry);
+        }
+    }
+}
+
+/// Changes a stream's retention. `change` gets the present one.
+pub async fn set(
+    logs: &impl Logs,
+    name: Name,
+    change: impl Fn(TrimLimits) -> TrimLimits,
+) -> Result<Entry, Failure> {
+    let mut meant = None;
+    loop {
+        let (table, at) = logs.table().await?;
+        let mut entry = match table.get(name) {
+            Some(it) if !it.is_deleting && *meant.get_or_insert(it.key.id) == it.key.id => {
+                it.clone()
+            }
+            None if name.as_str() == DEFAULT => default_entry(logs.catalog()),
+            _ => return refused(Code::NoSuchStream, [0; 2]),
+        };
+        entry.retention = change(entry.retention);
+        if let Some(entry) = put(logs, &table, at, entry).await?
+            && carry_out(logs, &table, &entry).await?
+        {
+            return Ok(entry);
+        }
+    }
+}
+
+/// Deletes the stream that has this name now, and never a later one. Returns its id.
+pub async fn delete(logs: &impl Logs, name: Name) -> Result<u64, Failure> {
+    let mut meant = None;
+    loop {
+        let (table, at) = logs.table().await?;
+        let found = table
+            .get(name)
+            .filter(|it| *meant.get_or_insert(it.key.id) == it.key.id);
+        let Some(found) = found.cloned() else {
+            return meant.map_or(refused(Code::NoSuchStream, [0; 2]), Ok);
+        };
+        // Without the mark, a create of this name would tag the freed logs again.
+        let marked = if found.is_deleting {
+            Some(found)
+        } else {
+            let is_deleting = !active(Fault::DeleteWithoutMark);
+            put(
+                logs,
+                &table,
+                at,
+                Entry {
+                    is_deleting,
+                    ..found
+                },
+            )
+            .await?
+        };
+        if let Some(mut entry) = marked {
+            entry.is_deleting = true;
+            carry_out(logs, &table, &entry).await?;
+        }
+    }
+}
+
+/// The entry of `default`, before it has a retention of its own.
+pub fn default_entry(shards: u16) -> Entry {
+    let name = Name::new(DEFAULT).expect("it is a name");
+    Entry {
+        key: StreamKey {
+            name,
+            id: DEFAULT_ID,
+            stamp: 0,
+        },
+        retention: TrimLimits::default(),
+        logs: (0..shards).map(Some).collect(),
+        is_deleting: false,
+    }
+}
+
+/// Picks free logs that have a leader, and that even out the load of nodes and cores.
+fn choose_logs(logs: &impl Logs, table: &Table, shards: u16) -> Result<Vec<Option<u16>>, Failure> {
+    let (leaders, catalog) = (logs.leaders(), logs.catalog());
+    let used = BTreeSet::from_iter(table.logs().chain(0..catalog));
+    let mut free =
+        Vec::from_iter((catalog + 1..leaders.len() as u16).filter(|it| !used.contains(it)));
+    if free.len() < usize::from(shards) {
+        return refused(Code::PoolFull, [shards.into(), free.len() as u64]);
+    }
+    let leader = |log: u16| leaders.get(usize::from(log)).copied().flatten();
+    // The stream's own shards on each node count first, then all shards on each core.
+    let mut of_node = BTreeMap::<NodeId, usize>::new();
+    let mut of_core = BTreeMap::<(NodeId, u16), usize>::new();
+    for core in used.into_iter().filter_map(leader) {
+        *of_core.entry(core).or_default() += 1;
+    }
+    let mut chosen = Vec::new();
+    for _ in 0..shards {
+        let cost = |at: &usize| match leader(free[*at]) {
+            Some(core) => (false, of_node.get(&core.0), of_core.get(&core)),
+            None => (true, None, None),
+        };
+        let log = free.remove((0..free.len()).min_by_key(cost).expect("enough are free"));
+        if let Some(core) = leader(log) {
+            *of_node.entry(core.0).or_default() += 1;
+            *of_core.entry(core).or_default() += 1;
+        }
+        chosen.push(Some(log));
+    }
+    Ok(chosen)
+}
+
+/// The next table, without the entry of this name.
+fn without(table: &Table, name: Name) -> Table {
+    let mut next = table.clone();
+    next.stamp += 1;
+    next.entries.retain(|it| it.key.name != name);
+    next
+}
+
+/// Appends the table with this entry, which gets the next stamp. None if the table has changed.
+async fn put(
+    logs: &impl Logs,
+    table: &Table,
+    mut at: Position,
+    mut entry: Entry,
+) -> Result<Option<Entry>, Failure> {
+    let mut next = without(table, entry.key.name);
+    entry.key.stamp = next.stamp;
+    next.entries.push(entry.clone());
+    next.entries.sort_by_key(|it| it.key.name);
+    if active(Fault::AppendWithoutCondition) {
+        at = logs.table().await?.1;
+    }
+    Ok(logs.append(&next, at).await?.then_some(entry))
+}
+
+/// Tags or frees an entry's logs. Returns false if the command must begin again.
+async fn carry_out(logs: &impl Logs, table: &Table, entry: &Entry) -> Result<bool, Failure> {
+    if tag_logs(logs, table, entry).await? {
+        return Ok(true);
+    }
+    // If no other command has overtaken this one, the table and the tags disagree.
+    if logs.table().await?.0.entries.contains(entry) {
+        repair(logs).await?;
+    }
+    Ok(false)
+}
+
+/// Tags an entry's logs, or frees them and then removes the entry. False if a log refuses.
+async fn tag_logs(logs: &impl Logs, table: &Table, entry: &Entry) -> Result<bool, Failure> {
+    let StreamKey { name, id, stamp } = entry.key;
+    let (shards, retention) = (entry.logs.len() as u16, entry.retention);
+    let order = |(shard, log): (u16, &Option<u16>)| {
+        let change = if entry.is_deleting {
+            TagChange::Free(id)
+        } else {
+            TagChange::Label(Label {
+                id,
+                name,
+                shard,
+                shards,
+                retention,
+            })
+        };
+        let epoch_floor = table.epoch_floor;
+        Some((
+            (*log)?,
+            TagOrder {
+                stamp,
+                epoch_floor,
+                change,
+            },
+        ))
+    };
+    let orders = (0..).zip(&entry.logs).filter_map(order).collect();
+    let answers = logs.tag(orders).await?;
+    let is_accepted = answers.iter().all(|it| it.is_accepted);
+    if is_accepted && entry.is_deleting {
+        remove(logs, entry.key, epoch_floor(&answers)).await?;
+    }
+    Ok(is_accepted)
+}
+
+/// Removes the entry of a stream whose logs are free, unless another command has changed it.
+async fn remove(logs: &impl Logs, key: StreamKey, epoch_floor: Epoch) -> Result<(), Failure> {
+    loop {
+        let (table, at) = logs.table().await?;
+        let mut next = without(&table, key.name);
+        next.epoch_floor = next.epoch_floor.max(epoch_floor);
+        // After a forced promotion, another command may have given the entry the same stamp.
+        let is_marked =
+            |it: &Entry| it.key == key && (it.is_deleting || active(Fault::DeleteWithoutMark));
+        if !table.get(key.name).is_some_and(is_marked) || logs.append(&next, at).await? {
+            return Ok(());
+        }
+    }
+}
+
+/// The highest epoch that a client of these logs' earlier streams may have seen.
+fn epoch_floor(answers: &[TagOk]) -> Epoch {
+    let floors = answers.iter().map(|it| it.tag.start.epoch_floor);
+    floors.max().unwrap_or_default()
+}

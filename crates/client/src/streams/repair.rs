@@ -1,0 +1,139 @@
+//! Rebuilds the table of streams from the tags, after a forced promotion or a restore.
+//!
+//! Each log may then have lost its last blocks, so the table and the tags may disagree in any way.
+//! The tags win: **absence from the table never deletes a record.**
+
+use super::{Logs, default_entry, epoch_floor, tag_logs};
+use crate::Failure;
+use millrace_wire::body::TagOk;
+use millrace_wire::catalog::{Entry, Table};
+use millrace_wire::cursors::Name;
+use millrace_wire::faults::{Fault, active};
+use millrace_wire::streams::{Label, StreamKey, TagChange, TagOrder};
+use millrace_wire::types::Epoch;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+
+/// Makes the table and the tags agree, and finishes the deletes that have begun.
+pub async fn repair(logs: &impl Logs) -> Result<(), Failure> {
+    let catalog = logs.catalog();
+    loop {
+        let epoch = catalog_epoch(logs).await?;
+        let (table, at) = logs.table().await?;
+        // The logs keep this stamp, which fences the orders that are still on their way.
+        let count = table
+            .logs()
+            .map(|it| it + 1)
+            .fold(logs.leaders().len() as u16, u16::max);
+        let answers = probe(logs, 0..count, table.stamp + 1).await?;
+        let next = rebuilt(&table, &answers, catalog);
+        if !is_current(logs, epoch).await? || !logs.append(&next, at).await? {
+            continue;
+        }
+        let mut agrees = true;
+        for entry in &next.entries {
+            agrees &= tag_logs(logs, &next, entry).await?
+                || !logs.table().await?.0.entries.contains(entry);
+        }
+        if agrees && is_current(logs, epoch).await? {
+            return Ok(());
+        }
+    }
+}
+
+/// Whether the catalog still has this epoch. A forced promotion brings a new one, and the probes
+/// then describe another history.
+async fn is_current(logs: &impl Logs, epoch: Epoch) -> Result<bool, Failure> {
+    Ok(catalog_epoch(logs).await? == epoch || active(Fault::RepairSpansCut))
+}
+
+async fn catalog_epoch(logs: &impl Logs) -> Result<Epoch, Failure> {
+    let catalog = logs.catalog();
+    Ok(probe(logs, catalog..catalog + 1, 0).await?[0].epoch)
+}
+
+async fn probe(logs: &impl Logs, numbers: Range<u16>, stamp: u64) -> Result<Vec<TagOk>, Failure> {
+    let order = TagOrder {
+        stamp,
+        epoch_floor: Default::default(),
+        change: TagChange::Probe,
+    };
+    logs.tag(numbers.map(|log| (log, order)).collect()).await
+}
+
+/// The table that lists every tag. `answers` has one for each log of the cluster.
+fn rebuilt(table: &Table, answers: &[TagOk], catalog: u16) -> Table {
+    let highest = answers
+        .iter()
+        .map(|it| it.tag.stamp)
+        .fold(table.stamp + 1, u64::max);
+    // A higher stamp belongs to a command of the lost history, whose orders may still arrive.
+    let stamp = highest + u64::from(highest > table.stamp + 1);
+    let label = |log: u16| answers[usize::from(log)].tag.label;
+    let mut entries = BTreeMap::new();
+    if let Some(Label {
+        name, retention, ..
+    }) = (0..catalog).find_map(label)
+    {
+        entries.insert(
+            name,
+            Entry {
+                retention,
+                ..default_entry(catalog)
+            },
+        );
+    }
+    for mut entry in table.entries.iter().cloned() {
+        for log in &mut entry.logs {
+            log.take_if(|it| *it > catalog && label(*it).is_none_or(|it| it.id != entry.key.id));
+        }
+        if entry.logs.iter().any(Option::is_some) {
+            entries.insert(entry.key.name, entry);
+        }
+    }
+    let listed = BTreeSet::from_iter(entries.values().flat_map(|it| it.logs.clone()).flatten());
+    let pool = catalog + 1..answers.len() as u16;
+    for log in pool.clone().filter(|it| !listed.contains(it)) {
+        if let Some(label) = label(log) {
+            adopt(&mut entries, log, label);
+        }
+    }
+    let mut free = pool.filter(|it| label(*it).is_none());
+    for entry in entries.values_mut() {
+        entry.key.stamp = stamp;
+        if !entry.is_deleting {
+            entry
+                .logs
+                .iter_mut()
+                .for_each(|it| *it = it.or_else(|| free.next()));
+        }
+    }
+    Table {
+        stamp,
+        epoch_floor: table.epoch_floor.max(epoch_floor(answers)),
+        entries: entries.into_values().collect(),
+    }
+}
+
+/// Lists a log under the name in its tag. If that place is taken, it becomes `found-LOG`.
+fn adopt(entries: &mut BTreeMap<Name, Entry>, log: u16, label: Label) {
+    let new = |name, logs| Entry {
+        key: StreamKey {
+            name,
+            id: label.id,
+            stamp: 0,
+        },
+        retention: label.retention,
+        logs,
+        is_deleting: active(Fault::RepairFreesUnlisted),
+    };
+    let named = entries.entry(label.name);
+    let named = named.or_insert_with(|| new(label.name, vec![None; label.shards.into()]));
+    match named.logs.get_mut(usize::from(label.shard)) {
+        Some(place @ None) if named.key.id == label.id => *place = Some(log),
+        _ => {
+            let name = Name::new(&format!("found-{log}")).expect("it is a name");
+            entries.insert(name, new(name, vec![Some(log)]));
+        }
+    }
+}

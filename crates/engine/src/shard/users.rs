@@ -1,0 +1,159 @@
+//! Keeps each client inside its stream, and translates its offsets and epochs.
+//!
+//! A client names its stream once (`Event::Use`). Its first request binds it to the log's committed
+//! tag. From then on its requests are translated when they arrive, and its answers when they leave.
+//! A request may wait while the log gets another stream, so `appends.rs` and `reads.rs` ask
+//! [`refusal`] again just before they touch the log.
+//!
+//! A client that names no stream sees the log as it is stored. The shell decides who may do that.
+
+use super::{Context, Event, Role};
+use crate::link::Refused;
+use millrace_wire::body::{Body, Error, ReadOk, StreamReadOk};
+use millrace_wire::code::{CUT_OFF, Code};
+use millrace_wire::streams::{StreamKey, StreamStart};
+use millrace_wire::types::{ConnectionId, Epoch, Offset};
+use std::collections::BTreeMap;
+
+/// The clients that have named a stream.
+#[derive(Debug, Default)]
+pub(super) struct Users(BTreeMap<ConnectionId, User>);
+
+#[derive(Debug)]
+struct User {
+    key: StreamKey,
+    /// None until a request has found the stream here.
+    start: Option<StreamStart>,
+}
+
+impl Users {
+    pub fn add(&mut self, connection: ConnectionId, key: StreamKey) {
+        self.0
+            .entry(connection)
+            .or_insert(User { key, start: None });
+    }
+
+    pub fn forget(&mut self, connection: ConnectionId) {
+        self.0.remove(&connection);
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Rewrites an answer as its client counts.
+    pub fn translate(&self, connection: ConnectionId, body: &mut Body) {
+        let Some(start) = self.0.get(&connection).and_then(|it| it.start) else {
+            return;
+        };
+        match body {
+            Body::AppendOk(ok) => {
+                ok.base_offset = start.shown_offset(ok.base_offset);
+                ok.epoch = start.shown_epoch(ok.epoch);
+            }
+            Body::ReadOk(ok) => {
+                let answer = ReadOk {
+                    next: start.shown_offset(ok.next),
+                    high_watermark: start.shown_offset(ok.high_watermark),
+                    log_start: start.shown_offset(ok.log_start),
+                    last_epoch: start.shown_epoch(ok.last_epoch),
+                };
+                *body = StreamReadOk { start, answer }.into();
+            }
+            Body::FindOk(ok) => ok.offset = start.shown_offset(ok.offset),
+            Body::CursorOk(ok) => {
+                ok.log_start = start.shown_offset(ok.log_start);
+                ok.high_watermark = start.shown_offset(ok.high_watermark);
+                for entry in &mut ok.entries {
+                    (entry.offset, entry.epoch) = shown(&start, entry.offset, entry.epoch);
+                }
+            }
+            Body::Error(error) => translate_details(&start, error),
+            _ => {}
+        }
+    }
+}
+
+/// An offset, and the epoch of the record before it, as a stream's clients see them.
+fn shown(start: &StreamStart, offset: Offset, epoch: Epoch) -> (Offset, Epoch) {
+    if offset <= start.offset {
+        return Default::default();
+    }
+    (start.shown_offset(offset), start.shown_epoch(epoch))
+}
+
+fn translate_details(start: &StreamStart, error: &mut Error) {
+    let details = [error.detail, error.detail_two];
+    [error.detail, error.detail_two] = match Code::from_number(error.code) {
+        Some(Code::Timeout) if details == CUT_OFF => details,
+        Some(Code::Timeout | Code::OutOfRange | Code::WrongOffset | Code::SequenceReused) => {
+            details.map(|it| start.shown_offset(Offset(it)).0)
+        }
+        Some(Code::Truncated) => {
+            let (offset, epoch) = shown(start, Offset(details[0]), Epoch(details[1] as u32));
+            [offset.0, epoch.0.into()]
+        }
+        _ => details,
+    };
+}
+
+/// Why the log is not this client's stream now, if it is not.
+pub(super) fn refusal(cx: &Context, connection: ConnectionId) -> Option<Refused> {
+    let user = cx.users.0.get(&connection)?;
+    let code = match (cx.role(), cx.log.tag()) {
+        (Role::Idle, _) => return Some(cx.redirect()),
+        (Role::Failed, _) => Code::LogFailed,
+        (Role::Recovering, _) | (_, None) => Code::NotReady,
+        (_, Some(tag)) => {
+            let (key, committed) = (&user.key, cx.replica.high_watermark());
+            let is_named = tag
+                .label
+                .is_some_and(|it| it.id == key.id && it.name == key.name);
+            let is_same = is_named && user.start.is_none_or(|it| it == tag.start);
+            if is_same && tag.start.block < committed {
+                return None;
+            }
+            // A replica that lags must not deny a new stream.
+            if tag.stamp < key.stamp || tag.block >= committed {
+                Code::NotReady
+            } else {
+                Code::NoSuchStream
+            }
+        }
+    };
+    Some((code, [0; 2]))
+}
+
+/// Rewrites a client's request as the log counts, or says why it is refused.
+pub(super) fn admit(
+    cx: &mut Context,
+    connection: ConnectionId,
+    event: &mut Event,
+) -> Result<(), Refused> {
+    if let Some(refusal) = refusal(cx, connection) {
+        return Err(refusal);
+    }
+    let Some((user, tag)) = cx.users.0.get_mut(&connection).zip(cx.log.tag()) else {
+        return Ok(());
+    };
+    let start = *user.start.insert(tag.start);
+    let (offset, epoch) = match event {
+        Event::Append {
+            condition: Some((offset, epoch)),
+            ..
+        } => (offset, epoch),
+        Event::Read {
+            offset, last_epoch, ..
+        }
+        | Event::ConfirmedRead {
+            offset, last_epoch, ..
+        } => (offset, last_epoch),
+        Event::Cursor(order) => (&mut order.body.offset, &mut order.body.epoch),
+        _ => return Ok(()),
+    };
+    *offset = start.stored_offset(*offset);
+    *epoch = start
+        .stored_epoch(*epoch)
+        .ok_or((Code::Truncated, [0; 2]))?;
+    Ok(())
+}

@@ -1,0 +1,294 @@
+//! `millrace stream`: creates, lists, changes, deletes and repairs streams.
+//!
+//! The library does the work. A change that can delete records needs `--yes`.
+
+use super::credentials::credentials;
+use super::nodes::Nodes;
+use super::star::end_preview;
+use super::table::{Column, cell, table};
+use super::times::{self, milliseconds};
+use super::{Failure, MS_MOST, say};
+use clap::{Args, Subcommand};
+use millrace::blocking::Streams;
+use millrace::limits::MAX_SHARDS;
+use millrace::types::whole;
+use millrace::wire::streams::{DEFAULT, NAME_RULE, stream_name};
+use millrace::{Error, Retention, StreamInfo, StreamsConfig};
+use std::process::ExitCode;
+use std::time::Duration;
+
+/// Each unit with its size, the largest first.
+const BYTES: &[(&str, u64)] = &[
+    ("TiB", 1 << 40),
+    ("TB", 1_000_000_000_000),
+    ("GiB", 1 << 30),
+    ("GB", 1_000_000_000),
+    ("MiB", 1 << 20),
+    ("MB", 1_000_000),
+    ("KiB", 1 << 10),
+    ("kB", 1_000),
+    ("B", 1),
+];
+const SECONDS: &[(&str, u64)] = &[("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)];
+
+/// Arguments of `stream`.
+#[derive(Args, Debug)]
+pub(super) struct Arguments {
+    #[command(subcommand)]
+    action: Action,
+}
+
+#[derive(Debug, Subcommand)]
+enum Action {
+    /// Create a stream. Repeating the command is safe.
+    Create(Create),
+    /// Show all streams, and how many more shards fit.
+    List(Place),
+    /// Change what a stream keeps. For `default`, this overrules the nodes' files from now on.
+    Set(Set),
+    /// Delete a stream with its records and cursors.
+    Delete(Change),
+    /// List every stream again that has records, after a restore or a forced promotion.
+    Repair(Place),
+}
+
+#[derive(Args, Debug)]
+struct Place {
+    #[command(flatten)]
+    nodes: Nodes,
+    /// Timeout for connecting and for each request, milliseconds.
+    #[arg(long, default_value_t = 10_000, value_parser = milliseconds(1, MS_MOST))]
+    timeout_ms: u64,
+}
+
+/// A limit as a flag gives it; `None` is the word `none`.
+#[derive(Clone, Copy, Debug)]
+struct Limit<T>(Option<T>);
+
+#[derive(Args, Debug)]
+struct Limits {
+    /// Trim each shard to this size, such as 10GiB, or `none`. It keeps at least two segments.
+    #[arg(long, value_name = "SIZE", value_parser = size_limit)]
+    retention_bytes: Option<Limit<u64>>,
+    /// Trim segments of this age, such as 7d, or `none`.
+    #[arg(long, value_name = "AGE", value_parser = age_limit)]
+    retention_age: Option<Limit<Duration>>,
+}
+
+#[derive(Args, Debug)]
+struct Create {
+    /// Its name: letters, digits, _ and -.
+    #[arg(value_parser = name)]
+    name: String,
+    #[command(flatten)]
+    place: Place,
+    /// Its number of shards, which is fixed. That many workers of a group can share the stream.
+    #[arg(long, default_value_t = 1, value_parser = whole(1, MAX_SHARDS as u16))]
+    shards: u16,
+    #[command(flatten)]
+    limits: Limits,
+}
+
+#[derive(Args, Debug)]
+struct Set {
+    #[command(flatten)]
+    stream: Change,
+    #[command(flatten)]
+    limits: Limits,
+}
+
+#[derive(Args, Debug)]
+struct Change {
+    /// The stream.
+    #[arg(value_parser = name)]
+    name: String,
+    #[command(flatten)]
+    place: Place,
+    /// Make the change. Without this flag nothing is changed.
+    #[arg(long)]
+    yes: bool,
+}
+
+/// A stream's name as a flag gives it.
+pub(super) fn name(text: &str) -> Result<String, &'static str> {
+    stream_name(text).map(|it| it.to_string()).ok_or(NAME_RULE)
+}
+
+fn size_limit(text: &str) -> Result<Limit<u64>, &'static str> {
+    if text.eq_ignore_ascii_case("none") {
+        return Ok(Limit(None));
+    }
+    let (number, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+    let unit = if unit.is_empty() { "B" } else { unit.trim() };
+    let found = BYTES
+        .iter()
+        .find(|(name, _)| name.eq_ignore_ascii_case(unit));
+    let bytes = found.and_then(|(_, size)| size.checked_mul(number.parse().ok()?));
+    let rule = "must be a whole number above 0, as in 1000000, 500MB or 10GiB, or `none`";
+    bytes.filter(|it| *it > 0).map(Some).map(Limit).ok_or(rule)
+}
+
+fn age_limit(text: &str) -> Result<Limit<Duration>, &'static str> {
+    if text.eq_ignore_ascii_case("none") {
+        return Ok(Limit(None));
+    }
+    times::age(text).map(Some).map(Limit)
+}
+
+impl Limits {
+    fn retention(&self) -> Retention {
+        let all = Retention::new();
+        let all = self.retention_bytes.map_or(all, |it| all.bytes(it.0));
+        self.retention_age.map_or(all, |it| all.age(it.0))
+    }
+}
+
+impl Place {
+    fn connect(&self, config: StreamsConfig) -> Result<Streams, Failure> {
+        let patience = Duration::from_millis(self.timeout_ms);
+        let config = config
+            .credentials(credentials())
+            .timeout(patience)
+            .connect_timeout(patience);
+        Ok(Streams::connect(&self.nodes.addresses, &config)?)
+    }
+}
+
+pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
+    match &arguments.action {
+        Action::Create(it) => {
+            let streams = it.place.connect(StreamsConfig::new())?;
+            let made = streams
+                .create(&it.name, it.shards, it.limits.retention())
+                .map_err(unfinished)?;
+            say(format_args!(
+                "stream {} has {} and keeps {}",
+                made.name,
+                shards(&made),
+                keeps(&made)
+            ))?;
+        }
+        Action::List(place) => list(&place.connect(StreamsConfig::new().only_lists())?)?,
+        Action::Set(it) => set(&it.stream, &it.limits)?,
+        Action::Delete(it) => delete(it)?,
+        Action::Repair(place) => {
+            let streams = place.connect(StreamsConfig::new())?;
+            streams.repair().map_err(unfinished)?;
+            list(&streams)?;
+        }
+    }
+    Ok(ExitCode::SUCCESS)
+}
+
+fn unfinished(error: Error) -> Failure {
+    match error.failure() {
+        None => Failure::Input(error.to_string()),
+        Some(millrace::Failure::Refused { .. }) => error.into(),
+        Some(_) => Failure::Failed(format!(
+            "{error}; then repeat this command, which may be half done"
+        )),
+    }
+}
+
+fn set(Change { name, place, yes }: &Change, limits: &Limits) -> Result<(), Failure> {
+    if limits.retention() == Retention::new() {
+        let text = "nothing to set; fix: pass --retention-bytes or --retention-age";
+        return Err(Failure::Input(text.to_owned()));
+    }
+    let streams = place.connect(StreamsConfig::new())?;
+    if *yes {
+        let changed = streams.set(name, limits.retention()).map_err(unfinished)?;
+        return Ok(say(format_args!(
+            "stream {name} keeps {}",
+            keeps(&changed)
+        ))?);
+    }
+    let mut stream = streams.get(name)?;
+    let before = keeps(&stream);
+    stream.has_own_retention = true;
+    stream.retention_bytes = limits
+        .retention_bytes
+        .map_or(stream.retention_bytes, |it| it.0);
+    stream.retention_age = limits.retention_age.map_or(stream.retention_age, |it| it.0);
+    let after = keeps(&stream);
+    say(format_args!(
+        "stream {name} keeps {before}, and would keep {after}"
+    ))?;
+    end_preview()
+}
+
+fn delete(Change { name, place, yes }: &Change) -> Result<(), Failure> {
+    let streams = place.connect(StreamsConfig::new())?;
+    if *yes || name == DEFAULT {
+        streams.delete(name).map_err(unfinished)?;
+        return Ok(say(format_args!("stream {name} is deleted"))?);
+    }
+    let shards = shards(&streams.get(name)?);
+    say(format_args!(
+        "stream {name} would lose its {shards}, with all records and cursors"
+    ))?;
+    end_preview()
+}
+
+fn list(streams: &Streams) -> Result<(), Failure> {
+    const COLUMNS: &[Column<StreamInfo>] = &[
+        ("stream", |it| cell(&it.name)),
+        ("shards", |it| cell(it.shards)),
+        ("keeps", keeps),
+    ];
+    let all = streams.list()?;
+    table(COLUMNS, &all)?;
+    let used = all[1..].iter().flat_map(|it| &it.logs).flatten().count();
+    let free = usize::from(streams.pool_size()).saturating_sub(used);
+    say(format_args!("free logs for streams: {free}"))?;
+    for StreamInfo {
+        name,
+        is_deleting,
+        logs,
+        ..
+    } in &all
+    {
+        if *is_deleting {
+            say(format_args!(
+                "{name} is half deleted; fix: millrace stream delete {name} --yes"
+            ))?;
+        } else if let Some(shard) = logs.iter().position(Option::is_none) {
+            let fix =
+                "delete a stream or raise cluster.stream_shards, then `millrace stream repair`";
+            say(format_args!(
+                "shard {shard} of {name} has no log; fix: {fix}"
+            ))?;
+        }
+    }
+    Ok(())
+}
+
+fn shards(stream: &StreamInfo) -> String {
+    match stream.shards {
+        1 => "1 shard".to_owned(),
+        count => format!("{count} shards"),
+    }
+}
+
+fn keeps(stream: &StreamInfo) -> String {
+    let bytes = stream.retention_bytes.map(|it| in_units(it, BYTES));
+    match (
+        stream
+            .retention_age
+            .map(|it| in_units(it.as_secs(), SECONDS)),
+        bytes,
+    ) {
+        _ if !stream.has_own_retention => "what the nodes' files say".to_owned(),
+        (None, None) => "everything".to_owned(),
+        (Some(age), None) => age,
+        (None, Some(bytes)) => format!("{bytes} a shard"),
+        (Some(age), Some(bytes)) => format!("{age}, at most {bytes} a shard"),
+    }
+}
+
+/// A number in the largest unit that divides it.
+fn in_units(number: u64, units: &[(&str, u64)]) -> String {
+    let found = units.iter().find(|(_, size)| number.is_multiple_of(*size));
+    let (name, size) = found.expect("the last unit is 1");
+    format!("{}{name}", number / size)
+}

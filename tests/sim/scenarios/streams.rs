@@ -1,0 +1,180 @@
+//! A log of the pool, frame by frame: requests that meet a change of its tag, and leases.
+
+use super::confirming::judge;
+use super::lockstep::Lockstep;
+use crate::set::tenants::{claim_event, key, label, tag_event};
+use millrace::shard::event::BlocksWanted;
+use millrace::shard::{Event, Request, Role};
+use millrace::types::Epoch;
+use millrace::wire::body::Body;
+use millrace::wire::code::Code;
+use millrace::wire::cursors::ClaimKind::{self, Attend, Release, Take};
+use millrace::wire::streams::{LogKind, TagChange, TagOrder};
+
+/// Node 1 leads the stream with id 1, which has one record.
+fn stream() -> Lockstep {
+    let mut set = Lockstep::of(3, LogKind::Pool);
+    set.run_until("node 1 leads", |set| set.status(1).role == Role::Leader);
+    set.order(1, label(1, None));
+    set.run_for(500_000);
+    set.stream = Some(key(1));
+    set.commit_record(1);
+    set
+}
+
+impl Lockstep {
+    fn order(&mut self, stamp: u64, change: TagChange) -> Request {
+        let (stream, epoch_floor) = (self.stream.take(), Epoch(0));
+        let request = self.ask(1, |it| {
+            tag_event(
+                it,
+                TagOrder {
+                    stamp,
+                    epoch_floor,
+                    change,
+                },
+            )
+        });
+        self.stream = stream;
+        request
+    }
+
+    fn recreate(&mut self) {
+        self.order(2, TagChange::Free(1));
+        self.order(3, label(3, None));
+    }
+
+    fn code(&self, request: Request) -> Option<Code> {
+        Some(self.refusal(request)?.0)
+    }
+
+    /// Whether a node grants a claim, or without a kind a commit.
+    fn grants(&mut self, node: u32, kind: Option<ClaimKind>, holder: u64) -> bool {
+        let request = self.ask(node, |it| claim_event(it, kind, holder, 1));
+        self.settle();
+        matches!(
+            self.answer(request),
+            Some(Body::CursorOk(_) | Body::ClaimOk(_))
+        )
+    }
+}
+
+#[test]
+fn a_deposed_leader_tells_no_tag() {
+    let mut set = stream();
+    set.depose_node_1();
+    let orders = [set.order(2, TagChange::Probe), set.order(2, label(2, None))];
+    set.settle();
+    judge(
+        orders.iter().all(|it| set.answer(*it).is_none()),
+        "it answers alone",
+    );
+}
+
+#[test]
+fn a_queued_append_does_not_reach_the_next_stream() {
+    let mut set = stream();
+    set.node(1).is_disk_stalled = true;
+    for _ in 0..20 {
+        set.append_value(1, &vec![0; 600_000], None);
+    }
+    set.recreate();
+    let late = set.append(1, None);
+    set.settle();
+    assert_eq!(set.answer(late), None, "it waits behind the delete");
+    set.node(1).is_disk_stalled = false;
+    set.run_for(500_000);
+    judge(
+        set.code(late).is_some() && set.status(1).committed_offset.0 == 21,
+        "it is appended",
+    );
+}
+
+#[test]
+fn a_waiting_read_gets_no_record_of_the_next_stream() {
+    let mut set = stream();
+    set.run_for(500_000);
+    let reads = [1, 2].map(|node| set.read_committed(node, 1, 60_000));
+    set.recreate();
+    set.settle();
+    set.stream = Some(key(3));
+    set.commit_record(1);
+    set.run_for(500_000);
+    judge(
+        reads.iter().all(|it| set.code(*it).is_some()),
+        "the old reader is not refused",
+    );
+}
+
+#[test]
+fn a_lagging_replica_does_not_deny_a_new_stream() {
+    let mut set = stream();
+    set.cut_off(3);
+    set.recreate();
+    set.settle();
+    let old = set.read_committed(1, 0, 0);
+    set.stream = Some(key(3));
+    let new = set.read_committed(3, 0, 0);
+    set.settle();
+    assert_eq!(
+        [set.code(old), set.code(new)],
+        [Code::NoSuchStream, Code::NotReady].map(Some)
+    );
+}
+
+#[test]
+fn an_order_trims_only_once_it_is_committed() {
+    for change in [label(1, Some(1)), TagChange::Free(1)] {
+        let mut set = stream();
+        for _ in 0..24 {
+            set.append_value(1, &vec![0; 600_000], None);
+            set.settle();
+        }
+        set.cut_off(1);
+        set.order(2, change);
+        set.run_for(200_000);
+        judge(set.status(1).log_start_offset.0 == 0, "records are gone");
+        set.held.clear();
+        set.run_until("the trim", |set| set.status(1).log_start_offset.0 > 0);
+    }
+}
+
+#[test]
+fn a_shard_changes_its_worker_after_a_release_or_a_lease() {
+    let mut set = stream();
+    assert!(set.grants(1, Some(Take), 1));
+    let blocks = set.status(1).log_end;
+    for _ in 0..2 {
+        assert!(set.grants(1, Some(Attend), 1));
+        set.run_for(9_000_000);
+        judge(!set.grants(1, Some(Take), 2), "the lease still runs");
+    }
+    assert_eq!(set.status(1).log_end, blocks, "idle workers write nothing");
+    let leader = set.depose_node_1();
+    set.run_for(9_000_000);
+    judge(
+        !set.grants(leader, Some(Take), 2),
+        "a new leader counts from its election",
+    );
+    set.run_for(1_100_000);
+    assert!(set.grants(leader, Some(Take), 2));
+    assert!(!set.grants(leader, None, 1) && set.grants(leader, None, 2));
+    assert!(set.grants(leader, Some(Release), 2) && set.grants(leader, Some(Take), 3));
+}
+
+#[test]
+fn a_backup_gets_many_small_blocks_in_one_answer() {
+    let mut set = stream();
+    let (first, max_bytes) = (set.status(1).log_end, 1 << 20);
+    (0..20).for_each(|_| set.commit_record(1));
+    set.stream = None;
+    set.ask(1, |request| {
+        Event::Blocks(BlocksWanted {
+            request,
+            first,
+            max_bytes,
+        })
+    });
+    set.settle();
+    assert_eq!(set.payload_bytes, 20 * 4096);
+}

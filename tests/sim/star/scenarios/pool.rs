@@ -1,0 +1,111 @@
+//! Stars whose shard 1 is a log of the pool.
+
+use super::{A, B, SECOND, apart, await_progress, found, quiet};
+use crate::checks::verdict::{Checked, Name, ensure};
+use crate::parts::rng::Rng;
+use crate::runs::runs;
+use crate::scenarios::Traced;
+use crate::star::operator::Operator;
+use millrace::wire::topology::Version;
+
+fn with_pool(sizes: &[usize], seed: u64, trace: Traced) -> Operator {
+    let mut rng = Rng::new(seed);
+    let mut options = quiet(&mut rng);
+    (options.has_pool, options.max_block_bytes) = (true, 16 << 10);
+    apart(sizes, 10_000, options, rng, trace)
+}
+
+/// Restarts the machines in any order, each with the pool.
+fn raise_pool(it: &mut Operator) -> Checked {
+    it.world.checker.added = Some((1, it.world.version()));
+    let mut machines = Vec::from_iter(it.world.machines());
+    while !machines.is_empty() {
+        let machine = machines.swap_remove(it.world.rng.index(machines.len()));
+        it.world.crash_machines(machine..machine + 1, false);
+        it.world.nodes[2 * machine + 1].is_absent = false;
+        it.world.start_machines(machine..machine + 1)?;
+        let pause_us = it.world.rng.below(SECOND);
+        it.pass(pause_us)?;
+    }
+    Ok(())
+}
+
+/// `star.join` still names A as the founder, whatever has happened since.
+#[test]
+fn a_new_log_is_founded_in_the_primary_of_today() {
+    let script = |seed, trace| {
+        let sizes = [[3, 3], [1, 1], [2, 3], [3, 1]][seed as usize / 4 % 4];
+        let mut it = with_pool(&sizes, seed, trace);
+        it.world
+            .nodes
+            .iter_mut()
+            .for_each(|log| log.is_absent = log.shard == 1);
+        it.world.checker.added = Some((1, Version(u64::MAX)));
+        let mut it = found(it)?;
+        match seed % 4 {
+            0 => it.switch(B)?,
+            1 => it.switch(B).and_then(|()| it.switch(A))?,
+            2 => {
+                it.force(B)?;
+                it.world.net.heal(it.world.now_us);
+                it.repairs = true;
+                it.wait("the old primary", |it| it.is_ready(A) && it.is_complete(A))?;
+                it.repairs = false;
+            }
+            _ => {}
+        }
+        raise_pool(&mut it)?;
+        it.await_acks(it.world.primary())?;
+        it.switch(1 - it.world.primary())?;
+        it.finish()
+    };
+    runs(script, "new_log", 32);
+}
+
+/// Waits until deletes have trimmed all that this log holds.
+fn leave_behind(it: &mut Operator, log: usize) -> Checked {
+    let end = it.world.nodes[log].image.end();
+    it.wait("deletes", |it| {
+        it.leader(1).is_some_and(|it| it.log_start.0 > end + 10)
+    })
+}
+
+#[test]
+fn a_mirror_passes_the_deletes_of_its_outage() {
+    let script = |seed, trace| {
+        let mut it = found(with_pool(&[1, 1], seed, trace))?;
+        it.world.crash_machines(1..2, true);
+        leave_behind(&mut it, 3)?;
+        it.world.start_machines(1..2)?;
+        await_progress(&mut it, &[3])?;
+        it.finish()
+    };
+    runs(script, "mirror_passes_deletes", 4);
+}
+
+#[test]
+fn no_delete_in_the_new_primary_drops_the_tail_of_the_old_one() {
+    let script = |seed, trace| {
+        let mut it = found(with_pool(&[1, 1], seed, trace))?;
+        it.world.isolate_site(A, true);
+        // After a long time alone, its own deletes have trimmed the block where the logs part.
+        it.pass(seed % 2 * SECOND)?;
+        it.wait("a tail of records", |it| {
+            let image = &it.world.nodes[1].image;
+            image
+                .chained(image.end() - 1)
+                .is_some_and(|last| last.end_offset > last.base_offset)
+        })?;
+        it.world.crash_machines(0..1, false);
+        it.force(B)?;
+        leave_behind(&mut it, 1)?;
+        let last = it.world.last_block(1);
+        it.world.net.heal(it.world.now_us);
+        it.world.start_machines(0..1)?;
+        it.pass(3 * SECOND)?;
+        let is_kept = last.is_some_and(|last| it.world.nodes[1].image.chained(last.1).is_some());
+        ensure(is_kept, Name::AckedLost, || "the tail is gone".to_owned())?;
+        it.finish()
+    };
+    runs(script, "tail_in_pool", 16);
+}

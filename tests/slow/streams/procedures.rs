@@ -1,0 +1,212 @@
+//! Streams in the manual's procedures: a larger pool, stars, resizing, replacing and backups.
+
+use super::{POOL, loaded, timed};
+use crate::resize::rig::{Load, Rig};
+use crate::support::star::mirror;
+use crate::support::streams::{rest_of, values};
+use crate::support::{Cluster, copies, fails, finish, http, succeeds, text, wait_until};
+use millrace::{ReaderConfig, StreamInfo};
+use std::collections::BTreeSet;
+use std::process::Stdio;
+use std::time::Duration;
+
+/// Waits until every log of a secondary, also of its pool, is in this state.
+#[track_caller]
+fn wait_for_mirrors(cluster: &Cluster, state: &str) {
+    let is_so =
+        |log: &serde_json::Value| mirror(log)["state"] == state && log["star"]["can_vote"] == true;
+    wait_until(state, || {
+        cluster
+            .ids()
+            .map(|it| cluster.logs(it))
+            .all(|logs| !logs.is_empty() && logs.iter().all(is_so))
+    });
+}
+
+fn star_of(nodes: [usize; 2], settings: &str) -> [Cluster; 2] {
+    let primary = Cluster::of_star(1, nodes[0], 3).with(settings).founded();
+    primary.wait_until_equal();
+    let secondary = primary.secondary(2, nodes[1]).with(settings).started();
+    wait_until("the star", || {
+        finish(primary.apply_command(&[&secondary]))
+            .status
+            .success()
+    });
+    wait_for_mirrors(&secondary, "replicating");
+    [primary, secondary]
+}
+
+fn raise(cluster: &mut Cluster, node: usize) {
+    cluster.stop(node);
+    cluster.set_node(node, POOL);
+    cluster.start_node(node);
+    wait_until("the node is ready", || {
+        cluster.try_status(node).is_some() && http::get(cluster, node, "/readyz").0 == 200
+    });
+}
+
+/// Round `number` of a stream: it has all earlier records, and its cursor is where it was.
+#[track_caller]
+fn use_stream(cluster: &Cluster, stream: &StreamInfo, number: u64) {
+    let new = 100 * number..100 * (number + 1);
+    cluster.fill(stream, new.clone());
+    cluster.assert_reads(stream, &format!("new-{number}"), 0..new.end);
+    cluster.assert_reads(stream, "old", new);
+}
+
+#[test]
+fn released_data_gets_a_pool_under_load() {
+    let set = Cluster::new(3).shards(1);
+    set.ids()
+        .for_each(|it| copies::unpack(&format!("a330931/node-{it}"), &set.data(it)));
+    let mut rig = Rig::of(set.started());
+    let load = Load::start(&rig, 5_000);
+    (1..=3).for_each(|node| raise(&mut rig.cluster, node));
+    use_stream(&rig.cluster, &rig.cluster.create("orders", 32), 0);
+    load.finish(&rig);
+}
+
+#[test]
+fn a_switched_star_gets_a_pool_under_load_and_switches_its_streams() {
+    let [mut first, second] = star_of([3, 3], "");
+    first.switch_to(&second);
+    let mut rig = Rig::of(second);
+    let load = Load::start(&rig, 5_000);
+    (1..=3).for_each(|node| raise(&mut first, node));
+    fails(
+        rig.command("star switch 1 --yes"),
+        &["cluster.stream_shards"],
+    );
+    (1..=3).for_each(|node| raise(&mut rig.cluster, node));
+    let orders = rig.cluster.create("orders", 4);
+    use_stream(&rig.cluster, &orders, 0);
+    load.finish(&rig);
+    wait_for_mirrors(&first, "replicating");
+    wait_until("the switch", || {
+        finish(rig.command("star switch 1 --yes")).status.success()
+    });
+    use_stream(&first, &orders, 1);
+}
+
+#[test]
+fn streams_survive_replace_resize_backup_and_restore() {
+    let (mut rig, load) = loaded();
+    rig.cluster.fill(&rig.cluster.create("gone", 4), 0..100);
+    rig.cluster.back_up();
+    rig.cluster.streams().delete("gone").unwrap();
+    let orders = rig.cluster.create("orders", 3);
+    use_stream(&rig.cluster, &orders, 0);
+    rig.cluster.kill(3);
+    rig.cluster.erase(3);
+    rig.cluster.move_node(3);
+    rig.cluster.start_node(3);
+    succeeds(rig.cluster.command_on(3, "replace 3"));
+    use_stream(&rig.cluster, &orders, 1);
+    rig.add(1);
+    rig.resize(&[1, 3, 4], 3);
+    use_stream(&rig.cluster, &orders, 2);
+    load.finish(&rig);
+    rig.cluster.back_up();
+    assert!(rig.cluster.file("backup/deleted").is_dir());
+
+    let restore = format!("restore --from {}", rig.cluster.file("backup").display());
+    let node = Cluster::new(1).shards(3);
+    fails(node.command_on(1, &restore), &["at least 32"]);
+    let node = node.pool(40);
+    assert!(succeeds(node.command_on(1, &restore)).contains("stream repair"));
+    let node = node.started();
+    assert!(!succeeds(node.command("stream repair")).contains("gone"));
+    use_stream(&node, &orders, 3);
+}
+
+#[test]
+fn a_delete_frees_nodes_and_secondaries_that_return_later() {
+    let [primary, mut secondary] =
+        star_of([3, 1], &format!("{POOL}\nlog.segment_bytes = 16777216"));
+    let mut rig = Rig::of(primary);
+    let load = Load::start(&rig, 5_000);
+    let primary = &mut rig.cluster;
+    primary.create("large", 4);
+    primary.fill_mib("large", 512);
+    wait_until("all have it", || {
+        primary.pool_bytes(3).min(secondary.pool_bytes(1)) > 512 << 20
+    });
+    primary.kill(3);
+    secondary.kill(1);
+    primary.fill_mib("large", 4);
+    let is_free = |cluster: &Cluster, node| cluster.pool_bytes(node) < 4 << 20;
+    primary.streams().delete("large").unwrap();
+    timed("the running nodes are free", || {
+        is_free(primary, 1) && is_free(primary, 2)
+    });
+    primary.start_node(3);
+    timed("the returned node is free", || is_free(primary, 3));
+    secondary.start_node(1);
+    timed("the returned secondary is free", || is_free(&secondary, 1));
+    wait_for_mirrors(&secondary, "replicating");
+    load.finish(&rig);
+}
+
+fn all_values(cluster: &Cluster, stream: &str) -> BTreeSet<String> {
+    let records = rest_of(&mut cluster.reader(ReaderConfig::all().stream(stream)));
+    records.iter().map(|it| text(&it.value)).collect()
+}
+
+#[test]
+fn twenty_forced_promotions_keep_every_mirrored_record() {
+    let [mut primary, mut secondary] = star_of([1, 1], POOL);
+    primary.join = secondary.addresses();
+    let kept = primary.create("kept", 3);
+    for round in 0..20 {
+        primary.fill(&primary.create("doomed", 4), 0..10);
+        primary.fill(&kept, 100 * round..100 * (round + 1));
+        let wanted = values(&kept, 0..100 * (round + 1));
+        wait_until("the mirrors", || {
+            succeeds(secondary.command("stream list")).contains("kept")
+                && all_values(&secondary, "kept") == wanted
+        });
+        let orders = [
+            "delete doomed --yes",
+            "create a --shards 4",
+            "create b --shards 4",
+        ]
+        .map(|words| {
+            let mut command = primary.command(&format!("stream {words} --timeout-ms 2000"));
+            command
+                .stdout(Stdio::null())
+                .stderr(Stdio::null())
+                .spawn()
+                .unwrap()
+        });
+        std::thread::sleep(Duration::from_millis(5 + 2 * round));
+        primary.kill(1);
+        wait_for_mirrors(&secondary, "no_source");
+        secondary.promote();
+        orders.into_iter().for_each(|mut it| drop(it.wait()));
+        std::mem::swap(&mut primary, &mut secondary);
+        assert_eq!(all_values(&primary, "kept"), wanted);
+        let streams = primary.streams();
+        for other in streams.list().unwrap()[1..]
+            .iter()
+            .filter(|it| it.id != kept.id)
+        {
+            streams.delete(&other.name).unwrap();
+        }
+        primary.wait_until_tags_agree();
+        // As in the manual, the old primary first learns of the promotion.
+        secondary.start_node(1);
+        wait_until("it is no primary", || {
+            secondary
+                .logs(1)
+                .iter()
+                .filter(|it| it["role"] == "mirror")
+                .count()
+                == 36
+        });
+        secondary.stop(1);
+        let _ = std::fs::remove_file(secondary.file("dump"));
+        succeeds(secondary.rejoin_command(&primary));
+        secondary.start_node(1);
+        wait_for_mirrors(&secondary, "replicating");
+    }
+}

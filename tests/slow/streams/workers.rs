@@ -1,0 +1,74 @@
+//! Workers that come, go and die.
+
+use super::{loaded, timed};
+use crate::support::streams::values;
+use crate::support::{die_with_us, text, wait_until};
+use loadgen::local::process::Process;
+use millrace::ReaderConfig;
+use millrace::blocking::Reader;
+use std::time::Duration;
+
+/// Lets each worker handle and commit one batch.
+fn work(workers: &mut [Reader], found: &mut Vec<String>) {
+    for worker in workers {
+        if let Some(batch) = worker.next_batch_within(Duration::from_millis(5)).unwrap() {
+            found.extend(batch.records().map(|(_, it)| text(it.value)));
+        }
+        worker.commit().unwrap();
+    }
+}
+
+#[test]
+fn workers_share_a_million_records_and_outlive_a_dead_one() {
+    let (rig, load) = loaded();
+    let (set, orders) = (&rig.cluster, rig.cluster.create("orders", 8));
+    (0..100).for_each(|it| set.fill(&orders, it * 10_000..(it + 1) * 10_000));
+    let join = || {
+        set.reader(
+            ReaderConfig::all()
+                .stream("orders")
+                .group("billing")
+                .follow(),
+        )
+    };
+    let (mut workers, mut found) = (Vec::new(), Vec::new());
+    for count in [1, 4, 2] {
+        workers.resize_with(count, join);
+        timed(&format!("{count} workers are balanced"), || {
+            work(&mut workers, &mut found);
+            workers.iter().all(|it| it.shards().len() == 8 / count)
+        });
+    }
+    wait_until("all is read", || {
+        (0..20).for_each(|_| work(&mut workers, &mut found));
+        found.len() >= 1_000_000
+    });
+    found.sort();
+    assert!(found.iter().eq(&values(&orders, 0..1_000_000)));
+
+    let ends = || {
+        let logs = set.ids().flat_map(|it| set.logs(it));
+        let led = logs.filter(|it| it["stream"].is_object() && it["role"] == "leader");
+        Vec::from_iter(led.map(|it| (it["epoch"].clone(), it["log_end"].clone())))
+    };
+    // An election writes a block too.
+    wait_until("idle workers write nothing", || {
+        let before = ends();
+        (0..300).for_each(|_| work(&mut workers, &mut found));
+        ends() == before
+    });
+
+    workers.truncate(1);
+    let mut command = set.command("read --stream orders --group billing --follow");
+    die_with_us(&mut command);
+    let other = Process::start(&mut command).unwrap();
+    std::thread::sleep(Duration::from_secs(4));
+    wait_until("it has joined", || workers[0].shards().len() == 4);
+    other.signal(libc::SIGKILL);
+    set.fill(&orders, 0..1_000);
+    timed("a killed worker's shards resume", || {
+        work(&mut workers, &mut found);
+        found.len() == 1_001_000
+    });
+    load.finish(&rig);
+}
