@@ -115,6 +115,14 @@ impl Arguments {
         self.stream.as_deref().unwrap_or(DEFAULT)
     }
 
+    fn warn_if_diverged(&self, cluster: &MetadataOk) {
+        let (nodes, shard) = (
+            &self.nodes.addresses,
+            (!self.reads_all()).then(|| self.shard()),
+        );
+        super::star::diverged::warn_if_diverged(nodes, cluster, self.stream(), shard, self.follow);
+    }
+
     /// The stream and its shards, without other settings.
     fn place(&self) -> ReaderConfig {
         let shards = if self.reads_all() {
@@ -206,14 +214,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let cluster = reader.cluster();
     refuse_bad_range(arguments, cluster.leaders.len())?;
     refuse_unknown_origin(arguments, &cluster.origins)?;
-    if arguments.stream() == DEFAULT {
-        super::star::diverged::warn_if_diverged(
-            nodes,
-            &cluster,
-            arguments.shard(),
-            arguments.follow,
-        );
-    }
+    arguments.warn_if_diverged(&cluster);
     let (first, mut committed) = begin(arguments, &cluster, &mut reader)?;
     let first = match &arguments.cursor {
         Some(name) => {

@@ -204,6 +204,7 @@ fn set(Change { name, place, yes }: &Change, limits: &Limits) -> Result<(), Fail
         ))?);
     }
     let mut stream = streams.get(name)?;
+    limits.retention().check_for(&stream).map_err(unfinished)?;
     let before = keeps(&stream);
     stream.has_own_retention = true;
     stream.retention_bytes = limits

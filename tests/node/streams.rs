@@ -185,7 +185,10 @@ fn each_stream_has_its_own_retention_and_default_can_be_set() {
     node.streams()
         .create("short", 1, Retention::new().bytes(1))
         .unwrap();
-    succeeds(node.command("stream set default --retention-bytes none --yes"));
+    let set = |more| node.command(&format!("stream set default --retention-bytes none {more}"));
+    refuses(set(""), &["name both"]);
+    refuses(set("--yes"), &["name both"]);
+    succeeds(set("--retention-age none --yes"));
     node.kill(1);
     node.start_node(1);
     ["default", "whole", "short"]

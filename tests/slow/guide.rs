@@ -1,7 +1,7 @@
 //! Types the manual's commands for several machines, as an ordinary user.
 //!
 //! Each machine is a folder and a network namespace. The test only copies `join.token`, and makes
-//! the segments and the pool small.
+//! the segments small.
 
 use crate::support::{die_with_us, finish, succeeds, tail, wait_until};
 use loadgen::local::process::Process;
@@ -92,10 +92,6 @@ impl Room {
         if line.contains("join.token") {
             succeeds(self.shell(machine, "cp ../a/join.token ."));
         }
-        if line.contains(" init ") && !line.contains("--join") {
-            // Each log has its own connections, and a build for tests is slow at TLS handshakes.
-            return succeeds(self.shell(machine, &format!("{line} --set cluster.stream_shards=2")));
-        }
         let Some(line) = line.strip_suffix(" &") else {
             return succeeds(self.shell(machine, line));
         };
@@ -150,6 +146,11 @@ fn three_machines_take_nine_commands_and_each_change_three() {
     let mut room = Room::new();
     let said = room.follow("start/guide.md", "## Three machines");
     assert_eq!((said.len(), &said[8][..]), (9, "1\n2\n3\n"));
+    assert!(
+        said[6].contains("holds 12 copies and leads 4 shards"),
+        "{}",
+        said[6]
+    );
     let loads = Vec::from_iter((1..12).map(|shard| room.load(shard)));
 
     assert_eq!(room.follow("operating/resize.md", "## Grow").len(), 3);

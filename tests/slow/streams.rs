@@ -126,23 +126,28 @@ fn table_and_tags_agree_after_200_killed_commands() {
 }
 
 #[test]
-fn a_delete_ends_the_full_disk_of_a_single_node() {
-    delete_on_a_full_disk(1, 0);
+fn a_delete_ends_full_disks() {
+    for nodes in [1, 3] {
+        end_full_disks(nodes, "stream delete large --yes", 1 << 20);
+    }
 }
 
-/// The delete may stand behind records for which the followers have no room.
 #[test]
-fn a_delete_ends_the_full_disks_of_a_set_once_some_space_is_free() {
-    delete_on_a_full_disk(3, 64 << 20);
+fn a_lower_limit_ends_full_disks() {
+    for nodes in [1, 3] {
+        end_full_disks(
+            nodes,
+            "stream set large --retention-bytes 1 --yes",
+            20 << 20,
+        );
+    }
 }
 
-fn delete_on_a_full_disk(nodes: usize, freed_bytes: usize) {
+fn end_full_disks(nodes: usize, command: &str, kept_bytes: u64) {
     let (mount, set) = (
         Mount::ext4(384 << 20),
         Cluster::new(nodes).shards(1).pool(2),
     );
-    let ballast = mount.directory.join("ballast");
-    std::fs::write(&ballast, vec![1; freed_bytes]).unwrap();
     for node in set.ids() {
         let data = mount.directory.join(node.to_string());
         std::fs::create_dir(&data).unwrap();
@@ -162,10 +167,9 @@ fn delete_on_a_full_disk(nodes: usize, freed_bytes: usize) {
             .is_err()
     };
     assert!((0..1000).any(is_refused));
-    std::fs::remove_file(ballast).unwrap();
-    set.streams().delete("large").unwrap();
+    succeeds(set.command(command));
     wait_until("the space is back", || {
-        set.ids().all(|it| set.pool_bytes(it) < 1 << 20)
+        set.ids().all(|it| set.pool_bytes(it) < kept_bytes)
     });
     set.streams().create("small", 1, Retention::new()).unwrap();
     set.fill_mib("small", 16);

@@ -70,6 +70,9 @@ impl Problem {
         if let Some(log_end) = error.log_end() {
             exception.setattr("log_end", log_end)?;
         }
+        if let Some(shard) = error.shard() {
+            exception.setattr("shard", shard.0)?;
+        }
         match error.failure() {
             Some(Failure::OutOfRange { start, end, .. }) => {
                 exception.setattr("start", start)?;

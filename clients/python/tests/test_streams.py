@@ -28,8 +28,9 @@ def test_a_stream_is_created_changed_and_deleted(api: Any, nodes: str) -> None:
         assert (changed.retention_bytes, changed.retention_age) == (1 << 30, None)
         with api.Reader(nodes, stream="short") as reader:
             streams.delete("short")
-            with pytest.raises(millrace.NotFound):
+            with pytest.raises(millrace.NotFound) as raised:
                 reader.read()
+            assert raised.value.shard in (0, 1)
 
 
 def test_keys_go_to_their_shards_and_a_commit_covers_what_was_returned(

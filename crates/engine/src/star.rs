@@ -174,6 +174,23 @@ impl Star {
         self.kind != LogKind::Default && self.standing.known().is_none()
     }
 
+    /// Whether this log was added, and no node of the star has a block of it. No primary has led it
+    /// then, so no block will close it for a switch. A silent node may have blocks.
+    fn is_blank_everywhere(&self, log: &dyn LogView) -> bool {
+        let (here, newest) = (self.config.cluster, self.node.newest.as_ref());
+        let is_blank = |(cluster, node)| {
+            let mut seen = self.sources.seen().map(|it| it.report);
+            seen.any(|it| (it.cluster, it.node, it.committed_end.0) == (cluster, node, 0))
+        };
+        let own = self.nodes.iter().filter(|it| **it != self.set.node);
+        let other =
+            others(newest, here).flat_map(|it| it.nodes.iter().map(|node| (it.id, node.id)));
+        self.is_added()
+            && newest.is_some()
+            && log.log_end() == BlockNo(0)
+            && own.map(|it| (here, *it)).chain(other).all(is_blank)
+    }
+
     fn borrow_role(&mut self, log: &dyn LogView) {
         let until_told = self.config.has_topology.then_some(Seat::Mirror);
         if self.is_added()
@@ -1000,6 +1017,7 @@ impl Star {
             seat: self.standing.seat(),
             topology: known.cloned(),
             held: held.unwrap_or_default(),
+            is_blank_everywhere: self.is_blank_everywhere(log),
             holder: self.holder(replica),
             can_vote: replica.promise().history == ReplicaHistory::Whole,
             refuses,

@@ -413,6 +413,13 @@ pub const TLS_TICKET_BYTES: usize = 0xffff;
 /// Timeout for a new connection's first frame, or between nodes for the whole handshake.
 pub const HANDSHAKE_MS: u64 = 5_000;
 
+/// Logs of a core that may at first dial one node together, under TLS.
+pub const FIRST_DIALS: usize = 8;
+
+/// A dial within this time lets one more log dial. It covers four round trips of 300 ms. Later
+/// dials may take twice as long, which is still well below `HANDSHAKE_MS`.
+pub const QUICK_DIAL_MS: u64 = 1_500;
+
 /// Timeout for the first look-up of a host name. The system resolver retries after 5 s, so a slow
 /// name server still has time to answer.
 pub const LOOK_UP_MS: u64 = 5_000;

@@ -26,6 +26,7 @@ pub(super) fn run(arguments: &Arguments, config: ReaderConfig) -> Result<ExitCod
     };
     let mut reader = Reader::connect(&arguments.nodes.addresses, &config)?;
     refuse_unknown_origin(arguments, &reader.cluster().origins)?;
+    arguments.warn_if_diverged(&reader.cluster());
     if cursor(arguments).is_some() {
         catch_signals();
     }

@@ -337,7 +337,8 @@ fn finish(cluster: &Cluster, leader: &Member, log: &Log, preferred: NodeId) -> O
         return Some(format!("shard {shard}: node {} still has its copy", member.id).into());
     }
     let is_up = cluster.answering().any(|(it, _)| it.id == preferred.0);
-    (is_up && leader.id != preferred.0).then(|| {
+    // Each order takes a moment, and a free log can wait until it hands over by itself.
+    (is_up && leader.id != preferred.0 && !log.is_light()).then(|| {
         let refused = order(leader, &format!("/shards/{shard}/promote/{preferred}"), "");
         refused.unwrap_or_else(|| format!("shard {shard}: handing over to node {preferred}").into())
     })

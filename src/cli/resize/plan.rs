@@ -323,7 +323,7 @@ impl Plan {
             let is_alone =
                 resize.needs_join || cluster.members.len() == 1 && resize.version.is_none();
             if nodes > 1 && is_alone && self.wanted.node(member.id).is_some() {
-                let (node, shards) = (member.id, self.shards.len());
+                let (node, shards) = (member.id, status.settings.map_or(0, |it| it.shards.into()));
                 all.push(Problem::NodeListedAlone { node, shards }.to_string());
             }
         }
@@ -344,7 +344,7 @@ impl Plan {
     pub(super) fn outcome(&self) -> String {
         let span = |counts: &dyn Fn(&Group, NodeId) -> bool, one: &str, many: &str| {
             let count = |node: &Node| {
-                let shards = self.shards.iter();
+                let shards = self.shards.iter().filter(|it| !it.is_light);
                 shards.filter(|it| counts(&it.to, NodeId(node.id))).count()
             };
             let counts = self.wanted.nodes.iter().map(count);

@@ -14,32 +14,46 @@ use std::time::Duration;
 /// Time between two checks while the reader follows the log.
 const EVERY: Duration = Duration::from_secs(5);
 
-/// Checks the node that sent `cluster`: once, or in the background if the reader `follows`.
-pub fn warn_if_diverged(seeds: &[String], cluster: &MetadataOk, shard: u16, follows: bool) {
+/// Checks the node that sent `cluster`: once, or in the background if the reader `follows`. Without
+/// a `shard`, it checks the whole stream.
+pub fn warn_if_diverged(
+    seeds: &[String],
+    cluster: &MetadataOk,
+    stream: &str,
+    shard: Option<u16>,
+    follows: bool,
+) {
     let node = cluster.nodes.iter().find(|it| it.node == cluster.node);
     let address = match (seeds, node) {
         ([_, _, ..], Some(node)) => node.address.clone(),
         _ => seeds[0].clone(),
     };
     if follows {
+        let stream = stream.to_owned();
         thread::spawn(move || {
-            while check(&address, shard) {
+            while check(&address, &stream, shard) {
                 thread::sleep(EVERY);
             }
         });
-    } else if cluster.epochs.get(usize::from(shard)) == Some(&Epoch(0)) {
+    } else if cluster.epochs.contains(&Epoch(0)) {
         // A log with an open epoch is no mirror, and needs no check.
-        check(&address, shard);
+        check(&address, stream, shard);
     }
 }
 
 /// Prints the warning if it is due. Returns whether it may become due later.
-fn check(address: &str, shard: u16) -> bool {
+fn check(address: &str, stream: &str, shard: Option<u16>) -> bool {
     let Ok(status) = status(address) else {
         return true;
     };
-    let log = status.shard(shard);
-    if log.is_some_and(|log| log.mirror_is(MirrorState::Diverged)) {
+    let diverged = status
+        .shards
+        .iter()
+        .filter(|it| it.mirror_is(MirrorState::Diverged));
+    let mut numbers = diverged
+        .filter(|it| !it.is_light() && it.stream_name() == stream)
+        .map(|log| log.stream.as_ref().map_or(log.shard, |it| it.shard));
+    if let Some(shard) = numbers.find(|it| shard.is_none_or(|wanted| wanted == *it)) {
         let _ = writeln!(
             io::stderr(),
             "millrace: warning: shard {shard} at {address} has diverged: it gets no new records, \
@@ -48,5 +62,8 @@ fn check(address: &str, shard: u16) -> bool {
         );
         return false;
     }
-    status.star.is_some() || log.is_none_or(|log| log.role == Role::Recovering)
+    status.star.is_some()
+        || status
+            .shard(0)
+            .is_none_or(|log| log.role == Role::Recovering)
 }

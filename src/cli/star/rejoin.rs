@@ -17,9 +17,10 @@ use millrace::datadir::identity;
 use millrace::offline::salvage::tails::{self, Chain, Tail, Tails};
 use millrace::types::{BlockNo, LogId};
 use millrace::wire::block::{self, BlockHeader};
-use millrace::wire::streams::{DEFAULT_ID, LogKind, Tag};
+use millrace::wire::streams::{DEFAULT_ID, Label, LogKind, Tag};
 use millrace::wire::topology::{Cluster, Topology};
 use millrace::wire::{batch, record};
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Instant;
@@ -56,18 +57,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut tails = Tails::open(&config).map_err(at(data))?;
     let known = tails.topology().map_err(at(data))?;
     let watch = find_primary(&arguments.primary, &config, &known)?;
-    for log in config.cluster.logs() {
-        let shard = log.shard.0;
-        let leader = watch.leader(shard).ok_or_else(|| watch.no_leader(shard))?;
-        let mut client = Client::connect_with(&leader.address, &credentials())?;
-        client.use_stored_logs()?;
-        let tail = tails.find(log, |end| chain(&mut client, log, end));
-        let tail = tail.map_err(at(&data.join(log.to_string())))?;
-        let is_bare = tail.as_ref().is_none_or(|it| it.records.is_empty());
-        if !is_bare || shard < config.cluster.shards {
-            say(format_args!("shard {shard}: {}", describe(tail)))?;
-        }
-    }
+    find_tails(&mut tails, &config, &watch)?;
     if !arguments.yes {
         return if tails.is_empty() {
             Ok(())
@@ -108,6 +98,59 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         "start the node, and it will follow cluster {}",
         watch.primary()
     ))?)
+}
+
+/// Compares each log with the primary's, and says what was not mirrored.
+fn find_tails(tails: &mut Tails, config: &Config, watch: &Watch) -> Result<(), Failure> {
+    let data = &config.node.data_dir;
+    let mut in_pool = BTreeMap::new();
+    for log in config.cluster.logs() {
+        let shard = log.shard.0;
+        let leader = watch.leader(shard).ok_or_else(|| watch.no_leader(shard))?;
+        let mut client = Client::connect_with(&leader.address, &credentials())?;
+        client.use_stored_logs()?;
+        let tail = tails.find(log, |end| chain(&mut client, log, end));
+        let tail = tail.map_err(at(&data.join(log.to_string())))?;
+        let with_records = tail.clone().filter(|it| !it.records.is_empty());
+        match (config.cluster.kind_of(log), with_records) {
+            (LogKind::Default, _) => say(format_args!("shard {shard}: {}", describe(tail)))?,
+            (LogKind::Catalog, Some(_)) => say(format_args!(
+                "a change of the list of streams was not mirrored"
+            ))?,
+            (LogKind::Pool, Some(tail)) => _ = in_pool.insert(log, tail),
+            (_, None) => {}
+        }
+    }
+    for (label, tail) in by_stream(tails, &in_pool).map_err(at(data))? {
+        let (shard, name) = (label.shard, label.name);
+        say(format_args!(
+            "shard {shard} of {name}: {}",
+            describe(Some(tail))
+        ))?;
+    }
+    Ok(())
+}
+
+/// Splits the tails of these logs by stream, and counts offsets as each stream does.
+fn by_stream(tails: &Tails, logs: &BTreeMap<LogId, Tail>) -> io::Result<Vec<(Label, Tail)>> {
+    let mut parts = BTreeMap::new();
+    if !logs.is_empty() {
+        tails.read(|header, _, tag| {
+            if let Some((label, tail)) = tag.label.zip(logs.get(&header.log))
+                && header.record_count > 0
+            {
+                let key = (label.name, label.id, label.shard);
+                let (_, part) = parts.entry(key).or_insert_with(|| {
+                    let mut part = tail.clone();
+                    part.records.start = tag.start.shown_offset(header.base_offset).0;
+                    (label, part)
+                });
+                part.records.end = tag.start.shown_offset(header.end_offset).0;
+            }
+            Ok(())
+        })?;
+    }
+    Ok(parts.into_values().collect())
 }
 
 fn describe(tail: Option<Tail>) -> String {

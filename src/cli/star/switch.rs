@@ -52,7 +52,10 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
             "shard {shard} is moving to other nodes; fix: finish `millrace resize` first"
         )));
     }
-    check_target(&mut watch, to)?;
+    let is_ready = check_target(&mut watch, to);
+    // By now more nodes have answered. Another pool also explains why a node is not ready.
+    watch.check_pools(&[current.primary, to])?;
+    is_ready?;
     if let Some(why) = order::risk_to_cursors(&watch, to) {
         return Err(Failure::Failed(format!(
             "cluster {to} cannot take over: {why}"

@@ -51,6 +51,12 @@ rules! {
     FORCED_PROMOTION = "operating/star.md":
         "the records not yet mirrored, even if acknowledged at `quorum`; they stay on the old \
          primary's disks";
+    /// Those that the old primary has itself deleted are on no disk, not even as a trimmed log.
+    POOL_SKIPS_GAP = "operating/star.md": "a mirror skips the gap by itself";
+    /// Such a log has lost its tag and its cursors, but no record that the primary still had.
+    PROMOTED_IN_GAP = "operating/star.md":
+        "If it is promoted before the first block after the gap arrives, that shard counts as \
+         missing";
     /// Acks before a restore. The backup's own blocks must be there.
     RESTORE = "operating/backup.md":
         "Records appended after the last backup are lost, and new records reuse their offsets.";
@@ -60,6 +66,9 @@ rules! {
     /// Such a change may also allow a trim.
     HELD_MARK = "clients/cursors.md":
         "On a full disk, a held commit of a marked cursor is enough to free segments.";
+    /// So may a delete or a limit that no block holds yet.
+    TRIM_AHEAD = "operating/operations.md":
+        "They drop the stream's old segments first, and then store the change.";
     /// A commit of a cursor in a mesh needs only the origin's disk.
     CURSOR_IN_MESH = "clients/cursors.md":
         "It is as durable as a record at the cluster's default level";
@@ -85,6 +94,9 @@ rules! {
     /// A reader without an epoch may be refused beyond the log's end, and starts again.
     READER_REWINDS = "operating/backup.md":
         "A consumer that stores only its offset must rewind by itself.";
+    /// A reader that stands exactly at the log's start is not told of a truncation before it.
+    LAST_BATCH_TRIMMED = "concepts/guarantees.md":
+        "This check is not possible once retention has trimmed that batch.";
     /// A node with such a disk is not checked. The others must refuse it.
     FOREIGN_DISK = "operating/replace.md":
         "The directory belongs to another cluster, though `cluster.id` is the same.";

@@ -75,6 +75,13 @@ pub struct BlockFacts {
     pub tag: Option<Tag>,
 }
 
+impl BlockFacts {
+    /// Whether it begins a segment, and has no tag.
+    pub fn lacks_tag(&self) -> bool {
+        self.tag.is_none() && matches!(self.cursors.first(), Some(Change::Table(_)))
+    }
+}
+
 /// The answer to a successful append.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Ack {

@@ -408,7 +408,10 @@ impl Disk {
                 fault = Some(kind);
             }
         }
-        if matches!(op, DiskOp::Provide { .. }) && self.options.full {
+        let is_at_limit = |most| self.segments().count() >= most;
+        if let DiskOp::Provide { is_sparse, .. } = op
+            && (self.options.full || !is_sparse && self.options.most_files.is_some_and(is_at_limit))
+        {
             fault = Some(DiskFault::NoSpace);
         }
         if matches!(op, DiskOp::Write { file, .. } if *file != CHECKPOINT_FILE) {

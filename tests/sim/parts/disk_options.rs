@@ -26,6 +26,8 @@ pub struct DiskOptions {
     pub no_space: Chance,
     /// Whether there is no space for another segment file.
     pub full: bool,
+    /// How many segment files fit, with `next.seg`. A sparse one always fits.
+    pub most_files: Option<usize>,
 }
 
 impl DiskOptions {
@@ -41,6 +43,7 @@ impl DiskOptions {
             read_error: Chance::NEVER,
             no_space: Chance::NEVER,
             full: false,
+            most_files: None,
         }
     }
 }

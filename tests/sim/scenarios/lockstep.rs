@@ -26,7 +26,7 @@ const TICK_US: u64 = 10_000;
 
 pub struct Node {
     log: ReplicatedLog,
-    disk: Disk,
+    pub disk: Disk,
     pub buffers: SimBuffers,
     now: Time,
     pulses: Pulses,

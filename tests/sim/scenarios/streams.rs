@@ -39,6 +39,32 @@ impl Lockstep {
         request
     }
 
+    /// Appends far more than fits into so many files on the `full` nodes.
+    fn overfill(&mut self, full: &[u32], files: usize, burst: usize) {
+        for node in full {
+            self.node(*node).disk.options_mut().most_files = Some(files);
+        }
+        for _ in 0..64 / burst {
+            (0..burst).for_each(|_| _ = self.append_value(1, &vec![0; 600_000], None));
+            self.settle();
+        }
+    }
+
+    /// Repeats an order as a client does, for at most 3 s. Returns its last refusal.
+    fn insist(&mut self, change: TagChange) -> Result<(), Option<Code>> {
+        let mut request = self.order(2, change);
+        let mut refusal = None;
+        for _ in 0..60 {
+            self.run_for(50_000);
+            match self.answer(request) {
+                Some(Body::TagOk(_)) => return Ok(()),
+                Some(_) => (refusal, request) = (self.code(request), self.order(2, change)),
+                None => {}
+            }
+        }
+        Err(refusal)
+    }
+
     fn recreate(&mut self) {
         self.order(2, TagChange::Free(1));
         self.order(3, label(3, None));
@@ -136,6 +162,48 @@ fn an_order_trims_only_once_it_is_committed() {
         judge(set.status(1).log_start_offset.0 == 0, "records are gone");
         set.held.clear();
         set.run_until("the trim", |set| set.status(1).log_start_offset.0 > 0);
+    }
+}
+
+#[test]
+fn a_delete_or_a_lower_limit_ends_full_disks() {
+    for full in [&[2, 3][..], &[1, 2, 3], &[1]] {
+        for change in [TagChange::Free(1), label(1, Some(1))] {
+            for burst in [1, 32] {
+                let mut set = stream();
+                set.overfill(full, 4, burst);
+                assert_eq!(set.insist(change), Ok(()), "{full:?} {change:?} {burst}");
+                set.run_until("space", |set| (1..=3).all(|it| !set.status(it).is_full));
+            }
+        }
+    }
+}
+
+#[test]
+fn an_order_reaches_followers_that_took_more_than_fits() {
+    for change in [TagChange::Free(1), label(1, Some(1))] {
+        let mut set = stream();
+        for count in 0..26 {
+            for node in [2, 3] {
+                set.node(node).disk.options_mut().most_files = Some(4);
+                // They accept two rolls before they find the disk full.
+                set.node(node).is_disk_stalled = (17..25).contains(&count);
+            }
+            set.append_value(1, &vec![0; 600_000], None);
+            set.settle();
+        }
+        assert!(set.status(1).high_watermark < set.status(1).log_end);
+        assert_eq!(set.insist(change), Ok(()), "{change:?}");
+    }
+}
+
+#[test]
+fn an_order_that_frees_nothing_is_told_of_the_full_disks() {
+    for change in [TagChange::Probe, TagChange::Free(9), label(1, None)] {
+        let mut set = stream();
+        set.overfill(&[2, 3], 3, 8);
+        assert_eq!(set.insist(change), Err(Some(Code::NoSpace)));
+        assert_eq!(set.status(1).log_start_offset.0, 0);
     }
 }
 

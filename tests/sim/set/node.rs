@@ -383,7 +383,13 @@ impl Node {
         let sound_end = if sound.start() > start {
             start
         } else {
-            sound.end()
+            // A misdirected write may have left a copy of a block in another place.
+            let is_stray = |it: &u64| {
+                self.image
+                    .place_of(*it)
+                    .is_some_and(|own| sound.place_of(*it) != Some(own))
+            };
+            (start..sound.end()).find(is_stray).unwrap_or(sound.end())
         };
         self.harm.started(now_us, sound_end);
     }

@@ -303,9 +303,12 @@ impl Options {
     /// Whether a leader may lack room for a cursor's change, and hold it
     /// (`docs/clients/cursors.md`).
     pub fn may_hold_commits(&self) -> bool {
-        let lacks_space = [Fault::FullDisk, Fault::NoSpace, Fault::ShortWrite];
-        self.bookkeeping_allowance.is_some()
-            || lacks_space.iter().any(|it| self.faults.contains(it))
+        self.bookkeeping_allowance.is_some() || self.may_lack_space()
+    }
+
+    pub fn may_lack_space(&self) -> bool {
+        let faults = [Fault::FullDisk, Fault::NoSpace, Fault::ShortWrite];
+        faults.iter().any(|it| self.faults.contains(it))
     }
 
     /// Half of the runs with cursors have no retention, so that every trim by a mark is judged.

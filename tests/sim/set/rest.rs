@@ -9,6 +9,7 @@ use super::client::Client;
 use super::producer::ProducerSide;
 use super::world::World;
 use crate::checks::checker::{books_agree, credit_at_rest, done_in_time, memory_held};
+use crate::checks::excuses;
 use crate::checks::log_checks::NodeLog;
 use crate::checks::verdict::{Checked, Verdict};
 use crate::parts::rng::Chance;
@@ -233,6 +234,20 @@ impl World {
             self.checker.go_on_with(self.version().branch());
         }
         if let Some(last) = self.last_block(node) {
+            self.checker.found(last);
+        }
+    }
+
+    /// A delete may have left a log without records. Then it has nothing to keep for the operator,
+    /// and may skip a gap. `check_cursors` judges whether the trim was allowed.
+    pub fn note_emptied_log(&mut self, node: usize) {
+        let at = &self.nodes[node];
+        let ends = [at.image.start(), at.image.end().saturating_sub(1)];
+        if let [Some(first), Some(last)] = ends.map(|it| at.image.chained(it))
+            && first.base_offset == last.end_offset
+            && excuses::POOL_SKIPS_GAP.covers(self.is_star() && self.options.is_in_pool(at.shard))
+            && let Some(last) = self.last_block(node)
+        {
             self.checker.found(last);
         }
     }

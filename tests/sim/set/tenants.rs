@@ -39,6 +39,8 @@ pub struct Tenants {
     /// By stream, leader and epoch: the holder that was last confirmed, and the leader's time then.
     leases: BTreeMap<(u64, usize, Epoch), (u64, Time)>,
     open: BTreeMap<ConnectionId, (u64, Asked)>,
+    /// Shard and start of each log that held no block during a forced promotion.
+    pub promoted_empty: BTreeSet<(usize, u64)>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -115,6 +117,7 @@ impl Tenants {
             holders: [1 << 32, 2 << 32, 3 << 32],
             leases: BTreeMap::new(),
             open: BTreeMap::new(),
+            promoted_empty: BTreeSet::new(),
         }
     }
 
@@ -145,15 +148,35 @@ impl Tenants {
 
 /// The log's offsets that belong to a stream in the committed blocks. No end while it lives.
 fn extent(checker: &Checker, id: u64) -> Range<u64> {
-    let blocks = (0..).map_while(|it| checker.committed_block(it));
-    let mut tags = blocks.filter_map(|it| Some((it.tag?.id(), it.base_offset)));
-    let start = tags.find(|it| it.0 == id);
-    start.map_or(0..0, |start| {
-        start.1..tags.find(|it| it.0 != id).map_or(u64::MAX, |it| it.1)
-    })
+    let (mut found, mut may_begin) = (0..0, true);
+    for block in (0..).map_while(|it| checker.committed_block(it)) {
+        let is_own = block.tag.is_some_and(|it| it.id() == id);
+        if is_own && may_begin {
+            (found, may_begin) = (block.base_offset..u64::MAX, false);
+        } else if !is_own && (block.tag.is_some() || block.lacks_tag()) {
+            found.end = found.end.min(block.base_offset);
+        }
+        // `check_cursors` judges whether a log may have lost its tag.
+        may_begin |= block.lacks_tag();
+    }
+    found
 }
 
 impl World {
+    /// Whether a delete or a limit was sent for the stream whose records reach this offset.
+    pub fn is_ordered_away(&self, shard: usize, end: u64) -> bool {
+        let mut ids = self.tenants.orders.iter().filter_map(|it| match it.change {
+            TagChange::Probe => None,
+            TagChange::Free(id) => Some(id),
+            TagChange::Label(label) => label.retention.bytes.map(|_| label.id),
+        });
+        ids.any(|id| {
+            self.checker
+                .branches(shard)
+                .any(|(_, it)| end <= extent(it, id).end)
+        })
+    }
+
     /// Sends one request, mostly to the leader.
     pub fn tenant_step(&mut self) -> Checked {
         let shard = self.options.shards - 1;

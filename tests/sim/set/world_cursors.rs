@@ -35,10 +35,13 @@ pub struct Model {
 
 impl Model {
     /// A change of the stream ends its cursors and records. A stream's limit may trim anything.
-    fn take_tag(&mut self, block: &BlockFacts) -> Checked {
-        let starts_segment = matches!(block.cursors.first(), Some(Change::Table(_)));
+    fn take_tag(&mut self, block: &BlockFacts, may_lose_tag: bool) -> Checked {
+        if block.lacks_tag() && may_lose_tag {
+            self.table.clear();
+            self.tag = None;
+        }
         ensure(
-            !starts_segment || self.tag.is_none() || block.tag.is_some(),
+            !block.lacks_tag() || self.tag.is_none(),
             Name::AckedLost,
             || {
                 format!(
@@ -61,8 +64,8 @@ impl Model {
         Ok(())
     }
 
-    fn take_in(&mut self, block: &BlockFacts) -> Checked {
-        self.take_tag(block)?;
+    fn take_in(&mut self, block: &BlockFacts, may_lose_tag: bool) -> Checked {
+        self.take_tag(block, may_lose_tag)?;
         let is_table = |change: &&Change| matches!(change, Change::Table(_));
         if let Some(Change::Table(table)) = block.cursors.iter().rfind(is_table) {
             ensure(
@@ -173,10 +176,18 @@ impl World {
             let model = self.cursors.entry((shard, 0)).or_default();
             model.released = model.released.max(held);
         }
+        let image = &self.nodes[node].image;
+        if image.start() == image.end()
+            && self.options.is_in_pool(shard)
+            && self.nodes[node].version().is_forced()
+        {
+            self.tenants.promoted_empty.insert((shard, image.start()));
+        }
         for (branch, checker) in self.checker.branches(shard) {
             let model = self.cursors.entry((shard, branch)).or_default();
             while let Some(block) = checker.committed_block(model.end) {
-                model.take_in(block)?;
+                let was_empty = self.tenants.promoted_empty.contains(&(shard, block.block));
+                model.take_in(block, excuses::PROMOTED_IN_GAP.covers(was_empty))?;
                 model.end += 1;
             }
             released = model.released.max(released);
@@ -187,8 +198,12 @@ impl World {
         let has_retention = self.options.retention != Retention::default() && !is_in_pool;
         let has_other_cause = excuses::RETENTION_PASSES_MARKS.covers(has_retention)
             || excuses::FROM_NOW.covers(self.sites.iter().any(|it| it.from_now));
+        let may_be_ahead = excuses::TRIM_AHEAD.covers(is_in_pool && self.options.may_lack_space());
         ensure(
-            !(self.options.cursors || is_in_pool) || has_other_cause || start <= released,
+            !(self.options.cursors || is_in_pool)
+                || has_other_cause
+                || start <= released
+                || may_be_ahead && self.is_ordered_away(shard, start),
             Name::TrimmedEarly,
             || format!("node {node} starts at {start}; committed cursors allow {released}"),
         )

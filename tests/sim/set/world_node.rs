@@ -476,6 +476,7 @@ impl World {
         *told = marks.high_watermark.max(*told);
         self.check_matched(node, &status)?;
         self.check_cursors(node, &status)?;
+        self.note_emptied_log(node);
         Ok(status)
     }
 

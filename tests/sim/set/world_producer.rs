@@ -76,7 +76,18 @@ impl World {
         if excuses::LEFT_THE_STAR.covers(!self.sites[self.nodes[node].site].is_attended) {
             return Ok(());
         }
+        let is_at_start = asked == self.observe(node)?.log_start_offset.0;
         let copy = &mut self.clients[client].copy;
+        let current = self.checker.current(self.nodes[node].shard);
+        let is_abandoned = copy
+            .batches()
+            .last()
+            .is_some_and(|it| !current.is_committed(it));
+        if excuses::LAST_BATCH_TRIMMED.covers(is_at_start && is_abandoned)
+            && copy.goes_on(asked, last_epoch)
+        {
+            copy.begin_at(asked);
+        }
         match body {
             Body::ReadOk(_) if copy.goes_on(asked, last_epoch) => copy.take_in(batches),
             Body::Error(error)

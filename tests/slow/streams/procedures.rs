@@ -4,10 +4,15 @@ use super::{POOL, loaded, timed};
 use crate::resize::rig::{Load, Rig};
 use crate::support::star::mirror;
 use crate::support::streams::{rest_of, values};
-use crate::support::{Cluster, copies, fails, finish, http, succeeds, text, wait_until};
+use crate::support::{
+    Cluster, copies, die_with_us, fails, finish, http, millrace, succeeds, text, wait_until,
+};
+use millrace::types::{BlockNo, Epoch};
+use millrace::wire::checkpoint;
 use millrace::{ReaderConfig, StreamInfo};
 use std::collections::BTreeSet;
-use std::process::Stdio;
+use std::io::Write;
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 /// Waits until every log of a secondary, also of its pool, is in this state.
@@ -147,6 +152,70 @@ fn a_delete_frees_nodes_and_secondaries_that_return_later() {
     load.finish(&rig);
 }
 
+#[test]
+fn a_diverged_stream_is_reported_by_its_own_name_and_offsets() {
+    let [mut old, mut new] = star_of([1, 1], "cluster.stream_shards = 1");
+    old.fill(&old.create("gone", 1), 0..100);
+    old.streams().delete("gone").unwrap();
+    let orders = old.create("orders", 1);
+    old.fill(&orders, 0..3);
+    wait_for_values(&new, &orders, 3);
+    new.kill(1);
+    old.fill(&orders, 3..5);
+    old.stop(1);
+    new.start_node(1);
+    new.promote();
+    old.start_node(1);
+    wait_until("a warning", || {
+        text(&finish(old.command("read --stream orders")).stderr).contains("shard 0 at")
+    });
+    old.stop(1);
+    let said = succeeds(old.rejoin_command(&new));
+    assert!(
+        said.contains("shard 0 of orders: records 3 up to 5 were"),
+        "{said}"
+    );
+    let dump = std::fs::read_to_string(old.file("dump")).unwrap();
+    assert_eq!(dump.matches(r#""stream":"orders""#).count(), 2, "{dump}");
+}
+
+#[test]
+fn a_log_that_a_promotion_caught_in_a_skip_can_rejoin() {
+    let [mut old, new] = star_of([1, 1], "cluster.stream_shards = 1");
+    old.stop(1);
+    new.promote();
+    // The skip has dropped all blocks, and leads past the end of the new primary's log.
+    let log = old.data(1).join("1-4");
+    let mut bytes = std::fs::read(log.join("checkpoint")).unwrap();
+    let mut saved = checkpoint::read(&bytes[..4096]).unwrap();
+    (saved.log_start.block, saved.log_start.prev_epoch) = (BlockNo(500), Epoch(1));
+    (saved.scan_from, saved.high_watermark) = (BlockNo(500), BlockNo(500));
+    bytes
+        .chunks_mut(4096)
+        .for_each(|it| checkpoint::write(it, &saved));
+    std::fs::remove_dir_all(&log).unwrap();
+    std::fs::create_dir(&log).unwrap();
+    std::fs::write(log.join("checkpoint"), bytes).unwrap();
+    old.start_node(1);
+    wait_until("the report", || {
+        old.logs(1)
+            .get(4)
+            .is_some_and(|it| mirror(it)["state"] == "diverged")
+    });
+    old.stop(1);
+    assert!(succeeds(old.rejoin_command(&new)).contains("1-4-rejoin"));
+    old.start_node(1);
+    wait_for_mirrors(&old, "replicating");
+}
+
+#[track_caller]
+fn wait_for_values(secondary: &Cluster, stream: &StreamInfo, count: u64) {
+    wait_until("the mirrors", || {
+        succeeds(secondary.command("stream list")).contains(&stream.name)
+            && all_values(secondary, &stream.name) == values(stream, 0..count)
+    });
+}
+
 fn all_values(cluster: &Cluster, stream: &str) -> BTreeSet<String> {
     let records = rest_of(&mut cluster.reader(ReaderConfig::all().stream(stream)));
     records.iter().map(|it| text(&it.value)).collect()
@@ -154,17 +223,49 @@ fn all_values(cluster: &Cluster, stream: &str) -> BTreeSet<String> {
 
 #[test]
 fn twenty_forced_promotions_keep_every_mirrored_record() {
-    let [mut primary, mut secondary] = star_of([1, 1], POOL);
+    promote_twenty_times(1);
+}
+
+#[test]
+#[ignore = "takes minutes"]
+fn so_do_twenty_forced_promotions_of_sets() {
+    promote_twenty_times(3);
+}
+
+/// Sends 5,000 records a second to `default` for at most a minute, whatever becomes of them.
+fn doomed_load(cluster: &Cluster) -> Child {
+    let mut command = std::env::var_os("RELEASED_MILLRACE").map_or_else(millrace, Command::new);
+    command.args(["append", "--node", &cluster.address(1)]);
+    die_with_us(&mut command);
+    let mut child = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null())
+        .spawn()
+        .unwrap();
+    let (mut input, lines) = (
+        child.stdin.take().unwrap(),
+        format!("{:099}\n", 0).repeat(100),
+    );
+    std::thread::spawn(move || {
+        (0..3_000).try_for_each(|_| {
+            std::thread::sleep(Duration::from_millis(20));
+            input.write_all(lines.as_bytes())
+        })
+    });
+    child
+}
+
+fn promote_twenty_times(nodes: usize) {
+    let [mut primary, mut secondary] = star_of([nodes; 2], POOL);
     primary.join = secondary.addresses();
     let kept = primary.create("kept", 3);
     for round in 0..20 {
+        let mut load = doomed_load(&primary);
         primary.fill(&primary.create("doomed", 4), 0..10);
         primary.fill(&kept, 100 * round..100 * (round + 1));
         let wanted = values(&kept, 0..100 * (round + 1));
-        wait_until("the mirrors", || {
-            succeeds(secondary.command("stream list")).contains("kept")
-                && all_values(&secondary, "kept") == wanted
-        });
+        wait_for_values(&secondary, &kept, 100 * (round + 1));
         let orders = [
             "delete doomed --yes",
             "create a --shards 4",
@@ -179,7 +280,8 @@ fn twenty_forced_promotions_keep_every_mirrored_record() {
                 .unwrap()
         });
         std::thread::sleep(Duration::from_millis(5 + 2 * round));
-        primary.kill(1);
+        primary.kill_all();
+        load.kill().and_then(|()| load.wait()).unwrap();
         wait_for_mirrors(&secondary, "no_source");
         secondary.promote();
         orders.into_iter().for_each(|mut it| drop(it.wait()));
@@ -194,19 +296,17 @@ fn twenty_forced_promotions_keep_every_mirrored_record() {
         }
         primary.wait_until_tags_agree();
         // As in the manual, the old primary first learns of the promotion.
-        secondary.start_node(1);
-        wait_until("it is no primary", || {
-            secondary
-                .logs(1)
-                .iter()
-                .filter(|it| it["role"] == "mirror")
-                .count()
-                == 36
-        });
-        secondary.stop(1);
-        let _ = std::fs::remove_file(secondary.file("dump"));
-        succeeds(secondary.rejoin_command(&primary));
-        secondary.start_node(1);
+        for node in 1..=nodes {
+            secondary.start_node(node);
+            wait_until("it is no primary", || {
+                let logs = secondary.logs(node);
+                logs.iter().filter(|it| it["role"] == "mirror").count() == 36
+            });
+            secondary.stop(node);
+            let rejoin = format!("star rejoin --yes --node {}", primary.address(1));
+            succeeds(secondary.command_on(node, &rejoin));
+        }
+        secondary.start_all();
         wait_for_mirrors(&secondary, "replicating");
     }
 }

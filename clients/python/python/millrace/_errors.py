@@ -2,7 +2,9 @@
 
 
 class Error(Exception):
-    """The base of `Failed` and `UnknownOutcome`."""
+    """The base of `Failed` and `UnknownOutcome`. A reader of all shards names the `shard`."""
+
+    shard: int | None = None
 
 
 class UnknownOutcome(Error):

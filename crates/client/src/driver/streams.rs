@@ -60,6 +60,17 @@ impl Retention {
         }
     }
 
+    /// Refuses to drop a limit of the nodes' files in silence.
+    #[doc(hidden)]
+    pub fn check_for(self, stream: &StreamInfo) -> Result<(), Error> {
+        if stream.has_own_retention || self.bytes.and(self.age_s).is_some() {
+            return Ok(());
+        }
+        let rule = "the first change of `default` replaces all retention of the nodes' files";
+        let fix = "name both the bytes and the age; either may be none";
+        Err(Error::Setting("retention", rule, fix))
+    }
+
     fn check(self) -> Result<(), Error> {
         if [self.bytes, self.age_s].contains(&Some(Some(0))) {
             let fix = "name a larger limit, or none";
@@ -238,7 +249,8 @@ impl Streams {
     }
 
     /// Changes what a stream keeps. **A lower limit deletes records at once.** For `default`, the
-    /// result overrules the nodes' configuration from now on.
+    /// result overrules the nodes' configuration from now on, so the first call must name both
+    /// limits.
     pub async fn set(&self, name: &str, retention: Retention) -> Result<StreamInfo, Error> {
         if retention == Retention::new() {
             return Err(Error::Setting(
@@ -248,6 +260,9 @@ impl Streams {
             ));
         }
         retention.check()?;
+        if name == DEFAULT && self.pool_size() > 0 {
+            retention.check_for(&self.get(name).await?)?;
+        }
         let change = move |old| retention.applied_to(old);
         named(
             name,

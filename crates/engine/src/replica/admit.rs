@@ -148,16 +148,23 @@ pub fn judge(
         Place::Next | Place::Truncate(_) => headers.and_then(|all| check_chain(run, all, log)),
         _ => return place,
     };
-    // In the pool, a block without records may be the delete that ends a full disk.
-    let needs_file =
-        |it: &BlockHeader| it.first_in_segment && (it.record_count > 0 || !log.is_in_pool());
-    let rolls = headers.is_ok_and(|all| all.iter().any(needs_file));
+    let is_full = headers.is_ok_and(|all| lacks_space(all, log));
     match chained {
         Err(Code::Diverged) => Place::Diverged(run.first.previous().unwrap_or_default()),
         Err(code) => Place::Refuse(code),
-        Ok(()) if place == Place::Next && rolls && log.is_full() => Place::Refuse(Code::NoSpace),
+        Ok(()) if place == Place::Next && is_full => Place::Refuse(Code::NoSpace),
         Ok(()) => place,
     }
+}
+
+/// Whether these blocks would have to wait for a file. The refusal tells the leader so.
+fn lacks_space(headers: &[BlockHeader], log: &dyn LogView) -> bool {
+    let mut rolls = headers.iter().filter(|it| it.first_in_segment).peekable();
+    if rolls.peek().is_none() {
+        return !headers.is_empty() && log.waits_for_space();
+    }
+    // In the pool, a block without records may be the delete that ends a full disk.
+    log.is_full() && rolls.any(|it| it.record_count > 0 || !log.is_in_pool())
 }
 
 /// Checks that the headers match the frame's body. `headers` is none for a corrupt payload.

@@ -80,6 +80,11 @@ pub trait LogView {
         false
     }
 
+    /// Whether the disk is full, and accepted blocks still lack their file.
+    fn waits_for_space(&self) -> bool {
+        false
+    }
+
     /// Epoch of the block before `next`; 0 if there is none or it is unknown.
     fn epoch_before(&self, next: BlockNo) -> Epoch {
         let epoch = next.previous().and_then(|block| self.epoch_of(block));

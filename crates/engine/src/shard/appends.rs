@@ -8,7 +8,9 @@
 use super::cursors::{self, Outcome};
 use super::groups::Groups;
 use super::held::{self, Release};
-use super::{Context, CursorOrder, Event, Request, Role, View, confirming, error_of, users};
+use super::{
+    Context, CursorOrder, Event, Request, Role, View, confirming, error_of, retention, users,
+};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::link::Refused;
@@ -36,6 +38,10 @@ pub(super) struct Appends {
     stopped: bool,
     /// Whether the log was last seen to wait for space.
     is_blocked: bool,
+    /// The same, because of the followers' disks.
+    are_peers_full: bool,
+    /// The last order that met full disks. It goes on trimming until its tag is committed.
+    urgent: Option<TagOrder>,
 }
 
 /// A checked request that is not in the log yet.
@@ -443,6 +449,15 @@ impl Appends {
         order: &TagOrder,
         buffers: &mut dyn Buffers,
     ) -> bool {
+        if held::is_short_of_space(cx) {
+            retention::trim_ahead_of(order, cx, now);
+            self.urgent = Some(*order);
+        }
+        if cx.replica.waits_for_space() {
+            // The client repeats the order, and each time it trims what was committed meanwhile.
+            cx.refuse(asked.request, Code::NoSpace, [0; 2]);
+            return true;
+        }
         let (before, epoch) = (
             cx.log.tag().copied().unwrap_or_default(),
             cx.replica.epoch(),
@@ -495,15 +510,33 @@ impl Appends {
             .accept(accepted, connection, block, asked.level, asked.deadline);
     }
 
-    /// Moves waiting requests into the log while there is room.
-    pub fn retry(&mut self, cx: &mut Context, now: Time, buffers: &mut dyn Buffers) {
+    /// Keeps requests that free space from waiting for it.
+    fn watch_space(&mut self, cx: &mut Context, now: Time) {
+        // The retries of these requests will not wait.
         let was_blocked = core::mem::replace(&mut self.is_blocked, held::is_blocked(cx));
         if self.is_blocked && !was_blocked {
-            // These would wait for the space that they are to free. Their retries will not.
             let is_cursor =
                 |it: &Accepted| !matches!(it.answer, Answer::Appended(_) | Answer::Tagged(_));
             self.pending.end_some(Code::Unknown, is_cursor);
         }
+        let were_full = core::mem::replace(&mut self.are_peers_full, cx.replica.waits_for_space());
+        if self.are_peers_full && !were_full {
+            let is_tag = |it: &Accepted| matches!(it.answer, Answer::Tagged(_));
+            self.pending.end_some(Code::Unknown, is_tag);
+        }
+        if let Some(order) = &self.urgent
+            && cx.role() == Role::Leader
+            && cx.log.tag().is_some_and(|it| {
+                it.stamp == order.stamp && it.block >= cx.replica.high_watermark()
+            })
+        {
+            retention::trim_ahead_of(order, cx, now);
+        }
+    }
+
+    /// Moves waiting requests into the log while there is room.
+    pub fn retry(&mut self, cx: &mut Context, now: Time, buffers: &mut dyn Buffers) {
+        self.watch_space(cx, now);
         while let Some(first) = self.waiting.pop_front() {
             if let Some(refusal) = self.refusal_of(cx, &first.what) {
                 first.refuse(cx, refusal);

@@ -4,7 +4,7 @@
 //! cursors. A follower trims to its leader's log start.
 //!
 //! The retention in a log's tag overrules the node's settings. While a tag is not committed, the
-//! log keeps everything.
+//! log keeps everything, unless disks are full ([`trim_ahead_of`]).
 //!
 //! A cursor counts once its entry is committed. While disks are too full for that, the leader's
 //! answer to the reader is enough (`held.rs`): a trim needs no space.
@@ -15,10 +15,41 @@ use crate::wal::Mark;
 use millrace_wire::limits::{TICK_AHEAD_S, bookkeeping_allowance};
 use millrace_wire::message::Message;
 use millrace_wire::node_facts::TrimLimits;
-use millrace_wire::streams::LogKind;
+use millrace_wire::streams::{Label, LogKind, TagChange, TagOrder};
 use millrace_wire::types::{BlockNo, Time};
 
 const SECOND_US: u64 = 1_000_000;
+
+fn retention_of(label: &Label, cx: &Context) -> Retention {
+    // With less than two segments, each roll would drop records that were just written.
+    let least = 2 * cx.config.wal.segment_bytes;
+    Retention {
+        trim_bytes: label.retention.bytes.map(|it| it.max(least)),
+        refuse_bytes: None,
+        age_us: label.retention.age_s.map(|it| it.saturating_mul(SECOND_US)),
+    }
+}
+
+/// Trims as this order will once it is committed, if the log accepts it. On full disks its tag may
+/// need the very space that it frees. The catalog has already decided the change.
+pub(super) fn trim_ahead_of(order: &TagOrder, cx: &mut Context, now: Time) {
+    let before = cx.log.tag().copied().unwrap_or_default();
+    let (end, epoch) = (cx.log.log_end(), cx.replica.epoch());
+    let after = before.after(order, end, cx.log.open_end_offset(), epoch);
+    let to = after.and_then(|tag| match &order.change {
+        TagChange::Probe => None,
+        TagChange::Free(_) => Some(tag.start.block),
+        TagChange::Label(label) => {
+            cx.log.set_retention(retention_of(label, cx));
+            let point = cx.log.retention_point(now, None, None);
+            cx.log.set_retention(cx.config.wal.retention);
+            point
+        }
+    });
+    if let Some(to) = to {
+        cx.log.trim(to);
+    }
+}
 
 #[derive(Debug, Default)]
 pub(super) struct Trimming {
@@ -58,13 +89,7 @@ impl Trimming {
         {
             return Default::default();
         }
-        // With less than two segments, each roll would drop records that were just written.
-        let least = 2 * cx.config.wal.segment_bytes;
-        let retention = Retention {
-            trim_bytes: label.retention.bytes.map(|it| it.max(least)),
-            refuse_bytes: None,
-            age_us: label.retention.age_s.map(|it| it.saturating_mul(SECOND_US)),
-        };
+        let retention = retention_of(label, cx);
         (retention, retention.trim_bytes.map(bookkeeping_allowance))
     }
 

@@ -69,6 +69,10 @@ impl LogView for View<'_> {
         self.0.kind() == LogKind::Pool
     }
 
+    fn waits_for_space(&self) -> bool {
+        self.0.waits_for_space()
+    }
+
     fn is_full(&self) -> bool {
         self.0.is_full()
     }

@@ -149,7 +149,9 @@ impl<'a> Choice<'a> {
 
     fn continues(&self, source: &Seen) -> bool {
         let start = source.report.log_start;
-        let skips = self.may_reset && start >= self.replica.high_watermark();
+        // A source that has just skipped a gap itself may have no block to continue with.
+        let has_block = source.report.committed_end > start;
+        let skips = self.may_reset && has_block && start >= self.replica.high_watermark();
         skips || self.mirror.can_continue_from(start, self.log)
     }
 

@@ -62,7 +62,7 @@ pub enum Seat {
 pub struct NodeView {
     /// The highest topology that any log knows.
     pub newest: Option<Topology>,
-    /// The highest topology version that is committed in every log of the node.
+    /// The highest topology version that is committed in every log of the node, new logs aside.
     pub held: Version,
     /// The nodes of this cluster, as the node's member list has them.
     pub neighbours: Vec<Neighbour>,
@@ -74,9 +74,10 @@ impl NodeView {
     /// Combines the statuses of all logs of a node. The shell adds `neighbours` and `first`.
     pub fn of<'a>(logs: impl Iterator<Item = &'a Status> + Clone) -> NodeView {
         let known = logs.clone().filter_map(|log| log.topology.as_ref());
+        let led = logs.filter(|log| !log.is_blank_everywhere);
         NodeView {
             newest: known.max_by_key(|topology| topology.version).cloned(),
-            held: logs.map(|log| log.held).min().unwrap_or_default(),
+            held: led.map(|log| log.held).min().unwrap_or_default(),
             neighbours: Vec::new(),
             first: None,
         }
@@ -134,6 +135,8 @@ pub struct Status {
     /// The highest topology version in this log's committed blocks. An idle log takes the word of
     /// those that hold them.
     pub held: Version,
+    /// The log is new in the whole star, so a switch does not wait for it.
+    pub is_blank_everywhere: bool,
     /// The node to which an idle log of a secondary sends its readers.
     pub holder: Option<NodeId>,
     /// Whether this node may vote as soon as its cluster is the primary.

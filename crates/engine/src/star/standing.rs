@@ -172,7 +172,11 @@ impl Standing {
     /// number. `log` must have held a different block there.
     pub fn trimmed_fork(&self, log: &dyn LogView) -> Option<BlockNo> {
         let known = self.known().filter(|it| it.is_written())?;
-        let differs = log.topology()?.version.branch() < known.version.branch();
+        let differs = match log.topology() {
+            Some(logged) => logged.version.branch() < known.version.branch(),
+            // A reset has left only the epoch before the log's start. Epochs never fall in a log.
+            None => log.is_empty() && log.epoch_before(log.log_start()) < known.epoch,
+        };
         (differs && known.block < log.log_start()).then_some(known.block)
     }
 

@@ -6,6 +6,8 @@
 //! host name has several addresses, they share one timeout. Read `reactor/names.rs` and `peer.rs`
 //! next.
 
+mod window;
+
 use super::connection::Connection;
 use super::driver::Core;
 use super::hello::{hello, no_log};
@@ -29,11 +31,12 @@ use millrace_wire::code::Code;
 use millrace_wire::limits;
 use millrace_wire::types::{LogId, NodeId};
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use window::Window;
 
 const FIRST_BACKOFF: Duration = Duration::from_millis(limits::FIRST_RETRY_MS);
 /// Grace period after this node's start. A peer that was never reached is not reported until then.
@@ -53,7 +56,7 @@ struct Dialed {
 }
 
 /// The other end of a connection for one log.
-#[derive(Debug)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Target {
     Member(NodeId),
     /// A node of the star, with its address unless it belongs to this cluster.
@@ -64,6 +67,7 @@ pub(super) enum Target {
 #[derive(Debug, Default)]
 pub(super) struct Dials {
     queue: RefCell<Vec<(usize, Target)>>,
+    windows: RefCell<BTreeMap<Target, Window<usize>>>,
     signal: Signal,
 }
 
@@ -72,6 +76,34 @@ impl Dials {
     pub(super) fn request(&self, log: usize, target: Target) {
         self.queue.borrow_mut().push((log, target));
         self.signal.notify();
+    }
+
+    /// Takes the dials that may begin now.
+    fn take_due(&self, mode: TlsMode) -> Vec<(usize, Target)> {
+        if mode == TlsMode::Off {
+            return self.queue.take();
+        }
+        let (mut windows, mut due) = (self.windows.borrow_mut(), Vec::new());
+        windows.retain(|_, window| !window.is_idle());
+        for (log, target) in self.queue.take() {
+            windows.entry(target).or_insert_with(Window::new).push(log);
+        }
+        for (target, window) in windows.iter_mut() {
+            due.extend(std::iter::from_fn(|| {
+                Some((window.begin()?, target.clone()))
+            }));
+        }
+        due
+    }
+
+    /// A dial has ended. Returns the logs whose dials fail with it.
+    fn end(&self, target: &Target, took: Duration, has_failed: bool) -> VecDeque<usize> {
+        self.signal.notify();
+        let mut windows = self.windows.borrow_mut();
+        windows
+            .get_mut(target)
+            .map(|it| it.end(took, has_failed))
+            .unwrap_or_default()
     }
 }
 
@@ -109,8 +141,7 @@ impl From<HandshakeError> for DialError {
 /// The task that opens the data connections that shards ask for: never ends.
 pub(super) async fn dial_for_shards(core: Rc<Core>) {
     loop {
-        let asked = std::mem::take(&mut *core.dials.queue.borrow_mut());
-        for (local, target) in asked {
+        for (local, target) in core.dials.take_due(core.node.config.tls.mode) {
             spawn(data(core.clone(), local, target));
         }
         core.dials.signal.wait().await;
@@ -124,43 +155,51 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
         Target::Star(peer, name) => (peer.node, Channel::Star, name.clone()),
     };
     let log = core.logs.ids()[local];
-    let (mut port, mut why) = (None, None);
-    for _ in 0..=REDIRECTIONS {
-        match dial(&core, hello(&core, node, channel), name.clone(), log, port).await {
-            Ok(mut dialed) => {
-                let Target::Star(peer, _) = target else {
-                    return run(&core, dialed, node, channel, vec![local]).await;
-                };
-                let (connection, reader) = (&dialed.connection, &mut dialed.reader);
-                // A dialed node's topology is believed, so it needs the right too. The cluster at
-                // an address of `star.join` is not known, but the operator has named it.
-                if peer.cluster.0 != 0
-                    && let Err(refused) = access::check_mirror(&core, connection, peer.cluster)
-                {
-                    connections::end(&core, connection, reader, Ok(())).await;
-                    why = Some(refused);
-                    break;
-                }
+    let attempt = async |port| {
+        let began = Instant::now();
+        let dialed = dial(&core, hello(&core, node, channel), name.clone(), log, port).await;
+        (dialed, began.elapsed())
+    };
+    let (mut outcome, mut took) = attempt(None).await;
+    for _ in 0..REDIRECTIONS {
+        if let Err(DialError::Port(port)) = outcome {
+            (outcome, took) = attempt(Some(port)).await;
+        }
+    }
+    let others = core.dials.end(&target, took, outcome.is_err());
+    let why = match outcome {
+        Ok(mut dialed) => {
+            let Target::Star(peer, _) = target else {
+                return run(&core, dialed, node, channel, vec![local]).await;
+            };
+            let (connection, reader) = (&dialed.connection, &mut dialed.reader);
+            // A dialed node's topology is believed, so it needs the right too. The cluster at an
+            // address of `star.join` is not known, but the operator has named it.
+            if peer.cluster.0 != 0
+                && let Err(refused) = access::check_mirror(&core, connection, peer.cluster)
+            {
+                connections::end(&core, connection, reader, Ok(())).await;
+                Some(refused)
+            } else {
                 let ended = super::star::serve(&core, connection, reader, peer, local, true).await;
                 return connections::end(&core, connection, reader, ended).await;
             }
-            Err(DialError::Port(other)) => port = Some(other),
-            Err(DialError::Io(error)) => {
-                tracing::debug!(%node, %log, %error, "no connection");
-                break;
-            }
-            // The shard shows the refusal in the status of its link.
-            Err(DialError::There(refused) | DialError::Here(refused)) => {
-                why = Some(refused);
-                break;
-            }
         }
-    }
-    let event = match target {
-        Target::Member(peer) => Event::DialFailed { peer, why },
-        Target::Star(peer, _) => Event::StarDialFailed { peer, why },
+        Err(DialError::Port(_)) => None,
+        Err(DialError::Io(error)) => {
+            tracing::debug!(%node, %log, %error, "no connection");
+            None
+        }
+        // The shard shows the refusal in the status of its link.
+        Err(DialError::There(refused) | DialError::Here(refused)) => Some(refused),
     };
-    core.deliver(local, event);
+    for local in others.into_iter().chain([local]) {
+        let event = match target {
+            Target::Member(peer) => Event::DialFailed { peer, why },
+            Target::Star(peer, _) => Event::StarDialFailed { peer, why },
+        };
+        core.deliver(local, event);
+    }
 }
 
 /// What one core knows of the cores of a peer.

@@ -445,6 +445,10 @@ fn scale() -> Vec<Case> {
             .ratio("64", "3", MbPerS)
             .ratio("64", "fio-64", MbPerS)
             .ratio("1024", "3", MbPerS),
+        case("pool", "full load on `default`, without and with 32 free logs for streams")
+            .in_turns()
+            .with(variant("none", &[Load("")]))
+            .with(variant("32", &[Load("")]).set("cluster.stream_shards=32")),
         case("busy-shard", "full load on one shard among 3 and among 1,024")
             .set(SMALL_SEGMENTS)
             .with(variant("3", &[Load("--shards 0")]))

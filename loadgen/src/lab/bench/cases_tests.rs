@@ -22,7 +22,7 @@ fn every_released_case_is_in_its_group() {
     assert_eq!(
         names(Group::Used),
         "reads follow read-latency awaited keys producers headline bulk latency keys-64 \
-         keys-1024 fifo-1k fifo-16k zero-copy shards busy-shard memory cores idle-cores"
+         keys-1024 fifo-1k fifo-16k zero-copy shards pool busy-shard memory cores idle-cores"
     );
 }
 

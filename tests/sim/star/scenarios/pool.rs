@@ -1,7 +1,7 @@
 //! Stars whose shard 1 is a log of the pool.
 
 use super::{A, B, SECOND, apart, await_progress, found, quiet};
-use crate::checks::verdict::{Checked, Name, ensure};
+use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::rng::Rng;
 use crate::runs::runs;
 use crate::scenarios::Traced;
@@ -13,6 +13,16 @@ fn with_pool(sizes: &[usize], seed: u64, trace: Traced) -> Operator {
     let mut options = quiet(&mut rng);
     (options.has_pool, options.max_block_bytes) = (true, 16 << 10);
     apart(sizes, 10_000, options, rng, trace)
+}
+
+fn without_pool(sizes: &[usize], seed: u64, trace: Traced) -> Result<Operator, Verdict> {
+    let mut it = with_pool(sizes, seed, trace);
+    it.world
+        .nodes
+        .iter_mut()
+        .for_each(|log| log.is_absent = log.shard == 1);
+    it.world.checker.added = Some((1, Version(u64::MAX)));
+    found(it)
 }
 
 /// Restarts the machines in any order, each with the pool.
@@ -35,13 +45,7 @@ fn raise_pool(it: &mut Operator) -> Checked {
 fn a_new_log_is_founded_in_the_primary_of_today() {
     let script = |seed, trace| {
         let sizes = [[3, 3], [1, 1], [2, 3], [3, 1]][seed as usize / 4 % 4];
-        let mut it = with_pool(&sizes, seed, trace);
-        it.world
-            .nodes
-            .iter_mut()
-            .for_each(|log| log.is_absent = log.shard == 1);
-        it.world.checker.added = Some((1, Version(u64::MAX)));
-        let mut it = found(it)?;
+        let mut it = without_pool(&sizes, seed, trace)?;
         match seed % 4 {
             0 => it.switch(B)?,
             1 => it.switch(B).and_then(|()| it.switch(A))?,
@@ -60,6 +64,29 @@ fn a_new_log_is_founded_in_the_primary_of_today() {
         it.finish()
     };
     runs(script, "new_log", 32);
+}
+
+/// The old primary never had the new log, so that log gets no block that closes it.
+#[test]
+fn a_new_log_does_not_hold_up_a_switch() {
+    let script = |seed, trace| {
+        let sizes = [[3, 3], [1, 1], [2, 3], [3, 1]][seed as usize / 2 % 4];
+        let mut it = without_pool(&sizes, seed, trace)?;
+        let to = [B, A][seed as usize % 2];
+        if to == A {
+            it.switch(B)?;
+        }
+        it.pass(SECOND)?;
+        it.world.isolate_site(to, true);
+        it.begin_switch(to)?;
+        it.pass(SECOND)?;
+        raise_pool(&mut it)?;
+        it.world.net.heal(it.world.now_us);
+        it.await_acks(to)?;
+        it.switch(1 - to)?;
+        it.finish()
+    };
+    runs(script, "hold_up_a_switch", 16);
 }
 
 /// Waits until deletes have trimmed all that this log holds.
@@ -81,6 +108,31 @@ fn a_mirror_passes_the_deletes_of_its_outage() {
         it.finish()
     };
     runs(script, "mirror_passes_deletes", 4);
+}
+
+/// One node has dropped its blocks to skip a gap, so it is ahead but has nothing to give.
+#[test]
+fn a_promotion_in_the_middle_of_a_skip_finds_a_leader() {
+    let script = |seed, trace| {
+        let mut it = found(with_pool(&[1, 3], seed, trace))?;
+        it.world.crash_machines(1..4, true);
+        leave_behind(&mut it, 3)?;
+        it.world.start_machines(1..2)?;
+        for _ in 0..10_000 {
+            let image = &it.world.nodes[3].image;
+            if image.start() == image.end() {
+                break;
+            }
+            it.world.run_for(1_000)?;
+        }
+        it.world.crash_machines(0..2, false);
+        it.world.start_machines(1..4)?;
+        it.force(B)?;
+        it.await_acks(B)?;
+        assert!(!it.world.tenants.promoted_empty.is_empty());
+        it.finish()
+    };
+    runs(script, "middle_of_a_skip", 8);
 }
 
 #[test]

@@ -128,9 +128,11 @@ impl<'a> Tails<'a> {
         })?;
         let is_empty = stop.end == starts[0];
         let fork = fork(&boundaries, &mut primary)?;
+        // An empty log may start after a block that the primary never had.
+        let must_go = !is_empty || starts[0].block.0 > 0;
         let first = match fork {
             Fork::At(at) => Some((boundaries[at], boundaries[at + 1].prev_crc)),
-            Fork::Unknown if !is_empty => Some((starts[0], starts[0].prev_crc)),
+            Fork::Unknown if must_go => Some((starts[0], starts[0].prev_crc)),
             Fork::Unknown | Fork::None => None,
         };
         let found = first.map(|(first, crc)| Tail {
