@@ -208,7 +208,10 @@ impl Star {
         }
         let is_on_branch = self.standing.is_on_branch(replica.high_watermark(), log);
         let is_bare = log.end_offset_of(log.log_start()) == log.end_offset_of(log.log_end());
-        is_on_branch || is_bare || active(Fault::DivergedMirrorResets)
+        is_on_branch
+            || is_bare
+            || self.standing.ends_before_fork(log)
+            || active(Fault::DivergedMirrorResets)
     }
 
     fn watch_every_us(&self) -> u64 {

@@ -67,7 +67,7 @@ impl Retention {
             return Ok(());
         }
         let rule = "the first change of `default` replaces all retention of the nodes' files";
-        let fix = "name both the bytes and the age; either may be none";
+        let fix = "name both limits, bytes and age; for no limit, pass none, or null in JSON";
         Err(Error::Setting("retention", rule, fix))
     }
 

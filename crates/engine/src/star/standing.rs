@@ -162,6 +162,23 @@ impl Standing {
         logged.map_or(0, |it| it.version.branch()) == self.version().branch()
     }
 
+    /// Whether the log mirrored the primary before the forced promotion, and ends before the block
+    /// of that promotion. It has only lagged then, and has no tail to keep for `star rejoin`.
+    pub fn ends_before_fork(&self, log: &dyn LogView) -> bool {
+        let both = self
+            .known()
+            .filter(|it| it.is_written())
+            .zip(log.topology());
+        both.is_some_and(|(known, logged)| {
+            let next = known
+                .cluster(known.primary)
+                .map(|it| logged.version.forced(it.slot));
+            next == Some(known.version)
+                && logged.primary != self.cluster
+                && log.log_end() <= known.block
+        })
+    }
+
     /// Whether `topology` is the known topology, and was written in the same block.
     pub fn knows(&self, topology: &Topology) -> bool {
         self.known().map(Topology::rank) == Some(topology.rank())

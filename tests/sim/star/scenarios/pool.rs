@@ -6,6 +6,7 @@ use crate::parts::rng::Rng;
 use crate::runs::runs;
 use crate::scenarios::Traced;
 use crate::star::operator::Operator;
+use millrace::shard::Role;
 use millrace::wire::topology::Version;
 
 fn with_pool(sizes: &[usize], seed: u64, trace: Traced) -> Operator {
@@ -108,6 +109,31 @@ fn a_mirror_passes_the_deletes_of_its_outage() {
         it.finish()
     };
     runs(script, "mirror_passes_deletes", 4);
+}
+
+#[test]
+fn a_node_that_only_lagged_at_a_promotion_passes_the_deletes() {
+    let script = |seed, trace| {
+        let mut it = found(with_pool(&[1, 3], seed, trace))?;
+        it.wait("records", |it| {
+            it.world.nodes[7]
+                .live()
+                .is_some_and(|it| it.committed_offset > it.log_start_offset)
+        })?;
+        it.world.crash_machines(3..4, false);
+        leave_behind(&mut it, 7)?;
+        it.pass(SECOND)?;
+        it.force(B)?;
+        it.await_acks(B)?;
+        it.world.start_machines(3..4)?;
+        it.wait("a follower", |it| {
+            it.world.nodes[7]
+                .live()
+                .is_some_and(|it| it.role == Role::Follower)
+        })?;
+        it.finish()
+    };
+    runs(script, "only_lagged", 8);
 }
 
 /// One node has dropped its blocks to skip a gap, so it is ahead but has nothing to give.
