@@ -186,7 +186,7 @@ fn each_stream_has_its_own_retention_and_default_can_be_set() {
         .create("short", 1, Retention::new().bytes(1))
         .unwrap();
     let set = |more| node.command(&format!("stream set default --retention-bytes none {more}"));
-    refuses(set(""), &["name both"]);
+    refuses(set("--timeout-ms 30000"), &["name both"]);
     refuses(set("--yes"), &["name both"]);
     succeeds(set("--retention-age none --yes"));
     node.kill(1);

@@ -139,6 +139,9 @@ rules! {
     FEWER_COPIES = "operating/resize.md":
         "Before it lowers `copies`, the command scrubs the copies that stay, because one that \
          leaves might be the last good one";
+    /// A node of the primary keeps its gap until another one has regained its lost blocks.
+    ONE_AT_A_TIME = "operating/replace.md":
+        "Do not empty the directories of several nodes at once.";
     /// No damage to the newest blocks of a mesh's origin.
     ORIGINS_TAIL = "concepts/guarantees.md":
         "If damage took blocks that its checkpoint had not recorded, and their holders are away, \

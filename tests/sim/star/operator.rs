@@ -321,6 +321,18 @@ impl Operator {
             )?;
         } else if !excuses::GAP.covers(!is_clean || leader.log_start.0 > at.image.end()) {
             return Ok(());
+        } else if at.site == self.world.primary() {
+            let mut peers = self
+                .world
+                .set(at.site, shard)
+                .into_iter()
+                .map(|it| &self.world.nodes[it]);
+            let has_gap = |it: &Node| matches!(it.state(), Some(MirrorState::Gap(..)));
+            let is_emptied =
+                |it: &Node| it.has_lost_blocks() && it.live().is_none_or(|it| !it.star.can_vote);
+            if excuses::ONE_AT_A_TIME.forbids(peers.any(|it| is_emptied(it) && !has_gap(it))) {
+                return Ok(());
+            }
         }
         self.world.report.count(state.name(), 1);
         self.world.crash_node(log, false);
