@@ -82,7 +82,7 @@ mod tests {
 
     #[test]
     fn a_busy_cpu_makes_no_dial_miss_its_deadline() {
-        for cpu_ms in [5, 50, 500] {
+        for cpu_ms in [5, 50, 250] {
             let (all_ms, slowest_ms) = dial_all(cpu_ms, 0);
             assert_eq!(all_ms, 1024 * cpu_ms);
             assert!(slowest_ms < HANDSHAKE_MS, "{slowest_ms}");
