@@ -7,6 +7,7 @@
 pub mod cluster;
 pub mod command;
 pub mod config;
+pub mod init;
 pub mod process;
 mod setup;
 

@@ -1,0 +1,81 @@
+//! Makes a set with the commands that the guide gives: `init`, `init --join` and `node add`.
+//!
+//! The caller starts the nodes between these steps: the founder before the first [`Home::join`],
+//! and the others before [`Home::add`]. Each step takes a command that runs `millrace` and has no
+//! arguments yet, so the caller chooses the program, its environment and its network namespace.
+
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+
+use crate::Failure;
+
+/// Where one node lives.
+#[derive(Clone, Debug)]
+pub struct Home {
+    /// The folder for the configuration and the secrets, in which an operator types commands.
+    pub folder: PathBuf,
+    /// The data directory.
+    pub data: PathBuf,
+    /// Where clients and other nodes reach the node.
+    pub address: String,
+}
+
+impl Home {
+    /// The configuration that `init` writes.
+    pub fn config_file(&self) -> PathBuf {
+        self.folder.join("millrace.toml")
+    }
+
+    /// The cluster's CA.
+    pub fn ca_file(&self) -> PathBuf {
+        self.folder.join("ca.pem")
+    }
+
+    /// The token that may give orders.
+    pub fn token_file(&self) -> PathBuf {
+        self.folder.join("operator.token")
+    }
+
+    /// Founds a cluster of this one node. Each setting is `section.key=value`.
+    pub fn found(&self, mut millrace: Command, settings: &[String]) -> Result<(), Failure> {
+        run(self.init(&mut millrace, settings))
+    }
+
+    /// Prepares this node for the cluster of the running `founder`. It gets the next free id.
+    pub fn join(
+        &self,
+        mut millrace: Command,
+        founder: &Home,
+        settings: &[String],
+    ) -> Result<(), Failure> {
+        let init = self.init(&mut millrace, settings);
+        init.args(["--join", &founder.address, "--token-file"]);
+        run(init.arg(founder.folder.join("join.token")))
+    }
+
+    /// Adds the running nodes at these addresses to this node's cluster, and waits for the moves.
+    /// `words` may go on with flags of `node add`.
+    pub fn add(&self, mut millrace: Command, words: &[String]) -> Result<(), Failure> {
+        millrace.current_dir(&self.folder);
+        run(millrace.args(["node", "add"]).args(words))
+    }
+
+    fn init<'a>(&self, millrace: &'a mut Command, settings: &[String]) -> &'a mut Command {
+        millrace.args(["init", "--address", &self.address]);
+        millrace.arg("--config").arg(self.config_file());
+        millrace.arg("--data-dir").arg(&self.data);
+        millrace.args(settings.iter().flat_map(|it| ["--set", it]))
+    }
+}
+
+/// Runs a step. Its exit code 2 is bad input here too.
+fn run(command: &mut Command) -> Result<(), Failure> {
+    let output = command.stdin(Stdio::null()).output();
+    let output = output.map_err(|error| Failure::at(command.get_program().as_ref(), error))?;
+    let said = String::from_utf8_lossy(&output.stderr).trim().to_owned();
+    match output.status.code() {
+        Some(0) => Ok(()),
+        Some(2) => Err(Failure::BadInput(said)),
+        _ => Err(Failure::Failed(said)),
+    }
+}
