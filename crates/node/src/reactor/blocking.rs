@@ -5,11 +5,13 @@
 //! (`bell.rs`).
 
 use super::bell::{self, Bell};
+use super::cpu_time::thread_cpu_ns;
 use crate::background::run_in_background;
 use std::io;
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::{Duration, Instant};
 
 /// Threads for the files of a core with this many logs, and so file operations at once. A file
 /// system commits the syncs that wait together in one go.
@@ -17,8 +19,12 @@ pub(crate) fn threads_for(logs: usize) -> usize {
     (logs / 16).clamp(2, 32)
 }
 
-/// Handshakes get a tenth of a busy CPU.
+/// Handshakes get one part in so many of a busy CPU.
+const HANDSHAKE_SHARE: u32 = 10;
+/// The niceness that the kernel gives that share.
 const HANDSHAKE_NICENESS: i32 = 10;
+/// Handshakes can save up their share for this long. That is enough for about a thousand at once.
+const HANDSHAKE_SAVINGS: Duration = Duration::from_secs(2);
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -31,30 +37,52 @@ pub(crate) struct Blocking {
 impl Blocking {
     /// Starts the threads that open, rename and sync files.
     pub(crate) fn for_files(core: usize, threads: usize, bell: &Arc<Bell>) -> io::Result<Blocking> {
-        Blocking::start(&format!("files-{core}"), threads, bell, || ())
+        let bell = bell.clone();
+        Blocking::start(&format!("files-{core}"), threads, move |jobs| {
+            jobs.for_each(|job| carry_out(job, &bell));
+        })
     }
 
-    /// Starts the thread for TLS handshakes. Strangers can cause any number of them, so it has a
-    /// low priority.
+    /// Starts the threads for TLS handshakes. Strangers can cause any number of them, so those beyond
+    /// their share run at a low priority. The others must not: on a busy machine such a thread waits
+    /// for seconds, and commands and new connections between nodes would time out.
     pub(crate) fn for_handshakes(core: usize, bell: &Arc<Bell>) -> io::Result<Blocking> {
-        let begin = || run_in_background(HANDSHAKE_NICENESS);
-        Blocking::start(&format!("handshakes-{core}"), 1, bell, begin)
+        let (bell, excess_bell) = (bell.clone(), bell.clone());
+        let excess = Blocking::start(&format!("tls-excess-{core}"), 1, move |jobs| {
+            run_in_background(HANDSHAKE_NICENESS);
+            jobs.for_each(|job| carry_out(job, &excess_bell));
+        })?;
+        Blocking::start(&format!("handshakes-{core}"), 1, move |jobs| {
+            // The moment at which the share has paid for the handshakes so far.
+            let mut paid_at = Instant::now();
+            for job in jobs {
+                let now = Instant::now();
+                if paid_at > now + HANDSHAKE_SAVINGS {
+                    let sent = excess.jobs.send(job);
+                    sent.expect("that thread outlives this one");
+                    continue;
+                }
+                let before_ns = thread_cpu_ns();
+                carry_out(job, &bell);
+                let used = Duration::from_nanos(thread_cpu_ns() - before_ns);
+                paid_at = paid_at.max(now) + used * HANDSHAKE_SHARE;
+            }
+        })
     }
 
-    fn start(name: &str, threads: usize, bell: &Arc<Bell>, begin: fn()) -> io::Result<Blocking> {
+    /// Starts threads that each `work` on jobs from one queue.
+    fn start(
+        name: &str,
+        threads: usize,
+        work: impl Fn(&mut dyn Iterator<Item = Job>) + Send + Sync + 'static,
+    ) -> io::Result<Blocking> {
         let (jobs, queue) = channel::<Job>();
-        let queue = Arc::new(Mutex::new(queue));
+        let (queue, work) = (Arc::new(Mutex::new(queue)), Arc::new(work));
         for _ in 0..threads {
-            let (queue, bell) = (queue.clone(), bell.clone());
+            let (queue, work) = (queue.clone(), work.clone());
             let next = move || queue.lock().ok()?.recv().ok();
-            let work = move || {
-                begin();
-                while let Some(job) = next() {
-                    job();
-                    bell.ring();
-                }
-            };
-            thread::Builder::new().name(name.to_owned()).spawn(work)?;
+            let thread = thread::Builder::new().name(name.to_owned());
+            thread.spawn(move || work(&mut std::iter::from_fn(next)))?;
         }
         Ok(Blocking { jobs })
     }
@@ -69,5 +97,37 @@ impl Blocking {
         let sent = self.jobs.send(Box::new(move || drop(sender.send(job()))));
         sent.expect("the threads outlive this value");
         bell::listen(|| result.try_recv().ok()).await
+    }
+}
+
+fn carry_out(job: Job, bell: &Bell) {
+    job();
+    bell.ring();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Runs a job that uses so much CPU time. Returns whether its thread had a low priority.
+    fn ran_in_background(threads: &Blocking, cpu: Duration) -> bool {
+        let (sender, policy) = channel();
+        let job = move || {
+            let end_ns = thread_cpu_ns() + cpu.as_nanos() as u64;
+            while thread_cpu_ns() < end_ns {}
+            // SAFETY: the call only reads this thread's policy.
+            sender.send(unsafe { libc::sched_getscheduler(0) }).unwrap();
+        };
+        threads.jobs.send(Box::new(job)).unwrap();
+        policy.recv().unwrap() == libc::SCHED_BATCH
+    }
+
+    #[test]
+    fn only_handshakes_beyond_their_share_get_a_low_priority() {
+        let threads = Blocking::for_handshakes(0, &Arc::new(Bell::new().unwrap())).unwrap();
+        assert!(!ran_in_background(&threads, Duration::ZERO));
+        // A flood. It ends once it exceeds its share, however little CPU this test gets.
+        let mut flood = (0..20).map(|_| ran_in_background(&threads, HANDSHAKE_SAVINGS / 4));
+        assert!(flood.any(|is_low| is_low));
     }
 }
