@@ -299,8 +299,9 @@ impl Star {
                     self.follow_cluster_nodes(replica);
                     self.watch(log);
                 }
+                let watch_us = self.watch_every_us();
                 self.feeds
-                    .on_body(self.now, connection, body, log, &mut self.out)
+                    .on_body(self.now, connection, body, watch_us, log, &mut self.out)
             }
         };
         if let Err(code) = result {

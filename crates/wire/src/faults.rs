@@ -215,6 +215,8 @@ pub enum Fault {
     CursorsSurviveDelete,
     /// Reset a mirror in the pool that may hold records which the primary lacks.
     DivergedMirrorResets,
+    /// Give a free log's feed to another process between two of its slow heartbeats.
+    FeedChangesHands,
     /// Let `star.join` decide whether a new log of the pool is founded here.
     SecondaryFounds,
     /// Give a worker a shard while another worker's lease runs.
@@ -336,6 +338,7 @@ impl Fault {
         (Fault::TrimByUncommittedTag, "trim_by_uncommitted_tag"),
         (Fault::CursorsSurviveDelete, "cursors_survive_delete"),
         (Fault::DivergedMirrorResets, "diverged_mirror_resets"),
+        (Fault::FeedChangesHands, "feed_changes_hands"),
         (Fault::SecondaryFounds, "secondary_founds"),
         (Fault::TakeIgnoresLease, "take_ignores_lease"),
     ];

@@ -141,6 +141,8 @@ pub struct Options {
     pub shards: usize,
     /// Whether the last of them is a log of the pool.
     pub has_pool: bool,
+    /// No stream ever takes that log.
+    pub leaves_pool_free: bool,
     /// Index of the placed leader.
     pub leader: usize,
     /// Whether the set holds elections. If so, `leader` is only the preferred leader.
@@ -213,6 +215,7 @@ impl Options {
             copies: None,
             shards: 1,
             has_pool: false,
+            leaves_pool_free: false,
             leader: 0,
             electing: false,
             pulses: false,

@@ -239,7 +239,7 @@ impl World {
         for client in 0..self.clients.len() {
             self.after(1000, Task::Client(client));
         }
-        if self.options.has_pool {
+        if self.options.has_pool && !self.options.leaves_pool_free {
             self.after(1000, Task::Tenant);
         }
         self.after(0, Task::Control);

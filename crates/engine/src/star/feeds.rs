@@ -84,20 +84,27 @@ impl Feeds {
         });
     }
 
-    /// Handles a frame. An error is the code with which the connection must be closed.
+    /// Handles a frame. An error is the code with which the connection must be closed. A mirror of
+    /// this log sends a heartbeat every `watch_us`.
     pub fn on_body(
         &mut self,
         now: Time,
         connection: ConnectionId,
         body: &Body,
+        watch_us: u64,
         log: &dyn LogView,
         out: &mut Outputs,
     ) -> Result<(), Code> {
         if let (Body::Position(_), Some(peer)) = (body, self.peer_of(connection)) {
             // Each node gets at most one feed, which bounds the memory. A live feed is not
             // replaced, because the request may come from a second process with the same node id.
+            let watch_us = if active(Fault::FeedChangesHands) {
+                WATCH_MS * 1000
+            } else {
+                watch_us
+            };
             let is_live = |it: &Watcher| {
-                let is_heard = now.since_us(it.heard_at) < 3 * WATCH_MS * 1000;
+                let is_heard = now.since_us(it.heard_at) < 3 * watch_us;
                 it.peer == peer && it.feed.is_some() && is_heard
             };
             if self.watchers.values().any(is_live) {

@@ -1,12 +1,13 @@
 //! Stars whose shard 1 is a log of the pool.
 
-use super::{A, B, SECOND, apart, await_progress, found, is_diverged, quiet};
+use super::{A, B, C, SECOND, apart, await_progress, found, is_diverged, quiet};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::rng::Rng;
 use crate::runs::runs;
 use crate::scenarios::Traced;
 use crate::star::operator::Operator;
 use millrace::shard::Role;
+use millrace::star::MirrorState;
 use millrace::wire::topology::Version;
 
 fn with_pool(sizes: &[usize], seed: u64, trace: Traced) -> Operator {
@@ -222,4 +223,33 @@ fn no_delete_in_the_new_primary_drops_the_tail_of_the_old_one() {
         it.finish()
     };
     runs(script, "tail_in_pool", 16);
+}
+
+/// A copy of B runs at other addresses, and dials the primary with B's ids. The mirror of a free log
+/// sends few heartbeats, but is alive.
+#[test]
+fn a_copy_of_a_secondary_takes_no_feed_of_a_free_log() {
+    let script = |seed, trace| {
+        let mut it = with_pool(&[1, 1, 1], seed, trace);
+        it.world.options.leaves_pool_free = true;
+        it.world.sites[C].is_attended = false;
+        let mut it = found(it)?;
+        let world = &mut it.world;
+        world.sites[C].cluster = world.sites[B].cluster;
+        for (from, to) in world.nodes_of(B).zip(world.nodes_of(C)) {
+            world.nodes[to].disk = world.nodes[from].disk.crash(&mut world.rng);
+        }
+        world.start_machines(world.machines_of(C))?;
+        for _ in 0..100 {
+            it.pass(SECOND / 10)?;
+            for log in it.world.nodes_of(B) {
+                let state = it.world.nodes[log].state();
+                ensure(state == Some(MirrorState::Replicating), Name::Stuck, || {
+                    format!("log {log} of the live secondary is {state:?}")
+                })?;
+            }
+        }
+        it.finish()
+    };
+    runs(script, "copy_beside_free_log", 4);
 }
