@@ -22,7 +22,9 @@ use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// The pause between two looks.
+/// The first pause of a stage. Most steps of an idle cluster take no longer.
+const FIRST_PAUSE: Duration = Duration::from_millis(25);
+/// The longest pause between two looks.
 pub(super) const PAUSE: Duration = Duration::from_millis(200);
 /// How long the command waits for the nodes to reconnect, once all is done.
 const RECONNECT: Duration = Duration::from_secs(3);
@@ -145,6 +147,7 @@ impl Run<'_> {
         stage: impl Fn(&mut Self, &Cluster) -> Result<Waits, Failure>,
     ) -> Result<(), Failure> {
         let mut waiting = Waiting::new(self.patience);
+        let mut pause = FIRST_PAUSE;
         loop {
             let waits = match ask_newest(&self.addresses) {
                 Ok(cluster) => {
@@ -160,7 +163,8 @@ impl Run<'_> {
                 return Ok(());
             }
             waiting.go_on(&waits)?;
-            std::thread::sleep(PAUSE);
+            std::thread::sleep(pause);
+            pause = PAUSE.min(pause * 3 / 2);
         }
     }
 
