@@ -2,34 +2,47 @@
 //! `KEY=VALUE` of standard input writes, and `KEY` reads. A second copy takes over: the first one's
 //! next write or read fails. All copies need the same snapshots, so keep them on shared storage.
 //!
+//! Its cursor lets the log drop old records, which needs the right `control`:
+//!
 //! ```text
-//! printf 'colour=blue\ncolour\n' | cargo run --example key_value -- 127.0.0.1:7200 snapshot
+//! export MILLRACE_CA_FILE=ca.pem MILLRACE_TOKEN_FILE=operator.token
+//! printf 'colour=blue\ncolour\n' | cargo run --example key_value -- 127.0.0.1:7100 snapshot
 //! ```
 
 use millrace::blocking::{Cursors, Producer, Reader};
-use millrace::{CursorSetting, CursorsConfig, Expect, ProducerConfig, ReaderConfig};
+use millrace::{Credentials, CursorSetting, CursorsConfig, Expect, ProducerConfig, ReaderConfig};
 use std::path::{Path, PathBuf};
 use std::{collections::BTreeMap, fs, io, io::Write, time::Duration};
 
 type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 type Store = BTreeMap<String, String>;
 
-/// Carries out `input`. The nodes must be finalized, and have `node.admin_control`.
-pub fn run(nodes: &str, file: &Path, input: impl io::BufRead, mut out: impl Write) -> Result<()> {
+/// Carries out `input`.
+pub fn run(
+    nodes: &str,
+    credentials: Credentials,
+    file: &Path,
+    input: impl io::BufRead,
+    mut out: impl Write,
+) -> Result<()> {
     let file = &std::path::absolute(file)?;
     let (first, mut store) = load(file)?;
+    let config = CursorsConfig::new().credentials(credentials.clone());
+    let cursors = Cursors::connect(nodes, &config)?;
+    // A missing right should show now, before this copy takes over.
+    trim_before(&cursors, first)?;
 
     // This record moves the end of the log, so every condition of an earlier writer fails.
-    let producer = Producer::connect(nodes, &ProducerConfig::new())?;
+    let config = ProducerConfig::new().credentials(credentials.clone());
+    let producer = Producer::connect(nodes, &config)?;
     let fence = producer.send(millrace::NewRecord::new("").shard(0))?;
     let mut end = fence.wait()?.offset.0 + 1;
     let config = ReaderConfig::new(0).from_offset(first).confirmed();
-    let mut reader = Reader::connect(nodes, &config)?;
+    let mut reader = Reader::connect(nodes, &config.credentials(credentials))?;
     for _ in first..end {
         let message = reader.next_record()?.ok_or("the log has ended")?;
         apply(&mut store, &String::from_utf8(message.value)?);
     }
-    let cursors = Cursors::connect(nodes, &CursorsConfig::new())?;
     for line in input.lines() {
         let line = line?;
         if !line.contains('=') {
@@ -47,10 +60,15 @@ pub fn run(nodes: &str, file: &Path, input: impl io::BufRead, mut out: impl Writ
         if end % 1000 == 0 {
             // Only a durable snapshot lets the log drop the records before it.
             save(file, &store, end)?;
-            let setting = CursorSetting::offset(end).trim_after(Duration::from_secs(3600));
-            cursors.set(0, "snapshot", setting)?;
+            trim_before(&cursors, end)?;
         }
     }
+    Ok(())
+}
+
+fn trim_before(cursors: &Cursors, offset: u64) -> Result<()> {
+    let setting = CursorSetting::offset(offset).trim_after(Duration::from_secs(3600));
+    cursors.set(0, "snapshot", setting)?;
     Ok(())
 }
 
@@ -101,9 +119,23 @@ fn save(file: &Path, store: &Store, end: u64) -> Result<()> {
     Ok(())
 }
 
+/// The CA and the token that the environment names.
+fn credentials() -> Result<Credentials> {
+    let mut credentials = Credentials::default();
+    if let Some(ca) = std::env::var_os("MILLRACE_CA_FILE") {
+        credentials = Credentials::tls(ca)?;
+    }
+    if let Some(token) = std::env::var_os("MILLRACE_TOKEN_FILE") {
+        credentials = credentials.token_file(token)?;
+    }
+    Ok(credentials)
+}
+
 fn main() -> std::result::Result<(), String> {
     let [_, nodes, file] = &std::env::args().collect::<Vec<_>>()[..] else {
         return Err("usage: key_value NODES SNAPSHOT_FILE".into());
     };
-    run(nodes, file.as_ref(), io::stdin().lock(), io::stdout()).map_err(|it| it.to_string())
+    let (input, out) = (io::stdin().lock(), io::stdout());
+    let ran = credentials().and_then(|it| run(nodes, it, file.as_ref(), input, out));
+    ran.map_err(|it| it.to_string())
 }

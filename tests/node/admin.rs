@@ -2,7 +2,7 @@
 //!
 //! The tests check only numbers that they have changed themselves.
 
-use crate::support::http::{append_lines, ask, ask_as, get, led_by_node_1};
+use crate::support::http::{append_lines, ask_as, fixed_on_node_1, get, led_by_node_1, order};
 use crate::support::{Cluster, Node, Place, finish, millrace, text, wait_until};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 /// Runs `millrace link ...` at a node. Returns the exit code and the output.
 fn order_link(set: &Cluster, node: usize, action: &str, peer: u32) -> (Option<i32>, String) {
-    let mut command = millrace();
+    let mut command = set.operator();
     command.args([
         "link",
         action,
@@ -120,7 +120,7 @@ fn metrics(page: &str) -> BTreeMap<String, f64> {
 
 #[test]
 fn a_node_serves_the_released_counters_and_its_problems() {
-    let mut set = led_by_node_1(2).started();
+    let mut set = fixed_on_node_1(2).started();
     append_lines(&set, 1);
     let released = include_str!("../data/status/7a0d4cd-primary.json");
     let released: Value = serde_json::from_str(released).unwrap();
@@ -198,7 +198,7 @@ fn a_node_alone_tells_what_it_did() {
     assert!(page["shards"][0]["counters"]["bytes_written"].as_u64() > Some(3000 * 400));
     let (code, body) = get(&set, 1, "/links");
     assert!(code == 404 && body.contains("/healthz"), "{code} {body}");
-    let (code, body) = ask(&set.admin(1), "POST", "/links/2/pause");
+    let (code, body) = order(&set, 1, "/links/2/pause", "");
     assert!(
         code == 403 && body.contains("node.admin_control"),
         "{code} {body}"
@@ -208,7 +208,7 @@ fn a_node_alone_tells_what_it_did() {
 #[test]
 #[ignore = "scripts/check runs it"]
 fn the_four_statuses_can_be_told_apart_and_links_paused() {
-    let mut set = led_by_node_1(3);
+    let mut set = fixed_on_node_1(3);
     set.start_node(1);
     // Two of three are not there: no age since the epoch of the clock, and a reason.
     let link = link_to(&set, 2);
@@ -355,7 +355,7 @@ fn paused_from_either_side(set: &Cluster) {
 /// name resolves to.
 #[test]
 fn a_web_page_gives_no_orders() {
-    let set = led_by_node_1(2).started();
+    let set = fixed_on_node_1(2).started();
     let runs = |link: &Value| link["status"] == "replicating";
     wait_for_link(&set, 2, "replicating", runs);
     let address = set.admin(1);
@@ -394,14 +394,14 @@ fn without_an_http_port_a_link_cannot_be_paused_and_says_why() {
 #[test]
 fn a_taken_port_is_refused_by_its_key() {
     let set = led_by_node_1(1);
-    let _taken = std::net::TcpListener::bind(set.admin(1)).unwrap();
     let command = set.command_on(1, "serve");
+    let _taken = std::net::TcpListener::bind(set.admin(1)).unwrap();
     crate::support::refuses(command, &["node.admin", &set.admin(1), "in use"]);
 }
 
 #[test]
 fn lines_are_json_with_an_entry_of_the_catalogue_and_a_normal_start_is_calm() {
-    let mut set = led_by_node_1(2);
+    let mut set = fixed_on_node_1(2);
     set.start_node_with(1, "serve --set node.log=json");
     let file = set.file("node-1.log");
     let lines = || -> Vec<Value> {
@@ -436,12 +436,8 @@ fn the_pace_of_a_catch_up_is_set_while_it_runs() {
     const BEFORE: u64 = 2 << 20;
     const PACE: u64 = 256 << 10;
     const LINES: usize = 60_000;
-    let mut set = led_by_node_1(3);
-    set.start_node(1);
-    set.start_node(2);
+    let mut set = led_by_node_1(3).started();
     let even = |link: &Value| link["status"] == "replicating" && link["lag"]["records"] == 0;
-    // A new set counts on nobody before all were there.
-    set.start_node(3);
     wait_for_link(&set, 3, "replicating", even);
     set.stop(3);
     append_lines(&set, LINES);
@@ -456,7 +452,7 @@ fn the_pace_of_a_catch_up_is_set_while_it_runs() {
         status["shards"][0].clone()
     };
     let set_pace = |pace: u64| {
-        let mut command = millrace();
+        let mut command = set.operator();
         command.args(["link", "catch-up", &pace.to_string()]);
         command.args(["--node", &set.address(3)]);
         let output = finish(command);
@@ -469,7 +465,9 @@ fn the_pace_of_a_catch_up_is_set_while_it_runs() {
     wait_until("it is being brought up", || {
         behind()["catch_up"]["active"] == true
     });
-    assert_eq!(behind()["catch_up"]["bytes_per_s"], BEFORE);
+    wait_until("the only log that lags has the whole rate", || {
+        behind()["catch_up"]["bytes_per_s"] == BEFORE
+    });
     set_pace(PACE);
 
     let (before, since) = (bytes(&behind()), Instant::now());

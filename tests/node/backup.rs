@@ -41,7 +41,7 @@ fn flip(file: &Path, at: u64) {
 #[test]
 fn a_backup_goes_on_and_is_restored() {
     let place = Place::new();
-    let config = place.write_config(1, "");
+    let config = place.init("");
     let node = Node::start(&config, &place.address());
     let backup = place.directory.path().join("backup");
     append(&node.address, &lines(0..10));
@@ -71,7 +71,7 @@ fn a_backup_goes_on_and_is_restored() {
     );
 
     let restored = Place::new();
-    let config = restored.write_config(1, "");
+    let config = restored.config_for_restore();
     let restore = [
         "restore",
         "--from",
@@ -94,7 +94,7 @@ fn a_backup_goes_on_and_is_restored() {
 #[test]
 fn a_flipped_byte_of_a_backup_is_named() {
     let place = Place::new();
-    let node = Node::start(&place.write_config(1, ""), &place.address());
+    let node = Node::start(&place.init(""), &place.address());
     for line in lines(0..5) {
         append(&node.address, &[line]);
     }
@@ -105,7 +105,7 @@ fn a_flipped_byte_of_a_backup_is_named() {
     // The header's page, the block that opens the epoch, two records: the third one's, a page each.
     flip(&segment, 4 * 4096 + 300);
     let restored = Place::new();
-    let config = restored.write_config(1, "");
+    let config = restored.config_for_restore();
     for command in [
         &["backup", "--verify", path(&backup)][..],
         &run,
@@ -132,7 +132,7 @@ fn a_flipped_byte_of_a_backup_is_named() {
 #[test]
 fn a_killed_backup_goes_on() {
     let place = Place::new();
-    let node = Node::start(&place.write_config(1, ""), &place.address());
+    let node = Node::start(&place.init(""), &place.address());
     let long: Vec<String> = (0..3000).map(|n| format!("{n:04000}")).collect();
     append(&node.address, &long);
     let backup = place.directory.path().join("backup");
@@ -187,7 +187,7 @@ fn a_killed_backup_goes_on() {
 fn a_gap_is_named() {
     let place = Place::new();
     let more = "retention = \"fifo\"\nretention_bytes = 8388608\n";
-    let node = Node::start(&place.write_config(1, more), &place.address());
+    let node = Node::start(&place.init(more), &place.address());
     append(&node.address, &lines(0..7));
     let backup = place.directory.path().join("backup");
     let run = ["backup", "--node", &node.address, "--to", path(&backup)];
@@ -211,7 +211,7 @@ fn a_gap_is_named() {
     assert!(said.contains(path(&kept)), "{said}");
 
     let restored = Place::new();
-    let config = restored.write_config(1, "");
+    let config = restored.config_for_restore();
     let restore = [
         "restore",
         "--from",
@@ -229,7 +229,7 @@ fn a_gap_is_named() {
 #[test]
 fn wrong_places_are_refused() {
     let place = Place::new();
-    let config = place.write_config(1, "");
+    let config = place.init("");
     let node = Node::start(&config, &place.address());
     let data = place.data();
     let said = prints(&["backup", "--node", &node.address, "--to", path(&data)], 1);
@@ -247,7 +247,7 @@ fn wrong_places_are_refused() {
     let both = ["backup", "--node", &nobody, "--node", &node.address];
     prints(&[&both[..], &["--to", path(&backup)]].concat(), 0);
     let other = Place::new();
-    let config = other.write_config(1, "");
+    let config = other.config_for_restore();
     let restore = [
         "restore",
         "--from",
@@ -264,7 +264,7 @@ fn wrong_places_are_refused() {
 #[test]
 fn the_load_generator_verifies_a_backup() {
     let place = Place::new();
-    let node = Node::start(&place.write_config(1, ""), &place.address());
+    let node = Node::start(&place.init(""), &place.address());
     let backup = place.directory.path().join("backup");
     let ledger = place.directory.path().join("ledger");
     let mut run = crate::support::loadgen::loadgen();
@@ -351,6 +351,11 @@ fn an_older_node_is_named() {
     assert!(said.contains("interrupted or failed"), "{said}");
 }
 
+/// Another machine with a hand-written configuration. `init` has no way to begin with a backup.
+fn new_machine(shards: u16) -> Cluster {
+    Cluster::by_hand(1).shards(shards).pool(support::SMALL_POOL)
+}
+
 /// Runs `restore` into a new directory. A refusal must leave nothing there.
 fn restore(single: &Cluster, backup: &Path, more: &[&str], code: i32) -> String {
     let config = single.config(1);
@@ -373,7 +378,7 @@ fn a_backup_that_lost_a_log_or_its_end_is_refused() {
     prints(&run, 0);
     assert!(prints(&verify, 0).contains("the last complete run began at 20"));
 
-    let mut new = Cluster::new(1).shards(2);
+    let mut new = new_machine(2);
     let is_refused = |words: &str| {
         for said in [prints(&verify, 1), restore(&new, &backup, &[], 1)] {
             assert!(said.contains(words) && said.contains("fix: "), "{said}");
@@ -407,13 +412,13 @@ fn a_backup_whose_only_run_was_interrupted_is_refused() {
     child.wait().unwrap();
     let said = prints(&["backup", "--verify", path(&backup)], 1);
     assert!(said.contains("every run was interrupted"), "{said}");
-    restore(&Cluster::new(1), &backup, &[], 1);
+    restore(&new_machine(1), &backup, &[], 1);
 }
 
 /// The logs of both formats are alike, so only `backup.toml` is set back.
 #[test]
 fn a_backup_of_format_1_is_checked_restored_and_continued() {
-    let old = Cluster::new(1).shards(2).started();
+    let old = Cluster::by_hand(1).shards(2).started();
     old.append(0..10);
     let backup = old.file("backup");
     let run = ["backup", "--node", &old.address(1), "--to", path(&backup)];
@@ -422,7 +427,7 @@ fn a_backup_of_format_1_is_checked_restored_and_continued() {
     let format_1 = "format = 1\ncluster = 7\nshards = 2\n";
     fs::write(backup.join("backup.toml"), format_1).unwrap();
     assert!(prints(&verify, 0).contains("an older version wrote this backup"));
-    let new = Cluster::new(1).shards(2);
+    let new = new_machine(2);
     restore(&new, &backup, &[], 0);
     new.started().assert_holds(0..10);
     fs::remove_dir_all(backup.join("7-1")).unwrap();
@@ -463,7 +468,7 @@ fn a_restored_cluster_adds_nothing_to_the_backup_of_its_lost_history() {
     prints(&run, 0);
     single.stop_all();
     single.erase(1);
-    restore(&single, &older, &[], 0);
+    restore(&single, &older, &["--new-cluster"], 0);
     single.start_all();
     for shard in 0..2 {
         assert_appended(&support::append(&node, shard, "new\n", &[]));

@@ -52,7 +52,12 @@ impl Case {
     fn new(more: &str, headers: Headers<'_>) -> Case {
         let (place, port) = (Place::new(), ports::reserve(1));
         let bucket = format!("[bucket]\nname = \"central\"\nlisten = \"127.0.0.1:{port}\"\n{more}");
-        let config = place.write_config(1, &bucket);
+        // The access rules of `init` cover the bucket, and exclude its own token file.
+        let config = if more.contains("token_file") {
+            place.write_config(1, &bucket)
+        } else {
+            place.init(&bucket)
+        };
         let node = Node::start(&config, &place.address());
         Case { place, node, port }.opened(headers)
     }
@@ -360,10 +365,8 @@ fn a_token_protects_everything_but_the_sign_of_life() {
     // A restart keeps what was written.
     let Case { place, node, port } = case;
     assert!(node.stop().success());
-    let config = place
-        .directory
-        .path()
-        .join(format!("node-1-{}.toml", place.port));
+    let name = format!("node-1-{}.toml", place.port);
+    let config = place.directory.path().join(name);
     let node = Node::start(&config, &place.address());
     let case = Case { place, node, port }.opened(&with("Bearer secret"));
     let until = Instant::now() + PATIENCE;

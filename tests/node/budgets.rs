@@ -1,6 +1,6 @@
 //! The rates of the scrub and of a catch-up are budgets of the node, shared across its cores.
 
-use crate::support::http::{ask, led_by_node_1};
+use crate::support::http::{led_by_node_1, order};
 use crate::support::{Cluster, append, assert_appended, wait_until};
 use serde_json::Value;
 use std::time::Instant;
@@ -26,10 +26,10 @@ fn all_logs_together_scrub_at_the_nodes_rate() {
     (0..8).for_each(|shard| fill(&set, shard, 1));
     set.wait_until_equal();
     let began = Instant::now();
-    assert_eq!(ask(&set.admin(1), "POST", "/scrub/now").0, 200);
+    assert_eq!(order(&set, 1, "/scrub/now", "").0, 200);
     let total = |name: &str| -> u64 {
         let of = |log: &Value| log["counters"][name].as_u64().unwrap();
-        set.logs(1).iter().map(of).sum()
+        set.default_shards(1).iter().map(of).sum()
     };
     wait_until("every log is scrubbed", || total("scrubs") == 8);
     let (took, bytes) = (began.elapsed(), total("scrub_bytes"));
@@ -43,7 +43,7 @@ fn all_logs_together_scrub_at_the_nodes_rate() {
 fn the_logs_that_lag_share_the_catch_up_rate() {
     const RATE: u64 = 8 << 10;
     let set = set().with(&format!("link.catch_up_bytes_per_s = {RATE}"));
-    let mut set = set.started();
+    let mut set = set.started().led_in_turn();
     set.wait_until_equal();
     let mut expected = [RATE / 8; 8];
     // Nodes 1 and 2 lead these shards, and node 3 has them on different cores.
@@ -57,7 +57,7 @@ fn the_logs_that_lag_share_the_catch_up_rate() {
                 let shard = log["shard"].as_u64().unwrap() as usize;
                 log["catch_up"]["bytes_per_s"] == expected[shard]
             };
-            set.logs(3).iter().filter(has_share).count() == 8
+            set.default_shards(3).iter().filter(has_share).count() == 8
         });
     }
 }

@@ -6,8 +6,8 @@ use std::fs;
 use std::net::TcpListener;
 
 /// A stopped single node with records in both of its shards.
-fn used() -> Cluster {
-    let mut single = Cluster::new(1).shards(2).started();
+fn used(single: Cluster) -> Cluster {
+    let mut single = single.shards(2).started();
     for shard in 0..2 {
         assert_appended(&append(&single.address(1), shard, lines(shard, 10), &[]));
     }
@@ -25,7 +25,7 @@ fn check(cluster: &Cluster, code: i32, words: &str) {
 
 #[test]
 fn settings_that_differ_from_the_data_directory_fail_check_and_serve_alike() {
-    let mut single = used();
+    let mut single = used(Cluster::by_hand(1));
     let (own, address) = (single.node_list(1).to_string(), single.address(1));
     let second = format!(
         ", {{ id = 2, address = '127.0.0.1:{}' }}]",
@@ -64,7 +64,7 @@ fn settings_that_differ_from_the_data_directory_fail_check_and_serve_alike() {
 
 #[test]
 fn a_log_that_a_start_would_close_fails_the_check() {
-    let mut single = used();
+    let mut single = used(Cluster::new(1));
     check(&single, 0, "logs             ok\n");
     let (log, aside) = (single.data(1).join("7-1"), single.file("aside"));
     fs::rename(&log, &aside).unwrap();
@@ -104,7 +104,7 @@ fn a_taken_port_of_the_bucket_fails_the_check() {
 
 #[test]
 fn a_refused_first_start_does_not_fix_the_settings() {
-    let mut single = Cluster::new(1).shards(2);
+    let mut single = Cluster::by_hand(1).shards(2);
     let taken = TcpListener::bind(single.address(1)).unwrap();
     refuses(single.command_on(1, "serve"), &["the port must be free"]);
     loadgen::net::port::release(&taken).unwrap();

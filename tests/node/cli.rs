@@ -26,7 +26,7 @@ impl Case {
     /// With these settings of the log.
     fn with(settings: &str) -> Case {
         let place = Place::new();
-        let config = place.write_config(1, settings);
+        let config = place.init(settings);
         let node = Node::start(&config, &place.address());
         Case {
             _place: place,
@@ -318,7 +318,7 @@ fn output_that_takes_no_more_fails() {
 #[test]
 fn texts_that_cannot_be_written_are_failures() {
     let place = Place::new();
-    let config = place.write_config(1, "").display().to_string();
+    let config = place.init("").display().to_string();
     for words in [
         &["config", "--config", &config][..],
         &["completion", "bash"],
@@ -335,7 +335,7 @@ fn texts_that_cannot_be_written_are_failures() {
 fn a_log_that_is_full_says_so_at_once() {
     let place = Place::new();
     let more = "retention = \"hard\"\nretention_bytes = 8388608\n";
-    let config = place.write_config(1, more);
+    let config = place.init(more);
     let node = Node::start(&config, &place.address());
     let case = Case {
         _place: place,

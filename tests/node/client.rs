@@ -31,7 +31,7 @@ impl One {
     /// With more settings of the section `[log]`.
     fn with(more: &str) -> One {
         let place = Place::new();
-        let config = place.write_config(1, more);
+        let config = place.init(more);
         let address = place.address();
         let node = Some(Node::start(&config, &address));
         One {
@@ -336,7 +336,7 @@ fn load(addresses: &[String], stops: &AtomicBool) -> (usize, Duration) {
 #[test]
 fn a_client_stays_at_the_address_that_answers() {
     let place = Place::new();
-    let config = place.write_config(1, "");
+    let config = place.init("");
     let address = format!("127.0.0.1:{}", crate::support::ports::reserve(1));
     let mut command = millrace();
     command

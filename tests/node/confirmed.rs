@@ -27,7 +27,7 @@ fn lines(offsets: Range<u64>) -> String {
 
 /// A running set of three with one shard and one record.
 fn set_with_network() -> (Cluster, Network) {
-    let mut set = Cluster::new(3).shards(1);
+    let mut set = Cluster::by_hand(3).shards(1);
     let network = Network::of(&mut set);
     set.start_all();
     set.append(0..1);
@@ -100,7 +100,7 @@ fn a_confirmed_read_fails_without_a_majority() {
 
 #[test]
 fn a_mesh_and_contrary_settings_refuse_confirmed_reads_by_name() {
-    let mesh = Cluster::new(2).shards(1).with("cluster.kind = 'mesh'");
+    let mesh = Cluster::by_hand(2).shards(1).with("cluster.kind = 'mesh'");
     let mesh = mesh.started();
     let confirmed = read_at(&mesh.address(1), "--level confirmed");
     fails(confirmed, &["CannotConfirm", "mesh"]);

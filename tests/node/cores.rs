@@ -25,8 +25,12 @@ const BATCHES: usize = 50;
 /// Each shard keeps its leader: these tests are about ports.
 fn start(nodes: usize) -> Cluster {
     need_two_cpus();
-    let settings = format!("cores.count = {CORES}\ncluster.election = false");
-    Cluster::new(nodes).shards(SHARDS).with(&settings).started()
+    let settings = format!("cores.count = {CORES}\ncluster.election_timeout_ms = 60000");
+    Cluster::new(nodes)
+        .shards(SHARDS)
+        .with(&settings)
+        .started()
+        .led_in_turn()
 }
 
 /// One connection to one core.
@@ -137,7 +141,7 @@ fn values_of(mut payload: &[u8]) -> Vec<String> {
     while !payload.is_empty() {
         let prefix = batch::read_prefix(payload).expect("whole batches");
         let body = &payload[128..prefix.total_len()];
-        for record in millrace::wire::record::read_all(body) {
+        for record in millrace::wire::record::read_body(&prefix.client, body) {
             values.push(crate::support::text(record.expect("a sound record").value));
         }
         payload = &payload[prefix.total_len()..];

@@ -19,7 +19,8 @@ fn single(settings: &str) -> Cluster {
 }
 
 fn cursors(cluster: &Cluster) -> Cursors {
-    Cursors::connect(cluster.addresses(), &CursorsConfig::new()).unwrap()
+    let config = CursorsConfig::new().credentials(cluster.credentials());
+    Cursors::connect(cluster.addresses(), &config).unwrap()
 }
 
 fn reader(cluster: &Cluster, name: &str) -> Reader {
@@ -140,7 +141,7 @@ fn commits_never_stall_a_handover() {
 
 #[test]
 fn the_commands_read_list_set_and_delete() {
-    let node = Cluster::of_star(1, 1, 2).started().unfinalized();
+    let node = Cluster::by_hand(1).for_star(1, 2).started().unfinalized();
     let run = |words: &str| succeeds(node.command(words));
     crate::support::feed(node.command("append"), "a\nb\nc\n");
     fails(node.command("read --cursor billing"), &["finalize"]);
@@ -180,7 +181,7 @@ fn records_that_could_not_be_printed_are_not_committed() {
 
 #[test]
 fn changes_need_the_right_cursors_and_marks_need_control() {
-    let mut node = Cluster::of_star(1, 1, 2);
+    let mut node = Cluster::by_hand(1).for_star(1, 2);
     let (file, rules) = (node.file("access.toml"), "[anonymous]\ncontrol = true\n");
     std::fs::write(&file, rules).unwrap();
     for (name, rights) in [
@@ -241,7 +242,7 @@ fn changes_need_the_right_cursors_and_marks_need_control() {
 
 #[test]
 fn a_cursor_of_a_mesh_lives_at_the_origin_of_its_log() {
-    let mesh = Cluster::new(2)
+    let mesh = Cluster::by_hand(2)
         .shards(1)
         .with("cluster.kind = 'mesh'")
         .started();

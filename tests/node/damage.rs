@@ -11,15 +11,7 @@ use std::process::Output;
 const FIRST_BLOCK: u64 = 4096;
 
 fn config(place: &Place) -> PathBuf {
-    let text = format!(
-        "[node]\nid = 1\ndata_dir = {:?}\n[cluster]\nid = 7\nshards = 2\n\
-         [[cluster.nodes]]\nid = 1\naddress = \"{}\"\n[log]\nsegment_bytes = 4194304\n",
-        place.data(),
-        place.address(),
-    );
-    let path = place.directory.path().join("node.toml");
-    fs::write(&path, text).expect("the configuration is written");
-    path
+    place.init("[cluster]\nshards = 2")
 }
 
 fn append(node: &Node, shard: &str, line: &str) -> Output {
@@ -195,10 +187,10 @@ fn a_lost_checkpoint_of_a_single_node_is_told_and_mended() {
     wait_until("the status names the fix", || {
         node.status()["shards"][0]["waits_for"]
             .to_string()
-            .contains("--new-member")
+            .contains("--new-member=0")
     });
     assert!(node.stop().success());
-    let node = start(&place, &config, &["--new-member"]);
+    let node = start(&place, &config, &["--new-member=0"]);
     wait_until("both records are committed", || {
         node.status()["shards"][0]["committed_offset"] == 2
     });

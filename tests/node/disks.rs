@@ -56,7 +56,7 @@ fn logs(directory: &Path) -> Vec<u32> {
 #[test]
 #[ignore = "scripts/check runs it"]
 fn a_disk_of_another_cluster_takes_no_part() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::by_hand(3).started();
     let theirs = wait_until_agreed(&cluster, &[1, 2, 3]);
     append_to_all(&cluster, 1);
     cluster.stop_all();
@@ -136,7 +136,7 @@ fn an_emptied_directory_is_brought_up_and_the_former_one_refused() {
 #[test]
 #[ignore = "scripts/check runs it"]
 fn two_emptied_nodes_of_five_may_start_before_the_others() {
-    let mut cluster = Cluster::start(5);
+    let mut cluster = Cluster::by_hand(5).started();
     wait_until_agreed(&cluster, &[1, 2, 3, 4, 5]);
     append_to_all(&cluster, 1);
     cluster.wait_until_equal();
@@ -174,7 +174,7 @@ fn a_lost_node_is_replaced_under_load() {
     cluster.start_node(3);
     let mut replace = millrace();
     replace.args(["replace", "3", "--config"]);
-    replace.arg(cluster.file("node-3.toml"));
+    replace.arg(cluster.config(3));
     let replaced = finish(replace);
     let said = text(&replaced.stdout) + &text(&replaced.stderr);
     assert!(replaced.status.success(), "{said}");

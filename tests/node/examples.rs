@@ -19,7 +19,7 @@ use std::time::Duration;
 
 fn start() -> (Place, Node) {
     let place = Place::new();
-    let config = place.write_config(1, "");
+    let config = place.init("");
     let node = Node::start(&config, &place.address());
     (place, node)
 }
@@ -65,7 +65,14 @@ fn the_key_value_store_resumes_from_its_snapshot_and_fences_its_old_writer() {
     let (address, file) = (node.address(1), node.file("snapshot"));
     let run = |input: &str| {
         let mut out = Vec::new();
-        key_value::run(&address, &file, input.as_bytes(), &mut out).unwrap();
+        key_value::run(
+            &address,
+            node.credentials(),
+            &file,
+            input.as_bytes(),
+            &mut out,
+        )
+        .unwrap();
         text(&out)
     };
     let writes: String = (0..1005).map(|it| format!("key {it}={it}\n")).collect();
@@ -76,7 +83,13 @@ fn the_key_value_store_resumes_from_its_snapshot_and_fences_its_old_writer() {
     std::thread::scope(|scope| {
         let (input, mut typed) = std::io::pipe().unwrap();
         let old = scope.spawn(|| {
-            let ended = key_value::run(&address, &file, BufReader::new(input), Vec::new());
+            let ended = key_value::run(
+                &address,
+                node.credentials(),
+                &file,
+                BufReader::new(input),
+                Vec::new(),
+            );
             ended.unwrap_err().to_string()
         });
         writeln!(typed, "owner=old").unwrap();
@@ -95,14 +108,27 @@ fn a_replaced_key_value_store_gives_no_old_value_and_no_old_snapshot() {
     let (address, file) = (node.address(1), node.file("snapshot"));
     let run = |input: String| {
         let mut out = Vec::new();
-        key_value::run(&address, &file, input.as_bytes(), &mut out).unwrap();
+        key_value::run(
+            &address,
+            node.credentials(),
+            &file,
+            input.as_bytes(),
+            &mut out,
+        )
+        .unwrap();
         text(&out)
     };
     std::thread::scope(|scope| {
         let (input, mut typed) = std::io::pipe().unwrap();
         let old = scope.spawn(|| {
             let mut out = Vec::new();
-            let ended = key_value::run(&address, &file, BufReader::new(input), &mut out);
+            let ended = key_value::run(
+                &address,
+                node.credentials(),
+                &file,
+                BufReader::new(input),
+                &mut out,
+            );
             (ended.unwrap_err().to_string(), text(&out))
         });
         writeln!(typed, "x=old").unwrap();

@@ -214,7 +214,8 @@ fn body_larger_than_a_batch_is_split() {
 #[test]
 fn temporary_failure_is_never_4xx() {
     let full = "log = { retention = 'hard', retention_bytes = 2097152 }";
-    let mut set = Cluster::of_star(1, 3, 2).with(full);
+    let mut set = Cluster::of_star(1, 3, 2).with(full).started();
+    set.stop_all();
     let Gateway {
         http,
         process: _process,

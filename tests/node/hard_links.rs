@@ -38,7 +38,7 @@ fn replace_everything(node: &Node) {
 #[test]
 fn a_copy_by_hard_links_never_changes() {
     let place = Place::new();
-    let config = place.write_config(1, "");
+    let config = place.init("");
     let settings = fs::read_to_string(&config).expect("just written");
     let settings = settings.replace("segment_bytes = 4194304\n", LOG);
     fs::write(&config, settings).expect("ours");

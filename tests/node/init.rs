@@ -116,7 +116,8 @@ fn init_overwrites_nothing_and_a_failure_leaves_nothing() {
 #[test]
 fn blank_nodes_with_released_configurations_finalize_all_but_compact_records() {
     for nodes in [1, 3] {
-        let cluster = Cluster::start(nodes);
+        let cluster = Cluster::by_hand(nodes).started();
+        cluster.wait_until_led();
         let said = || succeeds(cluster.command("finalize"));
         wait_until("all have finalized", || {
             said().contains("nothing is left to do")

@@ -175,7 +175,7 @@ fn write_pem(path: PathBuf, kind: &str, der: &[u8]) -> PathBuf {
 #[test]
 fn an_applications_own_rustls_works_beside_the_client() {
     let made = rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap();
-    let cluster = Cluster::new(1);
+    let cluster = Cluster::by_hand(1);
     let cert = write_pem(cluster.file("cert.pem"), "CERTIFICATE", made.cert.der());
     let key = made.signing_key.serialize_der();
     let key = write_pem(cluster.file("key.pem"), "PRIVATE KEY", &key);

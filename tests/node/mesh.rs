@@ -13,7 +13,7 @@ use std::path::Path;
 
 /// A mesh that does not run yet, and the proxies on the way from each node to each other node.
 fn mesh(nodes: usize) -> (Cluster, Vec<Relay>) {
-    let mut mesh = Cluster::new(nodes).shards(1).with(
+    let mut mesh = Cluster::by_hand(nodes).shards(1).with(
         "cluster.kind = 'mesh'
          log = { segment_bytes = 2097152, max_block_bytes = 65536 }
          link.retry_backoff_ms = 200",

@@ -180,7 +180,7 @@ fn data_directory_of_another_node_or_in_use() {
 
     let other = Place {
         directory: place.directory,
-        port: crate::support::ports::reserve(1),
+        ..Place::new()
     };
     let same_directory = other.write_config(1, "");
     refuses(

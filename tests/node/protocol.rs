@@ -74,7 +74,7 @@ impl Wire {
 
 fn with_node(test: impl FnOnce(&Node)) {
     let place = Place::new();
-    let node = Node::start(&place.write_config(1, ""), &place.address());
+    let node = Node::start(&place.init(""), &place.address());
     wait_until("the node leads", || {
         node.status()["shards"][0]["role"] == "leader"
     });

@@ -28,7 +28,7 @@ fn assert_whole(cluster: &Cluster) {
 
 #[test]
 fn a_killed_set_of_the_last_release_goes_on_and_its_backup_is_restored() {
-    let mut set = Cluster::new(3).shards(1).with(FIFO);
+    let mut set = Cluster::by_hand(3).shards(1).with(FIFO);
     for node in set.ids() {
         copies::unpack(&format!("a330931/node-{node}"), &set.data(node));
     }
@@ -43,7 +43,7 @@ fn a_killed_set_of_the_last_release_goes_on_and_its_backup_is_restored() {
     copies::unpack("a330931/backup", &set.file("backup"));
     let backup = set.file("backup").display().to_string();
     assert!(prints(&["backup", "--verify", &backup], 0).contains("offsets 288 to 384, sound"));
-    let single = Cluster::new(1).shards(1);
+    let single = Cluster::by_hand(1).shards(1);
     succeeds(single.command_on(1, &format!("restore --from {backup}")));
     assert_whole(&single.started());
 }

@@ -74,7 +74,7 @@ fn holds(node: &Node, shard: usize, end: usize) -> bool {
 #[test]
 #[ignore = "scripts/check runs it"]
 fn a_backup_under_load_brings_an_erased_set_back() {
-    let mut set = Cluster::new(3).shards(2).started();
+    let mut set = Cluster::by_hand(3).shards(2).started();
     wait_until("all logs are open", || {
         set.ids().all(|node| is_led(set.node(node)))
     });
@@ -144,7 +144,7 @@ fn a_reader_beyond_the_backup_learns_of_each_restore() {
         single.erase(1);
         // Restores within a quarter of a second may get the same epoch.
         std::thread::sleep(Duration::from_millis(300));
-        succeeds(single.command_on(1, &format!("restore --from {backup}")));
+        succeeds(single.command_on(1, &format!("restore --from {backup} --new-cluster")));
         single.start_all();
         single.append(100..end + 30);
         assert_truncated(reader, 100);
@@ -166,7 +166,7 @@ fn a_reader_learns_of_a_recovery_after_a_majority_lost_data() {
         std::fs::remove_dir_all(set.data(node).join("7-0")).unwrap();
     }
     set.start_node(3);
-    set.start_node_with(2, "serve --new-member");
+    set.start_node_with(2, "serve --new-member=0");
     set.append(100..180);
     assert_truncated(reader, 100);
 }
@@ -174,7 +174,7 @@ fn a_reader_learns_of_a_recovery_after_a_majority_lost_data() {
 /// Nothing tells this node that its epoch was used before.
 #[test]
 fn a_reader_learns_that_the_log_was_emptied_but_not_of_a_restart() {
-    let mut single = Cluster::new(1).started();
+    let mut single = Cluster::by_hand(1).started();
     single.append(0..50);
     let mut reader = reader_at(&single, 50);
     single.stop_all();

@@ -64,7 +64,7 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 fn a_damaged_log_without_peers_is_salvaged() {
     let place = Place::new();
-    let config = place.write_config(1, "");
+    let config = place.init("");
     let config_text = config.display().to_string();
     let node = Node::start(&config, &place.address());
     let lines = ["first", "second", "third", "fourth"];
@@ -81,7 +81,7 @@ fn a_damaged_log_without_peers_is_salvaged() {
     // The block of the epoch's start and one for each record, of a page each: the third record's.
     let at = FIRST_BLOCK + 3 * 4096 + 200;
     file.write_all_at(&[0x5A; 8], at).expect("writable");
-    let before = files(&place.data());
+    let before = files(&place.data().join("7-0"));
 
     let node = Node::start(&config, &place.address());
     wait_until("the log is closed", || {
@@ -107,7 +107,7 @@ fn a_damaged_log_without_peers_is_salvaged() {
     ] {
         assert!(told.contains(word), "no `{word}` in: {told}");
     }
-    let changed = files(&place.data());
+    let changed = files(&place.data().join("7-0"));
     assert!(before == changed, "nothing is changed without --yes");
 
     let linked = place.directory.path().join("linked");
@@ -140,7 +140,7 @@ fn a_damaged_log_without_peers_is_salvaged() {
 #[test]
 fn salvage_keeps_a_log_that_recovery_accepts() {
     let place = Place::new();
-    let config = place.write_config(1, "");
+    let config = place.init("");
     let node = Node::start(&config, &place.address());
     append(&node.address, "first");
     assert!(node.stop().success());
@@ -163,7 +163,7 @@ fn salvage_keeps_a_log_that_recovery_accepts() {
 #[test]
 fn a_salvage_that_was_interrupted_is_run_again() {
     let place = Place::new();
-    let config = place.write_config(1, "");
+    let config = place.init("");
     let config_text = config.display().to_string();
     let node = Node::start(&config, &place.address());
     let log = place.data().join("7-0");
@@ -233,7 +233,7 @@ fn put_back(pair: &Cluster, node: usize, name: &str) {
 /// tool shows where the logs diverge, and the operator resolves it.
 #[test]
 fn logs_that_differ_are_shown_and_settled() {
-    let mut pair = Cluster::new(2).shards(1);
+    let mut pair = Cluster::new(2).shards(1).pool(0);
     pair.start_all();
     for line in ["first", "second", "third"] {
         append(&pair.address(1), line);
@@ -317,7 +317,7 @@ fn a_member_that_holds_more_than_the_set_is_told_to_differ() {
     for lost in [2, 3] {
         // The disk is the same one, so the others accept it; its log is lost.
         fs::remove_dir_all(set.data(lost).join("7-0")).expect("it was there");
-        set.start_node_with(lost, "serve --new-member");
+        set.start_node_with(lost, "serve --new-member=0");
     }
     append(&set.address(2), "after");
     set.start_node(1);

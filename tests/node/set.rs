@@ -12,13 +12,13 @@ use std::io::Write;
 use std::time::Duration;
 
 const LINES: usize = 60_000;
+const SMALL_FILES: &str = "log = { segment_bytes = 2097152, max_block_bytes = 65536 }";
 
 /// The first leaders stay, because no election starts within a test.
 fn set() -> Cluster {
-    Cluster::new(3).with(
-        "cluster.election_timeout_ms = 60000
-         log = { segment_bytes = 2097152, max_block_bytes = 65536 }",
-    )
+    Cluster::new(3)
+        .with(SMALL_FILES)
+        .with("cluster.election_timeout_ms = 60000")
 }
 
 fn append_range(address: &str, shard: usize, range: std::ops::Range<usize>) {
@@ -41,7 +41,7 @@ fn expected(range: std::ops::Range<usize>) -> Vec<u8> {
 #[test]
 #[ignore = "scripts/check runs it"]
 fn every_record_is_on_every_node_through_a_kill_and_a_restart() {
-    let mut set = set().started();
+    let mut set = set().started().led_in_turn();
     for shard in 0..3 {
         append_range(&set.address(1), shard, 0..LINES);
     }
@@ -81,7 +81,8 @@ fn every_record_is_on_every_node_through_a_kill_and_a_restart() {
 #[test]
 fn a_member_of_another_configuration_is_named_by_both_sides() {
     // A placed leader tries for ever, and says so of each of its links.
-    let mut set = set().with("cluster.election = false").started();
+    let set = Cluster::by_hand(3).with(SMALL_FILES);
+    let mut set = set.with("cluster.election = false").started();
     append_range(&set.address(1), 0, 0..2000);
     set.wait_until_equal();
     set.stop(2);
@@ -132,7 +133,7 @@ fn a_member_of_another_configuration_is_named_by_both_sides() {
 /// this and reports the current end, instead of printing nothing.
 #[test]
 fn a_follower_without_its_leader_says_what_it_cannot_show() {
-    let mut set = set().started();
+    let mut set = set().started().led_in_turn();
     append_range(&set.address(1), 0, 0..2000);
     set.wait_until_equal();
     let end = set.status(2)["shards"][0]["committed_offset"].clone();
@@ -201,8 +202,7 @@ fn restart_keeps_the_log() {
             let found = read(&cluster.address(node), shard, COUNT);
             assert!(found == lines(shard, COUNT), "node {node}, shard {shard}");
         }
-        let status = cluster.status(node);
-        for shard in status["shards"].as_array().expect("a list") {
+        for shard in cluster.default_shards(node) {
             // The first block of the new epoch, and nothing that was there before.
             let admitted = shard["counters"]["blocks_admitted"].as_u64();
             let held = shard["log_end"].as_u64();

@@ -32,7 +32,7 @@ fn read(node: &Node, more: &[&str]) -> Vec<u8> {
 #[test]
 fn acknowledged_records_survive_kill_9() {
     let place = Place::new();
-    let config = place.write_config(1, "");
+    let config = place.init("");
     let node = Node::start(&config, &place.address());
     let output = append(&node, lines(1..COUNT + 1), &[]);
     assert!(output.status.success(), "{}", text(&output.stderr));
@@ -84,7 +84,7 @@ fn acknowledged_records_survive_kill_9() {
 #[test]
 fn an_append_that_is_refused_ends_with_its_reason() {
     let place = Place::new();
-    let node = Node::start(&place.write_config(1, ""), &place.address());
+    let node = Node::start(&place.init(""), &place.address());
     let output = append(&node, lines(0..3), &["--shard", "5"]);
     assert_eq!(output.status.code(), Some(2), "{}", text(&output.stderr));
     let output = append(&node, lines(0..3), &["--level", "most"]);
@@ -123,7 +123,7 @@ fn blocked_pipe() -> (std::io::PipeReader, std::io::PipeWriter) {
 #[test]
 fn a_log_that_nobody_reads_holds_nothing_up() {
     let place = Place::new();
-    let config = place.write_config(1, "");
+    let config = place.init("");
     let (reader, writer) = blocked_pipe();
     let mut command = millrace();
     command.args(["serve", "--config"]).arg(&config);

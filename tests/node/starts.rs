@@ -11,7 +11,7 @@ use std::time::Duration;
 fn serve(place: &Place) -> Command {
     let mut command = millrace();
     command.arg("serve").arg("--config");
-    command.arg(place.write_config(1, ""));
+    command.arg(place.init(""));
     command
 }
 

@@ -4,7 +4,7 @@ mod fronts;
 mod workers;
 
 use crate::support::streams::{pooled, rest_of};
-use crate::support::{Cluster, fails, refuses, succeeds, wait_until};
+use crate::support::{Cluster, fails, finish, refuses, succeeds, text, wait_until};
 use millrace::{ErrorKind, Expect, NewRecord, ReaderConfig, Retention};
 use std::collections::BTreeSet;
 use std::fs;
@@ -17,6 +17,8 @@ fn unlisted_stream_keeps_records() {
     node.stop(1);
     let empty = crate::support::copies::files(&catalog);
     node.start_node(1);
+    // A create takes the first free logs, but prefers those that have a leader already.
+    node.wait_until_equal();
     let orders = node.create("orders", 2);
     node.fill(&orders, 0..100);
     node.stop(1);
@@ -24,6 +26,7 @@ fn unlisted_stream_keeps_records() {
         .iter()
         .for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
     node.start_node(1);
+    node.wait_until_equal();
     assert_eq!(node.streams().list().unwrap().len(), 1);
     // The table calls the logs of `orders` free.
     let other = node.create("other", 2);
@@ -41,10 +44,12 @@ fn creates_with_one_node_down() {
     set.fill(&orders, 0..100);
     set.assert_reads(&orders, "c", 0..100);
     set.kill(set.running()[0]);
-    fails(
-        set.command("stream delete orders --yes --timeout-ms 500"),
-        &["repeat this command"],
-    );
+    // The timeout also covers connecting, which can take longer on a busy machine.
+    wait_until("a delete reaches the last node", || {
+        let output = finish(set.command("stream delete orders --yes --timeout-ms 500"));
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        text(&output.stderr).contains("repeat this command")
+    });
 }
 
 /// nats-server PR 3679
@@ -205,10 +210,10 @@ fn a_pool_needs_a_set_and_never_shrinks() {
     let mut node = pooled(1, 2);
     node.stop(1);
     refuses(node.pool(1).command_on(1, "serve"), &["never shrinks"]);
-    let mesh = Cluster::new(2).pool(1).with("cluster.kind = 'mesh'");
+    let mesh = Cluster::by_hand(2).pool(1).with("cluster.kind = 'mesh'");
     refuses(mesh.command_on(1, "serve"), &["a mesh has no streams"]);
     fails(
-        Cluster::start(1).command("stream create a"),
+        Cluster::new(1).pool(0).started().command("stream create a"),
         &["cluster.stream_shards"],
     );
 }

@@ -170,16 +170,7 @@ fn append_one(set: &Cluster, bytes: &[u8]) -> u64 {
 /// Hands the log to the other one of the first two nodes.
 fn promote(set: &Cluster) {
     let from = set.leader(0);
-    prints(
-        &[
-            "promote",
-            "0",
-            &(3 - from).to_string(),
-            "--node",
-            &set.address(from),
-        ],
-        0,
-    );
+    succeeds(set.command(&format!("promote 0 {}", 3 - from)));
 }
 
 fn offset(set: &Cluster, node: usize, key: &str) -> u64 {

@@ -92,18 +92,8 @@ fn peak_above(before: usize, node: &Node, clients: &[TcpStream]) -> usize {
 /// Twenty-four clients ask for 900 reads of 1 MiB each and take no answer.
 fn pipelined_reads(cores: u16, shard: u16) {
     const BLOCKS: u64 = 48;
-    let place = Place {
-        port: crate::support::ports::reserve(2),
-        ..Place::new()
-    };
-    let more = format!("[cores]\ncount = {cores}\n");
-    let path = place.write_config(1, &more);
-    let text = fs::read_to_string(&path).expect("just written");
-    fs::write(
-        &path,
-        text.replace("[cluster]\n", "[cluster]\nshards = 2\n"),
-    )
-    .expect("written");
+    let place = Place::new();
+    let path = place.init(&format!("[cluster]\nshards = 2\n[cores]\ncount = {cores}"));
     let node = Node::start(&path, &place.address());
     append(&node, shard, 1_000_000, BLOCKS);
     let before = resident(&node);
@@ -149,7 +139,7 @@ fn pipelined_reads_through_another_core_are_bounded_too() {
 #[test]
 fn answers_that_nobody_takes_stop_the_questions() {
     let place = Place::new();
-    let node = Node::start(&place.write_config(1, ""), &place.address());
+    let node = Node::start(&place.init(""), &place.address());
     is_served(&node, 0);
     let before = resident(&node);
     let status = |number| Body::from(Status {}).encode(number, log(0), 0);
@@ -170,7 +160,7 @@ fn a_thousand_idle_connections_cost_their_read_buffers() {
     const IDLE: usize = 1_000;
     raise_file_limit();
     let place = Place::new();
-    let node = Node::start(&place.write_config(1, ""), &place.address());
+    let node = Node::start(&place.init(""), &place.address());
     is_served(&node, 0);
     let before = resident(&node);
     let hello = |number| Body::from(Metadata { protocol: PROTOCOL }).encode(number, log(0), 0);
@@ -191,7 +181,7 @@ fn a_thousand_idle_connections_cost_their_read_buffers() {
 #[test]
 fn connections_that_find_no_descriptor_are_told_and_counted() {
     let place = Place::new();
-    let path = place.write_config(1, "");
+    let path = place.init("");
     let said = place.directory.path().join("said");
     let mut command = crate::support::millrace();
     command.arg("serve").arg("--config").arg(&path);

@@ -92,7 +92,7 @@ fn one_of_two_nodes_is_replaced_under_its_id() {
 #[test]
 fn the_wiped_founder_of_a_star_waits() {
     let mut a = Machine::founder("");
-    let mut secondary = Cluster::new(1).shards(2).pool(64);
+    let mut secondary = Cluster::by_hand(1).shards(2).pool(64);
     (secondary.id, secondary.join) = (2, vec![a.address.clone()]);
     let secret = a.file("secret");
     secondary.set(&format!(
@@ -131,7 +131,8 @@ fn the_wiped_founder_of_a_star_waits() {
 
 #[test]
 fn an_upgraded_cluster_takes_a_node_made_by_init() {
-    let mut cluster = Cluster::new(3).with("log = { retention = 'fifo', retention_age_s = 9999 }");
+    let mut cluster =
+        Cluster::by_hand(3).with("log = { retention = 'fifo', retention_age_s = 9999 }");
     let secret = cluster.file("secret");
     fs::write(&secret, "s".repeat(32)).unwrap();
     fs::set_permissions(&secret, fs::Permissions::from_mode(0o600)).unwrap();

@@ -48,7 +48,7 @@ struct Rig {
 impl Rig {
     /// Node 1 has so long an election timeout that it never steps down by itself.
     fn start() -> Rig {
-        let mut set = Cluster::new(3).shards(1);
+        let mut set = Cluster::by_hand(3).shards(1);
         let network = Network::of(&mut set);
         set.set("link.retry_backoff_ms = 200");
         set.set_node(1, "cluster.election_timeout_ms = 600000");

@@ -139,7 +139,7 @@ fn hung_core_loses_leadership() {
 #[test]
 fn a_node_whose_core_does_not_stop_exits_with_1() {
     let place = crate::support::Place::new();
-    let node = crate::support::Node::start(&place.write_config(1, ""), &place.address());
+    let node = crate::support::Node::start(&place.init(""), &place.address());
     let hung = Hung::new(thread_of(node.pid(), 0));
     let hung = hung.expect("this test needs the right to trace a child");
     node.signal(libc::SIGTERM);

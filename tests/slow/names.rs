@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 /// Nodes that know each other by these host names, and look them up in `hosts` and at `server`.
 fn named(names: &[&str], hosts: &str, server: &str) -> Cluster {
     need_root();
-    let mut set = Cluster::new(names.len()).shards(1);
+    let mut set = Cluster::by_hand(names.len()).shards(1);
     set.set("log = { segment_bytes = 1048576, max_block_bytes = 65536 }");
     fs::write(set.file("hosts"), hosts).expect("written");
     fs::write(set.file("resolv.conf"), format!("nameserver {server}\n")).expect("written");

@@ -81,7 +81,7 @@ fn a_backup_from_a_node_that_is_behind_is_incomplete() {
 
 #[test]
 fn a_backup_from_a_deposed_leader_is_incomplete() {
-    let mut set = Cluster::new(3).shards(1);
+    let mut set = Cluster::by_hand(3).shards(1);
     let network = Network::of(&mut set);
     // Node 1 never steps down by itself.
     set.set_node(1, "cluster.election_timeout_ms = 600000");
@@ -132,7 +132,9 @@ fn a_primary_that_lost_its_disks_confirms_no_backup_of_a_secondary() {
 
 #[test]
 fn a_backup_of_a_mesh_needs_every_origin() {
-    let mesh = Cluster::new(3).shards(1).with("cluster.kind = \"mesh\"");
+    let mesh = Cluster::by_hand(3)
+        .shards(1)
+        .with("cluster.kind = \"mesh\"");
     let mut mesh = mesh.started();
     wait_until("a complete backup", || {
         finish(backup(&mesh)).status.success()

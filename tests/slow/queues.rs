@@ -115,7 +115,9 @@ fn a_queue_drains_when_all_disks_of_a_set_are_full() {
 
 #[test]
 fn a_queue_drains_when_only_the_followers_are_full() {
-    let set = Cluster::of_star(1, 3, 1).with("cluster.election = false");
+    let set = Cluster::by_hand(3)
+        .for_star(1, 1)
+        .with("cluster.election = false");
     fill_and_drain(set, &[2, 3]);
 }
 

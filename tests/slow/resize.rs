@@ -16,7 +16,7 @@ use std::time::Duration;
 
 #[test]
 fn shrink_and_grow_keeps_files_identical() {
-    let mut rig = Rig::start(1, 4, "");
+    let mut rig = Rig::by_hand(1, 4, "");
     let load = Load::start(&rig, 400);
     rig.add(2);
     let said = rig.resize(&[1, 2, 3], 3);
@@ -101,7 +101,7 @@ fn a_node_without_a_copy_directs_readers_and_backups() {
     crate::support::load::verify(&rig.cluster, &generated);
 
     // The backup fills a cluster of another size.
-    let other = crate::support::Cluster::new(1).shards(4);
+    let other = crate::support::Cluster::by_hand(1).shards(4).pool(2);
     succeeds(other.command_on(1, &format!("restore --from {}", backup.display())));
     let other = other.started();
     other.wait_until_led();
@@ -114,6 +114,7 @@ fn a_node_without_a_copy_directs_readers_and_backups() {
 #[test]
 fn wrong_address_costs_no_append() {
     let mut rig = Rig::start(1, 2, "");
+    let before = succeeds(rig.command("resize"));
     let load = Load::start(&rig, 400);
     rig.add(1);
     rig.cluster.stop(2);
@@ -122,7 +123,7 @@ fn wrong_address_costs_no_append() {
         text(&output.stderr).contains("new node 2 does not answer"),
         "{output:?}"
     );
-    assert!(rig.cluster.status(1)["resize"]["version"].is_null());
+    assert_eq!(succeeds(rig.command("resize")), before);
     load.finish(&rig);
 }
 
@@ -178,7 +179,7 @@ fn sleeper_learns_new_nodes() {
 
 #[test]
 fn all_hosts_can_be_renamed() {
-    let mut rig = Rig::start(3, 3, "");
+    let mut rig = Rig::by_hand(3, 3, "");
     rig.add(1);
     rig.resize(&[1, 2, 3, 4], 3);
     Load::start(&rig, 300).finish(&rig);

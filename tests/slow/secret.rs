@@ -36,7 +36,7 @@ fn give(cluster: &mut Cluster, node: usize, files: &[&str]) {
 /// Three nodes with the old secret, and all shards led.
 fn start() -> Cluster {
     // Fixed leaders keep the roles predictable, even while a node is refused.
-    let mut cluster = Cluster::new(3).with("cluster.election = false");
+    let mut cluster = Cluster::by_hand(3).with("cluster.election = false");
     write_secret(&cluster.file("old"), OLD, 0o600);
     write_secret(&cluster.file("new"), NEW, 0o400);
     for node in cluster.ids() {

@@ -45,7 +45,7 @@ fn append_nearby(cluster: &Cluster) {
 impl Setup<'_> {
     /// A cluster of one shard whose last node is reached over a line. It does not run yet.
     fn cluster(&self, id: u32, nodes: usize) -> (Cluster, Line) {
-        let mut cluster = Cluster::new(nodes).shards(1);
+        let mut cluster = Cluster::by_hand(nodes).shards(1);
         cluster.id = id;
         let (own, line) = (cluster.address(nodes), Line::to(&cluster.address(nodes)));
         cluster.set_node(nodes, &format!("node.address = {own:?}"));

@@ -85,7 +85,7 @@ fn private(cluster: &Cluster, key: &str, contents: &str) -> String {
 
 #[test]
 fn a_node_that_refuses_is_not_reported_as_down() {
-    let mut set = Cluster::new(3).shards(2);
+    let mut set = Cluster::by_hand(3).shards(2);
     set.set(&private(&set, "cluster.secret_file", &"s".repeat(32)));
     let rules = private(&set, "access.file", "[anonymous]\nappend = [0]\n");
     set.set_node(2, &rules);

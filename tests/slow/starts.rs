@@ -28,7 +28,7 @@ fn a_node_listens_though_its_first_system_calls_are_slow() {
 fn the_load_generator_starts_though_its_first_system_calls_are_slow() {
     need_strace();
     let place = Place::new();
-    let node = Node::start(&place.write_config(1, ""), &place.address());
+    let node = Node::start(&place.init(""), &place.address());
     let mut command = Command::new("strace");
     command
         .args(["-f", "-o", "/dev/null", "-e", "trace=io_uring_enter"])

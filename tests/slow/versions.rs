@@ -51,7 +51,7 @@ const NOT_GIVEN_BACK: Duration = Duration::from_secs(14);
 
 /// Starts three nodes. The third talks to its peers through proxies that can hide its capabilities.
 fn start(is_older: bool) -> (Cluster, Arc<Older>) {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::by_hand(3);
     let older = Arc::new(Older::default());
     older.set(is_older);
     let to = older.way_to(&cluster.address(3));

@@ -1,12 +1,18 @@
 //! A cluster of real nodes on loopback: their directory, ports, configurations and processes.
 //!
+//! A set is made as the guide makes it, with `init` and `node add`: it has TLS between its nodes, an
+//! operator's token and a pool. [`Cluster::by_hand`] writes the files instead.
+//!
 //! Nodes count from 1, as their ids do. Settings are TOML, and take effect at a node's next start.
 //! A failed test prints the last log lines and the status of each node. `star.rs` joins clusters,
 //! `http.rs` asks their admin ports, and `load.rs` loads them.
 
-use super::{Node, copies, die_with_us, millrace, ports, tail, wait_until};
+use super::founding::{self, SMALL_POOL};
+use super::{Node, copies, die_with_us, http, millrace, ports, tail, wait_until};
 use loadgen::local::config::{Config, node_list};
+use loadgen::local::init::Home;
 use loadgen::local::process::log_to;
+use millrace::Credentials;
 use millrace::client::driver::blocking::Client;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -14,6 +20,7 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::process::Command;
+use std::sync::OnceLock;
 
 /// A node's ports: one for each of two cores, then the admin port.
 const PORTS: u16 = 3;
@@ -25,6 +32,9 @@ pub struct Cluster {
     pub join: Vec<String>,
     /// `from` in the star file.
     pub from: &'static str,
+    /// The folder with the secrets of `init`. A secondary has that of its primary.
+    pub secrets: Option<Home>,
+    is_by_hand: bool,
     members: Vec<Member>,
     running: BTreeMap<usize, Node>,
     // After `running`, so that the nodes end before their files go.
@@ -36,23 +46,38 @@ struct Member {
     /// Where this node dials each node. Usually that is the node's own address.
     routes: Vec<String>,
     settings: Config,
+    /// What `init` wrote, once it has run.
+    written: OnceLock<Config>,
 }
 
 // Configuration.
 impl Cluster {
-    /// A set with a shard for each node. It does not run yet.
+    /// A set with a shard for each node. It does not run yet: its first start founds it.
     pub fn new(nodes: usize) -> Cluster {
+        let mut cluster = Cluster::by_hand(nodes).pool(SMALL_POOL);
+        cluster.is_by_hand = false;
+        cluster.secrets = Some(cluster.home(1));
+        cluster
+    }
+
+    /// A set on hand-written files, without secrets or a pool. It is only for what `init` cannot
+    /// make (a mesh, a secondary, fixed leaders, a proxy between two nodes), and for what only such
+    /// files do (released data, founding by agreement, `finalize`, no TLS).
+    pub fn by_hand(nodes: usize) -> Cluster {
         let ports: Vec<u16> = (0..nodes).map(|_| ports::reserve(PORTS)).collect();
         let member = |port: &u16| Member {
             port: *port,
             routes: ports.iter().copied().map(loopback).collect(),
             settings: Config::default(),
+            written: OnceLock::new(),
         };
         Cluster {
             id: 7,
             shards: nodes as u16,
             join: Vec::new(),
             from: "start",
+            secrets: None,
+            is_by_hand: true,
             members: ports.iter().map(member).collect(),
             running: BTreeMap::new(),
             directory: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"),
@@ -87,6 +112,11 @@ impl Cluster {
         self.members[node - 1].settings.merge(&parsed);
     }
 
+    /// A setting of node 1.
+    pub fn setting(&self, key: &str) -> Option<&toml::Value> {
+        self.members[0].settings.get(key)
+    }
+
     /// Takes back a setting such as `cluster.secret_file`.
     pub fn unset_node(&mut self, node: usize, key: &str) {
         let settings = &mut self.members[node - 1].settings;
@@ -95,21 +125,31 @@ impl Cluster {
 
     /// Makes node `from` dial node `to` at another address, such as a proxy's.
     pub fn route(&mut self, from: usize, to: usize, address: &str) {
+        assert!(self.is_by_hand, "`node add` stores one address for a node");
         self.members[from - 1].routes[to - 1] = address.to_owned();
     }
 
     /// Gives a stopped node new ports. The other nodes' configurations keep the old address.
     pub fn move_node(&mut self, node: usize) {
         self.members[node - 1].port = ports::reserve(PORTS);
-        self.route(node, node, &self.address(node));
+        let address = self.address(node);
+        if self.is_by_hand {
+            return self.route(node, node, &address);
+        }
+        let nodes = node_list((1..).zip(self.addresses()));
+        let settings = &mut self.members[node - 1].settings;
+        settings.set("node.address", address);
+        settings.set("cluster.nodes", nodes);
     }
 
     /// Makes room for one more node, with the settings of node 1. No configuration lists it yet.
+    /// In a set of `init`, its first start runs `init --join`.
     pub fn add_node(&mut self) -> usize {
         self.members.push(Member {
             port: ports::reserve(PORTS),
             routes: Vec::new(),
             settings: self.members[0].settings.clone(),
+            written: OnceLock::new(),
         });
         self.members.len()
     }
@@ -119,25 +159,62 @@ impl Cluster {
         self.members[node - 1].routes = self.addresses();
     }
 
-    /// `cluster.nodes` as this node has it.
+    /// The nodes, as this node dials them.
     pub fn node_list(&self, node: usize) -> toml::Value {
-        node_list((1..).zip(self.members[node - 1].routes.clone()))
+        if self.is_by_hand {
+            return node_list((1..).zip(self.members[node - 1].routes.clone()));
+        }
+        node_list((1..).zip(self.addresses()))
     }
 
-    /// Writes the configuration of a node, and returns its path.
+    /// Writes the configuration of a node, and returns its path. The first call runs `init`.
+    #[track_caller]
     pub fn config(&self, node: usize) -> PathBuf {
-        let mut config = Config::new(self.id, node as u32, &self.data(node));
-        config.take_orders_at(&self.admin(node));
-        config.set("cluster.shards", u32::from(self.shards));
-        config.set("cluster.nodes", self.node_list(node));
-        config.set("log.segment_bytes", 4 << 20);
+        let member = &self.members[node - 1];
+        let mut settings = Config::default();
+        settings.take_orders_at(&self.admin(node));
+        settings.set("cluster.id", self.id);
+        settings.set("cluster.shards", u32::from(self.shards));
+        settings.set("cores.count", 1);
+        settings.set("log.segment_bytes", 4 << 20);
         if !self.join.is_empty() {
-            config.join_star(self.join.clone());
+            settings.join_star(self.join.clone());
         }
-        config.merge(&self.members[node - 1].settings);
-        let path = self.file(&format!("node-{node}.toml"));
-        config.write(&path).expect("the configuration is written");
+        settings.merge(&member.settings);
+        let (mut config, path) = if self.is_by_hand {
+            let path = self.file(&format!("node-{node}.toml"));
+            (self.written_by_hand(node), path)
+        } else {
+            let written = member.written.get_or_init(|| self.init(node, &settings));
+            (written.clone(), self.home(node).config_file())
+        };
+        config.merge(&settings);
+        founding::replace(&path, &config);
         path
+    }
+
+    fn written_by_hand(&self, node: usize) -> Config {
+        let mut config = Config::new(self.id, node as u32, &self.data(node));
+        config.set("cluster.nodes", self.node_list(node));
+        if let Some(home) = &self.secrets {
+            config.merge(&founding::secrets_of(home));
+        }
+        config
+    }
+
+    #[track_caller]
+    fn init(&self, node: usize, settings: &Config) -> Config {
+        let Some(member) = self.running().first().map(|it| self.address(*it)) else {
+            assert_eq!(node, 1, "a node can only join a running cluster");
+            return founding::init(&self.home(1), None, settings);
+        };
+        let founder = Home {
+            address: member,
+            ..self.home(1)
+        };
+        let written = founding::init(&self.home(node), Some(&founder), settings);
+        assert_eq!(written.get("node.id"), Some(&(node as u32).into()));
+        written
     }
 }
 
@@ -172,6 +249,21 @@ impl Cluster {
         self.file(&format!("node-{node}"))
     }
 
+    /// The folder in which `init` has run for this node.
+    pub fn home(&self, node: usize) -> Home {
+        Home {
+            folder: self.file(&format!("home-{node}")),
+            data: self.data(node),
+            address: self.address(node),
+        }
+    }
+
+    /// The operator's credentials, if the cluster has any.
+    pub fn credentials(&self) -> Credentials {
+        let secrets = self.secrets.as_ref();
+        secrets.map(founding::credentials).unwrap_or_default()
+    }
+
     /// Removes a stopped node's data.
     pub fn erase(&self, node: usize) {
         fs::remove_dir_all(self.data(node)).expect("it was there");
@@ -194,19 +286,34 @@ impl Cluster {
 
 // Commands and processes.
 impl Cluster {
-    /// A command that talks to all nodes.
-    pub fn command(&self, words: &str) -> Command {
+    /// The command without arguments, with the operator's credentials.
+    pub fn operator(&self) -> Command {
         let mut command = millrace();
+        self.lend_credentials(&mut command);
+        command
+    }
+
+    /// Lets any program act as the operator.
+    pub fn lend_credentials(&self, command: &mut Command) {
+        if let Some(home) = &self.secrets {
+            founding::as_operator(command, home);
+        }
+    }
+
+    /// A command of the operator that talks to all nodes.
+    pub fn command(&self, words: &str) -> Command {
+        let mut command = self.operator();
         command.args(words.split(' '));
         command.args(["--node", &self.addresses().join(",")]);
         command
     }
 
     /// A command that takes the configuration of a node.
+    #[track_caller]
     pub fn command_on(&self, node: usize, words: &str) -> Command {
-        let mut command = millrace();
-        command.args(words.split(' '));
-        command.arg("--config").arg(self.config(node));
+        let config = self.config(node);
+        let mut command = self.operator();
+        command.args(words.split(' ')).arg("--config").arg(config);
         command
     }
 
@@ -216,8 +323,17 @@ impl Cluster {
         self
     }
 
+    /// The first start of a set of `init` also adds the nodes, each with a copy of every shard.
     pub fn start_all(&mut self) {
+        let is_new = |node: &usize| self.members[node - 1].written.get().is_none();
+        let new = self.ids().skip(1).filter(is_new);
+        let mut words = Vec::from_iter(new.map(|node| self.address(node)));
         self.ids().for_each(|node| self.start_node(node));
+        if !self.is_by_hand && !words.is_empty() {
+            words.push(format!("--copies={}", self.members.len()));
+            let added = self.home(1).add(millrace(), &words);
+            added.unwrap_or_else(|why| panic!("`node add` fails: {why}"));
+        }
     }
 
     pub fn start_node(&mut self, node: usize) {
@@ -237,8 +353,29 @@ impl Cluster {
         self.running.insert(node, started);
     }
 
+    /// Makes node 1 the preferred leader of shard 0, node 2 of shard 1, and so on. `node add` promises
+    /// only even shares, so a test that names a shard's leader calls this.
+    pub fn led_in_turn(self) -> Cluster {
+        let nodes = Vec::from_iter(self.ids());
+        for shard in 0..usize::from(self.shards) {
+            let leader = nodes[shard % nodes.len()];
+            let target = serde_json::json!([{ "shard": shard, "nodes": nodes, "leader": leader }]);
+            wait_until(&format!("node {leader} leads shard {shard}"), || {
+                let now = self.leader(shard);
+                if self.logs(now)[shard]["roster"]["preferred"] != leader {
+                    http::order(&self, now, "/resize/moves", &target.to_string());
+                    return false;
+                }
+                http::order(&self, now, &format!("/shards/{shard}/promote/{leader}"), "");
+                now == leader
+            });
+        }
+        self
+    }
+
     /// Restarts all nodes as an upgrade leaves them: with nothing finalized.
     pub fn unfinalized(mut self) -> Cluster {
+        assert!(self.is_by_hand, "`init` finalizes everything");
         let is_finalized = |node| self.status(node)["finalized"][0].is_string();
         wait_until("the cluster is founded", || self.ids().all(is_finalized));
         self.stop_all();
@@ -253,11 +390,22 @@ impl Cluster {
         super::succeeds(self.command(&format!("backup --to {}", to.display())));
     }
 
-    /// Erases all nodes, and starts them again from the backup. For up to three nodes.
+    /// Erases all nodes, and starts them again from the backup, by the runbook for such a cluster.
+    /// For up to three nodes.
     pub fn restore(&mut self) {
         self.kill_all();
         self.ids().for_each(|node| self.erase(node));
         let words = format!("restore --from {}", self.file("backup").display());
+        if !self.is_by_hand {
+            super::succeeds(self.command_on(1, &format!("{words} --new-cluster")));
+            self.start_all();
+            if let [_, others @ ..] = &self.addresses()[..]
+                && !others.is_empty()
+            {
+                self.home(1).add(millrace(), others).unwrap();
+            }
+            return self.wait_until_led();
+        }
         super::succeeds(self.command_on(1, &words));
         for node in self.ids() {
             self.start_node_with(
@@ -332,10 +480,16 @@ impl Cluster {
         status["shards"].as_array().cloned().unwrap_or_default()
     }
 
-    /// The node's role in each log.
+    /// The status of each shard of `default`, without the catalog and the pool.
+    pub fn default_shards(&self, node: usize) -> Vec<Value> {
+        let logs = self.logs(node).into_iter();
+        logs.take(self.shards.into()).collect()
+    }
+
+    /// The node's role in each shard of `default`.
     pub fn roles(&self, node: usize) -> Vec<String> {
         let role = |log: Value| log["role"].as_str().unwrap_or_default().to_owned();
-        self.logs(node).into_iter().map(role).collect()
+        self.default_shards(node).into_iter().map(role).collect()
     }
 
     pub fn leads(&self, node: usize, shard: usize) -> bool {

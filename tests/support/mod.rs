@@ -13,6 +13,7 @@
 mod cluster;
 mod command;
 pub mod copies;
+mod founding;
 pub mod gateway;
 pub mod http;
 pub mod load;
@@ -33,6 +34,7 @@ pub use command::{
     append, assert_appended, fails, feed, finish, lines, lock_at_most, millrace, prints, read,
     refuses, succeeds, tail, text,
 };
+pub use founding::SMALL_POOL;
 pub use network::Network;
 pub use node::{Node, Place};
 pub use wait::{PATIENCE, wait_until, wait_up_to};

@@ -1,16 +1,23 @@
 //! One node as a real process, and the files of a cluster of one.
 
+use super::founding::{self, SMALL_POOL};
 use super::{PATIENCE, millrace, ports, succeeds, wait_until};
+use loadgen::local::config::Config;
+use loadgen::local::init::Home;
 use loadgen::local::process::{Process, serve};
 use std::fs;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
+use std::sync::OnceLock;
 
 /// The directory, port and configuration of a single node that a test starts by hand.
 pub struct Place {
     pub directory: tempfile::TempDir,
+    /// The admin port of [`Place::init`] lies two above.
     pub port: u16,
+    /// What `init` wrote, once it has run.
+    pub written: OnceLock<Config>,
 }
 
 impl Place {
@@ -19,7 +26,8 @@ impl Place {
         let below = Path::new(env!("CARGO_TARGET_TMPDIR"));
         Place {
             directory: tempfile::tempdir_in(below).expect("a temporary directory"),
-            port: ports::reserve(1),
+            port: ports::reserve(3),
+            written: OnceLock::new(),
         }
     }
 
@@ -31,7 +39,51 @@ impl Place {
         format!("127.0.0.1:{}", self.port)
     }
 
-    /// Writes the configuration of a single-node cluster and returns its path.
+    pub fn home(&self) -> Home {
+        Home {
+            folder: self.directory.path().to_owned(),
+            data: self.data(),
+            address: self.address(),
+        }
+    }
+
+    /// Founds a cluster of one node with `init`, and returns the path of its configuration. `more`
+    /// begins in the section `[log]`. A later call only replaces `more`.
+    #[track_caller]
+    pub fn init(&self, more: &str) -> PathBuf {
+        let mut settings = Config::default();
+        settings.set("node.admin", format!("127.0.0.1:{}", self.port + 2));
+        settings.set("cluster.id", 7);
+        settings.set("cluster.shards", 1);
+        settings.set("cluster.stream_shards", u32::from(SMALL_POOL));
+        settings.set("cores.count", 1);
+        settings.set("log.segment_bytes", 4 << 20);
+        settings.merge(&format!("[log]\n{more}").parse().expect("TOML"));
+        let home = self.home();
+        let found = || founding::init(&home, None, &settings);
+        let mut config = self.written.get_or_init(found).clone();
+        config.merge(&settings);
+        founding::replace(&home.config_file(), &config);
+        home.config_file()
+    }
+
+    /// The command without arguments, with the credentials of the operator who ran `init`.
+    pub fn operator(&self) -> Command {
+        let mut command = millrace();
+        founding::as_operator(&mut command, &self.home());
+        command
+    }
+
+    /// Writes a configuration by hand that can take the backup of a [`Place::init`].
+    pub fn config_for_restore(&self) -> PathBuf {
+        let path = self.write_config(1, "");
+        let mut config = Config::read(&path).expect("just written");
+        config.set("cluster.stream_shards", u32::from(SMALL_POOL));
+        founding::replace(&path, &config);
+        path
+    }
+
+    /// Writes the configuration of a single-node cluster by hand, and returns its path.
     pub fn write_config(&self, node: u32, more: &str) -> PathBuf {
         let text = format!(
             "[node]\nid = {node}\ndata_dir = {:?}\n[cluster]\nid = 7\n[[cluster.nodes]]\n\

@@ -4,7 +4,7 @@
 //! read reveals lost, doubled and misplaced records.
 
 use super::wire::{Answer, Wire};
-use super::{Cluster, finish, millrace, succeeds, text, wait_until};
+use super::{Cluster, finish, succeeds, text, wait_until};
 use millrace::client::NewRecord;
 use millrace::client::driver::blocking::{Producer, Reader};
 use millrace::client::driver::{Message, ProducerConfig, ReaderConfig};
@@ -26,18 +26,26 @@ pub const LOG: LogId = LogId {
 impl Cluster {
     /// A cluster with small segments, for a star. It does not run yet.
     pub fn of_star(id: u32, nodes: usize, shards: u16) -> Cluster {
-        let mut cluster = Cluster::new(nodes).shards(shards);
-        cluster.id = id;
-        cluster.with(
+        Cluster::new(nodes).for_star(id, shards)
+    }
+
+    /// Gives the cluster an id, its shards and small segments.
+    pub fn for_star(mut self, id: u32, shards: u16) -> Cluster {
+        self.id = id;
+        self.shards(shards).with(
             "log = { segment_bytes = 1048576, max_block_bytes = 65536 }
              link.retry_backoff_ms = 100",
         )
     }
 
-    /// A cluster that can join this one. It does not run yet.
+    /// A cluster that can join this one, with its secrets and its pool. It does not run yet.
     pub fn secondary(&self, id: u32, nodes: usize) -> Cluster {
-        let mut secondary = Cluster::of_star(id, nodes, self.shards);
+        let mut secondary = Cluster::by_hand(nodes).for_star(id, self.shards);
         secondary.join = self.addresses();
+        secondary.secrets = self.secrets.clone();
+        if let Some(pool) = self.setting("cluster.stream_shards") {
+            secondary.set(&format!("cluster.stream_shards = {pool}"));
+        }
         secondary
     }
 
@@ -64,7 +72,7 @@ impl Cluster {
         }
         let path = self.file("star.toml");
         fs::write(&path, lines).unwrap();
-        let mut command = millrace();
+        let mut command = self.operator();
         command.args(["star", "apply", "--yes"]).arg(path);
         command
     }
@@ -207,7 +215,16 @@ impl Cluster {
 
 /// A running star of single nodes. The first cluster is the primary.
 pub fn star<const N: usize>(shards: u16) -> [Cluster; N] {
-    let mut all = vec![Cluster::of_star(1, 1, shards).founded()];
+    star_around(Cluster::of_star(1, 1, shards))
+}
+
+/// The same on hand-written files: a test can pose as a node, and an emptied founder founds again.
+pub fn plain_star<const N: usize>(shards: u16) -> [Cluster; N] {
+    star_around(Cluster::by_hand(1).for_star(1, shards))
+}
+
+fn star_around<const N: usize>(primary: Cluster) -> [Cluster; N] {
+    let mut all = vec![primary.founded()];
     for id in 2..=N as u32 {
         all.push(all[0].secondary(id, 1).started());
     }

@@ -32,7 +32,8 @@ impl Cluster {
 
     #[track_caller]
     pub fn streams(&self) -> Streams {
-        Streams::connect(self.addresses(), &StreamsConfig::new()).unwrap()
+        let config = StreamsConfig::new().credentials(self.credentials());
+        Streams::connect(self.addresses(), &config).unwrap()
     }
 
     #[track_caller]

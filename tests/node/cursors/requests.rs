@@ -26,7 +26,7 @@ type Plan = Arc<Mutex<Option<Mishap>>>;
 
 /// A node that clients reach through a line with mishaps, and the line's address.
 fn behind_a_line() -> (Cluster, Plan, String) {
-    let mut node = Cluster::of_star(1, 1, 1);
+    let mut node = Cluster::by_hand(1).for_star(1, 1);
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let (line, plan) = (listener.local_addr().unwrap().to_string(), Plan::default());
     node.set(&format!("node.address = {:?}", node.address(1)));

@@ -199,7 +199,8 @@ fn commits_do_not_fill_a_hard_log_and_its_limit_is_announced() {
 #[test]
 fn smallest_block_holds_all_three_tables() {
     let small = "log.max_block_bytes = 4096";
-    let mut primary = single(small);
+    // Such blocks are too small for a pool.
+    let mut primary = single(&format!("{small}\ncluster.stream_shards = 0"));
     let secondary = primary.secondary(2, 1).with(small).started();
     primary.apply(&[&secondary]);
     let names = ["a", "b", "c", "d"].map(|letter| letter.repeat(64));

@@ -61,7 +61,7 @@ fn unequal_shard_counts_are_refused() {
 
 #[test]
 fn apply_is_refused_before_finalize() {
-    let a = Cluster::of_star(1, 1, 1).started().unfinalized();
+    let a = Cluster::by_hand(1).for_star(1, 1).started().unfinalized();
     let b = a.secondary(2, 1).started();
     a.append(0..10);
     fails(a.apply_command(&[&b]), &["millrace finalize"]);
@@ -75,7 +75,7 @@ fn apply_is_refused_before_finalize() {
 
 #[test]
 fn a_star_that_would_crowd_out_clients_is_refused() {
-    let mut a = Cluster::of_star(1, 1, 9).founded();
+    let mut a = Cluster::of_star(1, 1, 6).founded();
     a.stop(1);
     let serve = a.command_on(1, "serve");
     let mut limited = std::process::Command::new("sh");

@@ -1,7 +1,7 @@
 //! The files of a star: equality, repair, replacement, backups, and directories that do not fit.
 
 use crate::support::star::star;
-use crate::support::{Cluster, finish, refuses, succeeds, wait_until};
+use crate::support::{Cluster, SMALL_POOL, finish, refuses, succeeds, wait_until};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 use std::process::Command;
@@ -14,7 +14,7 @@ fn segments_are_byte_identical_in_all_clusters() {
     let mut b = a.secondary(2, 3).started();
     a.apply(&[&b]);
     wait_until("one feed for each shard", || {
-        a.status(1)["feeds"].as_array().unwrap().len() == 2
+        a.status(1)["feeds"].as_array().unwrap().len() == a.logs(1).len()
     });
     a.switch_to(&b);
     b.append(1200..2400);
@@ -138,7 +138,7 @@ fn a_backup_seeds_an_old_and_a_new_secondary() {
 #[test]
 fn a_restore_never_leads_the_live_star() {
     let [a, mut b] = backed_up();
-    let mut drill = Cluster::of_star(1, 3, 2);
+    let mut drill = Cluster::by_hand(3).for_star(1, 2).pool(SMALL_POOL);
     refuses(restore(&b, &drill), &["star.join", "backup of a star"]);
     drill.join = b.addresses();
     refuses(restore(&b, &drill), &["is the primary in the backup"]);

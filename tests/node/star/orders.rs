@@ -11,7 +11,7 @@ use std::os::unix::fs::PermissionsExt;
 const NO_ORDERS: &str = "node.admin_control = false";
 
 fn single(id: u32) -> Cluster {
-    Cluster::of_star(id, 1, 1)
+    Cluster::by_hand(1).for_star(id, 1)
 }
 
 fn path(cluster: &Cluster, name: &str) -> String {

@@ -1,6 +1,6 @@
 //! Star connections: secrets, several cores, and frames that a node must refuse.
 
-use crate::support::star::{LOG, mirror, star};
+use crate::support::star::{LOG, mirror, plain_star};
 use crate::support::wire::{Answer, Wire};
 use crate::support::{Cluster, succeeds, wait_until};
 use millrace::config::{self, Overrides};
@@ -22,7 +22,7 @@ fn secret(cluster: &Cluster, byte: u8) -> String {
 
 #[test]
 fn only_a_cluster_with_the_secret_is_fed() {
-    let mut a = Cluster::of_star(1, 1, 1);
+    let mut a = Cluster::by_hand(1).for_star(1, 1);
     let mut b = a.secondary(2, 1);
     a.set(&secret(&a, 1));
     b.set(&secret(&b, 1));
@@ -153,7 +153,7 @@ fn assert_refuses_all_but(allowed: &[&str], connect: impl Fn() -> Wire) {
 /// The dialing side can send neither blocks nor a topology.
 #[test]
 fn bad_frames_from_a_dialing_node_are_refused() {
-    let [a, b] = star(1);
+    let [a, b] = plain_star(1);
     a.append(0..10);
     for cluster in [&a, &b] {
         let sound = hello(cluster);
@@ -183,7 +183,7 @@ fn bad_frames_from_a_dialing_node_are_refused() {
 /// Each eight bytes of each frame of a feed in turn hold the lowest and the highest number.
 #[test]
 fn extreme_numbers_from_a_mirror_do_not_harm_its_source() {
-    let [a, b] = star(1);
+    let [a, b] = plain_star(1);
     a.append(0..10);
     let (hello, position) = (hello(&a), golden("Position"));
     let watch = Watch {
@@ -211,7 +211,7 @@ fn extreme_numbers_from_a_mirror_do_not_harm_its_source() {
 /// The test listens on the port of the stopped primary.
 #[test]
 fn bad_frames_from_a_source_are_refused() {
-    let [mut a, b] = star(1);
+    let [mut a, b] = plain_star(1);
     a.stop_all();
     let listener = TcpListener::bind(a.address(1)).unwrap();
     listener.set_nonblocking(true).unwrap();

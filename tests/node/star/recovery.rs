@@ -1,15 +1,15 @@
 //! The ways back to a working star: after new addresses, lost disks, and rival promotions.
 
 use crate::support::http::get;
-use crate::support::star::star;
-use crate::support::{Cluster, fails, finish, millrace, succeeds, text, wait_until};
+use crate::support::star::{plain_star, star};
+use crate::support::{Cluster, fails, finish, succeeds, text, wait_until};
 use std::fs;
 use std::process::Command;
 
 /// `star apply` with this file.
 fn apply(cluster: &Cluster, file: &str) -> Command {
     fs::write(cluster.file("edited.toml"), file).unwrap();
-    let mut command = millrace();
+    let mut command = cluster.operator();
     command.args(["star", "apply", "--yes"]);
     command.arg(cluster.file("edited.toml"));
     command
@@ -55,7 +55,7 @@ fn single_nodes_move_by_apply_and_star_join() {
 
 #[test]
 fn no_fix_empties_the_secondary_of_a_founder_that_lost_its_disk() {
-    let [mut a, mut b] = star(1);
+    let [mut a, mut b] = plain_star(1);
     a.append(0..10);
     b.assert_holds(0..10);
     a.kill_all();

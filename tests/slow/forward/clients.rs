@@ -30,7 +30,7 @@ impl Served {
             "[bucket]\nname = {bucket:?}\nlisten = \"127.0.0.1:{port}\"\ntoken_file = {file:?}\n"
         );
         let served = Served {
-            _node: Node::start(&place.write_config(1, &table), &place.address()),
+            _node: Node::start(&place.init(&table), &place.address()),
             _place: place,
             port,
         };

@@ -1,7 +1,7 @@
 //! An edge node with a bucket and forward tasks, as a real process, and access to its status.
 
 use crate::forward::kit::store::Store;
-use crate::support::{Node, Place, finish, millrace, ports, text, wait_up_to};
+use crate::support::{Node, Place, finish, millrace, text, wait_up_to};
 use millrace::client::NewRecord;
 use millrace::client::driver::ProducerConfig;
 use millrace::client::driver::blocking::Producer;
@@ -15,6 +15,8 @@ use std::time::Duration;
 pub struct Edge {
     pub place: Place,
     pub config: PathBuf,
+    /// What the test has added to the configuration.
+    more: String,
     pub node: Option<Node>,
 }
 
@@ -31,16 +33,12 @@ impl Edge {
     /// Starts a node whose bucket is `edge`. `log` has extra lines for `[log]`.
     pub fn start(log: &str, tasks: &str) -> Edge {
         let place = Place::new();
-        let admin = ports::reserve(1);
         let more = format!("{log}\n[bucket]\nname = \"edge\"\nlisten = \"off\"\n{tasks}");
-        let config = place.write_config(1, &more);
-        let written = std::fs::read_to_string(&config).expect("written above");
-        let node = format!("[node]\nadmin = \"127.0.0.1:{admin}\"\nadmin_control = true\n");
-        let written = written.replacen("[node]\n", &node, 1);
-        std::fs::write(&config, written).expect("the configuration is written");
+        let config = place.init(&more);
         let mut edge = Edge {
             place,
             config,
+            more,
             node: None,
         };
         edge.go_on();
@@ -62,10 +60,10 @@ impl Edge {
     }
 
     /// Changes the configuration of a node that is down.
-    pub fn change(&self, from: &str, to: &str) {
-        let text = std::fs::read_to_string(&self.config).expect("it was written");
-        assert!(text.contains(from), "{text}");
-        std::fs::write(&self.config, text.replace(from, to)).expect("it can be written");
+    pub fn change(&mut self, from: &str, to: &str) {
+        assert!(self.more.contains(from), "{}", self.more);
+        self.more = self.more.replace(from, to);
+        self.place.init(&self.more);
     }
 
     pub fn producer(&self) -> Producer {
@@ -132,7 +130,7 @@ impl Edge {
 
     /// Runs a command at the node, without checking its exit status.
     pub fn ends(&self, arguments: &[&str]) -> Output {
-        let mut command = millrace();
+        let mut command = self.place.operator();
         let node = ["--node", &self.place.address()];
         command.args(arguments).args(node);
         finish(command)

@@ -55,7 +55,7 @@ fn a_reductstore_replicates_into_a_millrace() {
     let place = Place::new();
     let port = ports::reserve(1);
     let listen = format!("[bucket]\nname = \"central\"\nlisten = \"127.0.0.1:{port}\"\n");
-    let config = place.write_config(1, &listen);
+    let config = place.init(&listen);
     let _node = Node::start(&config, &place.address());
     let url = format!("http://127.0.0.1:{port}");
     let source = Api::new(&store.url(), TOKEN);

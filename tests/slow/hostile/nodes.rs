@@ -31,7 +31,7 @@ pub fn log(shard: u16) -> LogId {
 /// A set with two cores a node and fixed leaders. It does not run yet.
 pub fn set(members: usize, shards: u16) -> Cluster {
     let settings = "cluster.election = false\nlink.retry_backoff_ms = 5";
-    let set = Cluster::new(members).shards(shards).with(settings);
+    let set = Cluster::by_hand(members).shards(shards).with(settings);
     set.with(&format!("cores.count = {CORES}"))
 }
 

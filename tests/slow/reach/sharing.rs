@@ -152,7 +152,8 @@ fn a_body_for_many_shards_reports_the_one_that_lacks_its_leader() {
 #[test]
 fn the_list_of_cursors_names_the_shard_that_it_lacks() {
     // Each shard of a mesh's node is a log of its own.
-    let mut mesh = Cluster::of_star(1, 2, 1)
+    let mut mesh = Cluster::by_hand(2)
+        .for_star(1, 1)
         .with("cluster.kind = 'mesh'")
         .founded();
     assert!(

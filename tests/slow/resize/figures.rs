@@ -115,7 +115,7 @@ fn one_shard_at_32_mib_a_second() {
 #[ignore = "needs RELEASED_MILLRACE"]
 fn a_released_cluster_is_upgraded_and_grows() {
     let released = std::env::var_os("RELEASED_MILLRACE").expect("the released program");
-    let mut cluster = Cluster::new(3).shards(12);
+    let mut cluster = Cluster::by_hand(3).shards(12);
     for node in 1..=3 {
         let mut command = Command::new(&released);
         command

@@ -58,7 +58,7 @@ fn missing_copies_and_the_last_majority_are_reported_everywhere() {
 
 #[test]
 fn a_rack_with_most_copies_of_a_shard_is_reported() {
-    let cluster = Cluster::new(4);
+    let cluster = Cluster::by_hand(4);
     let nodes = cluster.ids().zip(["a", "b", "c", "a"]).map(|(id, rack)| {
         format!(
             "{{ id = {id}, address = {:?}, rack = {rack:?} }},",

@@ -13,13 +13,13 @@ fn assert_not_resized(rig: &Rig) {
 
 #[test]
 fn a_cluster_must_be_finalized_and_hold_elections() {
-    let mut rig = Rig::start(3, 1, "cluster.election = false");
+    let mut rig = Rig::by_hand(3, 1, "cluster.election = false");
     fails(
         rig.resizing(&[1, 2], 2, " --yes"),
         &["cluster.election = false"],
     );
     assert_not_resized(&rig);
-    rig.cluster = Cluster::start(3).unfinalized();
+    rig.cluster = Cluster::by_hand(3).started().unfinalized();
     fails(
         rig.resizing(&[1, 2], 2, " --yes"),
         &["millrace finalize --yes"],
@@ -30,6 +30,7 @@ fn a_cluster_must_be_finalized_and_hold_elections() {
 #[test]
 fn a_bad_file_names_its_line_or_node() {
     let rig = Rig::start(1, 1, "");
+    let before = succeeds(rig.command("resize"));
     let file = rig.cluster.file("bad.toml");
     let one = "{ id = 1, address = 'a:1' }";
     for (text, words) in [
@@ -63,12 +64,12 @@ fn a_bad_file_names_its_line_or_node() {
             &[words],
         );
     }
-    assert_not_resized(&rig);
+    assert_eq!(succeeds(rig.command("resize")), before);
 }
 
 #[test]
 fn a_new_node_must_wait_to_join_with_the_same_settings() {
-    let mut rig = Rig::start(1, 2, "");
+    let mut rig = Rig::by_hand(1, 2, "");
     rig.cluster.shards = 3;
     rig.add(1);
     fails(rig.resizing(&[1, 2], 2, " --yes"), &["cluster.shards = 2"]);
@@ -93,7 +94,7 @@ fn give_secret(cluster: &mut Cluster, node: usize, secret: &str) {
 
 #[test]
 fn a_node_with_another_secret_is_refused_and_keeps_its_id() {
-    let mut rig = Rig::start(1, 2, "");
+    let mut rig = Rig::by_hand(1, 2, "");
     rig.add(1);
     give_secret(&mut rig.cluster, 2, "b");
     fails(rig.resizing(&[1, 2], 2, " --yes"), &["cluster.secret_file"]);
@@ -112,7 +113,7 @@ fn a_node_with_another_secret_is_refused_and_keeps_its_id() {
 
 #[test]
 fn a_node_with_a_bucket_keeps_every_shard() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::by_hand(3);
     let address = format!("127.0.0.1:{}", crate::support::ports::reserve(1));
     cluster.set_node(
         2,
@@ -176,7 +177,7 @@ fn a_move_that_cannot_end_is_no_success_and_turns_back() {
 
 #[test]
 fn settings_that_do_not_fit_the_directory_are_refused() {
-    let mut rig = Rig::start(3, 1, "");
+    let mut rig = Rig::by_hand(3, 1, "");
     let refused = |rig: &mut Rig, key: &str, value: &str, words: &[&str]| {
         rig.cluster.stop(1);
         rig.cluster.set_node(1, &format!("{key} = {value}"));

@@ -31,9 +31,15 @@ impl Rig {
         )
     }
 
-    /// With TLS, a secret and access rules.
+    /// On hand-written files, which the first resize changes.
+    pub fn by_hand(nodes: usize, shards: u16, settings: &str) -> Rig {
+        let cluster = Cluster::by_hand(nodes).shards(shards).with(settings);
+        Rig::finalized(cluster.started(), false)
+    }
+
+    /// With clients that need TLS and a token, and nodes that check each other's certificates.
     pub fn secured(nodes: usize, shards: u16) -> Rig {
-        let cluster = Cluster::new(nodes).shards(shards);
+        let cluster = Cluster::by_hand(nodes).shards(shards);
         let file = |name| cluster.file(name);
         pki::authority(&file(""), "ca");
         pki::issue(&file(""), "node", "ca", "IP:127.0.0.1");
@@ -115,6 +121,7 @@ impl Rig {
     fn complete(&self, mut command: Command, node: usize, words: &str) -> Command {
         command.args(words.split(' '));
         command.args(["--node", &self.cluster.address(node)]);
+        self.cluster.lend_credentials(&mut command);
         if self.is_secured {
             command.env("MILLRACE_CA_FILE", self.cluster.file("ca.pem"));
             command.env("MILLRACE_TOKEN_FILE", self.cluster.file("token"));

@@ -93,7 +93,11 @@ fn a_primary_of_six_passes_resize_switch_replace_backup_and_restore() {
     await_success(&primary, "star switch 1 --yes");
     primary.assert_identical();
     assert_equal(&primary, &secondary);
-    let mut restored = Rig::of(Cluster::of_star(1, 4, SHARDS).with("cluster.copies = 3"));
+    let mut restored = Rig::of(
+        Cluster::by_hand(4)
+            .for_star(1, SHARDS)
+            .with("cluster.copies = 3"),
+    );
     restored.cluster.join = restored.cluster.addresses();
     restore_all(&mut restored, &primary.cluster);
     assert_equal(&restored, &secondary);
@@ -155,7 +159,7 @@ fn clusters_with_fewer_copies_than_nodes_are_promoted_and_rejoin() {
 
 #[test]
 fn a_new_cluster_spreads_its_copies_over_racks() {
-    let mut cluster = Cluster::new(6).shards(SHARDS);
+    let mut cluster = Cluster::by_hand(6).shards(SHARDS);
     let entry = |node: usize| {
         let (address, rack) = (cluster.address(node), node % 3);
         format!("{{ id = {node}, address = {address:?}, rack = 'r{rack}' }}")

@@ -61,7 +61,7 @@ fn use_stream(cluster: &Cluster, stream: &StreamInfo, number: u64) {
 
 #[test]
 fn released_data_gets_a_pool_under_load() {
-    let set = Cluster::new(3).shards(1);
+    let set = Cluster::by_hand(3).shards(1);
     set.ids()
         .for_each(|it| copies::unpack(&format!("a330931/node-{it}"), &set.data(it)));
     let mut rig = Rig::of(set.started());
@@ -115,7 +115,7 @@ fn streams_survive_replace_resize_backup_and_restore() {
     assert!(rig.cluster.file("backup/deleted").is_dir());
 
     let restore = format!("restore --from {}", rig.cluster.file("backup").display());
-    let node = Cluster::new(1).shards(3);
+    let node = Cluster::by_hand(1).shards(3);
     fails(node.command_on(1, &restore), &["at least 32"]);
     let node = node.pool(40);
     assert!(succeeds(node.command_on(1, &restore)).contains("stream repair"));
