@@ -56,15 +56,15 @@ capabilities! {
         "the node understands topologies and mirrors: its cluster can be part of a star";
     CompactRecords "compact_records" bit 6 since "0.1.0"
         "the node's bucket reads compact batches; once finalized, producers write them";
-    Resize "resize" bit 7 since "0.1.0"
+    Resize "resize" bit 7 since "0.2.0"
         "the node understands rosters and node lists; once finalized, the cluster can be resized";
-    Cursors "cursors" bit 8 since "0.1.0"
+    Cursors "cursors" bit 8 since "0.2.0"
         "the node keeps cursors in its logs; once finalized, a log can get its first cursor";
-    Pulses "pulses" bit 9 since "0.1.0"
+    Pulses "pulses" bit 9 since "0.2.0"
         "the node understands Pulse and Rest: idle logs share one heartbeat";
-    Doubts "doubts" bit 10 since "0.2.0"
+    Doubts "doubts" bit 10 since "0.3.0"
         "the node understands Doubt: its elections allow for blocks that a voter may have lost";
-    SharedFacts "shared_facts" bit 11 since "0.2.0"
+    SharedFacts "shared_facts" bit 11 since "0.3.0"
         "the node tells its peers its retention and what it has finalized, and refuses stale plans";
 }
 
@@ -194,11 +194,11 @@ mod tests {
             (4, "stopped_links", "0.1.0"),
             (5, "star", "0.1.0"),
             (6, "compact_records", "0.1.0"),
-            (7, "resize", "0.1.0"),
-            (8, "cursors", "0.1.0"),
-            (9, "pulses", "0.1.0"),
-            (10, "doubts", "0.2.0"),
-            (11, "shared_facts", "0.2.0"),
+            (7, "resize", "0.2.0"),
+            (8, "cursors", "0.2.0"),
+            (9, "pulses", "0.2.0"),
+            (10, "doubts", "0.3.0"),
+            (11, "shared_facts", "0.3.0"),
         ];
         assert_eq!(rows, published);
         assert_eq!(Capabilities::HERE.bits(), 0b1111_1111_1110);
