@@ -180,9 +180,10 @@ fn cpus(config: &Config) -> Result<String, ConfigError> {
 }
 
 fn socket_buffers(config: &Config) -> String {
+    let has_peers = identity::node_list(config).has_peers();
     match small_buffers(config.link.initial_credit_bytes) {
         Some(buffers) if buffers.is_warning => but(&[buffers.text]),
-        Some(buffers) if config.cluster.nodes.len() > 1 || !config.star.join.is_empty() => {
+        Some(buffers) if has_peers || !config.star.join.is_empty() => {
             format!("within one site. {}", buffers.text)
         }
         _ => String::new(),

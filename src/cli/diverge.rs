@@ -13,8 +13,9 @@ use clap::{Args, Subcommand};
 use millrace::client::Start;
 use millrace::client::driver::ReaderConfig;
 use millrace::client::driver::blocking::Reader;
+use millrace::datadir::identity;
 use millrace::status_json::{LinkState, Log, MirrorState, Role, Status};
-use millrace::types::{Epoch, LogId, Offset, ReadLevel, Tick};
+use millrace::types::{Epoch, LogId, NodeId, Offset, ReadLevel, Tick};
 use std::collections::BTreeSet;
 use std::process::ExitCode;
 
@@ -254,10 +255,15 @@ fn no_such(one: &Differing) -> Failure {
 
 fn run_resolve(resolve: &Resolve) -> Result<ExitCode, Failure> {
     let stopped = Stopped::open(&resolve.config, resolve.log)?;
-    let cluster = &stopped.config.cluster;
+    let list = identity::node_list(&stopped.config);
     let own = stopped.config.node.id;
-    if !cluster.nodes.iter().any(|node| node.id.0 == resolve.keep) {
-        let text = format!("--keep {}: no node of this cluster", resolve.keep);
+    if !list.ids().contains(&NodeId(resolve.keep)) {
+        let ids = Vec::from_iter(list.ids().iter().map(NodeId::to_string));
+        let text = format!(
+            "--keep {}: no node of this cluster; fix: name one of {}",
+            resolve.keep,
+            ids.join(", ")
+        );
         return Err(Failure::Input(text));
     }
     if own.0 == resolve.keep {

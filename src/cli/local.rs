@@ -31,10 +31,7 @@ pub(super) fn variables(with_token: bool) -> Option<Vec<(&'static str, OsString)
         ..Overrides::default()
     };
     let config = load(&overrides, std::iter::empty()).ok()?;
-    let mut all = vec![(
-        "MILLRACE_NODES",
-        config.cluster.address(config.node.id)?.into(),
-    )];
+    let mut all = vec![("MILLRACE_NODES", config.node.public_address.clone().into())];
     let files = [
         ("MILLRACE_CA_FILE", CA, config.tls.clients != TlsMode::Off),
         (

@@ -4,17 +4,21 @@
 //! the node's address to every peer. Each peer stores them and refuses the old disk from then on.
 //! The command then waits until the new node has caught up, and until its star, if any, lists the
 //! new address. It is safe to repeat.
+//!
+//! The configuration may name only some of the nodes, and a blank disk has no list. So the peers
+//! and the majority come from the lists that the peers send back.
 
 use super::nodes::status;
 use super::times::seconds;
 use super::{ConfigArguments, Failure, say};
 use clap::Args;
-use millrace::config::Config;
+use millrace::config::{Config, NodeList};
+use millrace::datadir::identity;
 use millrace::runtime::replace;
 use millrace::security::Security;
 use millrace::status_json::{Log, Role, Status};
 use millrace::types::NodeId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
@@ -50,57 +54,77 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         );
         return Err(Failure::Input(text));
     }
-    if config.cluster.nodes.len() == 1 && config.cluster.join {
+    let list = identity::node_list(&config);
+    if !list.has_peers() && config.cluster.join {
         return Err(Failure::Failed(format!(
             "replace: the configuration names no other node; fix: at its old address the node is \
              accepted by itself; elsewhere, use `millrace init --join HOST:PORT --node-id {node}`"
         )));
     }
-    for other in config.cluster.nodes.iter().filter(|it| it.id != node) {
-        if let Ok(found) = status(&other.address) {
-            found
-                .check_pool(config.cluster.stream_shards)
-                .map_err(Failure::Failed)?;
-        }
-    }
-    if config.cluster.is_alone() {
+    if !list.has_peers() {
         let text = "replace: a cluster of one node has no other node to copy from; fix: restore a \
                     backup; in a star, start a secondary empty and give its new address to \
                     `millrace star apply`, or promote a secondary if this was the primary";
         return Err(Failure::Failed(text.to_owned()));
     }
     let security = super::credentials::act_as_node(&config)?;
-    announce_disk(&config, &security)?;
-    wait_for_records(&config, Duration::from_secs(arguments.wait))
+    for (_, address) in list.peers() {
+        if let Ok(found) = status(address) {
+            found
+                .check_pool(config.cluster.stream_shards)
+                .map_err(Failure::Failed)?;
+        }
+    }
+    let list = announce_disk(&config, &security)?;
+    security.set_members(&list);
+    wait_for_records(&config, &list, Duration::from_secs(arguments.wait))
 }
 
 /// Sends the new disk id to all other nodes. So many must accept it that the old disk can no longer
-/// be part of a majority. The remaining nodes learn the id from the nodes that accepted it.
-fn announce_disk(config: &Config, security: &Security) -> Result<(), Failure> {
+/// be part of a majority. The remaining nodes learn the id from the nodes that accepted it. Returns
+/// the cluster's nodes.
+fn announce_disk(config: &Config, security: &Security) -> Result<NodeList, Failure> {
     let standing = replace::standing(config)?;
     let until = Instant::now() + ORDER;
-    let nodes = config.cluster.nodes.iter();
-    let others = nodes.filter(|other| other.id != config.node.id);
-    let mut refused: BTreeMap<NodeId, (&str, String)> = others
-        .map(|other| (other.id, (other.address.as_str(), String::new())))
-        .collect();
-    let all = config.cluster.nodes.len();
-    while !refused.is_empty() {
-        refused.retain(|other, (address, why)| {
-            let told = replace::order(config, security, &standing, (*other, address));
-            told.map_err(|error| *why = error).is_err()
-        });
-        if Instant::now() >= until {
-            break;
+    let mut newest = standing.membership.clone();
+    let mut accepted = BTreeSet::new();
+    let mut refusals = BTreeMap::new();
+    let list = loop {
+        let list = NodeList::new(config, &newest);
+        let open = Vec::from_iter(list.peers().filter(|(peer, _)| !accepted.contains(peer)));
+        if open.iter().all(|(peer, _)| refusals.contains_key(peer)) {
+            if open.is_empty() || Instant::now() >= until {
+                break list;
+            }
+            std::thread::sleep(POLL_INTERVAL);
         }
-        std::thread::sleep(POLL_INTERVAL);
+        for (peer, address) in open {
+            match replace::order(config, security, &standing, (peer, address)) {
+                Ok(theirs) => {
+                    accepted.insert(peer);
+                    if theirs.version() >= newest.version() {
+                        newest = theirs;
+                    }
+                }
+                Err(why) => {
+                    refusals.insert(peer, why);
+                }
+            }
+        }
+    };
+    let mut told = 0;
+    for (peer, address) in list.peers() {
+        if accepted.contains(&peer) {
+            told += 1;
+        } else {
+            let why = &refusals[&peer];
+            say(format_args!(
+                "node {peer} ({address}) was not updated: {why}"
+            ))?;
+        }
     }
-    for (other, (address, why)) in &refused {
-        say(format_args!(
-            "node {other} ({address}) was not updated: {why}"
-        ))?;
-    }
-    let (told, needed) = (all - 1 - refused.len(), (all / 2 + 1).min(all - 1));
+    let all = list.ids().len();
+    let needed = (all / 2 + 1).min(all - 1);
     if told < needed {
         let hosts = match config.tls.node_ca_file {
             Some(_) => ". This node's certificate must name both its old and its new host",
@@ -116,15 +140,14 @@ fn announce_disk(config: &Config, security: &Security) -> Result<(), Failure> {
     say(format_args!(
         "{told} nodes accept disk {disk:016x} as node {node}; its former disk is refused"
     ))?;
-    Ok(())
+    Ok(list)
 }
 
 /// The highest high watermark of each log among the other nodes that answer.
-fn committed_by_peers(config: &Config) -> BTreeMap<(u32, u16), u64> {
+fn committed_by_peers(list: &NodeList) -> BTreeMap<(u32, u16), u64> {
     let mut ends: BTreeMap<(u32, u16), u64> = BTreeMap::new();
-    let nodes = config.cluster.nodes.iter();
-    for other in nodes.filter(|other| other.id != config.node.id) {
-        let logs = status(&other.address).into_iter().flat_map(|it| it.shards);
+    for (_, address) in list.peers() {
+        let logs = status(address).into_iter().flat_map(|it| it.shards);
         for log in logs.filter(|it| !matches!(it.role, Role::Recovering | Role::Failed)) {
             let most = ends.entry(log.id()).or_default();
             *most = log.high_watermark.max(*most);
@@ -185,15 +208,19 @@ fn wait_for_star(node: NodeId, own: &str, mut last: Status) -> std::io::Result<(
 }
 
 /// Waits until the new node reaches the high watermarks that its peers had when the wait began.
-fn wait_for_records(config: &Config, limit: Duration) -> Result<ExitCode, Failure> {
+fn wait_for_records(
+    config: &Config,
+    list: &NodeList,
+    limit: Duration,
+) -> Result<ExitCode, Failure> {
     let node = config.node.id;
-    let own = config.cluster.address(node).unwrap_or_default();
+    let own = config.node.public_address.as_str();
     let (mut wanted, mut why) = (BTreeMap::new(), "it does not answer".to_owned());
     let began = Instant::now();
     let mut answered = false;
     while began.elapsed() < limit {
         if wanted.len() < config.cluster.logs().count() {
-            wanted = committed_by_peers(config);
+            wanted = committed_by_peers(list);
         }
         let answer = status(own).ok();
         answered |= answer.is_some();

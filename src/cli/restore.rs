@@ -128,7 +128,7 @@ fn print_repair(config: &Config) -> Result<(), Failure> {
 }
 
 fn print_next_steps(config: &Config) -> Result<(), Failure> {
-    let nodes = config.cluster.nodes.len();
+    let nodes = identity::node_list(config).ids().len();
     let (node, directory) = (config.node.id, config.node.data_dir.display());
     say(format_args!(
         "{directory} is ready: start node {node} with it"

@@ -70,7 +70,7 @@ impl Stopped {
 
     /// Looks at every block.
     pub(super) fn survey(&self) -> Result<Survey, Failure> {
-        let members = self.config.cluster.members();
+        let members = identity::node_list(&self.config).ids().to_vec();
         salvage::survey(&self.directory, self.log, members).map_err(|error| self.failed(&error))
     }
 

@@ -28,6 +28,7 @@ mod memory;
 mod monitoring;
 mod mount;
 mod names;
+mod node_list;
 mod ordinary_user;
 mod package;
 mod pki;

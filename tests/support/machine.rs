@@ -7,12 +7,15 @@ use std::process::Command;
 
 pub struct Machine {
     pub address: String,
-    admin: String,
+    pub admin: String,
     node: Option<Node>,
     folder: tempfile::TempDir,
 }
 
 impl Machine {
+    /// The flags of `init` for a small cluster.
+    pub const SMALL: &str = "--set cluster.shards=2 --set log.segment_bytes=4194304";
+
     pub fn new() -> Machine {
         let port = ports::reserve(2);
         Machine {
@@ -26,10 +29,22 @@ impl Machine {
     /// The running first node of a small cluster.
     pub fn founder(flags: &str) -> Machine {
         let mut machine = Machine::new();
-        let small = "--set cluster.shards=2 --set log.segment_bytes=4194304";
-        succeeds(machine.init(&format!("{small} {flags}")));
+        succeeds(machine.init(&format!("{} {flags}", Machine::SMALL)));
         machine.start();
         machine
+    }
+
+    /// A running cluster with a small pool, made as the guide says. The first machine founded it.
+    pub fn cluster<const N: usize>(flags: &str) -> [Machine; N] {
+        let founder = Machine::founder(&format!("--set cluster.stream_shards=2 {flags}"));
+        let others = Vec::from_iter((1..N).map(|_| Machine::joining(&founder.invitation())));
+        if N > 1 {
+            let mut add = founder.command("node add");
+            add.args(others.iter().map(|it| &it.address));
+            succeeds(add);
+        }
+        let mut machines = [founder].into_iter().chain(others);
+        std::array::from_fn(|_| machines.next().expect("there are N"))
     }
 
     /// The flags with which another machine joins this founder.
@@ -61,18 +76,28 @@ impl Machine {
         command
     }
 
+    /// The flags of `init` that keep this machine's ports apart from those of the others.
+    pub fn own_settings(&self) -> String {
+        format!("--set node.admin={} --set cores.count=1", self.admin)
+    }
+
     pub fn init(&self, flags: &str) -> Command {
-        let Machine { address, admin, .. } = self;
-        self.command(&format!(
-            "init --address {address} --set node.admin={admin} --set cores.count=1 {flags}"
-        ))
+        let (address, settings) = (&self.address, self.own_settings());
+        self.command(&format!("init --address {address} {settings} {flags}"))
     }
 
     pub fn start(&mut self) {
-        let mut command = self.command("serve");
+        self.start_with(self.command("serve"));
+    }
+
+    pub fn start_with(&mut self, mut command: Command) {
         log_to(&mut command, &self.file("log")).expect("the node's log opens");
         die_with_us(&mut command);
         self.node = Some(Node::spawn(command, &self.address));
+    }
+
+    pub fn stop(&mut self) {
+        assert!(self.node.take().expect("it was started").stop().success());
     }
 
     pub fn kill(&mut self) {

@@ -21,6 +21,15 @@ const BORDERS: &[(&str, &[&str])] = &[
     ("crates/forward/src/rules", &["bucket"]),
 ];
 
+/// `[[cluster.nodes]]` is stale once a cluster is resized, so only these files may take its ids. They
+/// make the settings of a log, which its roster overrules.
+const READERS_OF_FIRST_VOTERS: &[&str] = &[
+    "crates/node/src/config.rs",
+    "crates/node/src/config/node_list.rs",
+    "crates/node/src/offline/trial.rs",
+    "crates/node/src/runtime/executor.rs",
+];
+
 /// Built from halves, so that this file does not contain them.
 const FORBIDDEN_TEXTS: &[(&str, &str)] = &[
     (
@@ -132,6 +141,19 @@ fn modules_stay_within_their_borders() {
         let import = format!("use crate::{}::Thing;", modules[0]);
         assert_eq!(borders(start, &import).len(), 1);
     }
+}
+
+#[test]
+fn only_config_reads_the_configured_nodes() {
+    let config = read("crates/node/src/config.rs");
+    let is_private = config.contains("\n    nodes: Vec<NodeEntry>,");
+    assert!(
+        is_private,
+        "keep `Cluster::nodes` private; use a `NodeList`"
+    );
+    let mut readers = rust_files();
+    readers.retain(|path| path.starts_with("crates/node/") && read(path).contains("first_voters("));
+    assert_eq!(readers, READERS_OF_FIRST_VOTERS, "use a `NodeList`");
 }
 
 #[test]

@@ -6,7 +6,7 @@
 //! [`ConfigError`] that names key, value, rule and fix. Other modules see only the finished
 //! [`Config`]. Read `config/keys.rs` for the list of keys, `config/presets.rs` for the presets,
 //! `config/check.rs` for the rules between values, `config/forward.rs` for the tasks that forward
-//! records.
+//! records, `config/node_list.rs` for the cluster's nodes.
 
 mod bucket;
 mod check;
@@ -14,6 +14,7 @@ mod file;
 mod forward;
 mod keys;
 mod layers;
+mod node_list;
 mod paths;
 pub mod presets;
 mod resize;
@@ -33,6 +34,7 @@ pub use forward::{Forward, Mode};
 pub use keys::KEYS;
 pub use layers::{Overrides, list, load};
 pub(crate) use layers::{known_key, scalar};
+pub use node_list::NodeList;
 pub use security::{Tls, TlsMode};
 pub use star::Star;
 
@@ -75,6 +77,8 @@ pub struct Node {
     pub data_dir: PathBuf,
     /// Where it listens: host and base port; core `k` listens on `port + k`.
     pub address: String,
+    /// Where others reach it: its own entry of `cluster.nodes`.
+    pub public_address: String,
     /// Host and port of its admin HTTP server; `None` disables the server.
     pub admin: Option<String>,
     /// Whether the admin server accepts requests that change state, such as pausing a link.
@@ -120,8 +124,9 @@ pub struct Cluster {
     pub copies: Option<u8>,
     /// Minimum election timeout, milliseconds. The maximum is twice this value.
     pub election_timeout_ms: u64,
-    /// `cluster.nodes`, by ascending id.
-    pub nodes: Vec<NodeEntry>,
+    /// `cluster.nodes`, by ascending id. Private, because it is stale once the cluster is resized:
+    /// use a [`NodeList`].
+    nodes: Vec<NodeEntry>,
     /// The secret's files: none, one, or two during rotation. Their contents are not part of the
     /// configuration: see `runtime/secret.rs`.
     pub secret_files: Vec<PathBuf>,
@@ -149,13 +154,13 @@ impl Kind {
 
 /// One `[[cluster.nodes]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct NodeEntry {
+struct NodeEntry {
     /// The `node.id` in the node's own configuration.
-    pub id: NodeId,
+    id: NodeId,
     /// Host and base port.
-    pub address: String,
+    address: String,
     /// The node's rack. Empty without `cluster.copies`.
-    pub rack: String,
+    rack: String,
 }
 
 /// `[cores]`.
@@ -399,7 +404,7 @@ impl Cluster {
     /// The configured leader of a log; with elections, only the preferred leader. A set assigns
     /// shards round robin by ascending node id, which spreads the leaders evenly until the cluster
     /// is resized. In a mesh the log's origin leads.
-    pub fn leader(&self, log: LogId) -> NodeId {
+    pub(crate) fn leader(&self, log: LogId) -> NodeId {
         match self.kind {
             Kind::Set => self.nodes[usize::from(log.shard.0) % self.nodes.len()].id,
             Kind::Mesh => NodeId(log.origin.0),
@@ -451,19 +456,20 @@ impl Cluster {
         log.shard.0 < self.log_count() && self.origins().contains(&log.origin)
     }
 
-    /// The address of a node of the cluster.
-    pub fn address(&self, node: NodeId) -> Option<&str> {
-        let found = self.nodes.iter().find(|entry| entry.id == node);
-        found.map(|entry| entry.address.as_str())
-    }
-
-    /// The ids of all nodes, ascending.
-    pub fn members(&self) -> Vec<NodeId> {
+    /// The voters of a log that has no roster, ascending. These are not the nodes of a resized
+    /// cluster, so only the settings of a log may use them.
+    pub(crate) fn first_voters(&self) -> Vec<NodeId> {
         self.nodes.iter().map(|entry| entry.id).collect()
     }
 }
 
 impl Config {
+    /// Whether another node could prove who it is, where that is needed.
+    pub(crate) fn admits_nodes(&self) -> bool {
+        let needs_proof = self.access_file.is_some() || self.tls.mode == TlsMode::Require;
+        !needs_proof || !self.cluster.secret_files.is_empty() || self.tls.proves_nodes()
+    }
+
     /// CRC over the settings that all nodes must share: origin, kind, shards, limits, election
     /// mode, node ids, racks and copies. It omits addresses, because two nodes may reach a third by
     /// different routes.

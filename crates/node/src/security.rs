@@ -18,8 +18,9 @@ pub use keys::{Keys, Session};
 pub use pass::{Denial, Pass};
 pub use rules::Need;
 
-use crate::config::{Config, ConfigError, Tls, TlsMode};
+use crate::config::{Config, ConfigError, NodeList, Tls, TlsMode};
 use crate::counter::SplitCounter;
+use crate::datadir::identity;
 use crate::status_json::{self, Certificate, Denials, PlainConnections};
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
@@ -47,9 +48,9 @@ pub struct Security {
     rules: Option<Followed<Rules>>,
     /// Grows with each change of the rules.
     version: AtomicU64,
-    /// The warnings of the last read of the files.
     /// The addresses of the cluster's nodes.
     members: Mutex<Vec<String>>,
+    /// The warnings of the last read of the files.
     warnings: Mutex<Vec<String>>,
     /// By name and right. Names come from the access file, so a caller cannot add any.
     denials: Mutex<BTreeMap<(String, &'static str), u64>>,
@@ -66,7 +67,8 @@ impl Security {
         let files = tls_files(tls);
         let keys = || Followed::new(Contents::read(files), |files| Keys::new(config, files));
         let rules = |path| Followed::new(Contents::read([(ACCESS, path)].into_iter()), rules_of);
-        let is_alone = secrets.is_none() && config.cluster.nodes.len() == 1;
+        let list = identity::node_list(config);
+        let is_alone = secrets.is_none() && !list.has_peers();
         Ok(Security {
             config: config.clone(),
             own_secret: is_alone.then(random_secret).transpose()?,
@@ -74,14 +76,7 @@ impl Security {
             keys: tls.is_on().then(keys).transpose()?,
             rules: config.access_file.as_deref().map(rules).transpose()?,
             version: AtomicU64::new(0),
-            members: Mutex::new(
-                config
-                    .cluster
-                    .nodes
-                    .iter()
-                    .map(|it| it.address.clone())
-                    .collect(),
-            ),
+            members: Mutex::new(addresses_of(&list)),
             warnings: Mutex::default(),
             denials: Mutex::default(),
             failed_handshakes: AtomicU64::new(0),
@@ -204,15 +199,9 @@ impl Security {
         lock(&self.members).iter().any(|it| session.is_node_at(it))
     }
 
-    /// The nodes of a resized cluster have these addresses from now on.
-    pub fn set_members(&self, addresses: Vec<String>) {
-        *lock(&self.members) = addresses;
-    }
-
-    /// Whether another node could prove who it is, where that is needed.
-    pub fn admits_nodes(&self) -> bool {
-        let needs_proof = self.rules.is_some() || self.tls().mode == TlsMode::Require;
-        !needs_proof || self.secrets.is_some() || self.tls().proves_nodes()
+    /// The cluster has these nodes from now on.
+    pub fn set_members(&self, list: &NodeList) {
+        *lock(&self.members) = addresses_of(list);
     }
 
     /// Whether the other side may go on as a node, and prove the secret if there is one. `address`
@@ -312,6 +301,12 @@ fn tls_files(tls: &Tls) -> impl Iterator<Item = (&'static str, &Path)> {
 fn rules_of(files: &Contents) -> Result<Rules, ConfigError> {
     let rules = files.parse(ACCESS, Rules::parse_for_node)?;
     Ok(rules.unwrap_or_default())
+}
+
+fn addresses_of(list: &NodeList) -> Vec<String> {
+    list.known()
+        .map(|(_, address)| address.to_owned())
+        .collect()
 }
 
 fn random_secret() -> Result<Secrets, ConfigError> {

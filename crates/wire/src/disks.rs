@@ -128,7 +128,8 @@ impl Membership {
         }
     }
 
-    fn of_frame(said: &Disks) -> Membership {
+    /// The list in a `Disks` frame.
+    pub fn of_frame(said: &Disks) -> Membership {
         Membership {
             cluster: said.cluster,
             members: said.members.clone(),

@@ -9,6 +9,7 @@
 //! Read-only routes accept any `Host`, so a page that uses DNS rebinding can read them.
 
 use crate::config::Config;
+use crate::datadir::identity;
 use axum::http::header::{HOST, ORIGIN, USER_AGENT};
 use axum::http::{HeaderMap, HeaderValue};
 use std::net::IpAddr;
@@ -19,9 +20,11 @@ pub(crate) struct Names(Vec<String>);
 
 impl Names {
     pub(super) fn of(config: &Config) -> Names {
-        let nodes = config.cluster.nodes.iter().map(|node| &node.address);
-        let all = nodes.chain(&config.node.admin);
-        Names(all.map(|address| host(address)).collect())
+        let list = identity::node_list(config);
+        let nodes = list.known().map(|(_, address)| address);
+        let own = [config.node.public_address.as_str()];
+        let all = nodes.chain(own).chain(config.node.admin.as_deref());
+        Names(all.map(host).collect())
     }
 
     /// These hosts, each with or without a port.

@@ -261,7 +261,7 @@ fn node(file: &file::Node, cluster: &Cluster) -> Checked<Node> {
         )
     })?;
     let id = NodeId(number("node.id", id, 1, u64::from(u32::MAX))? as u32);
-    let Some(own) = cluster.address(id) else {
+    let Some(own) = cluster.nodes.iter().find(|entry| entry.id == id) else {
         let known: Vec<String> = cluster.nodes.iter().map(|e| e.id.to_string()).collect();
         let keys = "node.id and cluster.nodes";
         let rule = format!("is not among the cluster's nodes: {}", known.join(", "));
@@ -276,7 +276,7 @@ fn node(file: &file::Node, cluster: &Cluster) -> Checked<Node> {
     let data_dir =
         data_dir.ok_or_else(|| missing("node.data_dir", "name a directory on the data disk"))?;
     no_home("node.data_dir", data_dir)?;
-    let address = file.address.as_deref().unwrap_or(own);
+    let address = file.address.as_deref().unwrap_or(&own.address);
     split_address("node.address", address)?;
     let admin = file.admin.as_deref().filter(|admin| *admin != "off");
     if let Some(admin) = admin {
@@ -306,6 +306,7 @@ fn node(file: &file::Node, cluster: &Cluster) -> Checked<Node> {
         id,
         data_dir: data_dir.into(),
         address: address.to_owned(),
+        public_address: own.address.clone(),
         admin: admin.map(str::to_owned),
         admin_control,
         log,

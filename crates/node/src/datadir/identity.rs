@@ -11,7 +11,7 @@
 use super::files::{create_directory, parse_log_directory, rename_new, sync_directory};
 use super::members::{self, Found, OLD_START};
 use crate::atomic_file;
-use crate::config::{Config, ConfigError, Kind};
+use crate::config::{Config, ConfigError, Kind, NodeList};
 use millrace_engine::membership;
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::checkpoint::{self, Checkpoint};
@@ -22,7 +22,7 @@ use millrace_wire::sealed::{self, Contents};
 use millrace_wire::types::{LogId, NodeId};
 use rustix::fs::{FlockOperation, flock};
 use serde::{Deserialize, Serialize};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::path::Path;
@@ -178,11 +178,7 @@ pub(crate) fn found(config: &Config, finalized: Capabilities) -> io::Result<()> 
 fn only_member(config: &Config, disk: u64) -> io::Result<Standing> {
     let mut standing = without_list(config, disk, Proof::Checked);
     let place = Place {
-        address: config
-            .cluster
-            .address(standing.node)
-            .unwrap_or_default()
-            .to_owned(),
+        address: config.node.public_address.clone(),
         rack: String::new(),
     };
     let change = Change {
@@ -203,9 +199,7 @@ fn is_lone_founder(config: &Config) -> bool {
             .max_by_key(|it| it.sequence);
         newest.is_some_and(|it| it.members == [config.node.id])
     };
-    config.cluster.join
-        && config.cluster.nodes.len() == 1
-        && config.cluster.logs().all(is_only_here)
+    config.cluster.join && !node_list(config).has_peers() && config.cluster.logs().all(is_only_here)
 }
 
 /// The sound copies of a log's checkpoint. Recovery reports those that cannot be read.
@@ -245,7 +239,7 @@ pub(crate) fn lost_list(config: &Config) -> String {
     let peers = if config.cluster.join {
         "most".to_owned()
     } else {
-        config.cluster.nodes.len().div_ceil(2).to_string()
+        node_list(config).ids().len().div_ceil(2).to_string()
     };
     format!(
         "members.toml is damaged or missing: this node takes no part until {peers} other nodes \
@@ -431,17 +425,18 @@ pub fn is_resized(config: &Config) -> bool {
     config.cluster.needs_list() || standing(config).is_ok_and(|it| it.membership.is_resized())
 }
 
+/// The cluster's nodes, as the data directory has them. A directory without a list has only the
+/// configured ones, so a command that needs a majority must then ask those for their list.
+pub fn node_list(config: &Config) -> NodeList {
+    let stored = standing(config).map(|it| it.membership);
+    NodeList::new(config, &stored.unwrap_or_default())
+}
+
 /// The address of each other node that the configuration or the stored list names.
 pub fn peer_addresses(config: &Config) -> Vec<String> {
-    let mut all = BTreeMap::new();
-    let list = standing(config).map(|it| it.membership).unwrap_or_default();
-    let places = list.shape.iter().flat_map(|it| &it.places);
-    all.extend(places.map(|(node, it)| (*node, &it.address)));
-    all.extend(config.cluster.nodes.iter().map(|it| (it.id, &it.address)));
-    let replaced = list.members.iter().filter(|it| !it.address.is_empty());
-    all.extend(replaced.map(|it| (it.node, &it.address)));
-    all.retain(|node, _| *node != config.node.id && !list.has_removed(*node));
-    all.into_values().cloned().collect()
+    let list = node_list(config);
+    let others = list.known().filter(|(node, _)| *node != config.node.id);
+    others.map(|(_, address)| address.to_owned()).collect()
 }
 
 /// Whether the directory says that the cluster has removed `node`.

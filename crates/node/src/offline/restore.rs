@@ -19,7 +19,7 @@ pub use shard::restore_shard;
 use super::backup::{Backup, Held, LastRun, Scan, two_copies};
 use super::scan::Damage;
 use crate::atomic_file;
-use crate::config::{Config, ConfigError, NodeEntry};
+use crate::config::{Config, ConfigError};
 use crate::datadir::files::{create_directory, sync_directory};
 use crate::datadir::identity;
 use millrace_engine::shard::restored::{self, Restored};
@@ -106,10 +106,11 @@ fn fill(backup: &Backup, logs: &[LogId], config: &Config) -> Result<Vec<Held>, R
     atomic_file::write(&identity, UNFINISHED.as_bytes())?;
     clear(directory)?;
     let (cluster, mut all) = (&config.cluster, Vec::new());
-    let nodes = first_nodes(config).map(|it| (it.id, it.rack.as_str()));
-    let copies = cluster
-        .first_copies()
-        .map_or(first_nodes(config).count(), usize::from);
+    let founders = config.founders();
+    let nodes = founders
+        .iter()
+        .map(|(id, place)| (*id, place.rack.as_str()));
+    let copies = cluster.first_copies().map_or(founders.len(), usize::from);
     let listed = ClusterNodes::new(nodes, copies);
     for (log, topology) in logs.iter().zip(topologies(backup, logs, config)?) {
         let mut restored = Restored {
@@ -144,15 +145,10 @@ fn fill(backup: &Backup, logs: &[LogId], config: &Config) -> Result<Vec<Held>, R
     Ok(all)
 }
 
-/// The nodes with which the new cluster begins.
-fn first_nodes(config: &Config) -> impl Iterator<Item = &NodeEntry> {
-    let nodes = config.cluster.nodes.iter();
-    nodes.filter(|it| !config.cluster.join || it.id == config.node.id)
-}
-
 /// Whether the restored cluster follows a primary: `star.join` names a node of another cluster.
 pub fn makes_secondary(config: &Config) -> bool {
-    let is_own = |address: &String| config.cluster.nodes.iter().any(|it| it.address == *address);
+    let list = identity::node_list(config);
+    let is_own = |address: &String| list.known().any(|(_, known)| known == address);
     !config.star.join.iter().all(is_own)
 }
 
@@ -199,9 +195,9 @@ fn topologies(
 /// The topology of a cluster that leaves the star after the version `after`.
 fn standalone_topology(config: &Config, after: Version) -> Result<Topology, ConfigError> {
     let cluster = &config.cluster;
-    let nodes = first_nodes(config).map(|node| Node {
-        id: node.id,
-        address: node.address.clone(),
+    let nodes = config.founders().into_iter().map(|(id, place)| Node {
+        id,
+        address: place.address,
     });
     let planned = Planned {
         id: cluster.id,

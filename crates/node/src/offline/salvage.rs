@@ -74,7 +74,7 @@ pub fn has_peers(config: &crate::config::Config, directory: &Path) -> bool {
         Some(known) if is_resized || known.roster.is_some() => {
             known.has_other_voter(config.node.id)
         }
-        _ => is_resized || config.cluster.nodes.len() > 1,
+        _ => is_resized || crate::datadir::identity::node_list(config).has_peers(),
     }
 }
 

@@ -18,8 +18,9 @@ use std::path::Path;
 /// each kind of log that is not whole.
 pub fn recover(config: &Config, boot_id: [u8; 16]) -> Result<Vec<String>, ConfigError> {
     let (mut blank, mut lost) = (Vec::new(), Vec::new());
-    let is_resized = identity::is_resized(config);
-    let is_alone = config.cluster.nodes.len() == 1 && !is_resized;
+    let has_list = identity::standing(config).is_ok_and(|it| it.membership.is_resized());
+    let knows_nodes = has_list || !config.cluster.needs_list();
+    let is_alone = knows_nodes && !identity::node_list(config).has_peers();
     for log in config.cluster.logs() {
         let directory = config.node.data_dir.join(log.to_string());
         let refused = |rule: String, fix: &str| {
@@ -83,7 +84,7 @@ fn history(
         repairs: !config.cluster.is_alone(),
         node: config.node.id,
         is_resized: identity::is_resized(config),
-        ..wal::Config::with_defaults(log, config.cluster.members())
+        ..wal::Config::with_defaults(log, config.cluster.first_voters())
     };
     Ok(dry_run(directory, settings)?.map(|recovered| recovered.history))
 }

@@ -173,7 +173,7 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
         scrub_interval_us: config.log.scrub_interval_s * 1_000_000,
         boot_id: node.boot_id,
         writes_survive: config.log.dsync,
-        ..WalConfig::with_defaults(log, config.cluster.members())
+        ..WalConfig::with_defaults(log, config.cluster.first_voters())
     };
     LogSettings {
         node: config.node.id,

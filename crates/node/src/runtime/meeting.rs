@@ -12,6 +12,7 @@ use super::hello::no_log;
 use super::node::Node;
 use super::reader::{ReadError, Reader};
 use super::trust::{self, HandshakeError};
+use crate::config::NodeList;
 use crate::datadir::identity;
 use crate::reactor::names;
 use crate::reactor::timer::sleep;
@@ -45,7 +46,6 @@ pub(super) async fn agree(
     dialed: bool,
 ) -> Result<Agreed, HandshakeError> {
     let members = &core.node.members;
-    let nodes = core.node.config.cluster.members();
     let mut agreed = None;
     if can.has(Capability::DiskNumbers) {
         for _ in 0..ROUNDS {
@@ -69,7 +69,8 @@ pub(super) async fn agree(
             let is_address_known =
                 dialed || said.is_new == 0 || is_from_known_address(core, connection, peer).await;
             let known = standing.membership.clone();
-            match standing.meet(peer, &said, &nodes, is_address_known) {
+            let nodes = NodeList::new(&core.node.config, &known);
+            match standing.meet(peer, &said, nodes.ids(), is_address_known) {
                 // Two nodes without a list agree, but they must know each other.
                 Outcome::Agree if core.node.address(peer).is_none() => {
                     return Err(Code::NotJoined.into());
@@ -183,7 +184,7 @@ pub(super) async fn create_first_list(
                 node.members.adopt(&node.config, common)?;
             }
             let mut list = Membership::found(identity::random()?, entries);
-            list.shape = super::resize::first_shape(&node.config);
+            list.shape = node.config.first_shape();
             node.members
                 .learn(&node.config, &Membership::default(), list)
         });

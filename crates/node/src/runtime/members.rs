@@ -9,7 +9,7 @@
 //! A new frame needs only the peer's capability. A format that is stored or passed on must be
 //! finalized first, so that no node ever meets data that it cannot read.
 
-use crate::config::{Config, Kind};
+use crate::config::{Config, Kind, NodeList};
 use crate::datadir::{identity, members};
 use crate::security::Security;
 use crate::status_json;
@@ -144,7 +144,7 @@ impl Members {
             writing: Mutex::new(()),
             changes: AtomicU64::new(0),
         };
-        members.tell_security(config);
+        members.security.set_members(&members.list(config));
         members
     }
 
@@ -152,12 +152,13 @@ impl Members {
         lock(&self.others).entry(node).or_default().clone()
     }
 
+    fn list(&self, config: &Config) -> NodeList {
+        NodeList::new(config, &self.standing().membership)
+    }
+
     /// The cluster's nodes, ascending.
     pub(super) fn nodes(&self, config: &Config) -> Vec<NodeId> {
-        match &self.standing().membership.shape {
-            Some(shape) => shape.places.keys().copied().collect(),
-            None => config.cluster.members(),
-        }
+        self.list(config).ids().to_vec()
     }
 
     /// The nodes of a resized cluster. Empty while this node waits to join or found one.
@@ -171,11 +172,10 @@ impl Members {
 
     /// The nodes whose lists this one believes: those that its list or its configuration names.
     pub(super) fn known(&self, config: &Config) -> BTreeSet<NodeId> {
-        let all = self
-            .nodes(config)
-            .into_iter()
-            .chain(config.cluster.members());
-        all.filter(|node| !self.has_removed(*node)).collect()
+        let list = self.list(config);
+        let reachable = list.known().map(|(node, _)| node);
+        let all = reachable.chain(list.ids().iter().copied());
+        all.collect()
     }
 
     pub(super) fn has_removed(&self, node: NodeId) -> bool {
@@ -198,36 +198,14 @@ impl Members {
         }
     }
 
-    fn tell_security(&self, config: &Config) {
-        if self.standing().membership.is_resized() {
-            let known = self.known(config).into_iter();
-            let addresses = known.filter_map(|node| self.address(config, node));
-            self.security.set_members(addresses.collect());
-        }
-    }
-
     /// This node's disk id and the member list, as saved in `members.toml`.
     pub(super) fn standing(&self) -> Arc<Standing> {
         lock(&self.standing).clone()
     }
 
-    /// A node's address: from the latest `millrace replace`, else from the configuration, else from
-    /// `millrace resize`. None for a node that is removed or unknown.
+    /// A node's address. None for a node that is removed or unknown.
     pub(super) fn address(&self, config: &Config, node: NodeId) -> Option<String> {
-        let list = &self.standing().membership;
-        let replaced = list.of(node).map(|entry| entry.address.as_str());
-        let place = list.shape.as_ref().and_then(|it| it.places.get(&node));
-        // The configuration may still name a node that the cluster has removed.
-        let configured = if list.has_removed(node) {
-            None
-        } else {
-            config.cluster.address(node)
-        };
-        let all = [replaced, configured, place.map(|it| it.address.as_str())];
-        all.into_iter()
-            .flatten()
-            .find(|it| !it.is_empty())
-            .map(str::to_owned)
+        self.list(config).address(node).map(str::to_owned)
     }
 
     /// How often the list of members has changed since the start.
@@ -320,7 +298,7 @@ impl Members {
         let is_other = after.membership != before.membership;
         *lock(&self.standing) = Arc::new(after);
         if is_other {
-            self.tell_security(config);
+            self.security.set_members(&self.list(config));
             self.changes.fetch_add(1, Ordering::SeqCst);
         }
         Ok(())
@@ -358,7 +336,8 @@ impl Members {
     /// Rebuilds a lost list from what `peer` said. Writes to the disk once the list is complete.
     pub(super) fn recall(&self, config: &Config, peer: NodeId, said: &Disks) -> io::Result<()> {
         self.change(config, |standing| {
-            let after = standing.recall(peer, said, &config.cluster.members());
+            let nodes = NodeList::new(config, &standing.membership);
+            let after = standing.recall(peer, said, nodes.ids());
             if standing.is_lost() && !after.is_lost() {
                 tracing::info!("members.toml is repaired from the other nodes");
             }
@@ -384,7 +363,7 @@ impl Members {
         replaced: Option<Entry>,
     ) -> Option<Vec<Entry>> {
         let standing = self.standing();
-        let nodes = config.cluster.members();
+        let nodes = NodeList::new(config, &standing.membership).ids().to_vec();
         let (_, others) = nodes.split_first()?;
         if !membership::may_found(&standing, &nodes, config.cluster.join) || others.is_empty() {
             return None;

@@ -200,7 +200,7 @@ pub fn raise_open_files() -> Option<usize> {
 /// future segments, so that clients never starve a log. The rest goes to connections. Fails if the
 /// limit is too low for the logs and peers. Warns if it allows few clients.
 pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
-    let (cores, nodes) = (config.cores.count, config.cluster.nodes.len());
+    let (cores, list) = (config.cores.count, identity::node_list(config));
     let most = raise_open_files().unwrap_or_else(|| {
         tracing::warn!("the limit of open files is not known, or cannot be raised");
         usize::MAX
@@ -211,7 +211,8 @@ pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
     let rest = most.saturating_sub(own);
     let files = (rest - rest / 4) / cores;
     // A core may lead all its logs, and has a control connection with each other node.
-    let peers = (config.cluster.logs().count().div_ceil(cores) + 1) * (nodes - 1);
+    let followers = config.cluster.logs().count().div_ceil(cores) * (list.copies() - 1);
+    let peers = followers + list.peers().count();
     if files < peers + 2 {
         let value = most.to_string();
         let rule = format!(
@@ -390,14 +391,13 @@ pub fn addresses(config: &Config) -> Result<Vec<SocketAddr>, ConfigError> {
 
 /// Resolves the other nodes' addresses, within seconds. Fails if a name does not resolve.
 pub fn members(config: &Config) -> Result<Vec<SocketAddr>, ConfigError> {
-    let own = config.node.id;
-    let others = config.cluster.nodes.iter().filter(|node| node.id != own);
-    let others = others.filter(|node| !identity::has_removed(config, node.id));
-    let addresses = others.clone().map(|node| node.address.as_str());
+    let list = identity::node_list(config);
+    let others = list.peers().filter(|(_, address)| !address.is_empty());
+    let addresses = others.clone().map(|(_, address)| address);
     let mut all = Vec::new();
-    for (node, (address, found)) in others.zip(names::look_up_all(addresses)) {
+    for ((node, _), (address, found)) in others.zip(names::look_up_all(addresses)) {
         all.extend(found.map_err(|error| {
-            let value = format!("{address} of node {} ({error})", node.id);
+            let value = format!("{address} of node {node} ({error})");
             let rule = "each node must have an address that this machine can look up";
             let fix = "correct the name, or see whether the name server answers";
             ConfigError::new("cluster.nodes", value, rule, fix)
@@ -437,9 +437,7 @@ pub(super) fn warn(config: &Config, listens: &[SocketAddr]) {
 
 /// Resolves the peers' names, then warns if this node listens on loopback and a peer is remote.
 fn warn_if_cut_off(config: &Config, listens: Vec<SocketAddr>) {
-    let others = config.cluster.nodes.iter();
-    let others = others.filter(|node| node.id != config.node.id);
-    let names: Vec<String> = others.map(|node| node.address.clone()).collect();
+    let names = identity::peer_addresses(config);
     let check = move || {
         let found = names::look_up_all(names.iter().map(String::as_str));
         let members = found.into_iter().filter_map(|(_, found)| found.ok());

@@ -10,7 +10,7 @@ use millrace_client::transport::Stream;
 use millrace_wire::body::{Body, Channel, Disks, Hello, PROTOCOL, Trusted};
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
-use millrace_wire::disks::Standing;
+use millrace_wire::disks::{Membership, Standing};
 use millrace_wire::frame;
 use millrace_wire::limits::{FRAME_HEADER, HANDSHAKE_MS};
 use millrace_wire::trust::{HAS_SECRET, Meeting};
@@ -44,21 +44,21 @@ pub fn standing(config: &Config) -> Result<Standing, ConfigError> {
     })
 }
 
-/// Tells the peer `to` to replace the disk id that it has on record for this node. Returns once the
-/// peer has persisted the change, or with the reason for failure.
+/// Tells the peer `to` to replace the disk id that it has on record for this node. Returns the
+/// peer's list once the peer has persisted the change, or the reason for failure.
 pub fn order(
     config: &Config,
     security: &Security,
     standing: &Standing,
     to: (NodeId, &str),
-) -> Result<(), String> {
+) -> Result<Membership, String> {
     let fingerprint = if identity::is_resized(config) {
         config.star_fingerprint()
     } else {
         config.fingerprint()
     };
     let mut wire = Wire::open(config, security, to, fingerprint)?;
-    let own = config.cluster.address(standing.node).unwrap_or_default();
+    let own = config.node.public_address.as_str();
     for _ in 0..ANSWERS {
         let Body::Disks(said) = wire.next()? else {
             return Err(Code::WrongDirection.explain([0, 0]));
@@ -68,7 +68,7 @@ pub fn order(
             .iter()
             .find(|entry| entry.node == standing.node);
         if entry.is_some_and(|entry| entry.disk == standing.disk && entry.address == own) {
-            return Ok(());
+            return Ok(Membership::of_frame(&said));
         }
         wire.send(Disks {
             replaces: 1,

@@ -7,7 +7,7 @@
 use super::driver::Core;
 use super::node::Node;
 use super::{dial, metadata, retention};
-use crate::config::{Config, ConfigError, NodeEntry};
+use crate::config::{Config, ConfigError};
 use crate::datadir::identity;
 use crate::reactor::tasks::spawn;
 use crate::status_json as json;
@@ -17,7 +17,7 @@ use millrace_engine::star::NodeView;
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::disks::Membership;
 use millrace_wire::node_facts::TrimLimits;
-use millrace_wire::node_list::{Change, Place, Shape};
+use millrace_wire::node_list::Change;
 use millrace_wire::roster::{Group, Step};
 use millrace_wire::types::NodeId;
 use std::cell::{Cell, RefCell};
@@ -67,20 +67,6 @@ pub(super) fn follow_list(core: &Rc<Core>) {
     }
 }
 
-/// What `cluster.copies` adds to a new cluster's first list.
-pub(super) fn first_shape(config: &Config) -> Option<Shape> {
-    let place = |it: &NodeEntry| {
-        let (address, rack) = (it.address.clone(), it.rack.clone());
-        (it.id, Place { address, rack })
-    };
-    Some(Shape {
-        version: (1, config.node.id),
-        copies: config.cluster.first_copies()?,
-        places: config.cluster.nodes.iter().map(place).collect(),
-        removed: BTreeSet::new(),
-    })
-}
-
 /// Refuses settings that do not fit whether the cluster is resized.
 pub fn check_settings(config: &Config, finalized: Capabilities) -> Result<(), ConfigError> {
     let directory = config.node.data_dir.display();
@@ -100,7 +86,7 @@ pub fn check_settings(config: &Config, finalized: Capabilities) -> Result<(), Co
     let shape = standing
         .as_ref()
         .and_then(|it| it.membership.shape.as_ref());
-    let first = first_shape(config);
+    let first = config.first_shape();
     if let (Some(bucket), Some(shape)) = (&config.bucket, shape.or(first.as_ref()))
         && usize::from(shape.copies) < shape.places.len()
         && !config.node.data_dir.join(&bucket.name).exists()
@@ -144,7 +130,7 @@ pub(super) fn obstacle(node: &Node, logs: &[LogStatus]) -> Option<&'static str> 
     } else if !node.members.finalized().has(Capability::Resize) {
         "the capability resize is not finalized; fix: run `millrace finalize --yes` once all nodes \
          are upgraded"
-    } else if !node.security.admits_nodes() {
+    } else if !config.admits_nodes() {
         "with access.file or tls.mode = \"require\", other nodes must prove who they are; fix: set \
          cluster.secret_file or tls.node_ca_file, and restart this node"
     } else {
@@ -162,7 +148,8 @@ pub(super) fn change_list(node: &Node, change: &Change) -> Result<Membership, St
     if logs.first().is_none_or(|it| it.role != Role::Leader) {
         return Err("this node does not lead shard 0; fix: use `millrace resize`".to_owned());
     }
-    if standing.is_lost() || standing.membership.is_none() && config.cluster.nodes.len() > 1 {
+    let has_peers = node.members.nodes(config).len() > 1;
+    if standing.is_lost() || standing.membership.is_none() && has_peers {
         return Err("the nodes have never all met; fix: start them all".to_owned());
     }
     // A node is removed only when no roster names it, because a log cannot reach an unlisted node.

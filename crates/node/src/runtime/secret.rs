@@ -104,7 +104,7 @@ fn refused(path: &Path, why: String, rule: &str, fix: String) -> ConfigError {
 
 /// Warns once if the cluster has no secret and other machines can connect.
 pub(super) fn warn_if_missing(config: &Config, listens: &[SocketAddr]) {
-    let alone = config.cluster.nodes.len() == 1;
+    let alone = !crate::datadir::identity::node_list(config).has_peers();
     let is_safe = alone || !config.cluster.secret_files.is_empty() || config.tls.proves_nodes();
     if is_safe {
         return;

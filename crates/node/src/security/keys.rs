@@ -262,7 +262,7 @@ fn verify_host(own: &CertificateDer<'_>, host: &ServerName<'_>) -> Result<(), Er
 }
 
 fn verify_own_host(config: &Config, own: &CertificateDer<'_>) -> Result<(), Error> {
-    let address = config.cluster.address(config.node.id).unwrap_or_default();
+    let address = &config.node.public_address;
     verify_host(
         own,
         &host_of(address).map_err(|_| Error::UnsupportedNameType)?,

@@ -1,6 +1,6 @@
 //! Configurations: any file, any `--set`, any `--nodes` and any environment.
 
-use millrace::config::{self, Config, ConfigError, Overrides, Source};
+use millrace::config::{self, Config, ConfigError, NodeList, Overrides, Source};
 use std::fs;
 use std::path::PathBuf;
 
@@ -89,11 +89,9 @@ fn stands(config: &Config) {
         set: set
             .map(|value| (value.key.to_owned(), value.text.clone()))
             .collect(),
-        nodes: config
-            .cluster
-            .nodes
-            .iter()
-            .map(|node| format!("{}={}", node.id, node.address))
+        nodes: NodeList::new(config, &Default::default())
+            .known()
+            .map(|(node, address)| format!("{node}={address}"))
             .collect(),
     };
     let again = config::load(&overrides, std::iter::empty());

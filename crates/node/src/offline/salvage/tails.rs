@@ -167,7 +167,10 @@ impl<'a> Tails<'a> {
     }
 
     fn refuse_damage(&self, log: LogId) -> io::Result<()> {
-        match survey(&self.directory(log), log, self.config.cluster.members())?.damage {
+        let members = crate::datadir::identity::node_list(self.config)
+            .ids()
+            .to_vec();
+        match survey(&self.directory(log), log, members)?.damage {
             None => Ok(()),
             Some(damage) => Err(io::Error::other(format!(
                 "block {} is damaged, so the records after it cannot be compared; fix: run \

@@ -3,7 +3,7 @@
 //! Nothing is changed, so these checks are safe while a node runs. `offline/trial.rs` tries the
 //! recovery of the logs.
 
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, NodeList};
 use crate::datadir::files::refused_file;
 use crate::datadir::filesystem::check_same_mount;
 use crate::datadir::identity;
@@ -26,6 +26,8 @@ pub fn stored_members(config: &Config) -> Result<(), ConfigError> {
     }
     crate::runtime::resize::check_settings(config, identity::check(config, false)?)?;
     pool_is_whole(config)?;
+    let list = identity::node_list(config);
+    admits_peers(config, &list)?;
     if identity::is_resized(config) {
         return Ok(());
     }
@@ -36,7 +38,7 @@ pub fn stored_members(config: &Config) -> Result<(), ConfigError> {
         let is_fixed = |it: &Checkpoint| it.roster.is_none() && !it.members.is_empty();
         copy.filter(is_fixed).map(|copy| copy.members)
     };
-    let (ours, mut theirs) = (config.cluster.members(), None);
+    let (ours, mut theirs) = (list.ids(), None);
     for stored in config.cluster.logs().filter_map(members_of) {
         if stored == ours {
             return Ok(());
@@ -56,7 +58,24 @@ pub fn stored_members(config: &Config) -> Result<(), ConfigError> {
         ids(&theirs)
     );
     let fix = "restore the former [[cluster.nodes]]; add and remove nodes with `millrace resize`";
-    Err(ConfigError::new("cluster.nodes", ids(&ours), rule, fix))
+    Err(ConfigError::new("cluster.nodes", ids(ours), rule, fix))
+}
+
+/// Refuses settings with which this node would refuse all its peers. The configuration's own check
+/// misses them if the file names no other node.
+fn admits_peers(config: &Config, list: &NodeList) -> Result<(), ConfigError> {
+    if config.admits_nodes() || !list.has_peers() {
+        return Ok(());
+    }
+    let rule = "with access.file or tls.mode = \"require\", the cluster's other nodes must prove \
+                who they are";
+    let fix = "set it as on the other nodes, or set tls.node_ca_file with tls.mode = \"require\"";
+    Err(ConfigError::new(
+        "cluster.secret_file",
+        "(not set)",
+        rule,
+        fix,
+    ))
 }
 
 /// Refuses a pool that is smaller than it was, because its last logs may hold streams.
