@@ -19,7 +19,6 @@ mod http;
 mod init;
 mod lines;
 mod link;
-mod local;
 mod log;
 mod node;
 mod nodes;
@@ -45,6 +44,7 @@ use millrace::admin;
 use millrace::bucket;
 use millrace::config::{Config, ConfigError, Overrides, Value, list, load};
 use millrace::datadir::{identity, removal};
+use millrace::local;
 use millrace::plans::node_address;
 use millrace::runtime::{self, ServeOptions, preflight};
 use millrace::status::Board;
@@ -288,12 +288,8 @@ fn parse() -> Arguments {
         // A gateway lends its rights to every caller, so it never takes the operator's by itself.
         let parsed = Arguments::command().ignore_errors(true).try_get_matches();
         let is_gateway = parsed.is_ok_and(|it| it.subcommand_name() == Some("gateway"));
-        for (name, value) in local::variables(!is_gateway).unwrap_or_default() {
-            if std::env::var_os(name).is_none() {
-                // SAFETY: no other thread exists yet.
-                unsafe { std::env::set_var(name, value) };
-            }
-        }
+        // SAFETY: no other thread exists yet.
+        unsafe { local::export_variables(!is_gateway) };
         Arguments::parse()
     })
 }
@@ -319,10 +315,13 @@ pub fn run() -> ExitCode {
     // A log has one file per segment, so raise the open-file limit. A failure is ignored here: if
     // the limit is too low, opening a segment reports the error.
     let _ = preflight::raise_open_files();
-    if arguments.command.is_client()
-        && let Err(text) = arguments.credentials.clone().load().map(credentials::set)
-    {
-        return ended(Err(Failure::Input(text)));
+    if arguments.command.is_client() {
+        let is_gateway = matches!(arguments.command, Command::Gateway(_));
+        match arguments.credentials.clone().load() {
+            Ok(named) if named.is_none() && !is_gateway => credentials::act_as_operator(),
+            Ok(named) => credentials::set(named),
+            Err(text) => return ended(Err(Failure::Input(text))),
+        }
     }
     let done = match arguments.command {
         Command::Init(own) => init::run(&own, arguments.credentials),

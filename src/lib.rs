@@ -137,8 +137,8 @@ pub use millrace_forward::{bucket, rules as forward};
 #[cfg(feature = "node")]
 #[doc(hidden)]
 pub use millrace_node::{
-    admin, atomic_file, config, datadir, gateway, init, machine, offline, plans, reactor, runtime,
-    security, status, status as snapshot, status_json,
+    admin, atomic_file, config, datadir, gateway, init, local, machine, offline, plans, reactor,
+    runtime, security, status, status as snapshot, status_json,
 };
 #[doc(hidden)]
 pub use millrace_wire::{self as wire, limits, types};

@@ -4,9 +4,10 @@
 //! `millrace::transport`, so that TLS works and fails as it does at the client port. A request uses
 //! no proxy and follows no redirect.
 
-use super::credentials::credentials;
+use super::credentials::credentials_at;
 use super::nodes::status;
 use super::{Failure, say};
+use millrace::Credentials;
 use millrace::client::driver::in_time;
 use millrace::status_json::Status;
 use millrace::transport::{Stream, connect, without_zone};
@@ -139,13 +140,14 @@ fn send(method: Method, address: &str, path: &str, body: &str) -> io::Result<(u1
         .http_status_as_error(false)
         // The node tells a command from a web page by the absence of this header.
         .user_agent(AutoHeaderValue::None);
-    let dialer = Dialer(address.to_owned());
+    let credentials = credentials_at(address, TIMEOUT)?;
+    let dialer = Dialer(address.to_owned(), credentials.clone());
     let agent = Agent::with_parts(config.build(), dialer, DefaultResolver::default());
     let has_body = method == Method::POST;
     let mut request = Request::builder()
         .method(method)
         .uri(format!("http://{}{path}", without_zone(address)));
-    if let Some(token) = credentials().bearer() {
+    if let Some(token) = credentials.bearer() {
         request = request.header("authorization", format!("Bearer {token}"));
     }
     let answer = if has_body {
@@ -161,9 +163,9 @@ fn send(method: Method, address: &str, path: &str, body: &str) -> io::Result<(u1
     Ok((code, io::read_to_string(answer.into_body().into_reader())?))
 }
 
-/// Connects to its address with the credentials of the process.
+/// Connects to its address with its credentials.
 #[derive(Debug)]
-struct Dialer(String);
+struct Dialer(String, Credentials);
 
 impl Connector for Dialer {
     type Out = Connection;
@@ -173,7 +175,7 @@ impl Connector for Dialer {
         details: &ConnectionDetails<'_>,
         _: Option<()>,
     ) -> Result<Option<Connection>, ureq::Error> {
-        let stream = credentials().secure(connect(&self.0, TIMEOUT)?, &self.0)?;
+        let stream = self.1.secure(connect(&self.0, TIMEOUT)?, &self.0)?;
         let config = details.config;
         let buffers = LazyBuffers::new(config.input_buffer_size(), config.output_buffer_size());
         Ok(Some(Connection { stream, buffers }))

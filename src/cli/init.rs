@@ -4,13 +4,13 @@
 //! settings. After an error nothing is left of it. `node/src/init.rs` makes the files.
 
 use super::http::{admin_port_of, ask};
-use super::local::{CA, CONFIG, OPERATOR_TOKEN, SYSTEM_CONFIG};
 use super::resize::{patiently, whole_cluster};
 use super::{ConfigArguments, Failure, credentials, node_address, say};
 use clap::Args;
 use millrace::Credentials;
 use millrace::config::{Config, Overrides, load};
 use millrace::init::{self, Files, Invitation, JoinToken, Owner, Readers, Settings};
+use millrace::local::{CA, CONFIG, OPERATOR_TOKEN, SYSTEM_CONFIG};
 use millrace::runtime::{preflight, secret};
 use millrace::security::Security;
 use millrace::security::rules::{Need, Rules};

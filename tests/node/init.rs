@@ -28,7 +28,7 @@ fn a_new_cluster_has_everything_on_and_takes_orders_only_with_the_token() {
     let b = Machine::joining(&a.invitation());
     let add = format!("node add {}", b.address);
     fails(
-        a.command(&format!("{add} --node {}", a.address)),
+        a.command(&format!("{add} --node {} --ca-file ca.pem", a.address)),
         &["lacks the right `control`"],
     );
     assert!(succeeds(a.command(&format!("{add} --dry-run"))).contains("add node 2; move 2 of 4"));
@@ -49,7 +49,8 @@ fn one_flag_closes_the_cluster_to_strangers() {
     assert_appended(&feed(b.command("append"), "one\n"));
     for it in [&a, &b] {
         let read = format!("read --node {}", it.address);
-        fails(it.command(&read), &["TLS"]);
+        let elsewhere = Machine::new();
+        fails(elsewhere.command(&read), &["TLS"]);
         fails(
             it.command(&format!("{read} --ca-file ca.pem")),
             &["anonymous"],

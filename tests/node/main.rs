@@ -29,6 +29,7 @@ mod init;
 mod json_lines;
 mod library;
 mod mesh;
+mod own_folder;
 mod preflight;
 mod producer_failures;
 mod protocol;

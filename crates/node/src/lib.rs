@@ -13,6 +13,7 @@ pub mod datadir;
 pub mod gateway;
 pub mod init;
 pub mod lines;
+pub mod local;
 pub mod machine;
 pub mod offline;
 pub mod plans;
