@@ -7,6 +7,7 @@
 pub mod cpus;
 pub mod drives;
 pub mod sockets;
+pub mod threads;
 
 use std::fs;
 use std::path::Path;

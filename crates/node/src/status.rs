@@ -157,6 +157,8 @@ pub struct CoreReport {
     pub stopping: bool,
     /// CPU time of its thread, nanoseconds.
     pub cpu_ns: u64,
+    /// The kernel's id of its thread.
+    pub thread: u32,
     /// Connections that are open.
     pub connections_open: usize,
     /// Those of other nodes that have no TLS.

@@ -14,6 +14,7 @@ mod problem;
 mod resize;
 mod security;
 mod star;
+mod times;
 
 pub use bucket::{Bucket, Task};
 pub use link::{CauseCode, Credit, Lag, LagPercentiles, Link, LinkState, Network, Units};
@@ -25,6 +26,7 @@ pub use problem::{ReportedProblem, Severity, Subject};
 pub use resize::{Resize, Roster};
 pub use security::{Certificate, Denials, PlainConnections, Security};
 pub use star::{LogStar, Mirror, MirrorState, Settings, Source, Star, StarCluster, StarNode};
+pub use times::{CoreTime, Durations};
 
 use millrace_wire::capability::Capability;
 use serde::{Deserialize, Serialize};
@@ -58,6 +60,9 @@ pub struct Status {
     pub cores: u64,
     /// Client requests that each core has handed to another core.
     pub core_handoffs: Vec<u64>,
+    /// The time of each core; empty from an older node.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub core_times: Vec<CoreTime>,
     /// Whether the node has begun to stop.
     pub stopping: bool,
     /// The admin port; `None` if `node.admin` is off.

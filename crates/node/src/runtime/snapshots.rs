@@ -6,6 +6,7 @@
 use super::connection::Kind;
 use super::driver::Core;
 use super::resources;
+use crate::machine::threads;
 use crate::reactor::cpu_time::thread_cpu_ns;
 use crate::status::{CoreReport, ShardUsage};
 use millrace_wire::types::{Epoch, LogId, NodeId};
@@ -37,6 +38,7 @@ pub(super) fn publish(core: &Core) {
         at: Some(now),
         stopping: core.is_stopping(),
         cpu_ns: thread_cpu_ns(),
+        thread: threads::own_id(),
         connections_open: connections.len(),
         plain_nodes: plain().filter(|it| matches!(it, Kind::Peer { .. })).count(),
         plain_clients: plain().filter(|it| *it == Kind::Client).count(),

@@ -6,6 +6,7 @@
 use super::node::Node;
 use super::resources;
 use crate::datadir::identity;
+use crate::machine::threads;
 use crate::status::problems::node::blocks_behind;
 use crate::status::{CoreReport, Resources, ShardUsage, Slot, Snapshot};
 use crate::status_json::{self as json, Status};
@@ -80,6 +81,7 @@ fn document(
         uptime_s: node.started.elapsed().as_secs_f64(),
         cores: config.cores.count as u64,
         core_handoffs: node.handoffs.iter().map(|it| count(it)).collect(),
+        core_times: cores.iter().map(|it| core_time(node, it)).collect(),
         stopping: cores.iter().any(|core| core.stopping),
         admin: config.node.admin.clone().map(|address| json::Admin {
             address,
@@ -111,6 +113,14 @@ fn document(
         bucket: None,
         reasons: Vec::new(),
         problems: None,
+    }
+}
+
+fn core_time(node: &Node, core: &CoreReport) -> json::CoreTime {
+    json::CoreTime {
+        cpu_s: core.cpu_ns as f64 / 1e9,
+        cpu_wait_s: threads::cpu_wait_ns(core.thread).map(|ns| ns as f64 / 1e9),
+        spins: node.config.cores.spin_us > 0,
     }
 }
 
@@ -202,6 +212,8 @@ fn log(status: &LogStatus, kind: LogKind, usage: Option<&ShardUsage>) -> json::L
         cursors: cursors(status),
         roster: super::resize::roster(status),
         cpu_s: usage.map_or(0, |usage| usage.cpu_ns) as f64 / 1e9,
+        append_times: json::Durations::of(&status.append_latency),
+        disk_write_times: usage.and_then(|it| json::Durations::of(&it.disk_writes)),
         counters: status.counters.into(),
     }
 }
@@ -231,6 +243,7 @@ fn stream_shard(status: &LogStatus) -> Option<json::StreamShard> {
     Some(json::StreamShard {
         name: label.name.to_string(),
         shard: label.shard,
+        first_offset: status.tag.map(|it| it.start.offset.0),
     })
 }
 
@@ -372,6 +385,7 @@ fn link(status: &LogStatus, view: &LinkView, usage: Option<&ShardUsage>) -> json
             p99,
             count: view.lag_blocks,
         },
+        lag_times: json::Durations::of(&view.lag_buckets),
         connections: view.connections,
         sent_bytes: view.sent_bytes,
         queued_bytes: view.queued_bytes as u64,

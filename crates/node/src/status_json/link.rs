@@ -2,6 +2,7 @@
 //!
 //! The sending node measures everything here, the lag included.
 
+use super::Durations;
 use millrace_engine::shard::status::{PAUSED_THERE, PEER_FULL};
 use serde::{Deserialize, Serialize};
 use std::fmt;
@@ -45,6 +46,9 @@ pub struct Link {
     pub network: Option<Network>,
     /// Time from a block's append to its ack.
     pub lag_percentiles_us: LagPercentiles,
+    /// The same times by size; `None` before the first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub lag_times: Option<Durations>,
     /// Connections since the start.
     pub connections: u64,
     /// Bytes of blocks sent since the start.

@@ -2,7 +2,7 @@
 //!
 //! End positions are exclusive. Positions count blocks, unless their name ends in `offset`.
 
-use super::{LinkState, LogStar, Mirror, MirrorState, Units};
+use super::{Durations, LinkState, LogStar, Mirror, MirrorState, Units};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -80,6 +80,12 @@ pub struct Log {
     pub granted: Granted,
     /// CPU time of the log's own code since the start.
     pub cpu_s: f64,
+    /// From the arrival of an append to its answer; `None` before the first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub append_times: Option<Durations>,
+    /// The writes to the disk; `None` before the first.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk_write_times: Option<Durations>,
     /// Counters since the start.
     pub counters: LogCounters,
     /// What its files hold, and may hold. Older nodes do not report it.
@@ -285,6 +291,9 @@ pub struct StreamShard {
     pub name: String,
     /// The shard's number in it.
     pub shard: u16,
+    /// The offset in the log's files that is the shard's offset 0. Older nodes do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub first_offset: Option<u64>,
 }
 
 impl Log {
