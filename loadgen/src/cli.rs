@@ -10,8 +10,9 @@ use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use clap::{Args, Parser, Subcommand};
+use clap::{Args, CommandFactory, FromArgMatches, Parser, Subcommand};
 use millrace_client::transport::Flags;
+use millrace_node::local::export_variables;
 use millrace_wire::types::whole;
 
 use crate::Failure;
@@ -47,9 +48,12 @@ use crate::verify::{self, reader::Progress};
 /// How long the lock of a data directory may outlive its node.
 const LOCK_PATIENCE: Duration = Duration::from_secs(5);
 
+/// The commands for a user's own cluster. The help lists all others apart.
+const FOR_USERS: [&str; 3] = ["run", "read", "verify"];
+
 /// Load generator and verifier for millrace.
 #[derive(Parser, Debug)]
-#[command(name = "loadgen", version)]
+#[command(version)]
 struct Cli {
     #[command(subcommand)]
     command: Command,
@@ -57,7 +61,10 @@ struct Cli {
 
 #[derive(Subcommand, Debug)]
 enum Command {
-    /// Write to a cluster, measure, and keep a ledger of every batch
+    /// Load a cluster, and report its rate, its latency and what limited them
+    ///
+    /// In a node's folder it needs no flag: it finds the cluster and the operator's token as
+    /// `millrace` does, loads a scratch stream, and deletes that stream afterwards.
     Run {
         #[command(flatten)]
         args: Box<RunArgs>,
@@ -127,6 +134,12 @@ enum Command {
     },
     /// Combine a run's report with its verification; exit 0 only if every check passes
     Summary(SummaryArgs),
+    /// Write the manual pages into a folder
+    #[command(hide = true)]
+    Man {
+        /// An existing folder
+        folder: PathBuf,
+    },
 }
 
 #[derive(Args, Debug)]
@@ -239,12 +252,44 @@ struct SummaryArgs {
     brief: bool,
 }
 
-/// Runs the command that the process was called with.
-pub fn main() -> ExitCode {
-    let command = Cli::parse().command;
+/// The definition of the command line. clap has no headings for commands, so the lab's are hidden
+/// and listed again below the options.
+fn definition(program: &'static str) -> clap::Command {
+    let all = Cli::command().name(program);
+    let is_of_lab = |it: &clap::Command| !it.is_hide_set() && !FOR_USERS.contains(&it.get_name());
+    let mut lab = "Commands of the lab, which tests and measures millrace itself:".to_owned();
+    for command in all.get_subcommands().filter(|it| is_of_lab(it)) {
+        let about = command.get_about().expect("every command has a comment");
+        lab += &format!("\n  {:<14} {about}", command.get_name());
+    }
+    let hidden = |it: clap::Command| if is_of_lab(&it) { it.hide(true) } else { it };
+    all.mut_subcommands(hidden).after_help(lab)
+}
+
+/// Parses the arguments. A command that lacks `--nodes` asks this machine's node. The parser prints
+/// wrong arguments, and exits with 2.
+fn parse(program: &'static str) -> Command {
+    let matches = definition(program).try_get_matches().unwrap_or_else(|_| {
+        // SAFETY: no other thread exists yet.
+        unsafe { export_variables(true) };
+        definition(program).get_matches()
+    });
+    let parsed = Cli::from_arg_matches(&matches);
+    parsed.unwrap_or_else(|error| error.exit()).command
+}
+
+/// Runs the command that the process was called with. Call it first in `main`.
+pub fn main(name: &'static str) -> ExitCode {
+    // If only the metronome or the executor died of a panic, the other would wait forever.
+    let hook = std::panic::take_hook();
+    std::panic::set_hook(Box::new(move |info| {
+        hook(info);
+        std::process::abort();
+    }));
+    let command = parse(name);
     let program = match command {
         Command::Cluster(_) => "scripts/cluster",
-        _ => "loadgen",
+        _ => name,
     };
     let result = match command {
         Command::Run { args, credentials } => load(credentials).and_then(|()| run::run(&args)),
@@ -271,6 +316,7 @@ pub fn main() -> ExitCode {
         Command::Cut(args) => cut(&args),
         Command::Damage { data, seed } => damage(&data, seed),
         Command::Summary(args) => summary(&args),
+        Command::Man { folder } => write_pages(name, &folder),
     };
     match result {
         Ok(true) => ExitCode::SUCCESS,
@@ -284,6 +330,13 @@ pub fn main() -> ExitCode {
             ExitCode::from(code)
         }
     }
+}
+
+fn write_pages(program: &'static str, folder: &Path) -> Result<bool, Failure> {
+    let written = clap_mangen::generate_to(definition(program), folder);
+    written
+        .map(|()| true)
+        .map_err(|error| Failure::at(folder, error))
 }
 
 fn verify(args: &VerifyArgs) -> Result<bool, Failure> {

@@ -1,8 +1,8 @@
 //! Load generator and verifier for millrace.
 //!
-//! - `run` writes to a cluster and records the outcome of every batch in a ledger.
+//! - `run` loads a cluster and names its limit. It can record each batch's outcome in a ledger.
 //! - `read` measures how fast the client library reads existing logs.
-//! - `verify` compares that ledger with the segment files of the stopped nodes.
+//! - `verify` compares a ledger with the segment files of the stopped nodes.
 //! - `tamper` damages a copy of those files to test the verifier.
 //! - `summary` gives the overall verdict.
 //! - `cluster` starts and stops nodes on this machine, for `scripts/cluster`.

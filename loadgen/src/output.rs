@@ -14,6 +14,11 @@ pub fn print(text: &str) -> Result<(), Failure> {
         .map_err(Failure::failed)
 }
 
+/// Writes a line for people to stderr. A closed stderr is no reason to stop.
+pub fn note(text: impl std::fmt::Display) {
+    let _ = writeln!(io::stderr(), "{text}");
+}
+
 /// Writes the figures of an experiment, if `--json` named a file.
 pub fn write_json(path: Option<&Path>, all: &Value) -> Result<(), Failure> {
     let Some(path) = path else { return Ok(()) };

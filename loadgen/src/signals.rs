@@ -9,15 +9,28 @@ use crate::Failure;
 /// Set by a signal: stop sending, keep what is known, write the ledger.
 pub static INTERRUPTED: AtomicBool = AtomicBool::new(false);
 
+extern "C" fn interrupt(_: libc::c_int) {
+    INTERRUPTED.store(true, Ordering::Relaxed);
+}
+
+/// Lets a signal set [`INTERRUPTED`], and returns its earlier action.
+fn catch(signal: libc::c_int) -> libc::sighandler_t {
+    let handler = interrupt as extern "C" fn(libc::c_int) as libc::sighandler_t;
+    // SAFETY: the handler does nothing but store to an atomic.
+    unsafe { libc::signal(signal, handler) }
+}
+
 /// From now on a signal asks for the end instead of ending the process.
 pub fn catch_signals() {
-    extern "C" fn interrupt(_: libc::c_int) {
-        INTERRUPTED.store(true, Ordering::Relaxed);
-    }
-    let handler = interrupt as extern "C" fn(libc::c_int) as libc::sighandler_t;
-    for signal in [libc::SIGINT, libc::SIGTERM] {
-        // SAFETY: the handler does nothing but store to an atomic.
-        unsafe { libc::signal(signal, handler) };
+    catch(libc::SIGINT);
+    catch(libc::SIGTERM);
+}
+
+/// From now on a terminal that closes asks for the end too, except under `nohup`.
+pub fn catch_hangup() {
+    if catch(libc::SIGHUP) == libc::SIG_IGN {
+        // SAFETY: ignoring a signal runs no code.
+        unsafe { libc::signal(libc::SIGHUP, libc::SIG_IGN) };
     }
 }
 

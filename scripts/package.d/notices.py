@@ -1,4 +1,4 @@
-"""Prints the notices of the libraries that are linked into `millrace`.
+"""Prints the notices of the libraries that are linked into `millrace` and `millrace-loadgen`.
 
 They are the crates' own license files, including those of the C libraries that crates bundle, and
 the notices of Rust's standard library. Equal texts are printed once. scripts/package runs this.
@@ -22,10 +22,10 @@ def output(*command: str) -> str:
 
 
 def linked() -> set[str]:
-    """The crates of the program as `NAME vVERSION`, without those that only build or test it."""
+    """The crates of the programs as `NAME vVERSION`, without those that only build or test them."""
     tree = output(
         *("cargo", "tree", "--locked", "--package", "millrace", "--prefix", "none"),
-        *("--edges", "normal,no-proc-macro"),
+        *("--edges", "normal,no-proc-macro", "--features", "loadgen"),
     )
     return {" ".join(line.split()[:2]) for line in tree.splitlines()}
 

@@ -37,6 +37,7 @@ mod released_api;
 mod released_data;
 mod restore;
 mod salvage;
+mod scratch_load;
 mod set;
 mod single;
 mod stalled;

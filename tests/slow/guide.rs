@@ -3,6 +3,7 @@
 //! Each machine is a folder and a network namespace. The test only copies `join.token`, and makes
 //! the segments small.
 
+use crate::support::loadgen::loadgen;
 use crate::support::{die_with_us, finish, succeeds, tail, wait_until};
 use loadgen::local::process::Process;
 use std::collections::BTreeMap;
@@ -40,11 +41,14 @@ impl Room {
             folder: tempfile::tempdir_in("/var/tmp").unwrap(),
         };
         chown(&room.folder, NOBODY, NOBODY).unwrap();
-        let mut install = Command::new("install");
-        install
-            .arg(env!("CARGO_BIN_EXE_millrace"))
-            .arg(room.folder.path());
-        succeeds(install);
+        for (name, built) in [
+            ("millrace", env!("CARGO_BIN_EXE_millrace").as_ref()),
+            ("millrace-loadgen", loadgen().get_program()),
+        ] {
+            let mut install = Command::new("install");
+            install.arg(built).arg(room.folder.path().join(name));
+            succeeds(install);
+        }
         let switch = namespace("switch");
         succeeds(ip(&format!("netns add {switch}")));
         succeeds(ip(&format!("-n {switch} link add name br0 up type bridge")));
@@ -151,6 +155,15 @@ fn three_machines_take_nine_commands_and_each_change_three() {
         "{}",
         said[6]
     );
+    let streams = room.enter("a", "millrace stream list");
+    let [report] = &room.follow("start/guide.md", "### Load it")[..] else {
+        panic!("the guide loads the cluster with one command");
+    };
+    assert!(
+        report.contains("\nlimit  ") && report.lines().count() <= 20,
+        "{report}"
+    );
+    assert_eq!(room.enter("a", "millrace stream list"), streams);
     let loads = Vec::from_iter((1..12).map(|shard| room.load(shard)));
 
     assert_eq!(room.follow("operating/resize.md", "## Grow").len(), 3);

@@ -10,6 +10,11 @@ fn the_package_has_the_notices_of_linked_libraries_and_recommends_cas() {
     let deb = &manifest["package"]["metadata"]["deb"];
     assert_eq!(deb["recommends"].as_str(), Some("ca-certificates"));
     assert!(deb["assets"].to_string().contains("target/package/NOTICES"));
+    assert!(
+        deb["assets"]
+            .to_string()
+            .contains("target/release/millrace-loadgen")
+    );
     let mut command = Command::new("python3");
     command.current_dir(env!("CARGO_MANIFEST_DIR"));
     // This may wait for cargo's lock of its package cache.
@@ -21,6 +26,7 @@ fn the_package_has_the_notices_of_linked_libraries_and_recommends_cas() {
     let notices = String::from_utf8(output.stdout).unwrap();
     for words in [
         "\nrustls v",
+        "\nhdrhistogram v",
         ": aws-lc/LICENSE",
         ": zstd/LICENSE",
         "The Rust Project",

@@ -3,8 +3,10 @@
 //! Read `run.rs` first.
 
 pub mod driver;
+pub mod limit;
 pub mod readers;
 pub mod report;
 pub mod run;
 pub mod schedule;
+mod scratch;
 mod stream;

@@ -12,12 +12,15 @@ use std::io;
 use std::path::Path;
 
 use hdrhistogram::Histogram;
+use millrace_node::status_json::LinkState;
 use millrace_wire::types::LogId;
 use serde::{Deserialize, Serialize};
 
+use crate::load::limit::Limit;
 use crate::load::readers::ReadReport;
 use crate::measure::stats::{Counts, Latency, Stats};
 use crate::measure::timeline::Slice;
+use crate::measure::usage::{Busy, Usage};
 use crate::measure::window::Window;
 use crate::net::nodes::{Lag, LinkReport};
 use crate::output::grouped;
@@ -26,6 +29,9 @@ use crate::verify::Verdict;
 
 /// Measured seconds below which a rate says nothing.
 pub const SECONDS_LEAST: f64 = 0.1;
+
+/// Nodes that the table lists, so that it fits one screen.
+const NODES_SHOWN: usize = 5;
 
 /// Quantiles in even steps of nines (0.9 is one, 0.99 two), as far as there are samples for them.
 fn curve(histogram: &Histogram<u64>) -> Vec<(f64, u64)> {
@@ -149,7 +155,16 @@ pub struct Report {
     /// with one due time, and `raw_bytes` and `stored_bytes` are 0: the library forms the batches.
     #[serde(default)]
     pub library: bool,
-    /// Lag as the leaders saw it since their start.
+    /// Whether the library got each batch in one call.
+    #[serde(default)]
+    pub bulk: bool,
+    /// What was busy in the measured time.
+    #[serde(default)]
+    pub usage: Option<Usage>,
+    /// What limited the run; none with `--turns`.
+    #[serde(default)]
+    pub limit: Option<Limit>,
+    /// Lag as the leaders saw it, warm-up included.
     pub lag_us: Lag,
     /// Node by node.
     pub nodes: Vec<NodeReport>,
@@ -220,25 +235,20 @@ impl Report {
     /// The table for people.
     pub fn table(&self) -> String {
         let mut out = String::new();
+        let senders = match (self.library, self.bulk) {
+            (true, true) => "bulk producers",
+            (true, false) => "library producers",
+            (false, _) => "connections",
+        };
         let _ = writeln!(
             out,
-            "{} bytes of {} a record, {} records a batch, codec {}, level {}, rate {}, {} \
-             {} x {} in flight, {:.1} s after {:.0} s of warm-up",
-            self.record_bytes,
-            self.payload,
-            self.batch_records,
-            self.codec,
-            self.level,
-            self.rate,
-            self.connections,
-            if self.library {
-                "library producers"
-            } else {
-                "connections"
-            },
-            self.in_flight,
-            self.seconds,
-            self.warmup_s
+            "load        {} bytes of {} a record, {} records a batch, codec {}, level {}, rate {}",
+            self.record_bytes, self.payload, self.batch_records, self.codec, self.level, self.rate,
+        );
+        let _ = writeln!(
+            out,
+            "            {} {senders} x {} in flight, {:.1} s after {:.0} s of warm-up",
+            self.connections, self.in_flight, self.seconds, self.warmup_s
         );
         if let Some(end) = self.early_end() {
             let _ = writeln!(out, "ended       {end}");
@@ -262,7 +272,9 @@ impl Report {
         }
         self.describe_times(&mut out);
         out.extend(self.read.as_ref().map(ReadReport::text));
+        self.describe_links(&mut out);
         self.describe_nodes(&mut out);
+        out.extend(self.limit.as_ref().map(Limit::text));
         out
     }
 
@@ -306,6 +318,7 @@ impl Report {
     fn describe_times(&self, out: &mut String) {
         let ms = |us: u64| us as f64 / 1000.0;
         if let Some(latency) = self.latency_us {
+            out.push_str("latency   ");
             for (name, us) in [
                 ("p50", latency.p50),
                 ("p90", latency.p90),
@@ -314,8 +327,9 @@ impl Report {
                 ("p99.99", latency.p9999),
                 ("max", latency.max),
             ] {
-                let _ = writeln!(out, "latency     {name:<7} {:>10.3} ms", ms(us));
+                let _ = write!(out, "  {name} {:.2}", ms(us));
             }
+            out.push_str(" ms\n");
         }
         if let Some(late) = self.late_us
             && self.rate != "max"
@@ -348,36 +362,86 @@ impl Report {
             .flat_map(move |node| node.links.iter().map(move |link| (of(node), link)))
     }
 
-    fn describe_nodes(&self, out: &mut String) {
-        for node in &self.nodes {
-            let process = match (node.cpu_s, node.write_bytes, node.rss_max) {
-                (Some(cpu_s), Some(written), Some(rss_max)) => format!(
-                    "CPU {cpu_s:.1} s  wrote {:.1} MB  memory {:.1} MB at most",
-                    written as f64 / 1e6,
-                    rss_max as f64 / 1e6
-                ),
-                _ => "CPU, disk and memory not measured (--pids)".to_owned(),
-            };
-            let _ = writeln!(
+    /// One line for all links that have carried blocks.
+    fn describe_links(&self, out: &mut String) {
+        let used = Vec::from_iter(self.links().filter(|(_, link)| link.sent_bytes > 0));
+        if used.is_empty() {
+            return;
+        }
+        let mb = used.iter().map(|(_, it)| it.sent_bytes).sum::<u64>() as f64 / 1e6;
+        let _ = write!(out, "links       {} carried {mb:.1} MB", used.len());
+        let mut stopped = used
+            .iter()
+            .filter(|(_, it)| it.status != LinkState::Replicating);
+        if let Some((node, link)) = stopped.next() {
+            let _ = write!(
                 out,
-                "node {:<6} {process}  encoded {}  CRC failures {}",
-                node.id, node.records_encoded, node.crc_failures
+                "; {} not replicating, such as node {node} to node {} ({})",
+                1 + stopped.count(),
+                link.peer,
+                link.status
             );
+        }
+        out.push('\n');
+    }
+
+    fn describe_nodes(&self, out: &mut String) {
+        if let Some(Usage {
+            client: Some(busy),
+            round_trip_ms,
+            ..
+        }) = self.usage
+        {
+            let _ = write!(out, "client      thread {}", busy_text(busy));
+            out.extend(round_trip_ms.map(|ms| format!("  round trip {ms:.2} ms")));
+            out.push('\n');
+        }
+        for node in self.nodes.iter().take(NODES_SHOWN) {
+            let _ = writeln!(out, "node {:<6} {}", node.id, self.node_text(node));
+        }
+        if self.nodes.len() > NODES_SHOWN {
+            let more = self.nodes.len() - NODES_SHOWN;
+            let _ = writeln!(out, "            and {more} more nodes: --json has all");
         }
         if let Some(window) = &self.window {
             let _ = writeln!(out, "window      {}", window.text(self.record_bytes));
         }
-        for (node, link) in self.links() {
-            let _ = writeln!(
-                out,
-                "link        shard {} of node {} to node {}: {:.1} MB sent, {}",
-                link.shard,
-                node,
-                link.peer,
-                link.sent_bytes as f64 / 1e6,
-                link.status
+    }
+
+    fn node_text(&self, node: &NodeReport) -> String {
+        let mut parts = Vec::new();
+        let mut all = self.usage.iter().flat_map(|it| &it.nodes);
+        if let Some(usage) = all.find(|it| u64::from(it.id) == node.id) {
+            parts.extend(
+                usage
+                    .core
+                    .map(|it| format!("busiest core {}", busy_text(it))),
+            );
+            parts.extend(
+                usage
+                    .disk_write_ms
+                    .map(|ms| format!("disk write {ms:.2} ms")),
             );
         }
+        if let (Some(cpu_s), Some(written), Some(rss_max)) =
+            (node.cpu_s, node.write_bytes, node.rss_max)
+        {
+            parts.push(format!(
+                "CPU {cpu_s:.1} s  wrote {:.1} MB  memory {:.1} MB at most",
+                written as f64 / 1e6,
+                rss_max as f64 / 1e6
+            ));
+        }
+        if parts.is_empty() {
+            parts.push("CPU, disk and memory not measured (--pids)".to_owned());
+        }
+        if node.records_encoded + node.crc_failures > 0 {
+            parts.push(format!(
+                "encoded {}  CRC failures {}",
+                node.records_encoded, node.crc_failures
+            ));
+        }
+        parts.join("  ")
     }
 
     /// Keys and what the codec did, as far as there are any.
@@ -416,6 +480,14 @@ impl Report {
     pub fn read(path: &Path) -> io::Result<Report> {
         serde_json::from_slice(&fs::read(path)?).map_err(io::Error::other)
     }
+}
+
+fn busy_text(busy: Busy) -> String {
+    format!(
+        "ran {:.0} %, waited for a CPU {:.0} %",
+        100.0 * busy.running,
+        100.0 * busy.waiting
+    )
 }
 
 fn tenths(number: f64) -> f64 {

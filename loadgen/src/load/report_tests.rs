@@ -140,6 +140,36 @@ fn the_table_names_the_numbers() {
 }
 
 #[test]
+fn the_table_of_a_large_cluster_fits_one_screen() {
+    let link = |shard: u64| LinkReport {
+        shard,
+        peer: 2,
+        status: [LinkState::Replicating, LinkState::Paused][shard as usize % 2].clone(),
+        // The others are those of free logs.
+        sent_bytes: if shard < 2 { 1_000_000 } else { 0 },
+        connections: 1,
+        credit_records: 0,
+        credit_bytes: 0,
+        lag_records: 0,
+    };
+    let node = |id| NodeReport {
+        id,
+        links: (0..64).map(link).collect(),
+        ..NodeReport::default()
+    };
+    let mut report = report();
+    report.nodes = (1..=16).map(node).collect();
+    report.limit = Some(Limit::of(&report, 16));
+    let table = report.table();
+    assert!(table.lines().count() <= 20, "{table}");
+    assert!(
+        table.contains("32 carried 32.0 MB; 16 not replicating"),
+        "{table}"
+    );
+    assert!(table.contains("and 11 more nodes"), "{table}");
+}
+
+#[test]
 fn numbers_are_grouped_by_threes() {
     for (number, text) in [
         (0, "0"),

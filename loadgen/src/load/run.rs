@@ -2,38 +2,43 @@
 //!
 //! It checks the flags against the cluster's metadata and runs the load (`driver/mod.rs`). Then it
 //! collects each node's status, waits for the followers to catch up, and writes the ledger durably.
-//! `report.rs` prints the result.
+//! Without a ledger and a stream, the load goes to a stream of `scratch.rs`. `limit.rs` judges the
+//! result, and `report.rs` prints it.
 
 use std::collections::BTreeMap;
-use std::io::{self, Write};
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::builder::ArgPredicate;
 use clap::{Args, ValueEnum};
 use millrace_client::codec::Codec;
 use millrace_wire::body::MetadataOk;
-use millrace_wire::limits::{BATCH_HEADER, CLIENT_IN_FLIGHT, MAX_BUFFER_BYTES};
+use millrace_wire::limits::{BATCH_HEADER, CLIENT_IN_FLIGHT, MAX_BUFFER_BYTES, MAX_SHARDS};
 use millrace_wire::record;
 use millrace_wire::types::{Level, LogId, OriginId, ShardId, whole};
 
 use crate::Failure;
 use crate::load::driver::library::{self, Library};
 use crate::load::driver::{self, Plan};
+use crate::load::limit::Limit;
 use crate::load::readers::{ReadFrom, ReadPlan, Readers};
 use crate::load::report::{NodeReport, Report, SECONDS_LEAST};
 use crate::load::schedule::Rate;
+use crate::load::scratch::Scratch;
 use crate::load::stream;
 use crate::measure::progress::Progress;
+use crate::measure::usage::{Observer, Subject};
 use crate::measure::window::Meter;
 use crate::net::exchange;
 use crate::net::nodes::{self, Lag, LinkReport, NodeStatus, Process};
+use crate::output::{note, print};
 use crate::records::keys::{KEY_BYTES, KEYS_MAX, KeyChoice, Keys};
 use crate::records::ledger::{Entry, Ledger};
 use crate::records::payload::Payload;
-use crate::signals::{INTERRUPTED, catch_signals};
+use crate::signals::{INTERRUPTED, catch_hangup, catch_signals};
 
 /// Most connections of the generator's own sender.
 const CONNECTIONS_MAX: u32 = 4096;
@@ -42,12 +47,15 @@ const PRODUCERS_MAX: u32 = 20_000;
 /// Most unanswered records of one library producer: more than its own buffer holds.
 const UNANSWERED_MAX: usize = 1 << 22;
 
+/// The heading of the flags that only experiments and proofs need.
+const LAB: &str = "For the lab";
+
 /// Flags of `run`.
 #[derive(Args, Clone, Debug)]
 pub struct RunArgs {
     /// Base addresses of nodes, host:port, separated by commas. Set: any node. Mesh: every node
-    /// that should take load
-    #[arg(long, required = true, value_delimiter = ',')]
+    /// that should take load [default: the node of millrace.toml, else of /etc/millrace/node.toml]
+    #[arg(long, required = true, env = "MILLRACE_NODES", value_delimiter = ',')]
     pub nodes: Vec<String>,
     /// Seconds to measure
     #[arg(long, default_value_t = 20.0)]
@@ -95,9 +103,14 @@ pub struct RunArgs {
     /// Records a second over all connections (open loop), or max (closed loop)
     #[arg(long, default_value = "max")]
     pub rate: Rate,
-    /// The stream, which must exist. It implies --library [default: default]
+    /// Load this stream, which must exist and keeps the records. It implies --library [default: a
+    /// scratch stream; with --ledger, the stream `default`]
     #[arg(long, conflicts_with_all = ["turns", "max_bytes", "acks"])]
     pub stream: Option<String>,
+    /// Shards of the scratch stream [default: one for each core of the cluster, if they fit]
+    #[arg(long, value_parser = whole(1, MAX_SHARDS as u16))]
+    #[arg(conflicts_with_all = ["stream", "ledger"])]
+    pub scratch_shards: Option<u16>,
     /// Shards to write to, separated by commas [default: all]
     #[arg(long, value_delimiter = ',', value_parser = whole(0, u16::MAX))]
     pub shards: Vec<u16>,
@@ -105,13 +118,14 @@ pub struct RunArgs {
     /// 10000, or the library's own]
     #[arg(long, value_parser = whole(0, u32::MAX))]
     pub timeout_ms: Option<u32>,
-    /// Send through the client library with its default settings. Without --key-count and --shards
-    /// the library chooses the shards
+    /// Send through the client library with its default settings, one record a call. Without
+    /// --key-count and --shards the library chooses the shards
     #[arg(long, conflicts_with_all = ["turns", "max_bytes", "acks"])]
     #[arg(default_value_if("stream", ArgPredicate::IsPresent, "true"))]
     pub library: bool,
-    /// With --library: send --batch-records records in one call, instead of one call for each
-    #[arg(long, requires = "library")]
+    /// With --library: send --batch-records records in one call, instead of one call for each. A
+    /// scratch stream gets --library --bulk unless you pass --library alone
+    #[arg(long)]
     pub bulk: bool,
     /// Library readers for each log that is written, on a thread of their own
     #[arg(long, value_parser = whole(1_u32, 1000), conflicts_with_all = ["turns", "random_times"])]
@@ -119,37 +133,37 @@ pub struct RunArgs {
     /// Where the readers begin
     #[arg(long, value_enum, default_value_t, requires = "readers")]
     pub read_from: ReadFrom,
-    /// Where to write the outcome of every batch
-    #[arg(long)]
-    pub ledger: PathBuf,
+    /// Where to write the outcome of every batch, for `verify`. The records then stay in the stream
+    #[arg(long, help_heading = LAB)]
+    pub ledger: Option<PathBuf>,
     /// Where to write the report
     #[arg(long)]
     pub json: Option<PathBuf>,
     /// Where to write progress ten times a second: the time (milliseconds since 1970) and the acked
     /// records of each log, by origin and shard
-    #[arg(long)]
+    #[arg(long, requires = "ledger", help_heading = LAB)]
     pub acks: Option<PathBuf>,
     /// Seed of the payloads' texts
-    #[arg(long, default_value_t = 1, value_parser = whole(0, u64::MAX))]
+    #[arg(long, default_value_t = 1, value_parser = whole(0, u64::MAX), help_heading = LAB)]
     pub seed: u64,
     /// A directory on the nodes' disk: stop the load before that disk is full
-    #[arg(long)]
+    #[arg(long, help_heading = LAB)]
     pub disk: Option<PathBuf>,
     /// Stop the load once it has sent this many bytes of batches, warm-up included
-    #[arg(long, value_parser = whole(1, u64::MAX))]
+    #[arg(long, value_parser = whole(1, u64::MAX), requires = "ledger", help_heading = LAB)]
     pub max_bytes: Option<u64>,
     /// CPU to pin the executor to
     #[arg(long, value_parser = whole(0, usize::MAX))]
     pub cpu: Option<usize>,
     /// Processes of the nodes, id=pid separated by commas, for CPU time, memory and bytes written
-    #[arg(long, value_delimiter = ',', value_parser = parse_pid)]
+    #[arg(long, value_delimiter = ',', value_parser = parse_pid, help_heading = LAB)]
     pub pids: Vec<(u64, u32)>,
     /// Also report what the nodes and the machine use in the measured time alone
-    #[arg(long, requires = "pids")]
+    #[arg(long, requires = "pids", help_heading = LAB)]
     pub window: bool,
     /// Take turns of 30 ms with another closed loop that names the same folder. The time of the
     /// window is then only that of this load's turns
-    #[arg(long, requires = "window", value_name = "FOLDER")]
+    #[arg(long, requires_all = ["window", "ledger"], value_name = "FOLDER", help_heading = LAB)]
     pub turns: Option<PathBuf>,
 }
 
@@ -199,40 +213,87 @@ pub(crate) fn parse_pid(text: &str) -> Result<(u64, u32), String> {
 
 /// Runs the load; returns whether there is a rate, so whether it got as far as it was to measure.
 pub fn run(args: &RunArgs) -> Result<bool, Failure> {
-    let metadata = stream::metadata(&args.nodes, args.stream())?;
     // The report needs the status of the nodes.
     if let Err(error) = exchange::status(&args.nodes[0])
-        && error.kind() == std::io::ErrorKind::PermissionDenied
+        && error.kind() == io::ErrorKind::PermissionDenied
     {
         return Err(Failure::failed(error));
     }
-    let plan = plan(args, &metadata)?;
+    if args.ledger.is_none() && args.stream.is_none() {
+        return run_on_scratch(args);
+    }
+    if args.bulk && !args.library {
+        let text = "--bulk: only the client library has such a call; add --library";
+        return Err(Failure::BadInput(text.to_owned()));
+    }
+    conclude(args, measure(args, new_run())?)
+}
+
+/// Runs the load on a stream that is deleted afterwards, however the load ends.
+fn run_on_scratch(args: &RunArgs) -> Result<bool, Failure> {
+    times(args)?;
+    let cluster = stream::metadata(&args.nodes, args.stream())?;
+    let statuses = Vec::from_iter(statuses(&addresses(&cluster)).into_iter().map(|it| it.0));
+    // The run waits for the readers, and then for the followers.
+    let lasts = Duration::from_secs_f64(args.warmup + args.seconds) + 2 * settle_time(args);
+    let run = new_run();
+    catch_signals();
+    catch_hangup();
+    let scratch = Scratch::create(&args.nodes, &statuses, args.scratch_shards, run, lasts)?;
+    let args = RunArgs {
+        stream: Some(scratch.name.clone()),
+        library: true,
+        bulk: args.bulk || !args.library,
+        ..args.clone()
+    };
+    let report = measure(&args, run);
+    let deleted = scratch.delete();
+    match &deleted {
+        Ok(()) => note("deleted the scratch stream"),
+        Err(failure) => note(failure),
+    }
+    let has_rate = conclude(&args, report?)?;
+    Ok(has_rate && deleted.is_ok())
+}
+
+/// Runs the load, and writes the ledger.
+fn measure(args: &RunArgs, run: u32) -> Result<Report, Failure> {
+    let metadata = stream::metadata(&args.nodes, args.stream())?;
+    let plan = plan(args, &metadata, run)?;
     // Before the load: a place that cannot be written is a bad flag, not a lost run.
-    for path in [Some(&args.ledger), args.acks.as_ref()]
-        .into_iter()
-        .flatten()
-    {
+    for path in args.ledger.iter().chain(&args.acks) {
         std::fs::File::create(path)
             .map_err(|error| Failure::BadInput(format!("{}: {error}", path.display())))?;
     }
     let before = processes(args)?;
-    let addresses: Vec<String> = metadata
-        .nodes
-        .iter()
-        .map(|node| node.address.clone())
-        .collect();
+    let addresses = addresses(&metadata);
     let earlier = statuses(&addresses);
     if args.payload == Payload::Constant {
-        let text = "--payload constant: figures of compression mean nothing with it";
-        let _ = writeln!(io::stderr(), "loadgen: {text}");
+        note("loadgen: --payload constant: figures of compression mean nothing with it");
     }
     catch_signals();
     let (mut report, mut entries) = load(args, &plan, &metadata, &addresses)?;
-    report.lag_us = slowest(&statuses(&addresses), args.stream());
-    let settle = settle_time(args);
-    report.settled = nodes::wait_until_equal(&addresses, settle);
-    report.nodes = node_reports(args, &statuses(&addresses), &before, &earlier);
-    stream::to_stored(&args.nodes, args.stream(), &mut entries)?;
+    report.lag_us = slowest(&statuses(&addresses), &earlier, args.stream());
+    report.settled = settle(args, &addresses);
+    let later = statuses(&addresses);
+    report.nodes = node_reports(args, &later, &before, &earlier);
+    if args.turns.is_none() {
+        report.limit = Some(Limit::of(&report, addresses.len()));
+    }
+    if let Some(path) = &args.ledger {
+        stream::to_stored(&args.nodes, &later, args.stream(), &mut entries)?;
+        write_ledger(path, args, &plan, &metadata, entries)?;
+    }
+    Ok(report)
+}
+
+fn write_ledger(
+    path: &Path,
+    args: &RunArgs,
+    plan: &Plan,
+    metadata: &MetadataOk,
+    entries: Vec<Entry>,
+) -> Result<(), Failure> {
     let ledger = Ledger {
         run: plan.run,
         shards: metadata.leaders.len() as u32,
@@ -242,26 +303,44 @@ pub fn run(args: &RunArgs) -> Result<bool, Failure> {
         by_record: args.library,
         entries,
     };
-    let place = |error: io::Error| Failure::Failed(format!("{}: {error}", args.ledger.display()));
-    ledger.write(&args.ledger).map_err(place)?;
+    ledger.write(path).map_err(|error| Failure::at(path, error))
+}
+
+/// Writes and prints the report. Returns whether it has a rate.
+fn conclude(args: &RunArgs, report: Report) -> Result<bool, Failure> {
     if let Some(path) = &args.json {
-        let place = |error| Failure::Failed(format!("{}: {error}", path.display()));
-        report.write(path).map_err(place)?;
+        report
+            .write(path)
+            .map_err(|error| Failure::at(path, error))?;
     }
     let mut out = report.table();
-    if !report.settled {
-        let seconds = settle.as_secs();
+    if !report.settled && !INTERRUPTED.load(Ordering::Relaxed) {
+        let seconds = args.settle;
         out.push_str(&format!(
             "behind      a follower lacked records after {seconds} s\n"
         ));
     }
-    io::stdout()
-        .write_all(out.as_bytes())
-        .map_err(Failure::failed)?;
+    print(&out)?;
     if let Some(failure) = report.read.and_then(|read| read.failure) {
         return Err(Failure::Failed(failure));
     }
     Ok(report.records_per_s.is_some())
+}
+
+fn addresses(metadata: &MetadataOk) -> Vec<String> {
+    metadata.nodes.iter().map(|it| it.address.clone()).collect()
+}
+
+/// Waits until the followers have caught up, or a signal arrives. Returns whether they have.
+fn settle(args: &RunArgs, addresses: &[String]) -> bool {
+    let began = Instant::now();
+    loop {
+        let left = settle_time(args).saturating_sub(began.elapsed());
+        let is_equal = nodes::wait_until_equal(addresses, left.min(Duration::from_millis(500)));
+        if is_equal || left.is_zero() {
+            return is_equal;
+        }
+    }
 }
 
 /// Runs the senders, the readers and the meter. Returns their part of the report, and the ledger's
@@ -298,6 +377,16 @@ fn load(
         )
     };
     let meter = args.window.then(start);
+    let subject = Subject {
+        nodes: addresses.to_vec(),
+        stream: args.stream().to_owned(),
+        is_quorum: plan.level == Level::Quorum,
+        warmup: plan.warmup,
+        seconds: plan.seconds,
+    };
+    // A load that takes turns is idle for half of the time, so its usage would mislead.
+    let observe = || Observer::start(subject, Arc::clone(&progress));
+    let observer = args.turns.is_none().then(observe);
     let outcome = if args.library {
         let library = Library {
             stream: args.stream().to_owned(),
@@ -314,6 +403,7 @@ fn load(
     let mut report = describe(args, plan);
     readers.iter().for_each(Readers::end_measuring);
     report.window = meter.and_then(Meter::finish);
+    report.usage = observer.and_then(Observer::finish);
     report.read = readers.map(|readers| readers.finish(settle_time(args)));
     if let Some(read) = &mut report.read {
         read.disk_read_bytes = report.window.map(|window| window.read_bytes);
@@ -329,7 +419,7 @@ fn settle_time(args: &RunArgs) -> Duration {
 }
 
 /// Holds the flags against each other and against what the cluster says of itself.
-fn plan(args: &RunArgs, metadata: &MetadataOk) -> Result<Plan, Failure> {
+fn plan(args: &RunArgs, metadata: &MetadataOk, run: u32) -> Result<Plan, Failure> {
     let bad = |text: String| Err(Failure::BadInput(text));
     let level = match &args.level {
         Some(name) => Level::from_name(name),
@@ -369,7 +459,8 @@ fn plan(args: &RunArgs, metadata: &MetadataOk) -> Result<Plan, Failure> {
         warmup: Duration::from_secs_f64(args.warmup),
         seconds: Duration::from_secs_f64(args.seconds),
         seed: args.seed,
-        run: new_run(),
+        run,
+        has_ledger: args.ledger.is_some(),
         cpu: args.cpu,
         acks: args.acks.clone(),
         disk: args.disk.clone(),
@@ -549,6 +640,7 @@ fn describe(args: &RunArgs, plan: &Plan) -> Report {
             })
             .to_owned(),
         library: args.library,
+        bulk: args.bulk,
         warmup_s: args.warmup,
         asked_s: args.seconds,
         connections: u64::from(plan.connections),
@@ -570,7 +662,7 @@ fn statuses(addresses: &[String]) -> Vec<NodeStatus> {
     let ask = |address: &String| match NodeStatus::ask(address) {
         Ok(status) => Some(status),
         Err(error) => {
-            let _ = writeln!(io::stderr(), "no status of {address}: {error}");
+            note(format_args!("no status of {address}: {error}"));
             None
         }
     };
@@ -598,9 +690,12 @@ fn link_reports(status: &NodeStatus, earlier: Option<&NodeStatus>) -> Vec<LinkRe
     status.links().into_iter().map(since).collect()
 }
 
-/// The lag of the stream's link with the highest p99.
-fn slowest(statuses: &[NodeStatus], stream: &str) -> Lag {
-    let links = statuses.iter().flat_map(|it| it.lags(stream));
+/// The lag of the stream's link with the highest p99, since the load began.
+fn slowest(statuses: &[NodeStatus], earlier: &[NodeStatus], stream: &str) -> Lag {
+    let links = statuses.iter().flat_map(|status| {
+        let earlier = earlier.iter().find(|it| it.node() == status.node());
+        status.lags(stream, earlier)
+    });
     links.max_by_key(|lag| lag.p99).unwrap_or_default()
 }
 

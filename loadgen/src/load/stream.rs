@@ -1,5 +1,7 @@
 //! A load's stream: its shards, and where the nodes' files hold them.
 
+use std::collections::BTreeMap;
+
 use millrace_client::driver::{ClientError, Cursors, CursorsConfig, Streams, StreamsConfig};
 use millrace_wire::batch;
 use millrace_wire::body::MetadataOk;
@@ -7,8 +9,9 @@ use millrace_wire::streams::DEFAULT;
 use millrace_wire::types::{Offset, ShardId};
 
 use crate::Failure;
+use crate::net::nodes::NodeStatus;
 use crate::net::{credentials, exchange};
-use crate::records::ledger::{Entry, State};
+use crate::records::ledger::{ANY_SHARD, Entry, State};
 
 /// The cluster, with the shards of this stream.
 pub fn metadata(nodes: &[String], stream: &str) -> Result<MetadataOk, Failure> {
@@ -20,13 +23,23 @@ pub fn metadata(nodes: &[String], stream: &str) -> Result<MetadataOk, Failure> {
 }
 
 /// Rewrites a stream's shards and offsets as its logs count, which is what `verify` reads.
-pub fn to_stored(nodes: &[String], stream: &str, entries: &mut [Entry]) -> Result<(), Failure> {
+pub fn to_stored(
+    nodes: &[String],
+    statuses: &[NodeStatus],
+    stream: &str,
+    entries: &mut [Entry],
+) -> Result<(), Failure> {
     if stream == DEFAULT {
         return Ok(());
     }
-    let places = wait(places(nodes, stream))?;
+    let mut places = places_in(statuses, stream);
+    let is_placed =
+        |entry: &Entry| entry.log.shard == ANY_SHARD || places.contains_key(&entry.log.shard.0);
+    if !entries.iter().all(is_placed) {
+        places = wait(read_places(nodes, stream))?;
+    }
     for entry in entries {
-        if let Some(&(Some(log), first)) = places.get(usize::from(entry.log.shard.0)) {
+        if let Some(&(log, first)) = places.get(&entry.log.shard.0) {
             entry.log.shard = ShardId(log);
             if let State::Acked(offset) = &mut entry.state {
                 offset.0 += first;
@@ -37,14 +50,26 @@ pub fn to_stored(nodes: &[String], stream: &str, entries: &mut [Entry]) -> Resul
 }
 
 /// Each shard's log, and the log's offset for the shard's offset 0.
-async fn places(nodes: &[String], stream: &str) -> Result<Vec<(Option<u16>, u64)>, ClientError> {
+type Places = BTreeMap<u16, (u16, u64)>;
+
+fn places_in(statuses: &[NodeStatus], stream: &str) -> Places {
+    let logs = statuses.iter().flat_map(|it| &it.0.shards);
+    let places = logs.filter_map(|log| {
+        let shard = log.stream.as_ref().filter(|it| it.name == stream)?;
+        Some((shard.shard, (log.shard, shard.first_offset?)))
+    });
+    places.collect()
+}
+
+/// For older nodes, whose status lacks the places. This needs the right `read`.
+async fn read_places(nodes: &[String], stream: &str) -> Result<Places, ClientError> {
     let config = StreamsConfig::new().credentials(credentials::current());
     let logs = Streams::connect(nodes, &config)
         .await?
         .get(stream)
         .await?
         .logs;
-    let (shards, mut places) = (connect(nodes, stream).await?, Vec::new());
+    let (shards, mut places) = (connect(nodes, stream).await?, Places::new());
     for (shard, log) in (0..).zip(logs) {
         // A batch travels with the offsets of its log.
         let end = shards.offsets(shard).await?.end;
@@ -52,10 +77,8 @@ async fn places(nodes: &[String], stream: &str) -> Result<Vec<(Option<u16>, u64)
             .batch_of(shard, Offset(end.saturating_sub(1)))
             .await?;
         let last = last.and_then(|(_, bytes)| batch::check(&bytes).ok());
-        places.push((
-            log,
-            last.map_or(0, |it| it.end_offset().0.saturating_sub(end)),
-        ));
+        let first = last.map_or(0, |it| it.end_offset().0.saturating_sub(end));
+        places.extend(log.map(|log| (shard, (log, first))));
     }
     Ok(places)
 }

@@ -3,4 +3,5 @@
 pub mod progress;
 pub mod stats;
 pub mod timeline;
+pub mod usage;
 pub mod window;

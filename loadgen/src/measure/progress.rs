@@ -4,6 +4,20 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, OnceLock};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use millrace_node::machine::threads;
+use rustix::time::{ClockId, clock_gettime};
+
+/// What a thread has used until a moment.
+#[derive(Clone, Copy, Debug)]
+pub struct ThreadTime {
+    /// The moment.
+    pub at: Instant,
+    /// Time on a CPU.
+    pub cpu: Duration,
+    /// Time in which it had work, and its CPU ran another thread; 0 if the kernel does not say.
+    pub cpu_wait: Duration,
+}
+
 /// How far the load has come, for other threads.
 #[derive(Debug, Default)]
 pub struct Progress {
@@ -12,6 +26,7 @@ pub struct Progress {
     acked: AtomicU64,
     /// The finished waits for a turn, and the start of the present one.
     waits: Mutex<(Duration, Option<Instant>)>,
+    thread_time: Mutex<Option<ThreadTime>>,
 }
 
 impl Progress {
@@ -36,6 +51,28 @@ impl Progress {
     pub fn waited(&self) -> Duration {
         let (finished, since) = *self.waits.lock().expect("nothing panics under the lock");
         finished + since.map_or(Duration::ZERO, |since| since.elapsed())
+    }
+
+    /// Publishes the time of the calling thread, which sends the load.
+    pub fn note_thread_time(&self) {
+        let cpu = clock_gettime(ClockId::ThreadCPUTime);
+        let time = ThreadTime {
+            at: Instant::now(),
+            cpu: Duration::new(cpu.tv_sec as u64, cpu.tv_nsec as u32),
+            cpu_wait: Duration::from_nanos(threads::cpu_wait_ns(threads::own_id()).unwrap_or(0)),
+        };
+        *self
+            .thread_time
+            .lock()
+            .expect("nothing panics under the lock") = Some(time);
+    }
+
+    /// The time of the thread that sends the load, as last published; none before the load.
+    pub fn thread_time(&self) -> Option<ThreadTime> {
+        *self
+            .thread_time
+            .lock()
+            .expect("nothing panics under the lock")
     }
 
     /// Records acknowledged so far.

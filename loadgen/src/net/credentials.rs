@@ -5,14 +5,19 @@ use std::sync::{Mutex, PoisonError};
 
 use millrace_client::driver::Credentials;
 use millrace_client::transport::Flags;
+use millrace_node::local::Operator;
 
 use crate::Failure;
 
 static CURRENT: Mutex<Option<Credentials>> = Mutex::new(None);
 
-/// Reads the files that the flags name, for all later connections.
+/// Reads the files that the flags name, for all later connections. Without any, the process
+/// connects as the operator to the cluster of this machine's node, as `millrace` does.
 pub fn load(flags: Flags) -> Result<(), Failure> {
-    flags.load().map(set).map_err(Failure::BadInput)
+    let named = flags.load().map_err(Failure::BadInput)?;
+    let operator = named.is_none().then(Operator::find).flatten();
+    set(operator.map_or(named, |it| it.credentials()));
+    Ok(())
 }
 
 /// Sets the credentials of all later connections.

@@ -158,20 +158,18 @@ impl NodeStatus {
         self.0.shards.iter().map(|log| log.granted.used.bytes).sum()
     }
 
-    /// Replication lag of each link that this node leads in a stream, since its process started.
-    pub fn lags(&self, stream: &str) -> Vec<Lag> {
+    /// Replication lag of each link that this node leads in a stream, since an earlier status.
+    pub fn lags(&self, stream: &str, earlier: Option<&NodeStatus>) -> Vec<Lag> {
         let links = self.0.links.iter().filter(|link| {
             let log = self.0.shard(link.shard);
             log.is_some_and(|it| !it.is_light() && it.stream_name() == stream)
         });
-        let percentiles = links.map(|link| link.lag_percentiles_us);
-        let lags = percentiles.map(|it| Lag {
-            p50: it.p50,
-            p95: it.p95,
-            p99: it.p99,
-            blocks: it.count,
-        });
-        lags.collect()
+        let since = |link: &Link| {
+            let mut before = earlier.into_iter().flat_map(|it| &it.0.links);
+            let before = before.find(|it| (it.log(), it.peer) == (link.log(), link.peer));
+            lag_since(link, before)
+        };
+        links.filter_map(since).collect()
     }
 
     /// Each link that this node leads.
@@ -206,6 +204,37 @@ impl NodeStatus {
     pub fn records_behind(&self) -> u64 {
         self.0.links.iter().map(|link| link.lag.records).sum()
     }
+}
+
+/// The lag of the blocks that a link has carried since `earlier`; none if it is not known.
+///
+/// A node's percentiles are exact, but cover all blocks since its start, such as the old ones that
+/// a new node has copied. Its counts by size can be subtracted, but are exact only to a factor of
+/// two. So the counts bound each percentile.
+fn lag_since(link: &Link, earlier: Option<&Link>) -> Option<Lag> {
+    let all = link.lag_percentiles_us;
+    let Some(times) = &link.lag_times else {
+        // An older node has no counts.
+        let before = earlier.map_or(0, |it| it.lag_percentiles_us.count);
+        return (before * 100 < all.count).then_some(Lag {
+            p50: all.p50,
+            p95: all.p95,
+            p99: all.p99,
+            blocks: all.count,
+        });
+    };
+    let before = earlier.and_then(|it| it.lag_times.clone());
+    let times = times.since(&before.unwrap_or_default());
+    let bounded = |percent: u64, exact_us: u64| {
+        let (least, most) = times.percentile_us(percent)?;
+        Some(exact_us.clamp(least, most))
+    };
+    Some(Lag {
+        p50: bounded(50, all.p50)?,
+        p95: bounded(95, all.p95)?,
+        p99: bounded(99, all.p99)?,
+        blocks: times.count(),
+    })
 }
 
 fn books(used: Units, limit: Units) -> Books {

@@ -26,13 +26,42 @@ fn this_process_can_be_read() {
 fn the_lag_leaves_out_free_logs_and_other_streams() {
     let text = include_str!("../../../tests/data/status/f92b274.json");
     let mut status = NodeStatus(serde_json::from_str(text).expect("a status"));
-    let links = |status: &NodeStatus| ["default", "orders"].map(|it| status.lags(it).len());
+    status.0.links[0].lag_percentiles_us.count = 1;
+    let links = |status: &NodeStatus| ["default", "orders"].map(|it| status.lags(it, None).len());
     assert_eq!(links(&status), [1, 0]);
     status.0.shards[0].kind = Some("pool".to_owned());
     assert_eq!(links(&status), [0, 0]);
     let stream = serde_json::from_str(r#"{"name": "orders", "shard": 0}"#);
     status.0.shards[0].stream = stream.expect("a stream");
     assert_eq!(links(&status), [0, 1]);
+}
+
+#[test]
+fn the_lag_leaves_out_blocks_from_before_the_run() {
+    let status = |times: serde_json::Value| {
+        let text = include_str!("../../../tests/data/status/f92b274.json");
+        let mut status: Status = serde_json::from_str(text).expect("a status");
+        status.links[0].lag_times = serde_json::from_value(times).expect("durations");
+        let lag = &mut status.links[0].lag_percentiles_us;
+        (lag.p50, lag.p95, lag.p99, lag.count) = (100, 60_000_000, 60_000_000, 10);
+        NodeStatus(status)
+    };
+    // A new node has copied two blocks that were a minute old. Then eight take 100 microseconds.
+    let mut counts = [0; 21];
+    counts[20] = 2;
+    let earlier = status(serde_json::json!({ "sum_us": 120_000_000, "counts": counts }));
+    counts[1] = 8;
+    let later = status(serde_json::json!({ "sum_us": 120_000_800, "counts": counts }));
+    let lag = Lag {
+        p50: 100,
+        p95: 127,
+        p99: 127,
+        blocks: 8,
+    };
+    assert_eq!(later.lags("default", Some(&earlier)), [lag]);
+    assert_eq!(later.lags("default", Some(&later)), []);
+    let older = status(serde_json::Value::Null);
+    assert_eq!(older.lags("default", Some(&older)), []);
 }
 
 #[test]
@@ -64,7 +93,7 @@ fn a_status_is_read_by_key() {
         p99: 3,
         blocks: 12,
     };
-    assert_eq!(status.lags("default"), [lag]);
+    assert_eq!(status.lags("default", None), [lag]);
     let link = LinkReport {
         shard: 0,
         peer: 2,

@@ -238,6 +238,7 @@ impl Inner {
         status.node = self.id.0;
         let lag = &mut status.links[0].lag_percentiles_us;
         (lag.p50, lag.p95, lag.p99) = (3, 6, 9);
+        lag.count = self.seen.lock().expect("not poisoned").len() as u64;
         status.to_string().into_bytes()
     }
 

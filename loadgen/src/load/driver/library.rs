@@ -412,9 +412,10 @@ impl Writer {
                 state: outcome.map_or_else(|state| state, |ack| State::Acked(ack.offset)),
             };
             series.ended += count;
-            if !series
-                .entry
-                .is_some_and(|last| entries[last].extend(&record))
+            if run.plan.has_ledger
+                && !series
+                    .entry
+                    .is_some_and(|last| entries[last].extend(&record))
             {
                 series.entry = Some(entries.len());
                 entries.push(record);

@@ -16,7 +16,7 @@ mod watch;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -32,6 +32,7 @@ use crate::load::schedule::Rate;
 use crate::measure::progress::{Progress, wall_us};
 use crate::measure::stats::Stats;
 use crate::measure::timeline::{Slice, Timeline};
+use crate::output::note;
 use crate::random::Random;
 use crate::records::keys::Keys;
 use crate::records::ledger::{Entry, State};
@@ -82,6 +83,8 @@ pub struct Plan {
     pub seed: u64,
     /// Id of this run.
     pub run: u32,
+    /// Whether the outcome of every batch is wanted. These take memory for the whole run.
+    pub has_ledger: bool,
     /// Where to pin the executor.
     pub cpu: Option<usize>,
     /// The file that acks so far are entered into.
@@ -270,13 +273,13 @@ impl Complaints {
             return;
         }
         match millrace_wire::code::Code::from_number(number) {
-            Some(code) => say(&format!(
+            Some(code) => note(format_args!(
                 "answered {}: {}; fix: {}",
                 code.name(),
                 code.text(),
                 code.fix()
             )),
-            None => say(&format!("answered with unknown code {number}")),
+            None => note(format_args!("answered with unknown code {number}")),
         }
     }
 
@@ -291,14 +294,9 @@ impl Complaints {
             .is_none_or(|last| last.elapsed() >= Duration::from_secs(1))
         {
             self.last = Some(Instant::now());
-            say(&text.to_string());
+            note(text);
         }
     }
-}
-
-/// A line for people; a closed stderr is no reason to stop.
-fn say(text: &str) {
-    let _ = writeln!(io::stderr(), "{text}");
 }
 
 async fn supervise(

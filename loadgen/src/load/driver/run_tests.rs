@@ -22,6 +22,7 @@ fn run_with(max_bytes: Option<u64>) -> Run {
         seconds: Duration::from_secs(600),
         seed: 1,
         run: 1,
+        has_ledger: true,
         cpu: None,
         acks: None,
         disk: None,

@@ -14,7 +14,8 @@ use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::Duration;
 
-use super::{Run, say};
+use super::Run;
+use crate::output::note;
 
 /// How long the lanes send in one turn.
 const SENDING: Duration = Duration::from_millis(30);
@@ -80,7 +81,9 @@ pub(super) async fn run(run: Rc<Run>, baton: Baton) {
     let baton = Arc::new(baton);
     while !run.over() {
         if let Err(error) = turn(&run, baton.clone()).await {
-            say(&format!("--turns: {error}; the load no longer takes turns"));
+            note(format_args!(
+                "--turns: {error}; the load no longer takes turns"
+            ));
             break;
         }
     }

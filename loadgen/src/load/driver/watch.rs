@@ -9,9 +9,10 @@ use std::io::Write;
 use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::{Run, say};
+use super::Run;
 use crate::disk::space::free_bytes;
 use crate::measure::stats::Counts;
+use crate::output::note;
 
 pub(super) const TICK: Duration = Duration::from_millis(100);
 const TICKS_PER_LINE: u32 = 10;
@@ -32,6 +33,7 @@ pub(super) async fn watch<F: Future<Output = ()>>(run: &Run, pause: impl Fn() ->
     let mut line = Line::default();
     let mut acks = Acks::open(run);
     for tick in 1.. {
+        run.progress.note_thread_time();
         pause().await;
         // Once more at the end, so that the last line has everything.
         acks.enter(run);
@@ -69,7 +71,7 @@ fn end_before_the_disk_is_full(run: &Run) {
     if free_bytes(disk).is_some_and(|free| free < DISK_RESERVE) {
         run.ends_early.set(true);
         let (disk, gb) = (disk.display(), DISK_RESERVE as f64 / 1e9);
-        say(&format!(
+        note(format_args!(
             "the load ends early: less than {gb:.1} GB are free at {disk}"
         ));
     }
@@ -104,7 +106,7 @@ impl Line {
         } else {
             ""
         };
-        say(&format!(
+        note(format_args!(
             "{:>5.0} s  {phase}{rate:>9.0} records/s  {mb:>7.1} MB/s  p99 {p99_ms:>8.2} ms  \
              acked {acked}  failed {failed}  unknown {unknown}",
             now_ns as f64 / 1e9
@@ -125,7 +127,7 @@ impl Acks {
         let mut acks = Acks(None);
         match path.map(|path| File::options().append(true).open(path)) {
             Some(Ok(file)) => acks.0 = Some(file),
-            Some(Err(error)) => say(&format!("--acks: {error}")),
+            Some(Err(error)) => note(format_args!("--acks: {error}")),
             None => {}
         }
         acks
@@ -141,7 +143,9 @@ impl Acks {
         line.push('\n');
         // Use one write, so that a concurrent reader sees whole lines.
         if let Err(error) = file.write_all(line.as_bytes()) {
-            say(&format!("--acks: {error}; the file is no longer written"));
+            note(format_args!(
+                "--acks: {error}; the file is no longer written"
+            ));
             self.0 = None;
         }
     }

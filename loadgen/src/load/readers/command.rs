@@ -23,8 +23,9 @@ use crate::signals::catch_signals;
 /// Flags of `read`.
 #[derive(Args, Clone, Debug)]
 pub struct ReadArgs {
-    /// Base addresses of nodes, host:port, separated by commas
-    #[arg(long, required = true, value_delimiter = ',')]
+    /// Base addresses of nodes, host:port, separated by commas [default: the node of millrace.toml,
+    /// else of /etc/millrace/node.toml]
+    #[arg(long, required = true, env = "MILLRACE_NODES", value_delimiter = ',')]
     nodes: Vec<String>,
     /// The stream
     #[arg(long, default_value = "default")]

@@ -1,0 +1,179 @@
+//! The load generator as a user runs it: in a node's folder, on a cluster made by `init`.
+
+use crate::support::loadgen::loadgen;
+use crate::support::machine::Machine;
+use crate::support::{die_with_us, fails, finish, refuses, succeeds, text, wait_until};
+use loadgen::load::limit::Cause;
+use loadgen::load::report::Report;
+use loadgen::local::process::Process;
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::fs;
+use std::process::{Command, Stdio};
+
+const BRIEFLY: &str = "run --warmup 0 --seconds 1 --rate 2000";
+
+fn founder(flags: &str) -> Machine {
+    let machine = Machine::founder(&format!("--set cluster.stream_shards=4 {flags}"));
+    succeeds(machine.command("status --wait 60"));
+    machine
+}
+
+fn load(machine: &Machine, words: &str) -> Command {
+    let mut command = loadgen();
+    command
+        .args(words.split_whitespace())
+        .current_dir(machine.file(""));
+    command
+}
+
+fn streams(machine: &Machine) -> String {
+    succeeds(machine.command("stream list"))
+}
+
+fn file_names(machine: &Machine) -> BTreeSet<OsString> {
+    let entries = fs::read_dir(machine.file("")).unwrap();
+    entries.map(|it| it.unwrap().file_name()).collect()
+}
+
+/// Starts a long load, and waits until its stream exists.
+fn start_load(machine: &Machine) -> Process {
+    let mut command = load(machine, "run --warmup 0 --seconds 600 --rate 1000");
+    command.stdout(Stdio::null()).stderr(Stdio::null());
+    die_with_us(&mut command);
+    let process = Process::start(&mut command).unwrap();
+    wait_until("the scratch stream is listed", || {
+        streams(machine).contains("loadgen-")
+    });
+    process
+}
+
+#[test]
+fn a_run_finds_the_cluster_and_leaves_nothing() {
+    for flags in ["", "--secure-clients"] {
+        let a = founder(flags);
+        let b = Machine::joining(&a.invitation());
+        succeeds(a.command(&format!("node add {}", b.address)));
+        let before = (streams(&b), file_names(&b));
+        let json = a.file("report.json");
+        let mut command = load(&b, "run --warmup 0 --seconds 2 --in-flight 1 --json");
+        command.arg(&json);
+        let table = succeeds(command);
+        assert_eq!((streams(&b), file_names(&b)), before);
+        assert_eq!(succeeds(b.command("read --all")), "");
+        assert!(table.lines().count() <= 20, "{table}");
+        assert!(
+            table.contains("\nlimit  ") && table.contains("\ntry  "),
+            "{table}"
+        );
+
+        let report = Report::read(&json).unwrap();
+        assert!(report.acked > 0 && report.lag_us.blocks > 0, "{table}");
+        let usage = report.usage.expect("the usage is measured without --pids");
+        assert!(usage.client.unwrap().running > 0.0);
+        let cores = Vec::from_iter(usage.nodes.iter().map(|it| it.core.unwrap().running));
+        assert!(
+            cores.len() == 2 && cores.iter().all(|it| *it > 0.0),
+            "{cores:?}"
+        );
+        assert!(usage.slowest_log.unwrap().follower.is_some());
+    }
+}
+
+#[test]
+fn a_named_node_gets_the_folders_token_and_a_low_rate_is_the_limit() {
+    let a = founder("--secure-clients");
+    // One batch for each producer, so none can fall behind.
+    let flags = "--warmup 0 --seconds 2 --rate 800 --json report.json";
+    succeeds(load(&a, &format!("run {flags} --nodes {}", a.address)));
+    let report = Report::read(&a.file("report.json")).unwrap();
+    assert_eq!(report.limit.unwrap().cause, Cause::OfferedRate);
+}
+
+#[test]
+fn a_signal_or_an_error_deletes_the_stream() {
+    let a = founder("");
+    let before = streams(&a);
+    for signal in [libc::SIGINT, libc::SIGTERM] {
+        let mut process = start_load(&a);
+        process.signal(signal);
+        wait_until("the load ends", || process.ended().is_some());
+        assert_eq!(streams(&a), before);
+    }
+    // This flag is checked against the stream, which exists by then.
+    let ended = finish(load(&a, "run --shards 3"));
+    let said = text(&ended.stderr);
+    assert_eq!(ended.status.code(), Some(2), "{said}");
+    assert!(said.contains("deleted the scratch stream"), "{said}");
+    assert_eq!(streams(&a), before);
+}
+
+#[test]
+fn the_next_run_deletes_a_leftover_only_after_its_time() {
+    let a = founder("");
+    let mut killed = start_load(&a);
+    killed.signal(libc::SIGKILL);
+    wait_until("the load ends", || killed.ended().is_some());
+    succeeds(a.command("stream create loadgen-1000-0000000b"));
+    let before = streams(&a);
+    assert!(before.contains("10m, at most"), "{before}");
+    succeeds(a.command("stream create loadgen-1000-0000000a --retention-age 10m"));
+
+    let ended = finish(load(&a, BRIEFLY));
+    let said = text(&ended.stderr);
+    assert!(ended.status.success(), "{said}");
+    assert!(said.contains("deleted loadgen-1000-0000000a"), "{said}");
+    assert_eq!(streams(&a), before);
+    let (_, fix) = said.split_once("killed: millrace ").expect("a fix");
+    succeeds(a.command(fix.lines().next().unwrap()));
+    assert_eq!(streams(&a).matches("loadgen-").count(), 1);
+}
+
+#[test]
+fn a_run_without_room_or_rights_changes_nothing() {
+    let a = founder("");
+    let before = streams(&a);
+    refuses(load(&a, "run --scratch-shards 5"), &["pass 4 or less"]);
+    let anonymous = load(&a, &format!("run --nodes {} --ca-file ca.pem", a.address));
+    fails(anonymous, &["`control`", "--stream NAME"]);
+    assert_eq!(streams(&a), before);
+    succeeds(a.command("stream create orders --shards 4"));
+    fails(load(&a, "run"), &["no free log", "--stream NAME"]);
+}
+
+#[test]
+fn append_and_status_are_enough_for_a_stream_with_a_ledger() {
+    let mut a = founder("--secure-clients");
+    let token = succeeds(a.command("token new load --file access.toml --append --status"));
+    fs::write(a.file("load.token"), token).unwrap();
+    // The logs get records first, so that the stream's offsets differ from theirs.
+    succeeds(load(&a, &format!("{BRIEFLY} --scratch-shards 4")));
+    succeeds(a.command("stream create orders --shards 2"));
+    wait_until("the node knows the token", || {
+        let status = finish(a.command("status --token-file load.token"));
+        status.status.success()
+    });
+    let flags = "--stream orders --ledger ledger --token-file load.token";
+    succeeds(load(&a, &format!("{BRIEFLY} {flags}")));
+    a.kill();
+    let verdict = succeeds(load(&a, "verify --ledger ledger --data data"));
+    assert!(!verdict.contains("acked 0"), "{verdict}");
+}
+
+#[test]
+fn the_help_and_the_manual_begin_with_the_commands_for_users() {
+    let folder = Machine::new();
+    let help = succeeds(load(&folder, "--help"));
+    let (users, lab) = help.split_once("Commands of the lab").expect("a heading");
+    assert!(
+        users.contains("\n  run ") && !users.contains("chaos"),
+        "{help}"
+    );
+    assert!(
+        lab.contains("\n  chaos ") && !lab.contains("\n  run "),
+        "{help}"
+    );
+    succeeds(load(&folder, "man ."));
+    let page = fs::read_to_string(folder.file("loadgen-run.1")).unwrap();
+    assert!(page.contains("scratch stream"), "{page}");
+}
