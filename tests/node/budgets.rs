@@ -45,7 +45,7 @@ fn the_logs_that_lag_share_the_catch_up_rate() {
     let set = set().with(&format!("link.catch_up_bytes_per_s = {RATE}"));
     let mut set = set.started().led_in_turn();
     set.wait_until_equal();
-    let mut expected = [RATE / 8; 8];
+    let mut expected = [RATE.div_ceil(set.logs(3).len() as u64); 8];
     // Nodes 1 and 2 lead these shards, and node 3 has them on different cores.
     for shard in [0, 1] {
         set.stop(3);

@@ -140,8 +140,9 @@ fn values_of(mut payload: &[u8]) -> Vec<String> {
     let mut values = Vec::new();
     while !payload.is_empty() {
         let prefix = batch::read_prefix(payload).expect("whole batches");
+        let half = batch::client_half(payload);
         let body = &payload[128..prefix.total_len()];
-        for record in millrace::wire::record::read_body(&prefix.client, body) {
+        for record in millrace::wire::record::read_body(&half, body) {
             values.push(crate::support::text(record.expect("a sound record").value));
         }
         payload = &payload[prefix.total_len()..];
@@ -404,7 +405,10 @@ fn a_node_that_stops_answers_what_is_with_another_core() {
 
 #[test]
 fn three_nodes_of_two_cores_replicate_and_carry_on_after_restarts() {
-    let mut set = start(3);
+    need_two_cpus();
+    // Each shard keeps its leader through the restarts.
+    let settings = format!("cores.count = {CORES}\ncluster.election = false");
+    let mut set = Cluster::by_hand(3).shards(SHARDS).with(&settings).started();
     let leads = |node: u16| (0..SHARDS).filter(move |shard| shard % 3 == node);
     let mut expected = vec![vec![String::new()]; usize::from(SHARDS)];
     for index in 0..3 {

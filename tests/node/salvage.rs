@@ -309,7 +309,7 @@ fn logs_that_differ_are_shown_and_settled() {
 /// reports the divergence, also in its health check.
 #[test]
 fn a_member_that_holds_more_than_the_set_is_told_to_differ() {
-    let mut set = Cluster::new(3).shards(1).started();
+    let mut set = Cluster::by_hand(3).shards(1).started();
     for line in ["first", "second", "third"] {
         append(&set.address(1), line);
     }
@@ -317,7 +317,7 @@ fn a_member_that_holds_more_than_the_set_is_told_to_differ() {
     for lost in [2, 3] {
         // The disk is the same one, so the others accept it; its log is lost.
         fs::remove_dir_all(set.data(lost).join("7-0")).expect("it was there");
-        set.start_node_with(lost, "serve --new-member=0");
+        set.start_node_with(lost, "serve --new-member");
     }
     append(&set.address(2), "after");
     set.start_node(1);

@@ -360,14 +360,20 @@ impl Cluster {
         for shard in 0..usize::from(self.shards) {
             let leader = nodes[shard % nodes.len()];
             let target = serde_json::json!([{ "shard": shard, "nodes": nodes, "leader": leader }]);
+            let knows = |node: &usize| {
+                let roster = &self.logs(*node)[shard]["roster"];
+                roster["preferred"] == leader && roster["step"] == "stable"
+            };
             wait_until(&format!("node {leader} leads shard {shard}"), || {
                 let now = self.leader(shard);
-                if self.logs(now)[shard]["roster"]["preferred"] != leader {
+                if !nodes.iter().all(knows) {
                     http::order(&self, now, "/resize/moves", &target.to_string());
                     return false;
                 }
                 http::order(&self, now, &format!("/shards/{shard}/promote/{leader}"), "");
-                now == leader
+                nodes
+                    .iter()
+                    .all(|it| self.leads(*it, shard) == (*it == leader))
             });
         }
         self

@@ -38,9 +38,9 @@ fn build(path: &Path) {
         ])
         .args(["--profile", profile, "--target-dir"])
         .arg(folder.parent().expect("the build directory"));
-    // Cargo sets these for a test. Build scripts watch them, and would run again.
+    // Cargo and the gate set these for a test. Build scripts watch them, and would run again.
     let is_of_test = |name: &String| {
-        let starts = ["CARGO_PKG_", "CARGO_MANIFEST_"];
+        let starts = ["CARGO_PKG_", "CARGO_MANIFEST_", "RUSTC_BOOTSTRAP"];
         starts.iter().any(|start| name.starts_with(start))
     };
     for name in std::env::vars().map(|(name, _)| name).filter(is_of_test) {

@@ -340,9 +340,14 @@ fn finish(cluster: &Cluster, leader: &Member, log: &Log, preferred: NodeId) -> O
     if let Some((member, _)) = former.find(|(_, status)| has_copy(status)) {
         return Some(format!("shard {shard}: node {} still has its copy", member.id).into());
     }
-    let is_up = cluster.answering().any(|(it, _)| it.id == preferred.0);
+    let (_, successor) = cluster.answering().find(|(it, _)| it.id == preferred.0)?;
     // Each order takes a moment, and a free log can wait until it hands over by itself.
-    (is_up && leader.id != preferred.0 && !log.is_light()).then(|| {
+    (leader.id != preferred.0 && !log.is_light()).then(|| {
+        // With an older roster it would get no votes, and appends would wait for a timeout.
+        let known = successor.shard(shard).and_then(|it| it.roster.as_ref());
+        if known.is_none_or(|it| !it.is_stable() || it.preferred != preferred.0) {
+            return format!("shard {shard}: node {preferred} lacks the new roster").into();
+        }
         let refused = order(leader, &format!("/shards/{shard}/promote/{preferred}"), "");
         refused.unwrap_or_else(|| format!("shard {shard}: handing over to node {preferred}").into())
     })

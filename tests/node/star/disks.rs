@@ -78,14 +78,17 @@ fn a_replaced_node_of_a_secondary_catches_up_and_may_vote() {
     let mut primary = Cluster::of_star(1, 3, 1).founded();
     let mut secondary = primary.secondary(2, 3).started();
     primary.apply(&[&secondary]);
-    for end in [10, 20] {
+    for (end, node) in [(10, 1), (20, 3)] {
         primary.append(end - 10..end);
         secondary.wait_level_with(&primary);
-        secondary.kill(1);
-        secondary.erase(1);
-        secondary.start_node(1);
-        let said = succeeds(secondary.command_on(1, "replace 1"));
-        assert!(said.contains("node 1 has all records"), "{said}");
+        secondary.kill(node);
+        secondary.erase(node);
+        secondary.start_node(node);
+        let said = succeeds(secondary.command_on(node, &format!("replace {node}")));
+        assert!(
+            said.contains(&format!("node {node} has all records")),
+            "{said}"
+        );
         secondary.assert_holds(0..end);
         secondary.wait_level_with(&primary);
         primary.switch_to(&secondary);
@@ -226,6 +229,7 @@ fn a_founder_may_gain_star_settings_and_a_secondary_may_not_lose_them() {
     a.kill_all();
     a.erase(1);
     b.promote();
+    a.set("cluster.join = false");
     a.start_all();
     a.assert_holds(0..10);
     assert_eq!(a.try_append(), "NotPrimary");
