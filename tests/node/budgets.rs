@@ -43,7 +43,7 @@ fn all_logs_together_scrub_at_the_nodes_rate() {
 fn the_logs_that_lag_share_the_catch_up_rate() {
     const RATE: u64 = 8 << 10;
     let set = set().with(&format!("link.catch_up_bytes_per_s = {RATE}"));
-    let mut set = set.started().led_in_turn();
+    let mut set = set.started();
     set.wait_until_equal();
     let mut expected = [RATE.div_ceil(set.logs(3).len() as u64); 8];
     // Nodes 1 and 2 lead these shards, and node 3 has them on different cores.

@@ -47,7 +47,7 @@ fn wait_for_status(set: &Cluster, words: &str) -> String {
 
 #[test]
 fn status_shows_every_node_and_what_is_wrong() {
-    let mut set = Cluster::new(3).started().led_in_turn();
+    let mut set = Cluster::new(3).started();
     let well = prints(&set, &["status", "--wait", "60"], 0);
     assert!(well.contains("all is well"), "{well}");
     // The node asked is enough to find the others.
@@ -78,7 +78,7 @@ fn status_shows_every_node_and_what_is_wrong() {
 
 #[test]
 fn commands_work_while_one_of_their_nodes_is_down() {
-    let mut set = Cluster::new(3).started().led_in_turn();
+    let mut set = Cluster::new(3).started();
     prints(&set, &["status", "--wait", "60"], 0);
     set.stop(1);
     let output = append(&set, 100);
@@ -117,7 +117,7 @@ fn commands_work_while_one_of_their_nodes_is_down() {
 /// A follower learns of an acknowledged append with the next heartbeat, a blank one much later.
 #[test]
 fn a_read_at_a_follower_has_all_that_was_committed_before() {
-    let mut set = Cluster::new(3).started().led_in_turn();
+    let mut set = Cluster::new(3).started();
     prints(&set, &["status", "--wait", "60"], 0);
     let mut expected = String::new();
     let read = |set: &Cluster, node: usize| {

@@ -26,11 +26,7 @@ const BATCHES: usize = 50;
 fn start(nodes: usize) -> Cluster {
     need_two_cpus();
     let settings = format!("cores.count = {CORES}\ncluster.election_timeout_ms = 60000");
-    Cluster::new(nodes)
-        .shards(SHARDS)
-        .with(&settings)
-        .started()
-        .led_in_turn()
+    Cluster::new(nodes).shards(SHARDS).with(&settings).started()
 }
 
 /// One connection to one core.

@@ -41,7 +41,7 @@ fn expected(range: std::ops::Range<usize>) -> Vec<u8> {
 #[test]
 #[ignore = "scripts/check runs it"]
 fn every_record_is_on_every_node_through_a_kill_and_a_restart() {
-    let mut set = set().started().led_in_turn();
+    let mut set = set().started();
     for shard in 0..3 {
         append_range(&set.address(1), shard, 0..LINES);
     }
@@ -133,7 +133,7 @@ fn a_member_of_another_configuration_is_named_by_both_sides() {
 /// this and reports the current end, instead of printing nothing.
 #[test]
 fn a_follower_without_its_leader_says_what_it_cannot_show() {
-    let mut set = set().started().led_in_turn();
+    let mut set = set().started();
     append_range(&set.address(1), 0, 0..2000);
     set.wait_until_equal();
     let end = set.status(2)["shards"][0]["committed_offset"].clone();

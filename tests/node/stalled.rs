@@ -45,8 +45,7 @@ fn set(more: &str) -> (Cluster, Producer) {
         .shards(2)
         .with("log.segment_bytes = 8388608")
         .with(more)
-        .started()
-        .led_in_turn();
+        .started();
     let producer = ProducerConfig::new().level(Level::Quorum).timeout(PATIENCE);
     let producer = Producer::connect([set.address(1)], &producer.max_batch_records(1));
     (set, producer.expect("the node answers"))

@@ -9,6 +9,7 @@
 mod damage;
 mod trial;
 
+use crate::support::counts::{repeats, seed, setting};
 use damage::{Damage, File, Harm, Spot};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -114,13 +115,9 @@ fn run_all(plans: Vec<Plan>) -> Vec<Outcome> {
     outcomes.collect::<Option<_>>().expect("no trial fails")
 }
 
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
-}
-
 #[test]
 fn one_damaged_file_after_a_crash_loses_no_acknowledged_record() {
-    let (first, trials) = (setting("SEED", 1), setting("TRIALS", 200));
+    let (first, trials) = (seed(), setting("TRIALS", repeats(10, 200)));
     run_all((first..first + trials).map(random_plan).collect());
 }
 

@@ -4,7 +4,7 @@
 //! all nodes. Times are printed and only loosely bounded; the simulator checks failover time.
 
 use crate::support::load::{BATCH, CONNECTIONS, IN_FLIGHT, Load, Run, now_ms, verify};
-use crate::support::{Cluster, finish, millrace, text, wait_until};
+use crate::support::{Cluster, finish, text, wait_until};
 use millrace::client::NewRecord;
 use millrace::client::driver::ProducerConfig;
 use millrace::client::driver::blocking::{Pending, Producer};
@@ -105,7 +105,7 @@ fn a_shard_is_promoted_to_another_node() {
     let cluster = Cluster::start(3);
     let load = started(&cluster);
     let promote = |to: &str, at: usize| {
-        let mut command = millrace();
+        let mut command = cluster.operator();
         command.args(["promote", "0", to, "--node", &cluster.address(at)]);
         finish(command)
     };

@@ -4,7 +4,7 @@
 //! one record at a time, so its longest wait is the time without an ack. The gate runs a few kills
 //! and judges only the records; `tests/sim/scenarios/failover.rs` bounds the time in the simulator.
 
-use crate::kills::setting;
+use crate::support::counts::setting;
 use crate::support::load::{Load, verify};
 use crate::support::{Cluster, wait_until};
 use millrace::client::NewRecord;

@@ -1,6 +1,6 @@
 //! The probes of a node that stays in trouble for several seconds.
 
-use crate::support::http::{get, led_by_node_1};
+use crate::support::http::{fixed_on_node_1, get};
 use crate::support::{Cluster, wait_until};
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 /// commit, or follows a silent leader.
 #[test]
 fn a_node_that_cannot_commit_or_hears_no_leader_is_unwell() {
-    let mut set = led_by_node_1(3).started();
+    let mut set = fixed_on_node_1(3).started();
     let well = |set: &Cluster, node| get(set, node, "/healthz") == (200, "ok\n".to_owned());
     wait_until("all are well", || set.ids().all(|node| well(&set, node)));
     set.kill(3);

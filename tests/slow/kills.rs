@@ -7,6 +7,7 @@
 //! for how acks are measured.
 
 use crate::support::Cluster;
+use crate::support::counts::{repeats, setting};
 use crate::support::load::{Acks, BATCH, CONNECTIONS, IN_FLIGHT, Load, Run, now_ms, verify};
 use serde_json::Value;
 use std::fmt::Write as _;
@@ -194,19 +195,10 @@ fn print_verdict(verdict: &Value, took: Duration) {
     );
 }
 
-/// A number from the environment, for other runs than the gate's.
-pub fn setting(name: &str, default: u64) -> u64 {
-    let Ok(text) = std::env::var(name) else {
-        return default;
-    };
-    let number = text.parse().ok().filter(|number| *number > 0);
-    number.unwrap_or_else(|| panic!("{name}={text}: must be a number above 0"))
-}
-
 #[test]
 fn three_nodes_survive_kills_under_load() {
     let outcome = carry_out(&Plan {
-        rounds: setting("KILL_ROUNDS", 3) as usize,
+        rounds: setting("KILL_ROUNDS", repeats(1, 3)) as usize,
         rate: setting("KILL_RATE", 30_000),
         down: Duration::from_millis(setting("KILL_DOWN_MS", 1000)),
     });

@@ -172,7 +172,9 @@ fn the_board_shows_data_and_alerts_name_real_metrics() {
 fn the_page_works_with_a_password_in_its_address() {
     let set = led_by_node_1(1).started();
     let browser = Browser::start();
-    browser.open(&format!("http://any:token@{}/", set.admin(1)));
+    let credentials = set.credentials();
+    let token = credentials.bearer().expect("the operator has one");
+    browser.open(&format!("http://any:{token}@{}/", set.admin(1)));
     browser.wait_for("Node 1 is well");
 }
 
@@ -229,7 +231,7 @@ fn the_primarys_page_and_metrics_show_a_secondary_that_is_down() {
     };
     assert!(has_feeds(" 1"));
     secondary.kill_all();
-    browser.wait_for("luster 2 does not mirror 1 log of this node");
+    browser.wait_for("luster 2 does not mirror 4 logs of this node");
     browser.wait_for("others need a look");
     assert!(has_feeds(" 0"));
     assert_eq!(browser.complaints(), Vec::<String>::new());

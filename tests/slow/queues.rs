@@ -1,6 +1,7 @@
 //! Consumers that commit each record, on logs and disks that have no room for so many commits.
 
 use crate::mount::Mount;
+use crate::support::counts::repeats;
 use crate::support::star::record;
 use crate::support::{Cluster, finish, succeeds, text, wait_until};
 use millrace::blocking::{Cursors, Producer, Reader};
@@ -35,8 +36,8 @@ fn file_bytes(set: &Cluster, node: usize) -> u64 {
 }
 
 #[test]
-fn a_consumer_that_commits_each_of_100_000_records_misses_none() {
-    const RECORDS: u64 = 100_000;
+fn a_consumer_that_commits_each_record_misses_none() {
+    let records = repeats(25_000, 100_000);
     let fifo = "log = { retention = 'fifo', retention_bytes = 8388608 }";
     let mut set = Cluster::of_star(1, 3, 1).with(fifo).founded();
     let producer = set.producer();
@@ -45,22 +46,22 @@ fn a_consumer_that_commits_each_of_100_000_records_misses_none() {
             .send(NewRecord::new(format!("{number:040}")))
             .unwrap()
     };
-    let sent: Vec<_> = (0..RECORDS).map(send).collect();
+    let sent: Vec<_> = (0..records).map(send).collect();
     sent.into_iter().for_each(|it| _ = it.wait().unwrap());
-    assert_eq!(commit_each(&set), RECORDS);
+    assert_eq!(commit_each(&set), records);
     for node in set.ids() {
         let bytes = file_bytes(&set, node);
         println!("node {node} has {} MiB of files", bytes / MIB);
-        // The limit and twice the allowance. A block for each commit would be 390 MiB.
+        // The limit and twice the allowance. A block for each commit would be 98 MiB or more.
         assert!(bytes <= (8 + 2 * 32) * MIB, "{bytes} bytes on node {node}");
     }
     set.kill_all();
     set.start_all();
-    set.append(RECORDS..RECORDS + 1);
-    assert_eq!(cursors(&set).get(0, "queue").unwrap().offset.0, RECORDS);
-    assert_eq!(cursors(&set).offsets(0).unwrap(), 0..RECORDS + 1);
+    set.append(records..records + 1);
+    assert_eq!(cursors(&set).get(0, "queue").unwrap().offset.0, records);
+    assert_eq!(cursors(&set).offsets(0).unwrap(), 0..records + 1);
     // Records still push records out, and the commits with them.
-    set.append(RECORDS + 1..RECORDS + 10_000);
+    set.append(records + 1..records + 10_000);
     wait_until("the log is within its limit", || {
         set.ids().all(|node| file_bytes(&set, node) <= 11 * MIB)
     });
@@ -152,7 +153,7 @@ fn a_node_starts_on_a_disk_without_a_free_byte_and_its_queue_drains() {
 #[test]
 fn check_counts_the_segments_that_are_made_in_advance() {
     let disk = Mount::ext4(100 * MIB);
-    let mut node = Cluster::new(1)
+    let mut node = Cluster::by_hand(1)
         .shards(16)
         .with("log.segment_bytes = 4194304");
     symlink(&disk.directory, node.data(1)).unwrap();

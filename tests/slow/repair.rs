@@ -120,7 +120,7 @@ fn flip(set: &Cluster, node: usize, file: &str, position: usize) {
 
 /// Reads everything again; what the command said, and its exit code.
 fn scrub(set: &Cluster, node: usize) -> (String, Option<i32>) {
-    let mut command = millrace();
+    let mut command = set.operator();
     command.args(["scrub", "--now", "--node", &set.node(node).address]);
     let output = finish(command);
     let said = text(&output.stdout) + &text(&output.stderr);

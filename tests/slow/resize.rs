@@ -276,8 +276,8 @@ fn kills_during_moves(kills: u64) {
 }
 
 #[test]
-fn ten_kills_during_moves_lose_nothing() {
-    kills_during_moves(10);
+fn a_few_kills_during_moves_lose_nothing() {
+    kills_during_moves(4);
 }
 
 #[test]

@@ -71,7 +71,7 @@ fn small_files(directory: PathBuf) -> Vec<PathBuf> {
 }
 
 fn flip_bits(count: usize) {
-    let seed = std::env::var("SEED").map_or(1, |it| it.parse::<u64>().expect("a number"));
+    let seed = crate::support::counts::seed();
     let mut cluster = cluster();
     cluster.stop(3);
     let sound = all_texts(&cluster);

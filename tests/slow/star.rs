@@ -112,6 +112,11 @@ fn is_killed_at(command: &Command, step: u32) -> bool {
     traced.args(["-o", "/dev/null", "-e", "trace=fsync", "-e"]);
     traced.arg(format!("inject=fsync:signal=KILL:when={step}"));
     traced.arg(command.get_program()).args(command.get_args());
+    traced.envs(
+        command
+            .get_envs()
+            .filter_map(|(name, value)| Some((name, value?))),
+    );
     let output = finish(traced);
     let is_killed = output.status.signal() == Some(libc::SIGKILL);
     assert!(is_killed || output.status.success(), "{output:?}");

@@ -5,7 +5,9 @@ mod workers;
 
 use crate::mount::Mount;
 use crate::resize::rig::{Load, Rig};
+use crate::support::counts::{repeats, seed};
 use crate::support::{Cluster, assert_appended, fails, feed, finish, succeeds, text, wait_until};
+use loadgen::local::init::Home;
 use loadgen::random::Random;
 use millrace::blocking::{Producer, Reader};
 use millrace::{NewRecord, ProducerConfig, ReaderConfig, Retention};
@@ -37,17 +39,18 @@ fn creates_fail_no_append() {
         if nodes == 2 {
             rig.cluster.kill(3);
         }
-        let mut times = [(); 50].map(|()| {
+        let mut times = Vec::from_iter((0..repeats(10, 50)).map(|_| {
             let began = Instant::now();
             succeeds(rig.command("stream create orders --shards 4"));
             let took = began.elapsed();
             succeeds(rig.command("stream delete orders --yes"));
             took
-        });
+        }));
         times.sort();
         println!(
             "{nodes} nodes: a create takes {:.1?}, at most {:.1?}",
-            times[25], times[49]
+            times[times.len() / 2],
+            times[times.len() - 1]
         );
     }
     load.finish(&rig);
@@ -68,10 +71,10 @@ fn visit(nodes: &str, name: &str) -> millrace::Result<()> {
     Ok(())
 }
 
-/// Gives 25 orders. Each is killed once, and repeated. Returns how many visits succeeded.
-fn give_orders(nodes: &str, seed: u64) -> usize {
+/// Gives orders. Each is killed once, and repeated. Returns how many visits succeeded.
+fn give_orders(nodes: &str, home: &Home, seed: u64) -> usize {
     let mut random = Random::new(seed);
-    let order = |_: &u32| {
+    let order = |_: &u64| {
         let name = random.pick(&["a", "b", "c", "d", "e"]);
         let words = random.pick(&[
             "create --shards 3",
@@ -82,6 +85,7 @@ fn give_orders(nodes: &str, seed: u64) -> usize {
         let command = || {
             let mut command = crate::support::millrace();
             command
+                .current_dir(&home.folder)
                 .arg("stream")
                 .args(words.split(' '))
                 .args([name, "--node", nodes]);
@@ -101,16 +105,17 @@ fn give_orders(nodes: &str, seed: u64) -> usize {
         });
         visit(nodes, name).is_ok()
     };
-    (0..25).filter(order).count()
+    (0..repeats(8, 25)).filter(order).count()
 }
 
 #[test]
-fn table_and_tags_agree_after_200_killed_commands() {
+fn table_and_tags_agree_after_killed_commands() {
     let (mut rig, load) = loaded();
     let (nodes, mut kills) = (&rig.cluster.addresses().join(","), 0);
+    let home = &rig.cluster.home(1);
     let visits: usize = thread::scope(|scope| {
-        let threads =
-            Vec::from_iter((0..8).map(|seed| scope.spawn(move || give_orders(nodes, seed))));
+        let give = |seed| scope.spawn(move || give_orders(nodes, home, seed));
+        let threads = Vec::from_iter((seed()..seed() + 8).map(give));
         while !threads.iter().all(|it| it.is_finished()) {
             rig.cluster.kill(kills % 3 + 1);
             rig.cluster.start_node(kills % 3 + 1);

@@ -7,7 +7,8 @@ use millrace::{NewRecord, ProducerConfig};
 
 fn set(mode: &str) -> (Cluster, Producer) {
     let settings = format!("link.zero_copy = '{mode}'\nlog.segment_bytes = 8388608");
-    let set = Cluster::new(3).shards(1).with(&settings).started();
+    // Only plain connections send without a copy, and `init` switches TLS on.
+    let set = Cluster::by_hand(3).shards(1).with(&settings).started();
     wait_until("node 1 leads", || set.leads(1, 0));
     let producer = Producer::connect(set.addresses(), &ProducerConfig::new()).unwrap();
     (set, producer)

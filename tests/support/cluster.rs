@@ -14,7 +14,7 @@ use loadgen::local::init::Home;
 use loadgen::local::process::log_to;
 use millrace::Credentials;
 use millrace::client::driver::blocking::Client;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::fs;
 use std::ops::RangeInclusive;
@@ -140,6 +140,14 @@ impl Cluster {
         let settings = &mut self.members[node - 1].settings;
         settings.set("node.address", address);
         settings.set("cluster.nodes", nodes);
+    }
+
+    /// Writes a node's address into the hand-written configurations of the others.
+    pub fn list_new_address(&mut self, node: usize) {
+        let address = self.address(node);
+        for member in &mut self.members {
+            member.routes[node - 1].clone_from(&address);
+        }
     }
 
     /// Makes room for one more node, with the settings of node 1. No configuration lists it yet.
@@ -333,6 +341,7 @@ impl Cluster {
             words.push(format!("--copies={}", self.members.len()));
             let added = self.home(1).add(millrace(), &words);
             added.unwrap_or_else(|why| panic!("`node add` fails: {why}"));
+            self.lead_in_turn();
         }
     }
 
@@ -353,30 +362,36 @@ impl Cluster {
         self.running.insert(node, started);
     }
 
-    /// Makes node 1 the preferred leader of shard 0, node 2 of shard 1, and so on. `node add` promises
-    /// only even shares, so a test that names a shard's leader calls this.
-    pub fn led_in_turn(self) -> Cluster {
+    /// Makes node 1 the leader of shard 0, node 2 of shard 1, and so on, as a hand-written set has
+    /// it. `node add` promises only even shares, and many tests aim a fault at a shard's leader.
+    fn lead_in_turn(&self) {
         let nodes = Vec::from_iter(self.ids());
-        for shard in 0..usize::from(self.shards) {
-            let leader = nodes[shard % nodes.len()];
-            let target = serde_json::json!([{ "shard": shard, "nodes": nodes, "leader": leader }]);
-            let knows = |node: &usize| {
-                let roster = &self.logs(*node)[shard]["roster"];
-                roster["preferred"] == leader && roster["step"] == "stable"
-            };
-            wait_until(&format!("node {leader} leads shard {shard}"), || {
-                let now = self.leader(shard);
-                if !nodes.iter().all(knows) {
-                    http::order(&self, now, "/resize/moves", &target.to_string());
+        wait_until("the nodes lead the shards in turn", || {
+            let logs = Vec::from_iter(self.ids().map(|node| self.default_shards(node)));
+            let is_settled = |shard: usize| {
+                let wanted = nodes[shard % nodes.len()];
+                let leads = |node: &usize| logs[node - 1][shard]["role"] == "leader";
+                let knows = |logs: &Vec<Value>| {
+                    let roster = &logs[shard]["roster"];
+                    roster["preferred"] == wanted && roster["step"] == "stable"
+                };
+                let [now] = Vec::from_iter(self.ids().filter(leads))[..] else {
+                    return false;
+                };
+                if !logs.iter().all(knows) {
+                    let target = json!([{ "shard": shard, "nodes": nodes, "leader": wanted }]);
+                    http::order(self, now, "/resize/moves", &target.to_string());
                     return false;
                 }
-                http::order(&self, now, &format!("/shards/{shard}/promote/{leader}"), "");
-                nodes
-                    .iter()
-                    .all(|it| self.leads(*it, shard) == (*it == leader))
-            });
-        }
-        self
+                if now != wanted {
+                    http::order(self, now, &format!("/shards/{shard}/promote/{wanted}"), "");
+                }
+                now == wanted
+            };
+            let shards = usize::from(self.shards);
+            logs.iter().all(|it| it.len() == shards)
+                && (0..shards).map(is_settled).filter(|it| *it).count() == shards
+        });
     }
 
     /// Restarts all nodes as an upgrade leaves them: with nothing finalized.

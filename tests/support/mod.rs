@@ -13,6 +13,7 @@
 mod cluster;
 mod command;
 pub mod copies;
+pub mod counts;
 mod founding;
 pub mod gateway;
 pub mod http;

@@ -74,6 +74,16 @@ impl Place {
         command
     }
 
+    /// Lets a token that a program already has append and read. Call it before the node starts.
+    #[track_caller]
+    pub fn admit(&self, token: &str) {
+        fs::write(self.directory.path().join("given.token"), token).expect("the folder is ours");
+        let words = "token new program --file access.toml --append --read --from given.token";
+        let mut command = millrace();
+        command.args(words.split(' ')).current_dir(&self.directory);
+        succeeds(command);
+    }
+
     /// Writes a configuration by hand that can take the backup of a [`Place::init`].
     pub fn config_for_restore(&self) -> PathBuf {
         let path = self.write_config(1, "");

@@ -51,30 +51,53 @@ def free_address() -> str:
             return f"127.0.0.1:{probe.getsockname()[1]}"
 
 
-class Node:
-    """A cluster of one node, or the node `number` of the set `addresses`."""
+def setting_flags(*settings: str) -> list[str]:
+    return [word for it in ("log.segment_bytes=4194304", *settings) for word in ("--set", it)]
 
-    def __init__(
-        self, folder: Path, *settings: str, addresses: Sequence[str] = (), number: int = 1
-    ) -> None:
-        addresses = addresses or [free_address()]
-        self.address = addresses[number - 1]
-        self.output = folder / "node.log"
-        command = [program(), "serve", "--node-id", str(number), "--cluster-id", "1"]
-        command += ["--data-dir", str(folder / "data")]
-        for node, address in enumerate(addresses, 1):
-            command += ["--nodes", f"{node}={address}"]
-        for setting in ("log.segment_bytes=4194304", *settings):
-            command += ["--set", setting]
+
+class Node:
+    """A running node. Without flags, it uses the files that `millrace init` left in its folder."""
+
+    def __init__(self, folder: Path, address: str, *flags: str) -> None:
+        self.folder, self.address, self.output = folder, address, folder / "node.log"
         with self.output.open("w") as output:
-            self.process = subprocess.Popen(command, env=ENVIRONMENT, stdout=output, stderr=output)
+            self.process = subprocess.Popen(
+                [program(), "serve", *flags],
+                cwd=folder,
+                env=ENVIRONMENT,
+                stdout=output,
+                stderr=output,
+            )
+
+    @staticmethod
+    def init(folder: Path, *settings: str, founder: "Node | None" = None) -> "Node":
+        """Founds a cluster, or prepares a node that `node add` can add to the founder's."""
+        address = free_address()
+        flags = setting_flags(f"node.admin={free_address()}", "cores.count=1", *settings)
+        if founder:
+            flags += ["--join", founder.address, "--token-file", str(founder.folder / "join.token")]
+        run(program(), "init", "--address", address, "--config", folder / "millrace.toml", *flags)
+        return Node(folder, address)
+
+    @staticmethod
+    def by_hand(
+        folder: Path, *settings: str, addresses: Sequence[str] = (), number: int = 1
+    ) -> "Node":
+        """A cluster of one node, or the node `number` of the set `addresses`, without `init`."""
+        addresses = addresses or [free_address()]
+        flags = ["--node-id", str(number), "--cluster-id", "1", "--data-dir", str(folder / "data")]
+        for node, address in enumerate(addresses, 1):
+            flags += ["--nodes", f"{node}={address}"]
+        return Node(folder, addresses[number - 1], *flags, *setting_flags(*settings))
 
     def retry(self, *arguments: str | Path) -> None:
         """Repeats a command of millrace until the node is ready for it."""
         command = [program(), *arguments, "--node", self.address]
         deadline = time.monotonic() + 30
         while True:
-            done = subprocess.run(command, env=ENVIRONMENT, capture_output=True, check=False)
+            done = subprocess.run(
+                command, cwd=self.folder, env=ENVIRONMENT, capture_output=True, check=False
+            )
             if done.returncode == 0:
                 return
             assert self.process.poll() is None, self.output.read_text()
@@ -98,11 +121,18 @@ class Node:
 
 @pytest.fixture(scope="session")
 def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
-    admin = (f"node.admin={free_address()}", "node.admin_control=true", "cluster.stream_shards=16")
     folder = tmp_path_factory.mktemp("node")
-    with contextlib.closing(Node(folder, f"cluster.shards={SHARDS}", *admin)) as node:
-        node.retry("finalize", "--yes")
+    settings = (f"cluster.shards={SHARDS}", "cluster.stream_shards=16")
+    with contextlib.closing(Node.init(folder, *settings)) as node:
+        node.retry("status")
         yield node
+
+
+@pytest.fixture
+def operator(node: Node) -> millrace.Credentials:
+    """Streams and marks for trimming need the right `control`."""
+    ca, token = node.folder / "ca.pem", node.folder / "operator.token"
+    return millrace.Credentials(ca_file=ca, token_file=token)
 
 
 @pytest.fixture

@@ -169,9 +169,11 @@ def test_commit_covers_only_returned_records(api: Any, nodes: str, shard: int) -
             reader.commit()
 
 
-def test_cursors_are_listed_set_and_deleted(api: Any, nodes: str, shard: int) -> None:
+def test_cursors_are_listed_set_and_deleted(
+    api: Any, nodes: str, shard: int, operator: millrace.Credentials
+) -> None:
     fill(nodes, shard, 10)
-    with api.Cursors(nodes) as cursors:
+    with api.Cursors(nodes, credentials=operator) as cursors:
         assert (cursors.list(shard), cursors.offsets(shard)) == ([], range(10))
         cursor = cursors.set(shard, "b", 4)
         assert (cursor.name, cursor.shard, cursor.offset, cursor.lag) == ("b", shard, 4, 6)
@@ -194,7 +196,7 @@ def pair(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[Node]]:
         both = []
         for number in 1, 2:
             folder = tmp_path_factory.mktemp("pair")
-            node = Node(folder, "cluster.shards=1", addresses=addresses, number=number)
+            node = Node.by_hand(folder, "cluster.shards=1", addresses=addresses, number=number)
             both.append(stack.enter_context(contextlib.closing(node)))
         yield both
 
@@ -287,7 +289,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Pat
     files = {"cert_file": "node.pem", "key_file": "node.key", "client_ca_file": "ca.pem"}
     settings = [f"tls.{key}={folder / name}" for key, name in files.items()]
     settings += ["tls.clients=require", f"access.file={access}"]
-    with contextlib.closing(Node(folder, *settings)) as node:
+    with contextlib.closing(Node.by_hand(folder, *settings)) as node:
         node.retry("status", "--ca-file", folder / "ca.pem", "--token-file", token)
         yield node.address, folder
 

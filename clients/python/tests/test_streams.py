@@ -13,13 +13,15 @@ from typing import Any
 
 import millrace
 import pytest
-from conftest import ENVIRONMENT, Node, free_address, program, run
+from conftest import ENVIRONMENT, Node, program, run
 
 EXAMPLE = Path(__file__).parents[3] / "examples/orders.py"
 
 
-def test_a_stream_is_created_changed_and_deleted(api: Any, nodes: str) -> None:
-    with api.Streams(nodes) as streams:
+def test_a_stream_is_created_changed_and_deleted(
+    api: Any, nodes: str, operator: millrace.Credentials
+) -> None:
+    with api.Streams(nodes, credentials=operator) as streams:
         made = streams.create("short", 2, retention_age=60)
         assert made in streams.list() and (made.shards, made.retention_age) == (2, 60)
         with pytest.raises(millrace.AlreadyExists):
@@ -34,10 +36,10 @@ def test_a_stream_is_created_changed_and_deleted(api: Any, nodes: str) -> None:
 
 
 def test_keys_go_to_their_shards_and_a_commit_covers_what_was_returned(
-    api: Any, nodes: str
+    api: Any, nodes: str, operator: millrace.Credentials
 ) -> None:
     keys = [f"key-{number}".encode() for number in range(10_000)]
-    with millrace.Streams(nodes) as streams:
+    with millrace.Streams(nodes, credentials=operator) as streams:
         streams.create("keys", 5)
         with api.Producer(nodes, stream="keys") as producer:
             producer.send_many(keys, keys=keys)
@@ -56,20 +58,17 @@ class Service:
 
     def __init__(self, folder: Path, stack: contextlib.ExitStack) -> None:
         self.folder, self.stack = folder, stack
-        self.addresses = [free_address() for _ in range(3)]
-        self.nodes = [self.node(place) for place in range(3)]
+        founder = self.own(Node.init(folder / "0", "cluster.shards=3", "cluster.stream_shards=8"))
+        others = [self.own(Node.init(folder / name, founder=founder)) for name in "12"]
+        self.nodes = [founder, *others]
+        self.addresses = [it.address for it in self.nodes]
+        founder.retry("node", "add", *self.addresses[1:])
         self.nodes[0].retry("stream", "create", "orders", "--shards", "6")
         self.nodes[0].retry("stream", "create", "invoices")
         self.outputs: list[Path] = []
         self.workers = [self.example("bill") for _ in range(3)]
 
-    def node(self, place: int) -> Node:
-        folder = self.folder / str(place)
-        folder.mkdir(exist_ok=True)
-        admin = (f"node.admin={free_address()}", "node.admin_control=true")
-        node = Node(
-            folder, "cluster.stream_shards=8", *admin, addresses=self.addresses, number=place + 1
-        )
+    def own(self, node: Node) -> Node:
         return self.stack.enter_context(contextlib.closing(node))
 
     def example(self, *words: str) -> "subprocess.Popen[bytes]":
@@ -92,7 +91,8 @@ class Service:
         self.workers[worker].kill()
         self.nodes[place].close()
         time.sleep(0.5)
-        self.nodes[place], self.workers[worker] = self.node(place), self.example("bill")
+        self.nodes[place] = self.own(Node(self.nodes[place].folder, self.addresses[place]))
+        self.workers[worker] = self.example("bill")
 
     def values(self, stream: str) -> list[bytes]:
         with millrace.Reader(self.addresses, stream=stream, level="confirmed") as reader:

@@ -24,13 +24,11 @@ struct Served {
 impl Served {
     fn start(bucket: &str, token: &str, port: u16) -> Served {
         let place = Place::new();
-        let file = place.directory.path().join("token");
-        fs::write(&file, token).expect("the token is written");
-        let table = format!(
-            "[bucket]\nname = {bucket:?}\nlisten = \"127.0.0.1:{port}\"\ntoken_file = {file:?}\n"
-        );
+        let table = format!("[bucket]\nname = {bucket:?}\nlisten = \"127.0.0.1:{port}\"\n");
+        let config = place.init(&table);
+        place.admit(token);
         let served = Served {
-            _node: Node::start(&place.init(&table), &place.address()),
+            _node: Node::start(&config, &place.address()),
             _place: place,
             port,
         };

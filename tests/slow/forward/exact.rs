@@ -230,7 +230,7 @@ fn labels() -> impl Strategy<Value = Labels> {
 
 /// Records, updates for some of them, and records whose keys are not entry names.
 fn random_records() -> [Contents; 3] {
-    let seed = std::env::var("SEED").map_or(1, |seed| seed.parse().unwrap());
+    let seed = crate::support::counts::seed();
     let mut runner = TestRunner::new(Config {
         rng_seed: RngSeed::Fixed(seed),
         ..Config::default()

@@ -14,9 +14,9 @@ fn a_millrace_takes_records_though_a_leader_dies() {
         let port = ports::reserve(1);
         let listen = format!("[bucket]\nname = \"central\"\nlisten = \"127.0.0.1:{port}\"\n");
         central.set_node(node, &listen);
-        central.start_node(node);
         port
     });
+    central.start_all();
     let url = |node: usize| format!("http://127.0.0.1:{}", ports[node - 1]);
     let to = format!(
         "[[forward]]\nname = \"copy\"\nurl = {:?}\nbucket = \"central\"\n",
@@ -56,10 +56,11 @@ fn a_reductstore_replicates_into_a_millrace() {
     let port = ports::reserve(1);
     let listen = format!("[bucket]\nname = \"central\"\nlisten = \"127.0.0.1:{port}\"\n");
     let config = place.init(&listen);
+    place.admit(TOKEN);
     let _node = Node::start(&config, &place.address());
     let url = format!("http://127.0.0.1:{port}");
     let source = Api::new(&store.url(), TOKEN);
-    source.replicate("central", &url, "central");
+    source.replicate("central", &url, "central", TOKEN);
     // The store gets its records from an edge node of ours.
     let edge = Edge::start("", &task("copy", &store.url(), &store, ""));
     edge.append("camera-1", 1..=300);

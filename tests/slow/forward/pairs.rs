@@ -36,7 +36,10 @@ fn a_restored_node_names_the_records_that_it_does_not_send() {
     site.set_task("");
     let restore = |site: &Site| {
         site.edge.erase(1);
-        succeeds(site.edge.command_on(1, &format!("restore --from {backup}")))
+        succeeds(
+            site.edge
+                .command_on(1, &format!("restore --from {backup} --new-cluster")),
+        )
     };
 
     assert!(restore(&site).contains("millrace forward backfill"));

@@ -19,7 +19,7 @@ fn assert_lines(cluster: &Cluster, end: usize) {
 
 #[test]
 fn a_set_with_a_bucket_goes_on_and_its_backup_is_restored() {
-    let mut site = Site::new(3);
+    let mut site = Site::around(Cluster::by_hand(3));
     for node in site.edge.ids() {
         copies::unpack(&format!("7a0d4cd/node-{node}"), &site.edge.data(node));
         succeeds(site.edge.command_on(node, "check"));
@@ -46,7 +46,7 @@ fn a_set_with_a_bucket_goes_on_and_its_backup_is_restored() {
     let backup = site.edge.file("backup").display().to_string();
     let verify = ["backup", "--verify", &backup];
     assert!(prints(&verify, 0).contains("offsets 0 to 60, sound"));
-    let single = Cluster::new(1);
+    let single = Cluster::by_hand(1);
     succeeds(single.command_on(1, &format!("restore --from {backup}")));
     assert_lines(&single.started(), 60);
     succeeds(site.edge.command(&format!("backup --to {backup}")));

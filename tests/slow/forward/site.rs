@@ -2,7 +2,7 @@
 
 use super::edge::record;
 use super::kit::api::Api;
-use crate::support::{Cluster, finish, http, millrace, ports, succeeds, text, wait_until};
+use crate::support::{Cluster, finish, http, ports, succeeds, text, wait_until};
 use millrace::client::NewRecord;
 use millrace::client::driver::ProducerConfig;
 use millrace::client::driver::blocking::Producer;
@@ -35,9 +35,14 @@ pub struct Site {
 impl Site {
     /// The central node runs. The edge has one shard and a bucket, and does not run yet.
     pub fn new(nodes: usize) -> Site {
+        Site::around(Cluster::new(nodes))
+    }
+
+    /// The same with these nodes as the edge.
+    pub fn around(edge: Cluster) -> Site {
         let listen = format!("127.0.0.1:{}", ports::reserve(1));
         let bucket = format!("bucket = {{ name = 'central', listen = '{listen}' }}");
-        let mut edge = Cluster::new(nodes).shards(1);
+        let mut edge = edge.shards(1);
         edge.set_node(1, "bucket = { name = 'edge', listen = 'off' }");
         Site {
             edge,
@@ -118,7 +123,7 @@ impl Site {
 
     /// Runs a command at node 1. Returns its exit code and both outputs.
     pub fn run(&self, words: &str) -> (i32, String) {
-        let mut command = millrace();
+        let mut command = self.edge.operator();
         command.args(words.split(' '));
         command.args(["--node", &self.edge.address(1)]);
         let output = finish(command);

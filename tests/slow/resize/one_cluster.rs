@@ -9,7 +9,7 @@ use millrace::{NewRecord, ProducerConfig, ReaderConfig};
 
 #[test]
 fn an_erased_removed_node_acknowledges_nothing_to_a_client_that_sees_the_cluster() {
-    let mut rig = Rig::start(1, 1, "");
+    let mut rig = Rig::by_hand(1, 1, "");
     let running = Producer::connect(rig.cluster.address(1), &ProducerConfig::new()).unwrap();
     rig.add(1);
     assert!(rig.resize(&[2], 1).contains("no present node stays"));
@@ -45,7 +45,7 @@ fn an_erased_removed_node_acknowledges_nothing_to_a_client_that_sees_the_cluster
 
 #[test]
 fn blank_founders_that_their_cluster_dials_do_not_found() {
-    let mut rig = Rig::start(3, 2, "");
+    let mut rig = Rig::by_hand(3, 2, "");
     rig.add(3);
     rig.resize(&[1, 2, 3, 4, 5, 6], 6);
     let number = rig.cluster.status(4)["resize"]["cluster_number"].clone();

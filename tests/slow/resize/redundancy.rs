@@ -2,7 +2,7 @@
 
 use super::rig::{Load, Rig, SMALL_BLOCKS};
 use crate::mount::Mount;
-use crate::support::http::get;
+use crate::support::http::{get, order};
 use crate::support::{Cluster, fails, finish, succeeds, text, wait_until};
 use serde_json::json;
 use std::fs::File;
@@ -31,17 +31,11 @@ fn missing_copies_and_the_last_majority_are_reported_everywhere() {
     let mut rig = Rig::start(5, 2, "");
     rig.resize(&[1, 2, 3, 4, 5], 3);
     // The first order of a command that is killed before its moves.
-    let url = format!(
-        "http://{}/resize/nodes",
-        rig.cluster.admin(rig.cluster.leader(0))
-    );
-    let agent = ureq::Agent::from(ureq::Agent::config_builder().proxy(None).build());
-    agent
-        .post(url)
-        .send(json!({ "copies": 5, "nodes": [], "remove": [] }).to_string())
-        .unwrap();
+    let list = json!({ "copies": 5, "nodes": [], "remove": [] }).to_string();
+    let ordered = order(&rig.cluster, rig.cluster.leader(0), "/resize/nodes", &list);
+    assert_eq!(ordered.0, 200, "{ordered:?}");
     assert_eq!(
-        rig.status_says("shards 0, 1: only 3 of 5 wanted copies"),
+        rig.status_says("shards 0, 1, 2, 3, 4: only 3 of 5 wanted copies"),
         Some(1)
     );
     wait_for_problem(&rig, "too_few_copies");
@@ -109,7 +103,7 @@ fn a_long_move_pages_nobody() {
             .1
             .contains("shard_behind_seconds{")
     );
-    crate::support::http::ask(&rig.cluster.admin(4), "POST", "/catch-up/0");
+    order(&rig.cluster, 4, "/catch-up/0", "");
     let output = moving.join().unwrap();
     assert!(
         output.status.success() && text(&output.stdout).contains(" left, about "),
@@ -160,7 +154,7 @@ fn a_new_holders_full_disk_ends_the_wait_and_is_named() {
         .unwrap();
     // This fails if the node has taken the rest meanwhile.
     let _ = rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, free);
-    crate::support::http::ask(&rig.cluster.admin(2), "POST", "/catch-up/0");
+    order(&rig.cluster, 2, "/catch-up/0", "");
     let said = text(&moving.join().unwrap().stderr);
     assert!(
         said.contains("no progress") && said.contains("disk of node 2 is full"),

@@ -5,7 +5,7 @@ use crate::support::{Cluster, assert_appended, fails, feed, refuses, succeeds, w
 use std::process::Command;
 
 fn backed_up(nodes: usize, shards: u16, copies: usize) -> Rig {
-    let rig = Rig::start(nodes, shards, &format!("cluster.copies = {copies}"));
+    let rig = Rig::by_hand(nodes, shards, &format!("cluster.copies = {copies}"));
     for shard in 0..shards {
         let command = rig.command(&format!("append --shard {shard}"));
         assert_appended(&feed(command, format!("of shard {shard}\n")));

@@ -5,8 +5,8 @@ use crate::support::{Cluster, fails, feed, finish, succeeds, text, wait_until};
 
 const SHARDS: u16 = 6;
 
-fn of_star(nodes: usize, settings: &str) -> Rig {
-    let cluster = Cluster::of_star(1, nodes, SHARDS).with(settings);
+fn of_star(cluster: Cluster, settings: &str) -> Rig {
+    let cluster = cluster.for_star(1, SHARDS).with(settings);
     Rig::finalized(cluster.started(), false)
 }
 
@@ -62,7 +62,7 @@ fn restore_all(rig: &mut Rig, from: &Cluster) {
 
 #[test]
 fn a_primary_of_six_passes_resize_switch_replace_backup_and_restore() {
-    let mut primary = of_star(3, "");
+    let mut primary = of_star(Cluster::new(3), "");
     let secondary = add_secondary(&primary, 3, "");
     let load = Load::start(&primary, 600);
     primary.add(3);
@@ -96,6 +96,7 @@ fn a_primary_of_six_passes_resize_switch_replace_backup_and_restore() {
     let mut restored = Rig::of(
         Cluster::by_hand(4)
             .for_star(1, SHARDS)
+            .pool(crate::support::SMALL_POOL)
             .with("cluster.copies = 3"),
     );
     restored.cluster.join = restored.cluster.addresses();
@@ -113,7 +114,7 @@ fn a_primary_of_six_passes_resize_switch_replace_backup_and_restore() {
 
 #[test]
 fn clusters_with_fewer_copies_than_nodes_are_promoted_and_rejoin() {
-    let mut primary = of_star(4, "cluster.copies = 3");
+    let mut primary = of_star(Cluster::by_hand(4), "cluster.copies = 3");
     let mut secondary = add_secondary(&primary, 4, "cluster.copies = 3");
     Load::start(&primary, 600).finish(&primary);
     await_success(&primary, "star show");

@@ -14,10 +14,7 @@ fn replace(cluster: &mut Cluster, node: usize) -> String {
     cluster.start_node(node);
     let said = succeeds(cluster.command_on(node, &format!("replace {node}")));
     assert!(said.contains("has all records"), "{said}");
-    let address = cluster.address(node);
-    for other in cluster.ids() {
-        cluster.route(other, node, &address);
-    }
+    cluster.list_new_address(node);
     said
 }
 
@@ -66,7 +63,7 @@ fn replace_all(nodes: usize) {
         end
     });
     let await_appends = |cluster: &Cluster| {
-        let logs = cluster.logs(1);
+        let logs = cluster.default_shards(1);
         let ends = logs.iter().map(|it| it["committed_offset"].as_u64());
         let before = ends.max().unwrap();
         cluster.wait("appends", |it| it["committed_offset"].as_u64() > before);
@@ -123,7 +120,7 @@ fn a_secondary_is_replaced_and_promoted_while_the_primary_is_dead() {
     let said = replace(&mut b, 2);
     assert!(said.contains("warning: the star lists node 2"), "{said}");
     b.wait_state("no_source");
-    let mut promote = crate::support::millrace();
+    let mut promote = b.operator();
     promote.args([
         "star",
         "promote",
@@ -190,7 +187,7 @@ fn replace_fails_while_the_new_node_lacks_records() {
 #[test]
 fn a_pair_that_is_killed_right_after_its_first_start_heals() {
     for (delay_ms, is_star) in [(0, false), (300, false), (0, true), (300, true)] {
-        let mut a = Cluster::of_star(1, 2, 2);
+        let mut a = Cluster::by_hand(2).for_star(1, 2);
         let mut b = a.secondary(2, 2);
         let pairs = [&mut a, &mut b].into_iter();
         for pair in pairs.take(1 + usize::from(is_star)) {

@@ -2,6 +2,7 @@
 
 use super::{POOL, loaded, timed};
 use crate::resize::rig::{Load, Rig};
+use crate::support::counts::repeats;
 use crate::support::star::mirror;
 use crate::support::streams::{rest_of, values};
 use crate::support::{
@@ -73,7 +74,7 @@ fn released_data_gets_a_pool_under_load() {
 
 #[test]
 fn a_switched_star_gets_a_pool_under_load_and_switches_its_streams() {
-    let [mut first, second] = star_of([3, 3], "");
+    let [mut first, second] = star_of([3, 3], "cluster.stream_shards = 0");
     first.switch_to(&second);
     let mut rig = Rig::of(second);
     let load = Load::start(&rig, 5_000);
@@ -307,14 +308,14 @@ fn all_values(cluster: &Cluster, stream: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn twenty_forced_promotions_keep_every_mirrored_record() {
-    promote_twenty_times(1);
+fn forced_promotions_keep_every_mirrored_record() {
+    promote_by_force(1, repeats(4, 20));
 }
 
 #[test]
 #[ignore = "takes minutes"]
 fn so_do_twenty_forced_promotions_of_sets() {
-    promote_twenty_times(3);
+    promote_by_force(3, 20);
 }
 
 /// Sends 5,000 records a second to `default` for at most a minute, whatever becomes of them.
@@ -341,11 +342,11 @@ fn doomed_load(cluster: &Cluster) -> Child {
     child
 }
 
-fn promote_twenty_times(nodes: usize) {
+fn promote_by_force(nodes: usize, rounds: u64) {
     let [mut primary, mut secondary] = star_of([nodes; 2], POOL);
     primary.join = secondary.addresses();
     let kept = primary.create("kept", 3);
-    for round in 0..20 {
+    for round in 0..rounds {
         let mut load = doomed_load(&primary);
         primary.fill(&primary.create("doomed", 4), 0..10);
         primary.fill(&kept, 100 * round..100 * (round + 1));
@@ -364,7 +365,7 @@ fn promote_twenty_times(nodes: usize) {
                 .spawn()
                 .unwrap()
         });
-        std::thread::sleep(Duration::from_millis(5 + 2 * round));
+        std::thread::sleep(Duration::from_millis(5 + 40 * round / rounds));
         primary.kill_all();
         load.kill().and_then(|()| load.wait()).unwrap();
         wait_for_mirrors(&secondary, "no_source");

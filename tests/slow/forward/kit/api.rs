@@ -28,7 +28,8 @@ pub struct Stored {
 pub struct Api {
     agent: Agent,
     root: String,
-    authorization: String,
+    /// None for a caller without a token.
+    authorization: Option<String>,
 }
 
 impl Api {
@@ -44,7 +45,7 @@ impl Api {
         Api {
             agent: config.build().new_agent(),
             root: format!("{url}/api/v1"),
-            authorization: format!("Bearer {token}"),
+            authorization: (!token.is_empty()).then(|| format!("Bearer {token}")),
         }
     }
 
@@ -70,12 +71,12 @@ impl Api {
     }
 
     /// Has a ReductStore replicate a bucket to another server.
-    pub fn replicate(&self, bucket: &str, url: &str, target: &str) {
+    pub fn replicate(&self, bucket: &str, url: &str, target: &str, token: &str) {
         let task = json!({
             "src_bucket": bucket,
             "dst_host": url,
             "dst_bucket": target,
-            "dst_token": "",
+            "dst_token": token,
             "entries": [],
         });
         self.post("replications/copy", &task).expect_success();
@@ -178,11 +179,13 @@ impl Api {
     }
 
     fn ask(&self, method: Method, path: &str, body: String) -> Result<Answer, ureq::Error> {
-        let request = Request::builder()
+        let mut request = Request::builder()
             .method(method.clone())
             .uri(format!("{}/{path}", self.root))
-            .header("authorization", &self.authorization)
             .header("content-type", "application/json");
+        if let Some(authorization) = &self.authorization {
+            request = request.header("authorization", authorization);
+        }
         let response = if method == Method::GET {
             self.agent.run(request.body(())?)?
         } else {
