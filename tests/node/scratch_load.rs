@@ -48,36 +48,43 @@ fn start_load(machine: &Machine) -> Process {
     process
 }
 
-#[test]
-fn a_run_finds_the_cluster_and_leaves_nothing() {
-    for flags in ["", "--secure-clients"] {
-        let a = founder(flags);
-        let b = Machine::joining(&a.invitation());
-        succeeds(a.command(&format!("node add {}", b.address)));
-        let before = (streams(&b), file_names(&b));
-        let json = a.file("report.json");
-        let mut command = load(&b, "run --warmup 0 --seconds 2 --in-flight 1 --json");
-        command.arg(&json);
-        let table = succeeds(command);
-        assert_eq!((streams(&b), file_names(&b)), before);
-        assert_eq!(succeeds(b.command("read --all")), "");
-        assert!(table.lines().count() <= 20, "{table}");
-        assert!(
-            table.contains("\nlimit  ") && table.contains("\ntry  "),
-            "{table}"
-        );
+fn a_run_finds_the_cluster_and_leaves_nothing(flags: &str) {
+    let a = founder(flags);
+    let b = Machine::joining(&a.invitation());
+    succeeds(a.command(&format!("node add {}", b.address)));
+    let before = (streams(&b), file_names(&b));
+    let json = a.file("report.json");
+    let mut command = load(&b, "run --warmup 0 --seconds 2 --in-flight 1 --json");
+    command.arg(&json);
+    let table = succeeds(command);
+    assert_eq!((streams(&b), file_names(&b)), before);
+    assert_eq!(succeeds(b.command("read --all")), "");
+    assert!(table.lines().count() <= 20, "{table}");
+    assert!(
+        table.contains("\nlimit  ") && table.contains("\ntry  "),
+        "{table}"
+    );
 
-        let report = Report::read(&json).unwrap();
-        assert!(report.acked > 0 && report.lag_us.blocks > 0, "{table}");
-        let usage = report.usage.expect("the usage is measured without --pids");
-        assert!(usage.client.unwrap().running > 0.0);
-        let cores = Vec::from_iter(usage.nodes.iter().map(|it| it.core.unwrap().running));
-        assert!(
-            cores.len() == 2 && cores.iter().all(|it| *it > 0.0),
-            "{cores:?}"
-        );
-        assert!(usage.slowest_log.unwrap().follower.is_some());
-    }
+    let report = Report::read(&json).unwrap();
+    assert!(report.acked > 0 && report.lag_us.blocks > 0, "{table}");
+    let usage = report.usage.expect("the usage is measured without --pids");
+    assert!(usage.client.unwrap().running > 0.0);
+    let cores = Vec::from_iter(usage.nodes.iter().map(|it| it.core.unwrap().running));
+    assert!(
+        cores.len() == 2 && cores.iter().all(|it| *it > 0.0),
+        "{cores:?}"
+    );
+    assert!(usage.slowest_log.unwrap().follower.is_some());
+}
+
+#[test]
+fn a_run_needs_no_flag_on_an_open_cluster() {
+    a_run_finds_the_cluster_and_leaves_nothing("");
+}
+
+#[test]
+fn a_run_needs_no_flag_with_secure_clients() {
+    a_run_finds_the_cluster_and_leaves_nothing("--secure-clients");
 }
 
 #[test]

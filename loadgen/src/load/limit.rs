@@ -6,7 +6,7 @@
 //! |---|---|
 //! | no rate, or many records without an ack | unknown |
 //! | all records that were due were sent | the offered rate |
-//! | a thread nearly always had work | the client or node CPU, whichever was busier |
+//! | a thread nearly always had work, or often waited for its CPU | the client or node CPU |
 //! | a node does not say how busy it was | unknown |
 //! | a round trip to a node takes longer than an append at the node | link |
 //! | disk writes explain the time of an append, or queue up | disk |
@@ -23,6 +23,9 @@ use crate::output::grouped;
 
 /// A thread is saturated at this share. It never reaches 1, because it also waits for the others.
 const SATURATED: f64 = 0.8;
+/// A thread that waits for its CPU for this share of the time is saturated too. Threads on one
+/// CPU also sleep while they wait for each other, so each may stay below `SATURATED`.
+const STARVED: f64 = 0.45;
 /// A thread that waits for its CPU for this share of the time gains from a CPU of its own.
 const CROWDED: f64 = 0.25;
 /// A wait explains a time if it is this part of it. An append may wait for the write before its
@@ -121,15 +124,19 @@ fn unknown(why: &str, advice: &str) -> Limit {
 
 fn saturated_thread(report: &Report, usage: &Usage) -> Option<Limit> {
     let cores = usage.nodes.iter().filter_map(|it| Some((it, it.core?)));
+    let cores = cores.filter(|(_, core)| is_saturated(core));
     let busiest = cores.max_by(|a, b| a.1.share().total_cmp(&b.1.share()));
-    let client = usage.client.unwrap_or_default();
-    match busiest {
-        Some((node, core)) if core.share() >= SATURATED.max(client.share()) => {
-            Some(node_cpu(report, node, core))
+    match (busiest, usage.client.filter(is_saturated)) {
+        (Some((_, core)), Some(client)) if client.share() > core.share() => {
+            Some(client_cpu(report, client))
         }
-        _ if client.share() >= SATURATED => Some(client_cpu(report, client)),
-        _ => None,
+        (Some((node, core)), _) => Some(node_cpu(report, node, core)),
+        (None, client) => client.map(|it| client_cpu(report, it)),
     }
+}
+
+fn is_saturated(thread: &Busy) -> bool {
+    thread.share() >= SATURATED || thread.waiting >= STARVED
 }
 
 fn client_cpu(report: &Report, busy: Busy) -> Limit {

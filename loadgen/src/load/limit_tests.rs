@@ -85,7 +85,7 @@ fn the_busier_of_two_saturated_threads_is_the_limit() {
 #[test]
 fn a_core_that_shares_its_cpu_needs_another_cpu_and_not_more_cores() {
     let (cause, text) = judged(|_, usage, log| {
-        usage.nodes[2].core = busy(0.3, 0.6);
+        usage.nodes[2].core = busy(0.2, 0.5);
         // The core notices late that its writes have ended.
         log.disk.write_ms = 20.0;
     });

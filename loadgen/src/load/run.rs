@@ -16,7 +16,9 @@ use clap::builder::ArgPredicate;
 use clap::{Args, ValueEnum};
 use millrace_client::codec::Codec;
 use millrace_wire::body::MetadataOk;
-use millrace_wire::limits::{BATCH_HEADER, CLIENT_IN_FLIGHT, MAX_BUFFER_BYTES, MAX_SHARDS};
+use millrace_wire::limits::{
+    BATCH_HEADER, CLIENT_IN_FLIGHT, HANDOVER_MS, MAX_BUFFER_BYTES, MAX_SHARDS,
+};
 use millrace_wire::record;
 use millrace_wire::types::{Level, LogId, OriginId, ShardId, whole};
 
@@ -46,6 +48,9 @@ const CONNECTIONS_MAX: u32 = 4096;
 const PRODUCERS_MAX: u32 = 20_000;
 /// Most unanswered records of one library producer: more than its own buffer holds.
 const UNANSWERED_MAX: usize = 1 << 22;
+
+/// A log that lost its preferred leader repeatedly waits longer, but a run does not.
+const HANDOVER_PATIENCE: Duration = Duration::from_millis(2 * HANDOVER_MS);
 
 /// The heading of the flags that only experiments and proofs need.
 const LAB: &str = "For the lab";
@@ -233,7 +238,14 @@ pub fn run(args: &RunArgs) -> Result<bool, Failure> {
 fn run_on_scratch(args: &RunArgs) -> Result<bool, Failure> {
     times(args)?;
     let cluster = stream::metadata(&args.nodes, args.stream())?;
-    let statuses = Vec::from_iter(statuses(&addresses(&cluster)).into_iter().map(|it| it.0));
+    let statuses = statuses(&addresses(&cluster));
+    if statuses.iter().any(NodeStatus::owes_handover) {
+        note("waiting until the nodes have shared the free logs evenly");
+        if !nodes::wait_for_preferred_leaders(&addresses(&cluster), HANDOVER_PATIENCE) {
+            note("they have not, so the load may be uneven");
+        }
+    }
+    let statuses = Vec::from_iter(statuses.into_iter().map(|it| it.0));
     // The run waits for the readers, and then for the followers.
     let lasts = Duration::from_secs_f64(args.warmup + args.seconds) + 2 * settle_time(args);
     let run = new_run();
@@ -669,7 +681,7 @@ fn statuses(addresses: &[String]) -> Vec<NodeStatus> {
     addresses.iter().filter_map(ask).collect()
 }
 
-/// What each link of a node that leads sent since the load began.
+/// What each link of a node that leads sent since the load began, without those of free logs.
 fn link_reports(status: &NodeStatus, earlier: Option<&NodeStatus>) -> Vec<LinkReport> {
     let earlier: Vec<LinkReport> = earlier.iter().flat_map(|status| status.links()).collect();
     let since = |link: LinkReport| {
@@ -687,7 +699,12 @@ fn link_reports(status: &NodeStatus, earlier: Option<&NodeStatus>) -> Vec<LinkRe
             ..link
         }
     };
-    status.links().into_iter().map(since).collect()
+    let is_of_stream = |link: &LinkReport| {
+        let log = status.0.shard(link.shard as u16);
+        log.is_some_and(|it| !it.is_light())
+    };
+    let links = status.links().into_iter().filter(is_of_stream);
+    links.map(since).collect()
 }
 
 /// The lag of the stream's link with the highest p99, since the load began.
