@@ -140,8 +140,9 @@ fn values_of(mut payload: &[u8]) -> Vec<String> {
     let mut values = Vec::new();
     while !payload.is_empty() {
         let prefix = batch::read_prefix(payload).expect("whole batches");
+        let half = batch::client_half(&payload[128 - batch::CLIENT_HALF..]);
         let body = &payload[128..prefix.total_len()];
-        for record in millrace::wire::record::read_body(&prefix.client, body) {
+        for record in millrace::wire::record::read_body(&half, body) {
             values.push(crate::support::text(record.expect("a sound record").value));
         }
         payload = &payload[prefix.total_len()..];

@@ -5,7 +5,7 @@
 //! | evidence | limit |
 //! |---|---|
 //! | no rate, or many records without an ack | unknown |
-//! | all records that were due were sent | the offered rate |
+//! | nearly all records that were due were sent | the offered rate |
 //! | a thread nearly always had work, or often waited for its CPU | the client or node CPU |
 //! | a node does not say how busy it was | unknown |
 //! | a round trip to a node takes longer than an append at the node | link |
@@ -76,7 +76,9 @@ impl Limit {
             let why = "more than 1 % of the records got no ack";
             return unknown(why, "`millrace status`, which names the cluster's problems");
         }
-        if report.rate != "max" && report.unsent * 50 <= measured.appended {
+        // At the end, each sender may be just about to send a batch.
+        let slack = (measured.appended / 50).max(report.connections * report.batch_records);
+        if report.rate != "max" && report.unsent <= slack {
             return Limit {
                 cause: Cause::OfferedRate,
                 evidence: format!("the cluster kept up with --rate {}", report.rate),

@@ -126,7 +126,7 @@ fn the_offered_rate_is_the_limit_only_if_it_was_reached() {
             usage.nodes[0].core = busy(0.9, 0.0);
         })
     };
-    assert_names(with(100), Cause::OfferedRate, &["--rate max"]);
+    assert_names(with(1_600), Cause::OfferedRate, &["--rate max"]);
     assert_names(with(5_000), Cause::NodeCpu, &[]);
 }
 

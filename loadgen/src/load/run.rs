@@ -345,12 +345,19 @@ fn addresses(metadata: &MetadataOk) -> Vec<String> {
 
 /// Waits until the followers have caught up, or a signal arrives. Returns whether they have.
 fn settle(args: &RunArgs, addresses: &[String]) -> bool {
-    let began = Instant::now();
+    let (began, mut is_noted) = (Instant::now(), false);
     loop {
         let left = settle_time(args).saturating_sub(began.elapsed());
-        let is_equal = nodes::wait_until_equal(addresses, left.min(Duration::from_millis(500)));
+        let is_equal = nodes::wait_until_equal(addresses, left.min(Duration::from_secs(1)));
         if is_equal || left.is_zero() {
             return is_equal;
+        }
+        if !is_noted {
+            note(format_args!(
+                "waiting up to {} s for all nodes to catch up",
+                args.settle
+            ));
+            is_noted = true;
         }
     }
 }
