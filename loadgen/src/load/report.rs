@@ -247,7 +247,7 @@ impl Report {
         );
         let _ = writeln!(
             out,
-            "            {} {senders} x {} in flight, {:.1} s after {:.0} s of warm-up",
+            "            {} {senders} x {} in flight, {:.1} s after {} s of warm-up",
             self.connections, self.in_flight, self.seconds, self.warmup_s
         );
         if let Some(end) = self.early_end() {

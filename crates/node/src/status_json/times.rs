@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 pub struct CoreTime {
     /// Time on a CPU.
     pub cpu_s: f64,
-    /// Time in which it had work, and its CPU ran another thread; `None` if the kernel does not say.
+    /// Time in which it had work, and its CPU ran another thread; `None` if that is not known.
     pub cpu_wait_s: Option<f64>,
     /// Whether it uses CPU time also without work (`cores.spin_us`).
     pub spins: bool,
