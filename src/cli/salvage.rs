@@ -175,8 +175,9 @@ fn refuse_if_mirrored(stopped: &Stopped) -> Result<(), Failure> {
         Some(secondary) if is_alone => Err(Failure::Failed(format!(
             "nothing was changed: this cluster is the primary of a star, and cluster {} may hold \
              the damaged records; fix: run `millrace star promote --force` there, then move this \
-             node's data directory aside, set star.origin and star.join, and start it. If no \
-             secondary has the records, pass --despite-secondaries",
+             node's data directory aside, set star.origin and star.join, remove cluster.join if \
+             it is set, and start it. If no secondary has the records, pass \
+             --despite-secondaries",
             secondary.id
         ))),
         _ => Ok(()),

@@ -1,14 +1,11 @@
 //! Nodes that `millrace init` has made lose their disks, and join clusters that it has not made.
-//!
-//! `RELEASED_MILLRACE` names the program of an earlier release, which then founds such a cluster.
 
 use crate::support::machine::Machine;
 use crate::support::{
-    Cluster, assert_appended, fails, feed, finish, millrace, refuses, succeeds, text, wait_until,
+    Cluster, assert_appended, fails, feed, finish, refuses, succeeds, text, wait_until,
 };
 use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
-use std::process::Command;
 
 fn three() -> [Machine; 3] {
     let a = Machine::founder("");
@@ -129,8 +126,8 @@ fn the_wiped_founder_of_a_star_waits() {
     });
 }
 
-#[test]
-fn an_upgraded_cluster_takes_a_node_made_by_init() {
+/// A hand-written cluster with a secret and TLS, which has not started.
+pub fn with_secret() -> Cluster {
     let mut cluster =
         Cluster::by_hand(3).with("log = { retention = 'fifo', retention_age_s = 9999 }");
     let secret = cluster.file("secret");
@@ -139,20 +136,19 @@ fn an_upgraded_cluster_takes_a_node_made_by_init() {
     cluster.set(&format!(
         "cluster.secret_file = {secret:?}\ntls = {{ mode = 'require', clients = 'off' }}"
     ));
-    for node in cluster.ids() {
-        let mut command = std::env::var_os("RELEASED_MILLRACE").map_or_else(millrace, Command::new);
-        command
-            .args(["serve", "--config"])
-            .arg(cluster.config(node));
-        cluster.spawn(node, command);
-    }
+    cluster
+}
+
+#[test]
+fn a_hand_written_cluster_takes_a_node_made_by_init() {
+    let cluster = with_secret().started();
     assert_appended(&feed(cluster.command("append"), "one\n"));
-    for node in cluster.ids() {
-        cluster.stop(node);
-        cluster.start_node(node);
-        succeeds(cluster.command("status --wait 20"));
-    }
-    cluster.finalize();
+    assert_takes_a_node_made_by_init(&cluster);
+}
+
+/// The cluster is that of [`with_secret`], and holds the record `one`.
+pub fn assert_takes_a_node_made_by_init(cluster: &Cluster) {
+    let secret = cluster.file("secret");
     let join = format!("--join {}", cluster.address(2));
     refuses(
         Machine::new().init(&join),

@@ -40,13 +40,24 @@ fn damage(cluster: &Cluster, node: usize, offset: u64) {
 
 /// A star whose logs have 10 records before the first topology, and 10 after it.
 fn filled_star(primary_nodes: usize, secondary_nodes: usize) -> [Cluster; 2] {
-    let primary = Cluster::of_star(1, primary_nodes, 1).founded();
+    filled_star_of(Cluster::new(primary_nodes), secondary_nodes)
+}
+
+fn filled_star_of(primary: Cluster, secondary_nodes: usize) -> [Cluster; 2] {
+    let primary = primary.for_star(1, 1).founded();
     primary.append(0..10);
     let secondary = primary.secondary(2, secondary_nodes).started();
     primary.apply(&[&secondary]);
     primary.append(10..20);
     secondary.wait_level_with(&primary);
     [primary, secondary]
+}
+
+/// Starts a former primary of one node, which has lost its disk, as the manual says.
+fn return_as_secondary(former: &mut Cluster, primary: &Cluster) {
+    former.join = primary.addresses();
+    former.set("cluster.join = false");
+    former.start_all();
 }
 
 /// Both clusters hold all records, and each can lead.
@@ -119,10 +130,11 @@ fn a_backup_of_a_secondary_is_complete_only_if_the_primary_says_so() {
     succeeds(backup(&b));
 }
 
-/// The founder has no `[star]`, so it starts new logs. They are shorter than the mirror's.
+/// The founder has neither `[star]` nor `cluster.join`, so it starts new logs. They are shorter than
+/// the mirror's.
 #[test]
 fn a_primary_that_lost_its_disks_confirms_no_backup_of_a_secondary() {
-    let [mut a, b] = filled_star(1, 1);
+    let [mut a, b] = filled_star_of(Cluster::by_hand(1), 1);
     a.kill_all();
     a.erase(1);
     a.start_all();
@@ -162,16 +174,32 @@ fn a_star_is_rebuilt_from_the_backup_of_its_primary() {
     b.append(30..35);
     b.start_node(3);
     b.finalize();
-    a.join = b.addresses();
-    a.start_all();
+    return_as_secondary(&mut a, &b);
     b.apply(&[&a]);
     assert_star_works(&b, &a, 35);
 }
 
-/// The backup goes to the node that does not lead.
+/// The backup goes to the node that did not found the cluster.
 #[test]
 fn two_nodes_are_backed_up_and_restored() {
     let mut pair = Cluster::new(2).shards(2).started();
+    pair.append(0..100);
+    succeeds(backup(&pair));
+    pair.kill_all();
+    pair.ids().for_each(|node| pair.erase(node));
+    let mut founding = restore(&pair, 2);
+    founding.arg("--new-cluster");
+    succeeds(founding);
+    pair.start_all();
+    succeeds(pair.command(&format!("node add {}", pair.address(1))));
+    pair.append(100..110);
+    pair.assert_holds(0..110);
+}
+
+/// The backup goes to the node that does not lead.
+#[test]
+fn two_hand_written_nodes_are_backed_up_and_restored() {
+    let mut pair = Cluster::by_hand(2).shards(2).started();
     pair.append(0..100);
     succeeds(backup(&pair));
     pair.kill_all();
@@ -190,12 +218,16 @@ fn salvage_in_a_primary_points_to_the_secondary() {
     damage(&a, 1, 15);
     let before = copies::files(&a.data(1));
     let salvage = a.command_on(1, "salvage --log 1-0 --yes");
-    fails(salvage, &["cluster 2 may hold", "star promote --force"]);
+    let fix = [
+        "cluster 2 may hold",
+        "star promote --force",
+        "remove cluster.join",
+    ];
+    fails(salvage, &fix);
     copies::assert_unchanged(&a.data(1), &before);
     b.promote();
     a.erase(1);
-    a.join = b.addresses();
-    a.start_all();
+    return_as_secondary(&mut a, &b);
     assert_star_works(&b, &a, 20);
 }
 

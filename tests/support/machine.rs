@@ -7,7 +7,7 @@ use std::process::Command;
 
 pub struct Machine {
     pub address: String,
-    pub admin: String,
+    admin: String,
     node: Option<Node>,
     folder: tempfile::TempDir,
 }

@@ -5,9 +5,8 @@
 //!         --test-threads 1
 
 use super::rig::{Load, Rig};
-use crate::support::{Cluster, succeeds};
+use crate::support::Cluster;
 use serde_json::Value;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 fn sum(list: &Value, pointer: &str) -> u64 {
@@ -109,36 +108,4 @@ fn one_shard_at_32_mib_a_second() {
         "{:.1} MiB/s over the whole command",
         bytes / seconds / f64::from(1 << 20)
     );
-}
-
-#[test]
-#[ignore = "needs RELEASED_MILLRACE"]
-fn a_released_cluster_is_upgraded_and_grows() {
-    let released = std::env::var_os("RELEASED_MILLRACE").expect("the released program");
-    let mut cluster = Cluster::by_hand(3).shards(12);
-    for node in 1..=3 {
-        let mut command = Command::new(&released);
-        command
-            .arg("serve")
-            .arg("--config")
-            .arg(cluster.config(node));
-        cluster.spawn(node, command);
-    }
-    let mut rig = Rig::finalized(cluster, false);
-    let load = Load::start(&rig, 5000);
-    for node in 1..=3 {
-        std::thread::sleep(Duration::from_secs(2));
-        rig.cluster.stop(node);
-        rig.cluster.start_node(node);
-    }
-    let mut rig = Rig::finalized(rig.cluster, false);
-    rig.add(2);
-    timed(&mut rig, &[1, 2, 3, 4, 5], 3);
-    let (records, longest) = load.finish(&rig);
-    println!("{records} records, none failed; the longest wait was {longest:?}");
-    rig.assert_identical();
-    let mut backup = Command::new(&released);
-    backup.args(["backup", "--node", &rig.cluster.address(5), "--to"]);
-    backup.arg(rig.cluster.file("backup"));
-    succeeds(backup);
 }

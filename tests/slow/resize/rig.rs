@@ -1,6 +1,4 @@
 //! A cluster that can be resized, and a load that knows every record that it sent.
-//!
-//! `RELEASED_MILLRACE` names the program of an earlier release, which then sends the load.
 
 use crate::pki;
 use crate::support::{Cluster, die_with_us, feed, finish, millrace, succeeds, wait_until};
@@ -227,12 +225,16 @@ fn record(name: u128, number: usize) -> String {
 impl Load {
     /// Sends `rate` records of 100 bytes a second, for at most half an hour.
     pub fn start(rig: &Rig, rate: u64) -> Load {
+        Load::start_with(rig, rate, millrace)
+    }
+
+    /// Like [`Load::start`], with another program as the client.
+    pub fn start_with(rig: &Rig, rate: u64, program: fn() -> Command) -> Load {
         let name = std::time::UNIX_EPOCH.elapsed().unwrap().as_nanos();
         let (stops, shards) = (Arc::new(AtomicBool::new(false)), rig.cluster.shards);
         let write = |shard| {
-            let program = std::env::var_os("RELEASED_MILLRACE").map_or_else(millrace, Command::new);
             let words = format!("append --shard {shard} --level quorum --timeout-ms 60000");
-            let command = rig.complete(program, rig.cluster.running()[0], &words);
+            let command = rig.complete(program(), rig.cluster.running()[0], &words);
             let stops = stops.clone();
             thread::spawn(move || write(command, name, rate / u64::from(shards), &stops))
         };

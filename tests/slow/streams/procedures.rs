@@ -12,7 +12,7 @@ use millrace::wire::checkpoint;
 use millrace::{ReaderConfig, StreamInfo};
 use std::collections::BTreeSet;
 use std::io::Write;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 /// Waits until every log of a secondary, also of its pool, is in this state.
@@ -319,7 +319,7 @@ fn so_do_twenty_forced_promotions_of_sets() {
 
 /// Sends 5,000 records a second to `default` for at most a minute, whatever becomes of them.
 fn doomed_load(cluster: &Cluster) -> Child {
-    let mut command = std::env::var_os("RELEASED_MILLRACE").map_or_else(millrace, Command::new);
+    let mut command = millrace();
     command.args(["append", "--node", &cluster.address(1)]);
     die_with_us(&mut command);
     let mut child = command

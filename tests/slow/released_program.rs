@@ -1,0 +1,125 @@
+//! The last release's own program founds clusters and sends load, and this version takes over.
+//!
+//! `RELEASED_MILLRACE` names that program, and `scripts/released` builds it.
+
+use crate::founding::{assert_takes_a_node_made_by_init, with_secret};
+use crate::resize::rig::{Load, Rig};
+use crate::runbooks::Runbook;
+use crate::support::machine::Machine;
+use crate::support::{Cluster, assert_appended, feed, millrace, succeeds};
+use std::process::Command;
+
+/// The released program with these arguments.
+fn released(words: &str) -> Command {
+    let program = std::env::var_os("RELEASED_MILLRACE")
+        .expect("this test needs the last release; fix: RELEASED_MILLRACE=$(scripts/released)");
+    let mut command = Command::new(program);
+    command.args(words.split_whitespace());
+    command
+}
+
+/// The released program's version, which must not be this one's.
+fn released_version() -> String {
+    let said = succeeds(released("--version"));
+    let version = said.split_whitespace().nth(1).expect("a version");
+    assert_ne!(version, env!("CARGO_PKG_VERSION"), "it is no older program");
+    version.to_owned()
+}
+
+/// The same command line in the same folder, for the released program.
+fn as_released(command: Command) -> Command {
+    let mut older = released("");
+    older.args(command.get_args());
+    older.current_dir(command.get_current_dir().expect("a machine's folder"));
+    older
+}
+
+fn start_released(cluster: &mut Cluster) {
+    released_version();
+    for node in cluster.ids() {
+        let mut command = released("serve --config");
+        command.arg(cluster.config(node));
+        cluster.spawn(node, command);
+    }
+}
+
+#[test]
+#[ignore = "scripts/check long runs it"]
+fn a_cluster_made_by_init_is_upgraded_node_by_node() {
+    let older = released_version();
+    let mut machines = [(); 3].map(|()| Machine::new());
+    let joins = machines[0].invitation();
+    for (machine, flags) in machines.iter_mut().zip([Machine::SMALL, &joins, &joins]) {
+        succeeds(as_released(machine.init(flags)));
+        machine.start_with(as_released(machine.command("serve")));
+    }
+    let [a, b, c] = &machines;
+    for words in [
+        &format!("node add {} {}", b.address, c.address),
+        "stream create orders --shards 1",
+    ] {
+        succeeds(as_released(a.command(words)));
+    }
+    let append = "append --stream orders";
+    assert_appended(&feed(as_released(a.command(append)), "0\n"));
+
+    let mut book = Runbook::of("operations.md", "Upgrade");
+    for (upgraded, machine) in (1..).zip(&mut machines) {
+        machine.stop();
+        machine.start();
+        let said = succeeds(book.typed(machine, "millrace status --wait 60"));
+        let count = |version: &str| said.matches(&format!(" {version} ")).count();
+        let versions = [count(env!("CARGO_PKG_VERSION")), count(&older)];
+        assert_eq!(versions, [upgraded, 3 - upgraded], "{said}");
+        let record = format!("{upgraded}\n");
+        assert_appended(&feed(as_released(machine.command(append)), record));
+    }
+    let [a, ..] = &machines;
+    succeeds(book.typed(a, "millrace finalize"));
+    succeeds(book.typed(a, "millrace finalize --yes"));
+    let read = "read --stream orders";
+    assert_eq!(succeeds(a.command(read)), "0\n1\n2\n3\n");
+    assert_eq!(succeeds(as_released(a.command(read))), "0\n1\n2\n3\n");
+}
+
+#[test]
+#[ignore = "scripts/check long runs it"]
+fn an_upgraded_cluster_takes_a_node_made_by_init() {
+    let mut cluster = with_secret();
+    start_released(&mut cluster);
+    assert_appended(&feed(cluster.command("append"), "one\n"));
+    for node in cluster.ids() {
+        cluster.stop(node);
+        cluster.start_node(node);
+        succeeds(cluster.command("status --wait 20"));
+    }
+    cluster.finalize();
+    assert_takes_a_node_made_by_init(&cluster);
+}
+
+#[test]
+#[ignore = "scripts/check long runs it"]
+fn a_released_cluster_is_upgraded_and_grows_under_released_clients() {
+    let mut cluster = Cluster::by_hand(3).shards(12);
+    start_released(&mut cluster);
+    let mut rig = Rig::finalized(cluster, false);
+    let load = Load::start_with(&rig, 5000, || released(""));
+    for node in 1..=3 {
+        rig.cluster.stop(node);
+        rig.cluster.start_node(node);
+        succeeds(rig.command("status --wait 20"));
+    }
+    let mut rig = Rig::finalized(rig.cluster, false);
+    rig.add(2);
+    rig.resize(&[1, 2, 3, 4, 5], 3);
+    let (records, _) = load.finish(&rig);
+    assert!(records > 0);
+    rig.assert_identical();
+    let folder = rig.cluster.file("backup");
+    let mut backup = released(&format!("backup --node {} --to", rig.cluster.address(5)));
+    backup.arg(&folder);
+    succeeds(backup);
+    let mut verify = millrace();
+    verify.args(["backup", "--verify"]).arg(&folder);
+    succeeds(verify);
+}

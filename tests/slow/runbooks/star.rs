@@ -1,0 +1,152 @@
+//! The runbooks of `docs/operating/star.md`. The primary and the secondary refuse clients
+//! without TLS and a token.
+
+use super::{Runbook, cluster};
+use crate::support::machine::Machine;
+use crate::support::{assert_appended, feed, finish, succeeds, text, wait_until};
+use std::fs;
+
+fn wait_until_holds(machine: &Machine, records: &str) {
+    wait_until(records, || {
+        text(&finish(machine.command("read --shard 0")).stdout) == records
+    });
+}
+
+fn append(machine: &Machine, record: &str) {
+    assert_appended(&feed(machine.command("append --shard 0"), record));
+}
+
+/// Gives a stopped node its `[star]` section.
+fn join_star(machine: &Machine, other: &Machine) {
+    let path = machine.file("millrace.toml");
+    let section = format!("[star]\norigin = 1\njoin = [{:?}]\n", other.address);
+    fs::write(&path, fs::read_to_string(&path).unwrap() + &section).unwrap();
+}
+
+/// A running secondary of one node with the id `id`, which the primary does not list yet.
+fn secondary(book: &mut Runbook, primary: &Machine, id: i64) -> Machine {
+    let mut machine = Machine::new();
+    fs::copy(primary.file("join.token"), machine.file("join.token")).unwrap();
+    book.set("a1.example:7200", &primary.address);
+    book.set("b1.example:7200", &machine.address);
+    book.set("init", format!("init {}", machine.own_settings()));
+    let init =
+        "millrace init --join a1.example:7200 --address b1.example:7200 --token-file join.token";
+    succeeds(book.typed(&machine, init));
+    let path = machine.file("millrace.toml");
+    let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
+    let cluster = config["cluster"].as_table_mut().unwrap();
+    cluster["id"] = 2.into();
+    cluster.remove("join").unwrap();
+    let nodes = cluster["nodes"].as_array_mut().unwrap();
+    nodes.retain(|it| it["id"].as_integer() == Some(id));
+    fs::write(&path, config.to_string()).unwrap();
+    join_star(&machine, primary);
+    machine.start();
+    machine
+}
+
+/// A star that holds the record `one`.
+fn star<const N: usize>() -> ([Machine; N], Machine) {
+    let mut primary: [Machine; N] = cluster();
+    let mut book = Runbook::of("star.md", "Add a secondary");
+    let id = N as i64 + 1;
+    let b = secondary(&mut book, &primary[0], id);
+    let entry = |(id, it): (i64, &Machine)| format!("{{ id = {id}, address = {:?} }}", it.address);
+    let nodes = Vec::from_iter((1..).zip(&primary).map(entry)).join(", ");
+    let file = format!(
+        "primary = 1\n[[clusters]]\nid = 1\nnodes = [{nodes}]\n\
+         [[clusters]]\nid = 2\nnodes = [{}]\n",
+        entry((id, &b))
+    );
+    fs::write(primary[0].file("star.toml"), file).unwrap();
+    book.set("FILE", "star.toml");
+    succeeds(book.typed(&primary[0], "millrace star apply FILE --yes"));
+    wait_until_holds(&b, "one\n");
+    for machine in &mut primary {
+        machine.stop();
+        join_star(machine, &b);
+        machine.start();
+        succeeds(machine.command("status --wait 20"));
+    }
+    (primary, b)
+}
+
+fn wait_until_well(machine: &Machine) {
+    let mut book = Runbook::of("star.md", "Watch it");
+    book.set("HOST:PORT", &machine.address);
+    wait_until("the star is well", || {
+        let show = book.typed(machine, "millrace star show --node HOST:PORT");
+        finish(show).status.success()
+    });
+}
+
+#[test]
+fn a_secondary_is_added_leads_and_is_removed() {
+    let ([a, _, _], b) = &star();
+    let mut book = Runbook::of("star.md", "Switch the primary");
+    book.set("HOST:PORT", &a.address);
+    let switch = "millrace star switch 2 --node HOST:PORT --yes";
+    wait_until_well(a);
+    succeeds(book.typed(a, switch));
+    append(b, "two\n");
+    wait_until_holds(a, "one\ntwo\n");
+    wait_until_well(a);
+    book.set("switch 2", "switch 1");
+    succeeds(book.typed(a, switch));
+
+    let mut book = Runbook::of("star.md", "Remove a secondary");
+    book.set("HOST:PORT", &a.address);
+    succeeds(book.typed(a, "millrace star show --toml --node HOST:PORT > star.toml"));
+    let file = fs::read_to_string(a.file("star.toml")).unwrap();
+    let (without_last, _) = file.rsplit_once("[[clusters]]").unwrap();
+    fs::write(a.file("star.toml"), without_last).unwrap();
+    succeeds(book.typed(a, "millrace star apply star.toml --yes"));
+    wait_until("it is removed", || {
+        text(&finish(b.command("status")).stdout).contains("was removed from its star")
+    });
+    succeeds(book.typed(b, "millrace star promote --force --yes"));
+    append(b, "three\n");
+    wait_until_holds(b, "one\ntwo\nthree\n");
+}
+
+#[test]
+fn a_secondary_is_promoted_and_the_old_primary_returns() {
+    let ([mut a], mut b) = star();
+    succeeds(a.command("stream create orders --shards 1"));
+    wait_until("the stream is mirrored", || {
+        text(&finish(b.command("stream list")).stdout).contains("orders")
+    });
+    b.stop();
+    append(&a, "unmirrored\n");
+    a.kill();
+    b.start();
+
+    let mut book = Runbook::of("star.md", "The primary is gone");
+    book.set("b1.example:7200", &b.address);
+    let promote = "millrace star promote --force --node b1.example:7200";
+    let shown = text(&finish(book.typed(&b, promote)).stdout);
+    assert!(shown.contains("cluster 2"), "{shown}");
+    succeeds(book.typed(&b, &format!("{promote} --yes")));
+
+    a.start();
+    wait_until("it has diverged", || {
+        text(&finish(a.command("status")).stdout).contains("diverged")
+    });
+    a.stop();
+    let mut book = Runbook::of("star.md", "The old primary is back");
+    book.set("b1.example:7200", &b.address);
+    let rejoin = "millrace star rejoin --node b1.example:7200 --dump lost.jsonl --yes";
+    succeeds(book.typed(&a, rejoin));
+    a.start();
+    let again = "millrace append --format json --node b1.example:7200 < lost.jsonl";
+    succeeds(book.typed(&a, again));
+    wait_until_holds(&a, "one\nunmirrored\n");
+    let of_stream = "millrace append --stream orders --format json --node b1.example:7200";
+    assert_appended(&feed(
+        book.typed(&a, of_stream),
+        fs::read(a.file("lost.jsonl")).unwrap(),
+    ));
+    assert_eq!(succeeds(b.command("read --stream orders")), "unmirrored\n");
+    wait_until_well(&a);
+}
