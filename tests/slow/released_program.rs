@@ -48,8 +48,9 @@ fn start_released(cluster: &mut Cluster) {
 fn a_cluster_made_by_init_is_upgraded_node_by_node() {
     let older = released_version();
     let mut machines = [(); 3].map(|()| Machine::new());
+    let founds = format!("{} --set cluster.stream_shards=2", Machine::SMALL);
     let joins = machines[0].invitation();
-    for (machine, flags) in machines.iter_mut().zip([Machine::SMALL, &joins, &joins]) {
+    for (machine, flags) in machines.iter_mut().zip([&founds, &joins, &joins]) {
         succeeds(as_released(machine.init(flags)));
         machine.start_with(as_released(machine.command("serve")));
     }

@@ -21,8 +21,8 @@ const BORDERS: &[(&str, &[&str])] = &[
     ("crates/forward/src/rules", &["bucket"]),
 ];
 
-/// `[[cluster.nodes]]` is stale once a cluster is resized, so only these files may take its ids. They
-/// make the settings of a log, which its roster overrules.
+/// `[[cluster.nodes]]` is stale once a cluster is resized, so only these files may take its ids.
+/// They make the settings of a log, which its roster overrules.
 const READERS_OF_FIRST_VOTERS: &[&str] = &[
     "crates/node/src/config.rs",
     "crates/node/src/config/node_list.rs",
