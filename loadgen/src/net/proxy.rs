@@ -1,8 +1,9 @@
 //! A proxy between the nodes of one machine: it delays their connections, garbles or cuts them.
 //!
-//! A connection that begins with `Hello` is between the nodes named in it. Any other connection is
-//! a client's: it can only be delayed. Each direction has a bounded queue for delayed bytes.
-//! `relay.rs` owns the sockets.
+//! A connection that begins with `Hello` is between the nodes named in it. TLS hides the names, so
+//! it counts as between unknown nodes, unless the proxy is there to delay clients. Any other
+//! connection is a client's: it can only be delayed. Each direction has a bounded queue for delayed
+//! bytes. `relay.rs` owns the sockets.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Cursor, Read, Write};
@@ -26,6 +27,9 @@ const WAIT: Duration = Duration::from_secs(5);
 /// Bytes read at once, and how many of such pieces wait for their delay in one direction.
 const PIECE: usize = 64 << 10;
 const PIECES: usize = 1024;
+
+/// The first bytes of a TLS handshake.
+const TLS: [u8; 2] = [22, 3];
 
 /// Where to listen, and whom to reach there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -171,17 +175,21 @@ impl Shared {
             delay: self.trouble.client_delay,
             ..Trouble::default()
         };
-        if let Some((hello, log)) = &hello {
+        let is_plain = first
+            .first_chunk()
+            .is_some_and(|head| frame::read_header(head).is_ok());
+        let is_tls = !is_plain && first.starts_with(&TLS);
+        if hello.is_some() || is_tls && self.trouble.client_delay.is_zero() {
             trouble = self.trouble;
-            let link = Link {
-                id,
-                from: hello.node,
-                to: hello.target,
-                log: *log,
-            };
+            let data = hello.as_ref().filter(|it| it.0.channel == Channel::Data);
             let entry = Peers {
                 connection: connection.clone(),
-                link: (hello.channel == Channel::Data).then_some(link),
+                link: data.map(|(hello, log)| Link {
+                    id,
+                    from: hello.node,
+                    to: hello.target,
+                    log: *log,
+                }),
                 answered: answered.clone(),
             };
             let mut peers = self.peers();
@@ -190,9 +198,6 @@ impl Shared {
             }
             peers.insert(id, entry);
         }
-        let is_plain = first
-            .first_chunk()
-            .is_some_and(|head| frame::read_header(head).is_ok());
         let renames = is_plain && hello.is_none() && !trouble.delay.is_zero();
         connection.both_ways(|direction, from, mut to| {
             let way = Way {

@@ -155,3 +155,13 @@ fn bytes_are_changed_if_that_is_asked_for() {
     let changed = sent.iter().zip(&back).filter(|(one, other)| one != other);
     assert!(changed.count() > 0 && proxy.flips() > 0);
 }
+
+#[test]
+fn a_connection_under_tls_counts_as_one_between_nodes() {
+    let (proxy, address) = echo(Trouble::default());
+    let handshake = [&TLS[..], &[1; 100]].concat();
+    let mut stream = TcpStream::connect(address).expect("connected");
+    assert_eq!(exchange(&mut stream, &handshake).expect("back"), handshake);
+    proxy.set_severed(true);
+    assert!(exchange(&mut stream, b"gone").is_err());
+}
