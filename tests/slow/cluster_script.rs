@@ -9,6 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+/// A setting that `init` would not leave to the user.
+const HAND_WRITTEN: &str = "tls.mode=off";
+
 /// The script with a folder and ports of its own. Its nodes end with the test.
 struct Script {
     folder: tempfile::TempDir,
@@ -25,8 +28,8 @@ impl Script {
         let below = Path::new(env!("CARGO_TARGET_TMPDIR"));
         Script {
             folder: tempfile::tempdir_in(below).expect("a temporary directory"),
-            // Node i listens 100 * i above this one.
-            base_port: ports::reserve(100 * nodes + 1) - 1,
+            // Node i has the 100 ports from 100 * i above this one.
+            base_port: ports::reserve(100 * nodes) - 100,
         }
     }
 
@@ -47,11 +50,7 @@ impl Script {
             .arg(self.dir())
             .env("MILLRACE_BIN", env!("CARGO_BIN_EXE_millrace"))
             .env("LOADGEN_BIN", loadgen().get_program());
-        let output = finish(command);
-        Said {
-            code: output.status.code(),
-            text: text(&output.stdout) + &text(&output.stderr),
-        }
+        Said::of(command)
     }
 
     fn up(&self, words: &[&str]) -> Said {
@@ -68,6 +67,14 @@ impl Drop for Script {
 }
 
 impl Said {
+    fn of(command: Command) -> Said {
+        let output = finish(command);
+        Said {
+            code: output.status.code(),
+            text: text(&output.stdout) + &text(&output.stderr),
+        }
+    }
+
     fn is(&self, code: i32, words: &[&str]) {
         assert_eq!(self.code, Some(code), "{}", self.text);
         for word in words {
@@ -87,8 +94,8 @@ fn a_node_that_dies_at_its_start_is_not_said_to_be_started() {
     loadgen::net::port::release(&other).expect("it listens");
     let file = cluster.dir().join("node-1.toml");
     let good = std::fs::read_to_string(&file).expect("a configuration");
-    std::fs::write(&file, good.replace("[link]", "[link]\nsink = 1")).expect("written");
-    let words = ["ended as soon as it was started", "link.sink"];
+    std::fs::write(&file, good.replace("[cores]", "[cores]\nsink = 1")).expect("written");
+    let words = ["ended as soon as it was started", "cores.sink"];
     cluster.script(&["start", "1"]).is(1, &words);
     std::fs::write(&file, good).expect("written");
     let address = cluster.address(1);
@@ -166,9 +173,10 @@ fn a_refused_up_leaves_the_configuration_as_it_was() {
     cluster.script(&["down"]).is(0, &[]);
     let said = cluster.up(&["1", "--set", "cores.spin_us=abc"]);
     said.is(2, &["cores.spin_us"]);
-    for flags in [["1", "--shards", "7"], ["1", "--kind", "mesh"]] {
-        cluster.up(&flags).is(1, &["settings are back"]);
-    }
+    let said = cluster.up(&["1", "--shards", "7"]);
+    said.is(1, &["settings are back"]);
+    let said = cluster.up(&["1", "--kind", "mesh"]);
+    said.is(2, &["makes no mesh", "another --dir"]);
     cluster.script(&["start", "1"]).is(0, &[]);
 }
 
@@ -177,18 +185,61 @@ fn a_failed_add_leaves_no_node_behind() {
     let mesh = Script::new(2);
     mesh.up(&["1", "--kind", "mesh", "--finalize"]).is(0, &[]);
     mesh.script(&["add"]).is(2, &["no mesh"]);
-    let set = Script::new(2);
-    set.up(&["1", "--finalize"]).is(0, &[]);
-    let other = take(&set.address(2));
-    set.script(&["add"]).is(1, &["in use"]);
-    for cluster in [&mesh, &set] {
-        assert_eq!(
-            cluster.script(&["addresses"]).text,
-            cluster.address(1) + "\n"
-        );
+    assert_eq!(mesh.script(&["addresses"]).text, mesh.address(1) + "\n");
+    for flags in [&["1"][..], &["1", "--finalize", "--set", HAND_WRITTEN]] {
+        let set = Script::new(2);
+        set.up(flags).is(0, &[]);
+        let other = take(&set.address(2));
+        set.script(&["add"]).is(1, &["in use"]);
+        assert_eq!(set.script(&["addresses"]).text, set.address(1) + "\n");
+        loadgen::net::port::release(&other).expect("it listens");
+        set.script(&["add"])
+            .is(0, &["add node 2", "node 2 started"]);
     }
-    loadgen::net::port::release(&other).expect("it listens");
-    set.script(&["add"]).is(0, &["node 2 started"]);
+}
+
+#[test]
+fn a_set_comes_from_init_and_only_a_flag_opens_its_orders() {
+    let cluster = Script::new(3);
+    let create = |name: &str, is_operator: bool| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_millrace"));
+        command.args(["stream", "create", name, "--node", &cluster.address(2)]);
+        if is_operator {
+            command.env("MILLRACE_CA_FILE", cluster.dir().join("ca.pem"));
+            command.env("MILLRACE_TOKEN_FILE", cluster.dir().join("operator.token"));
+        }
+        Said::of(command)
+    };
+    cluster.up(&["3"]).is(0, &["operator.token"]);
+    create("first", false).is(1, &["NoControlRight"]);
+    create("first", true).is(0, &["has 1 shard"]);
+    cluster.script(&["down"]).is(0, &[]);
+    cluster.up(&["3", "--finalize"]).is(0, &[]);
+    create("second", false).is(0, &["has 1 shard"]);
+}
+
+/// The files are those that version 0.2.0 of the script wrote.
+#[test]
+fn a_directory_of_the_released_script_stays_hand_written() {
+    let cluster = Script::new(1);
+    let (dir, port) = (cluster.dir(), cluster.base_port);
+    std::fs::create_dir_all(dir.join("node-1")).expect("created");
+    let marker = format!(
+        "millrace cluster, made by scripts/cluster\nnodes=1\nclusters=1\nbase_port={port}\nbin={}\n",
+        env!("CARGO_BIN_EXE_millrace")
+    );
+    let config = format!(
+        "[cluster]\nid = 1\nkind = \"set\"\nnodes = [{{ id = 1, address = {:?} }}]\n\
+         [log]\nsegment_bytes = 4194304\n[node]\nid = 1\ndata_dir = {:?}\n",
+        cluster.address(1),
+        dir.join("node-1")
+    );
+    std::fs::write(dir.join("cluster"), marker).expect("written");
+    std::fs::write(dir.join("node-1.toml"), config).expect("written");
+    cluster.script(&["start", "1"]).is(0, &["node 1 started"]);
+    cluster.script(&["down"]).is(0, &[]);
+    cluster.up(&["1"]).is(0, &["every log led"]);
+    assert!(!dir.join("join.token").exists());
 }
 
 /// Every node of a mesh takes load on its own logs, at the default ack level of a mesh. Every
@@ -268,7 +319,7 @@ fn json(path: &Path) -> serde_json::Value {
 #[test]
 fn nodes_are_added_and_removed() {
     let cluster = Script::new(3);
-    cluster.up(&["1", "--shards", "2", "--finalize"]).is(0, &[]);
+    cluster.up(&["1", "--shards", "2"]).is(0, &[]);
     cluster
         .script(&["add"])
         .is(0, &["add node 2; move 2 of 4 copies"]);

@@ -63,7 +63,7 @@ impl Cluster {
         let dir = paths.work.join(format!("cluster-{number}"));
         let program = paths.bin.join("millrace");
         let local = local::cluster::Cluster::create(&dir, &program, base_port, &setup)?;
-        let cluster = Cluster {
+        let mut cluster = Cluster {
             addresses: local.addresses(),
             local: local.without_credentials(),
             paths: paths.clone(),
@@ -79,7 +79,7 @@ impl Cluster {
         &self.paths
     }
 
-    /// The credentials for a cluster that was set up with TLS.
+    /// The credentials of a client that uses TLS.
     pub fn tls(&self) -> Result<Credentials, Failure> {
         Credentials::tls(self.ca_file()).map_err(Failure::failed)
     }

@@ -65,7 +65,6 @@ pub struct ReachArgs {
 pub fn reach(args: &ReachArgs) -> Result<bool, Failure> {
     let setup = Setup {
         shards: Some(SHARDS),
-        is_compact: true,
         settings: vec![
             "log.retention=fifo".to_owned(),
             format!("log.retention_bytes={KEPT_BYTES}"),

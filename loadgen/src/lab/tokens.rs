@@ -5,7 +5,6 @@
 //! changes its target ten times a second, so a slow moment of the machine hits both sides. Read
 //! `bench/paired.rs` for the statistics.
 
-use std::fs;
 use std::io::Write;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -65,16 +64,9 @@ struct Target<'a> {
 
 /// Runs the experiment. Returns whether the goal is met.
 pub fn tokens(args: &TokensArgs) -> Result<bool, Failure> {
-    let rules = args.common.paths.checked()?.work.join("access.toml");
-    fs::write(&rules, "[anonymous]\nappend = true\nstatus = true\n").map_err(Failure::failed)?;
     let setup = |nodes| Setup {
         nodes,
         shards: Some(1),
-        is_tls: true,
-        settings: vec![
-            format!("access.file={}", rules.display()),
-            "tls.mode=accept".to_owned(),
-        ],
         ..Setup::default()
     };
     let seconds = f64::from(args.pairs * PAIR_S);

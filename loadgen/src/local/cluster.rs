@@ -3,6 +3,9 @@
 //! Each node has its configuration, data, log lines and pid there. The file `cluster` marks the
 //! directory as ours, and says what is in it; a later line overrides an earlier one. The nodes go
 //! on running when a [`Cluster`] is dropped. `setup.rs` says what their configurations contain.
+//!
+//! `init` runs for node 1 in the directory itself, and for node N in its folder `home-N`. Each
+//! `millrace.toml` then becomes a link to `node-N.toml`, where hand-written files are too.
 
 use std::fs::{self, File};
 use std::io::{Read as _, Write as _};
@@ -13,6 +16,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::config::{Config, node_list};
+use super::init::{CERTIFICATE_KEYS, CLUSTER_KEYS, Home, NODE_KEYS};
 use super::process::{Daemon, STOP, last_lines, log_to};
 use super::setup::{Setup, address, admin_address};
 use crate::Failure;
@@ -27,6 +31,19 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// A node whose port is taken ends within this time.
 const SETTLE: Duration = Duration::from_millis(300);
 
+/// The keys that stay when `up` rewrites a file of `init`.
+const KEYS_OF_INIT: [&[&str]; 3] = [&CLUSTER_KEYS, &CERTIFICATE_KEYS, &NODE_KEYS];
+
+/// How the nodes were made.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Made {
+    HandWritten,
+    /// `init` has made node 1, and the other nodes are not added yet.
+    Founder,
+    /// `init` and `node add` have made all nodes, except those of a star's secondary.
+    ByInit,
+}
+
 /// The nodes of one directory.
 #[derive(Debug)]
 pub struct Cluster {
@@ -37,6 +54,9 @@ pub struct Cluster {
     nodes: u16,
     clusters: u16,
     removed: Vec<u16>,
+    /// Whether `add` or `remove` has changed the nodes.
+    is_resized: bool,
+    made: Made,
     fault: Option<String>,
     /// Whether commands get the credentials that this process's environment names.
     has_credentials: bool,
@@ -45,36 +65,45 @@ pub struct Cluster {
 // Creation.
 impl Cluster {
     /// Writes the files of a cluster that runs `program`, and starts nothing. If `dir` exists, it
-    /// must hold the same cluster, which keeps its data.
+    /// must hold the same cluster, which keeps its data. [`Cluster::up`] comes next.
     pub fn create(
         dir: &Path,
         program: &Path,
         base_port: u16,
         setup: &Setup,
     ) -> Result<Cluster, Failure> {
-        setup.check(base_port)?;
         let program = program.canonicalize().map_err(|error| {
             let fix = "cargo build --release --workspace makes it";
             Failure::BadInput(format!("{}: {error}; {fix}", program.display()))
         })?;
         let is_new = !dir.exists();
-        if !is_new {
-            Cluster::open(dir)?.check_same(setup)?;
-        }
+        let why_hand_written = setup.why_hand_written(&program);
+        let made = if !is_new {
+            let former = Cluster::open(dir)?;
+            former.check_same(setup, base_port, why_hand_written)?;
+            former.made
+        } else if why_hand_written.is_some() {
+            Made::HandWritten
+        } else {
+            Made::Founder
+        };
+        setup.check(base_port, made != Made::HandWritten)?;
         let mut addresses = (1..=setup.nodes).map(|node| address(base_port, node, 0));
         if let Some(taken) = addresses.find(|it| TcpStream::connect(it).is_ok()) {
             return Err(Failure::BadInput(format!(
                 "{taken} is taken by another process; name another --base-port"
             )));
         }
-        let made = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
+        let whole = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
         let cluster = Cluster {
-            dir: made.map_err(|error| Failure::at(dir, error))?,
+            dir: whole.map_err(|error| Failure::at(dir, error))?,
             program,
             base_port,
             nodes: setup.nodes,
             clusters: setup.clusters(),
             removed: Vec::new(),
+            is_resized: false,
+            made,
             fault: setup.fault.clone(),
             has_credentials: true,
         };
@@ -104,6 +133,12 @@ impl Cluster {
                 nodes: numbers("nodes").next_back()?,
                 clusters: numbers("clusters").next_back().unwrap_or(1),
                 removed: numbers("removed").collect(),
+                is_resized: dir.join("cluster.toml").exists() || values("resized").count() > 0,
+                made: match values("made").next_back() {
+                    Some("founder") => Made::Founder,
+                    Some("init") => Made::ByInit,
+                    _ => Made::HandWritten,
+                },
                 fault: None,
                 has_credentials: true,
                 dir,
@@ -119,11 +154,23 @@ impl Cluster {
         self
     }
 
-    fn check_same(&self, setup: &Setup) -> Result<(), Failure> {
+    fn check_same(
+        &self,
+        setup: &Setup,
+        base_port: u16,
+        why_hand_written: Option<String>,
+    ) -> Result<(), Failure> {
         let fix = "name another --dir, or remove it";
         let why = if self.clusters != setup.clusters() {
             format!("--star must be as at the first up; {fix}")
-        } else if self.dir.join("cluster.toml").exists() {
+        } else if self.made == Made::Founder {
+            "its first up did not finish; run scripts/cluster down, and remove it".to_owned()
+        } else if let (Made::ByInit, Some(why)) = (self.made, why_hand_written) {
+            format!("these flags need a hand-written cluster, because {why}; {fix}")
+        } else if self.made == Made::ByInit && self.base_port != base_port {
+            let port = self.base_port;
+            format!("its nodes have stored their addresses; pass --base-port {port}, or {fix}")
+        } else if self.is_resized {
             "was resized; use start for each node, or remove the directory".to_owned()
         } else if self.nodes != setup.nodes {
             format!("made for {} nodes, not {}; {fix}", self.nodes, setup.nodes)
@@ -137,16 +184,28 @@ impl Cluster {
 
     /// Replaces no configuration until the program has accepted all new ones.
     fn write_files(&self, setup: &Setup) -> Result<(), Failure> {
+        let mut nodes = Vec::from_iter(self.ids());
+        if self.made == Made::Founder {
+            let settings = [
+                setup.founding_settings(),
+                setup.settings_of(1, self.base_port)?,
+            ];
+            self.home(1).found(self.millrace(), &settings.concat())?;
+            self.home(1).move_config(&self.config_file(1))?;
+            // The other nodes of its cluster get their files when they join.
+            nodes.retain(|node| *node > setup.size());
+        }
         let draft = self.dir.join("new.toml");
         let accept = |node| {
-            let config = setup.config(node, &self.dir, self.base_port)?;
+            let config = self.config(node, setup)?;
             config.write(&draft)?;
             let mut command = Command::new(&self.program);
             let checked = succeed(command.args(["config", "--config"]).arg(&draft));
             fs::remove_file(&draft).map_err(|error| Failure::at(&draft, error))?;
-            checked.map(|()| config).map_err(Failure::BadInput)
+            checked.map(|()| (node, config)).map_err(Failure::BadInput)
         };
-        let configs = self.ids().map(accept).collect::<Result<Vec<_>, _>>()?;
+        let configs = nodes.into_iter().map(accept);
+        let configs = configs.collect::<Result<Vec<_>, _>>()?;
         self.note(&format!(
             "{MARKER}\nnodes={}\nclusters={}\nbase_port={}\nbin={}",
             self.nodes,
@@ -154,7 +213,13 @@ impl Cluster {
             self.base_port,
             self.program.display(),
         ))?;
-        for (node, config) in self.ids().zip(configs) {
+        if self.made == Made::Founder {
+            self.note("made=founder")?;
+        }
+        if self.is_made_by_init() {
+            self.set_open(setup.is_open())?;
+        }
+        for (node, config) in configs {
             config.write(&self.config_file(node))?;
             let data = self.data_of(node);
             fs::create_dir_all(&data).map_err(|error| Failure::at(&data, error))?;
@@ -171,10 +236,50 @@ impl Cluster {
         Ok(())
     }
 
+    /// A node's configuration for these flags. A file of `init` keeps only what `init` chose.
+    fn config(&self, node: u16, setup: &Setup) -> Result<Config, Failure> {
+        if !self.is_made_by_init() {
+            return setup.hand_written(node, &self.dir, self.base_port, None);
+        }
+        if node > setup.size() {
+            let primary = Config::read(&self.config_file(1))?;
+            return setup.hand_written(node, &self.dir, self.base_port, Some(&primary));
+        }
+        let former = Config::read(&self.config_file(node))?;
+        let mut config = Config::default();
+        config.copy(&former, &KEYS_OF_INIT.concat());
+        config.apply(&setup.settings_of(node, self.base_port)?);
+        Ok(config)
+    }
+
+    /// Gives or denies the right to send orders without a token.
+    fn set_open(&self, is_open: bool) -> Result<(), Failure> {
+        let mut rules = Config::read(&self.access_file())?;
+        let was_open = rules.get("anonymous.control") == Some(&true.into());
+        if was_open == is_open {
+            return Ok(());
+        }
+        rules.set("anonymous.control", is_open);
+        rules.write(&self.access_file())
+    }
+
+    /// Prepares a node for the cluster of the running node `through`.
+    fn join(&self, node: u16, through: u16, mut settings: Vec<String>) -> Result<(), Failure> {
+        let founder = Home {
+            address: self.address(through),
+            ..self.home(1)
+        };
+        // One file for all nodes, so that a new token needs no copying.
+        settings.push(format!("access.file={}", self.access_file().display()));
+        self.home(node).join(self.millrace(), &founder, &settings)?;
+        self.home(node).move_config(&self.config_file(node))
+    }
+
     /// The files that [`Cluster::create`] changes in an existing directory, with their contents.
     pub fn settings(&self) -> Vec<(PathBuf, Vec<u8>)> {
         let configs = self.ids().map(|node| self.config_file(node));
-        let paths = configs.chain(["cluster", "star.toml"].map(|name| self.dir.join(name)));
+        let others = ["cluster", "star.toml", "access.toml"].map(|name| self.dir.join(name));
+        let paths = configs.chain(others);
         let with_bytes = |path| fs::read(&path).ok().map(|bytes| (path, bytes));
         paths.filter_map(with_bytes).collect()
     }
@@ -241,9 +346,34 @@ impl Cluster {
         self.data_of(node).with_extension("log")
     }
 
+    /// Whether `millrace init` has made the cluster; in a star, the first primary.
+    pub fn is_made_by_init(&self) -> bool {
+        self.made != Made::HandWritten
+    }
+
+    fn home(&self, node: u16) -> Home {
+        Home {
+            folder: match node {
+                1 => self.dir.clone(),
+                _ => self.dir.join(format!("home-{node}")),
+            },
+            data: self.data_of(node),
+            address: self.address(node),
+        }
+    }
+
     /// The CA of a cluster with TLS.
     pub fn ca_file(&self) -> PathBuf {
-        self.dir.join("ca.pem")
+        self.home(1).ca_file()
+    }
+
+    /// The operator's token of a cluster that `init` has made.
+    pub fn token_file(&self) -> PathBuf {
+        self.home(1).token_file()
+    }
+
+    fn access_file(&self) -> PathBuf {
+        self.dir.join("access.toml")
     }
 
     fn has_setting(&self, node: u16, key: &str, value: impl Into<toml::Value>) -> bool {
@@ -258,13 +388,23 @@ impl Cluster {
         command
     }
 
+    /// The program without the user's nodes and credentials, which are for another cluster.
+    fn millrace(&self) -> Command {
+        let mut command = Command::new(&self.program);
+        credentials::withhold(command.env_remove("MILLRACE_NODES"));
+        command
+    }
+
     /// A program with the credentials that this node needs.
     fn client(&self, program: &Path, node: u16) -> Command {
         let mut command = Command::new(program);
-        if !self.has_credentials {
+        if !self.has_credentials || self.is_made_by_init() {
             credentials::withhold(&mut command);
         }
-        if self.ca_file().exists() && self.has_setting(node, "tls.mode", "require") {
+        if self.is_made_by_init() {
+            command.env("MILLRACE_CA_FILE", self.ca_file());
+            command.env("MILLRACE_TOKEN_FILE", self.token_file());
+        } else if self.ca_file().exists() && self.has_setting(node, "tls.mode", "require") {
             command.env("MILLRACE_CA_FILE", self.ca_file());
         }
         command
@@ -299,9 +439,22 @@ impl Cluster {
     }
 
     /// Starts all nodes, waits until every log has a leader, and finalizes if `setup` asks for it.
-    pub fn up(&self, setup: &Setup) -> Result<(), Failure> {
-        let launched = self.ids().map(|node| self.launch(node));
-        let launched = launched.collect::<Result<Vec<_>, _>>()?;
+    pub fn up(&mut self, setup: &Setup) -> Result<(), Failure> {
+        let mut launched = Vec::new();
+        if self.made == Made::Founder {
+            if let Err(failure) = self.grow(setup, &mut launched) {
+                let ended = self.check_alive(&launched);
+                // Half a cluster is of no use, and it has no records yet.
+                self.end(&Vec::from_iter(self.ids()), libc::SIGKILL)?;
+                fs::remove_dir_all(&self.dir).map_err(|error| Failure::at(&self.dir, error))?;
+                return ended.and(Err(failure));
+            }
+            self.note("made=init")?;
+            self.made = Made::ByInit;
+        }
+        for node in self.ids().skip(launched.len()) {
+            launched.push(self.launch(node)?);
+        }
         // A child process, because it needs the credentials of this cluster.
         let mut wait = self.client(Path::new("/proc/self/exe"), 1);
         let nodes = self.addresses().join(",");
@@ -310,13 +463,31 @@ impl Cluster {
         if !setup.takes_orders() {
             return Ok(());
         }
-        for node in self.ids().step_by(setup.size().into()) {
+        // A cluster of `init` is finalized from its start.
+        let first_nodes = self.ids().step_by(setup.size().into());
+        for node in first_nodes.skip(self.is_made_by_init().into()) {
             // The node refuses until all nodes of its cluster have met.
             let mut finalize = self.command(node, &["finalize", "--yes"]);
             finalize.args(setup.is_compact.then_some("--compact-records"));
             self.insist(&mut finalize, &[], "the cluster is not finalized")?;
         }
         Ok(())
+    }
+
+    /// Starts the founder, and adds the other nodes of its cluster. Each node gets every shard.
+    fn grow(&self, setup: &Setup, launched: &mut Vec<Launched>) -> Result<(), Failure> {
+        launched.push(self.launch(1)?);
+        let mut words = Vec::new();
+        for node in 2..=setup.size() {
+            self.join(node, 1, setup.settings_of(node, self.base_port)?)?;
+            launched.push(self.launch(node)?);
+            words.push(self.address(node));
+        }
+        if words.is_empty() {
+            return Ok(());
+        }
+        words.push(format!("--copies={}", setup.size()));
+        self.home(1).add(self.millrace(), &words)
     }
 
     /// Starts one node, and waits until it answers.
@@ -350,11 +521,7 @@ impl Cluster {
         loop {
             let result = succeed(command);
             rest(if result.is_ok() { SETTLE } else { SETTLE / 3 })?;
-            if let Some(ended) = launched.iter().find(|it| self.pid(it.node).is_err()) {
-                let (node, lines) = (ended.node, self.lines_of(ended));
-                let text = format!("node {node} ended as soon as it was started{lines}");
-                return Err(Failure::Failed(text));
-            }
+            self.check_alive(launched)?;
             let Err(why) = result else { return Ok(()) };
             if began.elapsed() >= PATIENCE {
                 let lines = String::from_iter(launched.iter().map(|it| self.lines_of(it)));
@@ -362,6 +529,15 @@ impl Cluster {
                 return Err(Failure::Failed(text));
             }
         }
+    }
+
+    fn check_alive(&self, launched: &[Launched]) -> Result<(), Failure> {
+        let Some(ended) = launched.iter().find(|it| self.pid(it.node).is_err()) else {
+            return Ok(());
+        };
+        let (node, lines) = (ended.node, self.lines_of(ended));
+        let text = format!("node {node} ended as soon as it was started{lines}");
+        Err(Failure::Failed(text))
     }
 
     /// What a node has logged since it was launched: its errors, then its last lines.
@@ -415,10 +591,42 @@ struct Launched {
 
 // Resizing.
 impl Cluster {
-    /// Starts one more node, and resizes the cluster. Returns the new node.
+    /// Starts one more node, and adds it to the cluster. Returns the new node.
     pub fn add(&mut self) -> Result<u16, Failure> {
         let (first, node) = (self.first_of_resizable()?, self.nodes + 1);
         self.pid(first)?;
+        if self.is_made_by_init() {
+            self.add_by_init(first, node)?;
+        } else {
+            self.add_hand_written(first, node)?;
+        }
+        Ok(node)
+    }
+
+    fn add_by_init(&mut self, first: u16, node: u16) -> Result<(), Failure> {
+        let of_init = KEYS_OF_INIT.concat();
+        let mut settings = vec![format!(
+            "node.admin={}",
+            admin_address(self.base_port, node)
+        )];
+        for (key, value) in Config::read(&self.config_file(first))?.entries() {
+            if !of_init.contains(&key.as_str()) {
+                settings.push(format!("{key}={value}"));
+            }
+        }
+        // The flags are not at fault if `init` refuses, as it does if a port is taken.
+        self.join(node, first, settings).map_err(Failure::failed)?;
+        self.nodes = node;
+        self.note(&format!("nodes={node}\nresized=yes"))?;
+        if let Err(failure) = self.start(node) {
+            // The cluster has reserved the id, so the next node gets the next number too.
+            self.end(&[node], libc::SIGKILL)?;
+            return self.note(&format!("removed={node}")).and(Err(failure));
+        }
+        self.change_nodes(first, "add", &self.address(node))
+    }
+
+    fn add_hand_written(&mut self, first: u16, node: u16) -> Result<(), Failure> {
         let mut config = Config::read(&self.config_file(first))?;
         let is_alone = (config.get("cluster.nodes").and_then(|it| it.as_array()))
             .is_some_and(|nodes| nodes.len() == 1);
@@ -428,7 +636,8 @@ impl Cluster {
         }
         self.nodes = node;
         config.set("cluster.join", true);
-        config.set("cluster.nodes", self.node_list());
+        let nodes = self.ids().map(|node| (node.into(), self.address(node)));
+        config.set("cluster.nodes", node_list(nodes));
 
         let mut new = config.clone();
         new.set("node.id", u32::from(node));
@@ -444,14 +653,14 @@ impl Cluster {
                 .note(&format!("nodes={}", self.nodes))
                 .and(Err(failure));
         }
-        self.resize(first)?;
+        self.change_nodes(first, "add", &self.address(node))?;
         if is_alone {
             // A node that lists only itself would found a new cluster after losing its disk.
             config.write(&self.config_file(first))?;
             self.kill(first)?;
             self.start(first)?;
         }
-        Ok(node)
+        Ok(())
     }
 
     /// Drains a node and removes it.
@@ -460,8 +669,14 @@ impl Cluster {
             let text = format!("remove {node}: it is the last node");
             return Err(Failure::BadInput(text));
         }
+        // The id differs from the number if another machine has run `init --join` meanwhile.
+        let config = Config::read(&self.config_file(node))?;
+        let id = config
+            .get("node.id")
+            .cloned()
+            .unwrap_or(u32::from(node).into());
         self.removed.push(node);
-        self.resize(self.first_of_resizable()?)?;
+        self.change_nodes(self.first_of_resizable()?, "remove", &id.to_string())?;
         self.note(&format!("removed={node}"))?;
         self.end(&[node], libc::SIGKILL)
     }
@@ -469,35 +684,33 @@ impl Cluster {
     fn first_of_resizable(&self) -> Result<u16, Failure> {
         let is_resizable = |node| {
             self.has_setting(node, "node.admin_control", true)
-                && self.has_setting(node, "cluster.kind", "set")
+                && !self.has_setting(node, "cluster.kind", "mesh")
         };
         match self.ids().next() {
             Some(node) if self.clusters == 1 && is_resizable(node) => Ok(node),
             _ => Err(Failure::BadInput(format!(
-                "{}: add and remove need a set from 'up N --finalize', and no mesh or star",
+                "{}: add and remove need a set, and no mesh or star; a hand-written set also needs \
+                 'up N --finalize'",
                 self.dir.display()
             ))),
         }
     }
 
-    fn node_list(&self) -> toml::Value {
-        node_list(self.ids().map(|node| (node.into(), self.address(node))))
-    }
-
-    /// Resizes the cluster to the nodes that are not removed, and shows the progress.
-    fn resize(&self, through: u16) -> Result<(), Failure> {
-        let (mut file, path) = (Config::default(), self.dir.join("cluster.toml"));
-        file.set("copies", self.ids().count().min(3) as u32);
-        file.set("nodes", self.node_list());
-        file.write(&path)?;
-        let mut command = self.command(through, &["resize", "--yes"]);
-        let status = command.arg(&path).status().map_err(Failure::failed)?;
-        let text = format!("millrace resize {}: {status}", path.display());
+    /// Runs `millrace node ACTION TARGET` and shows its progress. Then saves the cluster's file.
+    fn change_nodes(&self, through: u16, action: &str, target: &str) -> Result<(), Failure> {
+        self.note("resized=yes")?;
+        let copies = format!("--copies={}", self.ids().count().min(3));
+        let mut command = self.command(through, &["node", action, target, &copies]);
+        let status = command.status().map_err(Failure::failed)?;
+        let text = format!("millrace node {action} {target}: {status}");
         match status.code() {
-            Some(0) => Ok(()),
-            Some(2) => Err(Failure::BadInput(text)),
-            _ => Err(Failure::Failed(text)),
+            Some(0) => {}
+            Some(2) => return Err(Failure::BadInput(text)),
+            _ => return Err(Failure::Failed(text)),
         }
+        let path = self.dir.join("cluster.toml");
+        let file = File::create(&path).map_err(|error| Failure::at(&path, error))?;
+        succeed(self.command(through, &["resize"]).stdout(file)).map_err(Failure::Failed)
     }
 }
 
@@ -505,7 +718,7 @@ impl Cluster {
 impl Cluster {
     /// Replaces the nodes' certificate.
     pub fn renew(&self) -> Result<(), Failure> {
-        if !self.ca_file().exists() {
+        if !self.dir.join("ca.key").exists() {
             let text = format!("{}: made without --tls", self.dir.display());
             return Err(Failure::BadInput(text));
         }

@@ -31,7 +31,7 @@ enum Action {
         #[arg(value_parser = whole(1, MAX_NODES as u16))]
         nodes: u16,
     },
-    /// Start one more node, and resize the cluster
+    /// Start one more node, and add it to the cluster
     Add,
     /// Drain a node and remove it
     Remove { id: u16 },
@@ -79,13 +79,13 @@ struct Shape {
     /// Start two clusters, ready for `millrace star apply`
     #[arg(long, global = true)]
     star: bool,
-    /// Run `millrace finalize`
+    /// Finalize the cluster, and take orders without a token
     #[arg(long, global = true)]
     finalize: bool,
-    /// Add this many logs for streams, and take orders
+    /// Logs for streams; also take orders without a token
     #[arg(long, global = true, value_parser = whole(1, MAX_SHARDS as u16))]
     stream_shards: Option<u16>,
-    /// Also switch on compact records
+    /// As --finalize, and switch on compact records in a hand-written cluster
     #[arg(long, global = true)]
     compact: bool,
     /// Make a secret, a CA and a certificate, and require TLS
@@ -118,14 +118,14 @@ fn up(dir: &Path, nodes: u16, shape: &Shape) -> Result<String, Failure> {
         peer_ports: shape.peer_ports,
         is_mesh: shape.kind == "mesh",
         is_star: shape.star,
-        is_finalized: shape.finalize || pool.is_some(),
+        is_finalized: shape.finalize || shape.compact || pool.is_some(),
         is_compact: shape.compact,
         is_tls: shape.tls,
         ..Setup::default()
     };
     let former = Cluster::open(dir).ok().map(|it| it.settings());
     let is_new = former.is_none();
-    let cluster = Cluster::create(dir, &shape.program, shape.base_port, &setup)?;
+    let mut cluster = Cluster::create(dir, &shape.program, shape.base_port, &setup)?;
     let started = cluster.up(&setup);
     if let (Err(Failure::Failed(why)), Some(files)) = (&started, former) {
         cluster.down()?;
@@ -143,6 +143,13 @@ fn up(dir: &Path, nodes: u16, shape: &Shape) -> Result<String, Failure> {
     let word = |name| shell_word(&format!("{dir}/{name}"));
     if shape.tls {
         text += &format!("for TLS: export MILLRACE_CA_FILE={}\n", word("ca.pem"));
+    }
+    if cluster.is_made_by_init() && !setup.is_open() {
+        text += &format!(
+            "for orders: export MILLRACE_CA_FILE={} MILLRACE_TOKEN_FILE={}\n",
+            word("ca.pem"),
+            word("operator.token")
+        );
     }
     if shape.star {
         let (first, second) = (cluster.address(1), cluster.address(nodes + 1));

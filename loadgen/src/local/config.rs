@@ -76,6 +76,33 @@ impl Config {
         self.0.get_mut(section)?.as_table_mut()?.remove(key)
     }
 
+    /// Each key of a section as `section.key`, with its value.
+    pub fn entries(&self) -> Vec<(String, Value)> {
+        let mut entries = Vec::new();
+        for (section, keys) in &self.0 {
+            for (key, value) in keys.as_table().into_iter().flatten() {
+                entries.push((format!("{section}.{key}"), value.clone()));
+            }
+        }
+        entries
+    }
+
+    /// Sets those of the `keys` that `other` has to its values.
+    pub fn copy(&mut self, other: &Config, keys: &[&str]) {
+        for key in keys {
+            if let Some(value) = other.get(key) {
+                self.set(key, value.clone());
+            }
+        }
+    }
+
+    /// Applies settings of the form `section.key=value`, in their order.
+    pub fn apply(&mut self, settings: &[String]) {
+        for (key, value) in settings.iter().filter_map(|it| it.split_once('=')) {
+            self.set_text(key, value);
+        }
+    }
+
     /// Adds the `settings`. They replace values with the same key.
     pub fn merge(&mut self, settings: &Config) {
         merge(&mut self.0, settings.0.clone());

@@ -4,10 +4,40 @@
 //! and the others before [`Home::add`]. Each step takes a command that runs `millrace` and has no
 //! arguments yet, so the caller chooses the program, its environment and its network namespace.
 
-use std::path::PathBuf;
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use crate::Failure;
+
+/// The keys of `init` that all nodes need alike, also those of a star's secondary.
+pub const CLUSTER_KEYS: [&str; 5] = [
+    "cluster.shards",
+    "cluster.stream_shards",
+    "cluster.secret_file",
+    "tls.mode",
+    "access.file",
+];
+/// The keys of `init` with which a node offers TLS to clients.
+pub const CERTIFICATE_KEYS: [&str; 3] = ["tls.clients", "tls.cert_file", "tls.key_file"];
+/// The other keys that `init` chooses and that are no matter of tuning.
+pub const NODE_KEYS: [&str; 8] = [
+    "cluster.id",
+    "cluster.join",
+    "cluster.nodes",
+    "node.id",
+    "node.address",
+    "node.admin",
+    "node.admin_control",
+    "node.data_dir",
+];
+
+/// Whether this `millrace` is new enough for `init` with a pool of streams.
+pub fn is_in(program: &Path) -> bool {
+    let knows = |name| run(Command::new(program).args([name, "--help"])).is_ok();
+    knows("init") && knows("stream")
+}
 
 /// Where one node lives.
 #[derive(Clone, Debug)]
@@ -58,6 +88,13 @@ impl Home {
     pub fn add(&self, mut millrace: Command, words: &[String]) -> Result<(), Failure> {
         millrace.current_dir(&self.folder);
         run(millrace.args(["node", "add"]).args(words))
+    }
+
+    /// Moves the configuration to the absolute path `to`, and leaves a link in the folder.
+    pub fn move_config(&self, to: &Path) -> Result<(), Failure> {
+        let written = self.config_file();
+        let moved = fs::rename(&written, to).and_then(|()| symlink(to, &written));
+        moved.map_err(|error| Failure::at(&written, error))
     }
 
     fn init<'a>(&self, millrace: &'a mut Command, settings: &[String]) -> &'a mut Command {

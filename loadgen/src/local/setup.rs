@@ -2,19 +2,44 @@
 //!
 //! Node `i` listens at `base_port + 100 * i`. Nodes count from 1 through both clusters of a star,
 //! so the ids in the second cluster's configurations differ from these numbers.
+//!
+//! `millrace init` makes the nodes wherever it can. [`Setup::why_hand_written`] has the exceptions.
 
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
+use millrace_wire::limits::{MAX_SHARDS, POOL_BLOCK_BYTES};
 use rustix::thread::{CpuSet, sched_getaffinity};
 
 use super::config::{Config, node_list, star_file};
+use super::init;
 use crate::Failure;
 use crate::net::port;
 
 /// How far above a node its admin port is.
 const ADMIN_PORT: u16 = 99;
+/// The same if `init` chooses.
+const ADMIN_PORT_OF_INIT: u16 = 800;
+
+/// Logs for streams, unless a setting names a number.
+const POOL: u16 = 8;
+
+/// Keys, and beginnings of keys, that `init` and `node add` refuse or need for themselves.
+const NOT_WITH_INIT: [&str; 12] = [
+    "access.",
+    "tls.",
+    "node.id=",
+    "node.address=",
+    "node.admin=",
+    "node.admin_control=",
+    "node.data_dir=",
+    "cluster.copies=",
+    "cluster.election=",
+    "cluster.join=",
+    "cluster.kind=",
+    "cluster.secret_file=",
+];
 
 /// Base ports that an experiment tries.
 const BASES: [u16; 5] = [7100, 12_100, 17_100, 22_100, 27_100];
@@ -28,7 +53,7 @@ const SECTIONS: [&str; 8] = [
 pub struct Setup {
     /// Nodes; in a star, those of both clusters.
     pub nodes: u16,
-    /// Shards; the nodes decide if there is no number.
+    /// Shards; without a number, a set has one for each node.
     pub shards: Option<u16>,
     /// Cores of each node.
     pub cores: u16,
@@ -43,12 +68,16 @@ pub struct Setup {
     pub is_mesh: bool,
     /// Whether the nodes form two equal clusters.
     pub is_star: bool,
-    /// Whether the cluster is finalized, which cursors and resizing need.
+    /// Whether the cluster is finalized, and takes orders without a token.
     pub is_finalized: bool,
-    /// Whether the cluster takes batches in the compact record encoding.
+    /// Whether a hand-written cluster takes the compact record encoding too.
     pub is_compact: bool,
-    /// Whether the nodes get a secret and certificates, and require TLS unless `settings` differ.
+    /// Whether the nodes get a CA whose key is at hand, and require TLS unless `settings` differ.
     pub is_tls: bool,
+    /// Whether the files are hand-written even if `init` could make them.
+    pub is_hand_written: bool,
+    /// Whether `init` chooses the shards, the pool, the cores and the admin ports.
+    pub is_untouched: bool,
     /// The deliberate fault of the nodes; only a build with the feature `faults` has any.
     pub fault: Option<String>,
 }
@@ -67,6 +96,8 @@ impl Default for Setup {
             is_finalized: false,
             is_compact: false,
             is_tls: false,
+            is_hand_written: false,
+            is_untouched: false,
             fault: None,
         }
     }
@@ -93,14 +124,46 @@ impl Setup {
         if self.is_star { 2 } else { 1 }
     }
 
-    /// Whether the nodes need an admin port, to be finalized.
+    /// Why `init` cannot make these nodes; none if it can. It never makes a star's secondary.
+    pub fn why_hand_written(&self, program: &Path) -> Option<String> {
+        let is_refused = |setting: &&String| NOT_WITH_INIT.iter().any(|it| setting.starts_with(it));
+        if let Some(setting) = self.settings.iter().find(is_refused) {
+            return Some(format!("`millrace init` decides this itself: {setting}"));
+        }
+        let why = if self.is_mesh {
+            "`millrace init` makes no mesh"
+        } else if self.peer_ports > 0 && !self.is_star {
+            "`millrace init` gives clients and other nodes the same address, so no proxy fits between"
+        } else if self.is_tls {
+            "`millrace init` cannot renew a certificate, or sign one for a client"
+        } else if self.is_hand_written {
+            "the nodes are compared with hand-written ones"
+        } else if !init::is_in(program) {
+            "the program is too old for `millrace init` with a pool"
+        } else {
+            return None;
+        };
+        Some(why.to_owned())
+    }
+
+    /// Whether a cluster of `init` takes orders without a token.
+    pub(super) fn is_open(&self) -> bool {
+        self.is_star || self.is_finalized
+    }
+
+    /// Whether hand-written nodes need an admin port, to be finalized.
     pub(super) fn takes_orders(&self) -> bool {
-        self.is_star || self.is_finalized || self.is_compact
+        self.is_open() || self.is_compact
     }
 
     /// A base port above which all ports of the nodes and their proxy are free.
     pub fn free_base_port(&self) -> Result<u16, Failure> {
-        let offsets = || (0..self.cores).chain([self.peer_ports]);
+        let admin_port = if self.is_untouched {
+            ADMIN_PORT_OF_INIT
+        } else {
+            ADMIN_PORT
+        };
+        let offsets = || (0..self.cores).chain([self.peer_ports, admin_port]);
         let is_free = |base: &u16| {
             let binds = |node, above| port::probe(&address(*base, node, above)).is_ok();
             (1..=self.nodes).all(|node| offsets().all(|above| binds(node, above)))
@@ -110,7 +173,7 @@ impl Setup {
     }
 
     /// Refuses a shape that cannot work. The nodes check the settings' keys and values.
-    pub(super) fn check(&self, base_port: u16) -> Result<(), Failure> {
+    pub(super) fn check(&self, base_port: u16, is_init: bool) -> Result<(), Failure> {
         let refuse = |text| Err(Failure::BadInput(text));
         let (cores, cpus) = (self.cores, allowed_cpus()?.len());
         let names_cpus = self.settings.iter().any(|it| it.starts_with("cores.cpus="));
@@ -119,7 +182,8 @@ impl Setup {
                 "--cores {cores}: {cpus} CPUs may be used here; --set cores.cpus can repeat them"
             ));
         }
-        let ports = if self.takes_orders() { 100 } else { cores };
+        let has_admin_port = is_init || self.takes_orders();
+        let ports = if has_admin_port { 100 } else { cores };
         if u32::from(base_port) + 100 * u32::from(self.nodes) + u32::from(ports) > 1 << 16 {
             return refuse(format!(
                 "--base-port {base_port}: the last node's port would be above 65535"
@@ -167,14 +231,62 @@ impl Setup {
         star_file(&[1, 2].map(|cluster| self.far_addresses(cluster, base_port)))
     }
 
-    /// The configuration of a node whose files are in `dir`.
-    pub(super) fn config(&self, node: u16, dir: &Path, base_port: u16) -> Result<Config, Failure> {
+    /// The settings with which `init` founds the cluster, before those of [`Setup::settings_of`].
+    pub(super) fn founding_settings(&self) -> Vec<String> {
+        if self.is_untouched {
+            return Vec::new();
+        }
+        let mut chosen = Config::default();
+        chosen.apply(&self.settings);
+        let number = |key| chosen.get(key).and_then(toml::Value::as_integer);
+        let shards = self.shards.unwrap_or(self.size());
+        let shards = number("cluster.shards").unwrap_or(shards.into());
+        // The catalog of streams takes one more log.
+        let mut pool = (MAX_SHARDS as i64 - 1).saturating_sub(shards);
+        if number("log.max_block_bytes").is_some_and(|it| it < POOL_BLOCK_BYTES as i64) {
+            pool = 0;
+        }
+        vec![
+            format!("cluster.shards={shards}"),
+            format!("cluster.stream_shards={}", pool.clamp(0, POOL.into())),
+        ]
+    }
+
+    /// The settings that `init` gets for a node.
+    pub(super) fn settings_of(&self, node: u16, base_port: u16) -> Result<Vec<String>, Failure> {
+        if self.is_untouched {
+            return Ok(self.settings.clone());
+        }
+        let mut settings = vec![format!("node.admin={}", admin_address(base_port, node))];
+        settings.extend(self.chosen_settings(node)?);
+        Ok(settings)
+    }
+
+    fn chosen_settings(&self, node: u16) -> Result<Vec<String>, Failure> {
+        // The nodes share the machine. Pin them to different CPUs if there are enough.
+        let (cpus, cores) = (allowed_cpus()?, usize::from(self.cores));
+        let cpus = cpus.into_iter().cycle().skip(usize::from(node - 1) * cores);
+        let mut settings = vec![
+            format!("cores.count={cores}"),
+            format!("cores.cpus={:?}", Vec::from_iter(cpus.take(cores))),
+        ];
+        settings.extend(self.shards.map(|it| format!("cluster.shards={it}")));
+        settings.extend(self.settings.iter().cloned());
+        Ok(settings)
+    }
+
+    /// The configuration of a node whose files are in `dir`. In a star, `primary` is the
+    /// configuration of a node that `init` has made, whose secrets and logs the secondary shares.
+    pub(super) fn hand_written(
+        &self,
+        node: u16,
+        dir: &Path,
+        base_port: u16,
+        primary: Option<&Config>,
+    ) -> Result<Config, Failure> {
         let (cluster, id) = (node.div_ceil(self.size()), (node - 1) % self.size() + 1);
         let mut config = Config::new(cluster.into(), id.into(), &dir.join(format!("node-{node}")));
         config.set("cluster.kind", if self.is_mesh { "mesh" } else { "set" });
-        if let Some(shards) = self.shards {
-            config.set("cluster.shards", u32::from(shards));
-        }
         let dial = |other| {
             let is_direct = other == node || self.is_star;
             address(
@@ -185,13 +297,11 @@ impl Setup {
         };
         let nodes = (1..).zip(self.nodes_of(cluster).map(dial));
         config.set("cluster.nodes", node_list(nodes));
-
-        // The nodes share the machine. Pin them to different CPUs if there are enough.
-        let (cpus, cores) = (allowed_cpus()?, usize::from(self.cores));
-        let cpus = cpus.into_iter().cycle().skip(usize::from(node - 1) * cores);
-        config.set("cores.count", u32::from(self.cores));
-        config.set("cores.cpus", Vec::from_iter(cpus.take(cores)));
-
+        if let Some(primary) = primary {
+            config.copy(primary, &init::CLUSTER_KEYS);
+            // All nodes have the same host, so one certificate fits them.
+            config.copy(primary, &init::CERTIFICATE_KEYS);
+        }
         if self.is_tls {
             config.set("tls.mode", "require");
             config.set_path("cluster.secret_file", &dir.join("secret"));
@@ -205,9 +315,7 @@ impl Setup {
         if cluster > 1 {
             config.join_star(self.far_addresses(1, base_port));
         }
-        for (key, value) in self.settings.iter().filter_map(|it| it.split_once('=')) {
-            config.set_text(key, value);
-        }
+        config.apply(&self.chosen_settings(node)?);
         Ok(config)
     }
 }

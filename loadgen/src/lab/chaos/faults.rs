@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::ops::Range;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 use millrace_node::status_json::LinkState;
@@ -207,6 +206,17 @@ pub struct Event {
     pub is_done: bool,
 }
 
+/// A kind of fault that came about too seldom.
+#[derive(Clone, Copy, Debug)]
+pub struct Missing {
+    /// What.
+    pub kind: Kind,
+    /// How often it was done.
+    pub times: usize,
+    /// How often it is needed.
+    pub least: usize,
+}
+
 /// How to undo it.
 enum Undo {
     Start(u16),
@@ -308,10 +318,7 @@ impl<'a> Faults<'a> {
         let until = Instant::now() + lasts;
         let mut next = Instant::now() + Duration::from_millis(1_500);
         while Instant::now() < until {
-            rest(STEP)?;
-            self.fleet.fallen()?;
-            self.undo_due(false)?;
-            self.refresh_status()?;
+            self.step()?;
             if Instant::now() >= next && self.deal()? {
                 let pause_ms = match self.events.last().map(|event| event.kind) {
                     // Leave the next leader alone until the gap has been measured.
@@ -324,6 +331,63 @@ impl<'a> Faults<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Does the faults that the run has drawn fewer than `least` times, each in a calm cluster.
+    /// Some faults need one, and overlapping faults may leave none in time.
+    pub fn make_up(&mut self, least: usize) -> Result<(), Failure> {
+        let missing = self.missing(least).into_iter();
+        let count: usize = missing.map(|it| it.least - it.times).sum();
+        let until = Instant::now() + SETTLED * count as u32;
+        while let Some(first) = self.missing(least).first()
+            && Instant::now() < until
+        {
+            if self.is_calm() {
+                self.begin(first.kind)?;
+            }
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    /// The kinds that were done fewer than `least` times. One restore is enough.
+    pub fn missing(&self, least: usize) -> Vec<Missing> {
+        let count = |kind| {
+            let events = self.events.iter();
+            Missing {
+                kind,
+                times: events.filter(|it| it.kind == kind && it.is_done).count(),
+                least: match kind {
+                    Kind::Restore => least.min(1),
+                    _ => least,
+                },
+            }
+        };
+        let all = self.kinds().into_iter().map(count);
+        all.filter(|it| it.times < it.least).collect()
+    }
+
+    /// The kinds that this run can draw.
+    fn kinds(&self) -> Vec<Kind> {
+        let mut kinds = match self.star {
+            Some(_) => Kind::STAR.to_vec(),
+            None => Kind::ALL.to_vec(),
+        };
+        kinds.retain(|kind| self.fleet.has_clocks() || *kind != Kind::Clock);
+        kinds
+    }
+
+    /// Waits a moment, and ends the faults whose time is over.
+    fn step(&mut self) -> Result<(), Failure> {
+        rest(STEP)?;
+        self.fleet.fallen()?;
+        self.undo_due(false)?;
+        self.refresh_status()
+    }
+
+    /// Whether no fault is active, and every node has caught up.
+    fn is_calm(&self) -> bool {
+        self.active.is_empty() && self.behind.is_empty()
     }
 
     /// Disturbs a star for so long, and loses its primary halfway.
@@ -343,11 +407,8 @@ impl<'a> Faults<'a> {
     pub fn change_leaders(&mut self, count: u32) -> Result<(), Failure> {
         let until = Instant::now() + CHANGE * count;
         while self.changes() < count as usize && Instant::now() < until {
-            rest(STEP)?;
-            self.fleet.fallen()?;
-            self.undo_due(false)?;
-            self.refresh_status()?;
-            if self.active.is_empty() && self.behind.is_empty() {
+            self.step()?;
+            if self.is_calm() {
                 let kind = match self.events.len() % 10 {
                     9 => Kind::LeaderKill,
                     _ => Kind::Promotion,
@@ -417,7 +478,7 @@ impl<'a> Faults<'a> {
             // These are an operator's commands, which need the nodes that they name.
             Kind::Promotion => is_well,
             Kind::Switch => is_well && !is_under_way(Kind::LineCut) && !is_under_way(kind),
-            Kind::Restore => self.active.is_empty() && self.behind.is_empty(),
+            Kind::Restore => self.is_calm(),
             Kind::LineCut => !is_under_way(kind),
             _ => true,
         };
@@ -434,13 +495,7 @@ impl<'a> Faults<'a> {
     /// Does the first thing of the deck that may be done now; whether there was one.
     fn deal(&mut self) -> Result<bool, Failure> {
         if self.deck.is_empty() {
-            self.deck = if self.star.is_some() {
-                Kind::STAR.to_vec()
-            } else {
-                Kind::ALL.to_vec()
-            };
-            let has_clocks = self.fleet.has_clocks();
-            self.deck.retain(|kind| has_clocks || *kind != Kind::Clock);
+            self.deck = self.kinds();
             // A restore copies the whole log several times. More of them would take most of a run.
             if self.events.iter().any(|event| event.kind == Kind::Restore) {
                 self.deck.retain(|kind| *kind != Kind::Restore);
@@ -691,7 +746,7 @@ impl<'a> Faults<'a> {
     }
 
     fn promote(&self, shard: u16, from: u16, to: u16) -> Result<Child, Failure> {
-        let mut command = Command::new(self.paths.bin.join("millrace"));
+        let mut command = self.fleet.operator();
         command
             .args(["promote", &shard.to_string(), &to.to_string()])
             .args(["--node", &Net::address(from)]);
@@ -774,7 +829,7 @@ impl<'a> Faults<'a> {
 
     /// Notes which nodes have caught up, and how many files they have reused.
     fn refresh_status(&mut self) -> Result<(), Failure> {
-        if self.active.is_empty() && self.behind.is_empty() {
+        if self.is_calm() {
             self.calm_us = self.now_us();
         }
         if self.refreshed.elapsed() < REFRESH_EVERY {

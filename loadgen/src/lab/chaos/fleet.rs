@@ -1,5 +1,6 @@
 //! The nodes of a chaos run: real processes, each in its namespace, on a small disk of its own.
 //!
+//! `init` and `node add` make the set, or the first primary of a star. A secondary is hand-written.
 //! Dropping the fleet kills the nodes; if this process is killed, the kernel does. The file systems
 //! are mounted in this process's mount namespace (from `ip netns exec`) and vanish with it.
 //! `faults.rs` chooses the faults.
@@ -13,6 +14,8 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use millrace_client::driver::Credentials;
+
 use super::net::{ADMIN, Net, PORT};
 use crate::Failure;
 use crate::disk::damage;
@@ -21,7 +24,9 @@ use crate::lab::child;
 use crate::lab::star::{self, Star, disaster::Processes};
 use crate::lab::{Paths, go_on};
 use crate::local::config::{Config, node_list, star_file};
+use crate::local::init::{CLUSTER_KEYS, Home};
 use crate::local::process::{Process, STOP, die_with_us, last_lines, log_to, serve};
+use crate::net::credentials;
 use crate::net::nodes::NodeStatus;
 use crate::net::proxy::{Proxy, Trouble};
 use crate::random::Random;
@@ -50,13 +55,11 @@ pub struct Fleet {
     /// The base port of each node.
     ports: Vec<u16>,
     is_star: bool,
-    /// Whether the star exists, so that its founder may have a `[star]` section.
-    is_founded: bool,
     mounted: Vec<PathBuf>,
 }
 
 impl Fleet {
-    /// Makes the disks and configurations of so many nodes; none runs yet.
+    /// Makes the disks of so many nodes; none runs yet.
     pub fn new(
         paths: &Paths,
         net: &Net,
@@ -71,14 +74,68 @@ impl Fleet {
             nodes: (0..nodes).map(|_| None).collect(),
             ports: vec![PORT; nodes.into()],
             is_star,
-            is_founded: false,
             mounted: Vec::new(),
         };
         for node in fleet.ids() {
             fleet.mount(node)?;
         }
-        fleet.write_configs()?;
         Ok(fleet)
+    }
+
+    /// Makes and starts all nodes. Each node of a cluster gets every shard.
+    pub fn found(&mut self) -> Result<(), Failure> {
+        let (founder, first_cluster) = (self.home(1), self.cluster_of(1));
+        let mut words = vec![format!("--copies={}", first_cluster.len())];
+        for node in self.ids() {
+            let (home, config) = (self.home(node), self.file(node, "toml"));
+            if node == 1 {
+                home.found(self.millrace_on(node), &self.settings(node))?;
+                home.move_config(&config)?;
+            } else if first_cluster.contains(&node) {
+                home.join(self.millrace_on(node), &founder, &self.settings(node))?;
+                home.move_config(&config)?;
+                words.push(home.address);
+            } else {
+                self.secondary(node)?.write(&config)?;
+            }
+            self.start(node, None)?;
+        }
+        founder.add(self.millrace_on(1), &words)
+    }
+
+    fn home(&self, node: u16) -> Home {
+        let work = &self.paths.work;
+        Home {
+            folder: match node {
+                1 => work.clone(),
+                _ => work.join(format!("home-{node}")),
+            },
+            data: self.disk(node).join("data"),
+            address: Net::address(node),
+        }
+    }
+
+    /// `millrace` on a node's machine, without the user's nodes and credentials.
+    fn millrace_on(&self, node: u16) -> Command {
+        let mut command = self.net.command(node, &self.paths.bin.join("millrace"));
+        credentials::withhold(command.env_remove("MILLRACE_NODES"));
+        command
+    }
+
+    /// `millrace` on the clients' machine, with the operator's rights.
+    pub fn operator(&self) -> Command {
+        operator(&self.paths, self.is_star)
+    }
+
+    /// The credentials of [`Fleet::operator`], for the client library.
+    pub fn credentials(&self) -> Result<Credentials, Failure> {
+        let founder = self.home(1);
+        let mut credentials = Credentials::default();
+        if !self.is_star {
+            credentials = Credentials::tls(founder.ca_file()).map_err(Failure::failed)?;
+        }
+        let with_token = credentials.token_file(founder.token_file());
+        with_token.map_err(Failure::failed)
     }
 
     /// Every id.
@@ -105,8 +162,10 @@ impl Fleet {
         };
         let line = Proxy::start(&routes, trouble).map_err(Failure::failed)?;
         let star = Star::found(&self.paths, &self.paths.work, self.addresses(), line)?;
-        self.is_founded = true;
-        self.write_configs()?;
+        // Only now may the first primary have a `[star]` section.
+        for node in self.cluster_of(1) {
+            self.edit_config(node, |config| config.join_star(far_addresses(2)))?;
+        }
         Ok(star)
     }
 
@@ -123,7 +182,7 @@ impl Fleet {
         let port = &mut self.ports[usize::from(node) - 1];
         *port = PORT + 1 + (*port - PORT) % (ADMIN - PORT - 1);
         self.net.forward(node, *port)?;
-        self.write_configs()?;
+        self.list_present_nodes(node)?;
         self.start(node, None)?;
         let id = node + 1 - self.cluster_of(node).start();
         self.start_command(node, &["replace", &id.to_string(), "--config"])
@@ -133,11 +192,14 @@ impl Fleet {
     pub fn restore(&mut self, primary: u16, secondary: u16) -> Result<(), Failure> {
         let seeds: Vec<_> = star::nodes_of(primary).map(Net::address).collect();
         let (work, nodes) = (self.paths.work.clone(), star::nodes_of(secondary));
-        let mut backup = Command::new(self.paths.bin.join("millrace"));
+        let mut backup = self.operator();
         backup.args(["backup", "--to", "backup", "--node", &seeds.join(",")]);
         let backup = child::Child::start(backup.current_dir(&work), &work, "backup", COMMAND);
         star::output(backup?)?;
         nodes.clone().try_for_each(|node| self.erase(node))?;
+        nodes
+            .clone()
+            .try_for_each(|it| self.list_present_nodes(it))?;
         let words = ["restore", "--from", "backup", "--config"];
         star::output(self.start_command(*nodes.start(), &words)?)?;
         nodes.into_iter().try_for_each(|it| self.start(it, None))
@@ -146,14 +208,32 @@ impl Fleet {
     /// Starts `millrace` on a node's machine. The path of its configuration follows the `words`.
     fn start_command(&self, node: u16, words: &[&str]) -> Result<child::Child, Failure> {
         let (work, name) = (&self.paths.work, format!("{}-{node}", words[0]));
-        let mut command = self.net.command(node, &self.paths.bin.join("millrace"));
+        let mut command = self.millrace_on(node);
         command.args(words).arg(self.file(node, "toml"));
         child::Child::start(command.current_dir(work), work, &name, COMMAND)
     }
 
-    fn write_configs(&self) -> Result<(), Failure> {
-        let write = |node| self.config(node).write(&self.file(node, "toml"));
-        self.ids().try_for_each(write)
+    fn edit_config(&self, node: u16, edit: impl FnOnce(&mut Config)) -> Result<(), Failure> {
+        let path = self.file(node, "toml");
+        let mut config = Config::read(&path)?;
+        edit(&mut config);
+        config.write(&path)
+    }
+
+    /// Enters the present addresses of its cluster into a node's configuration.
+    fn list_present_nodes(&self, node: u16) -> Result<(), Failure> {
+        self.edit_config(node, |config| {
+            config.set("node.address", self.present_address(node));
+            config.set("cluster.nodes", self.present_nodes(node));
+        })
+    }
+
+    fn present_address(&self, node: u16) -> String {
+        format!("{}:{}", Net::host(node), self.ports[usize::from(node) - 1])
+    }
+
+    fn present_nodes(&self, node: u16) -> toml::Value {
+        node_list((1..).zip(self.cluster_of(node).map(|it| self.present_address(it))))
     }
 
     fn kept_segments(&self) -> u32 {
@@ -199,7 +279,7 @@ impl Fleet {
 
     /// Has a node read its logs, and repair the damage that no start or read has met.
     pub fn scrub(&self, node: u16) -> Result<(), Failure> {
-        let mut command = Command::new(self.paths.bin.join("millrace"));
+        let mut command = self.operator();
         command.args(["scrub", "--now", "--node", &Net::address(node)]);
         let child = child::Child::start(&mut command, &self.paths.work, "scrub", COMMAND);
         star::output(child?).map(drop)
@@ -244,31 +324,33 @@ impl Fleet {
         Ok(())
     }
 
-    fn config(&self, node: u16) -> Config {
+    fn settings(&self, node: u16) -> Vec<String> {
         let cpus = thread::available_parallelism().map_or(1, |count| count.get() as u16);
+        let kept_bytes = self.kept_segments() * SEGMENT_BYTES;
+        vec![
+            format!("cores.cpus=[{}]", (node - 1) % cpus),
+            format!("cluster.shards={}", self.cluster_of(node).len()),
+            format!("cluster.stream_shards={}", super::tenants::POOL),
+            format!("log.segment_bytes={SEGMENT_BYTES}"),
+            format!("log.max_block_bytes={BLOCK_BYTES}"),
+            // The last scrub must read all logs within the time for a command.
+            format!("log.scrub_bytes_per_s={}", 64 << 20),
+            "log.retention=fifo".to_owned(),
+            format!("log.retention_bytes={kept_bytes}"),
+        ]
+    }
+
+    /// The configuration of a node of cluster 2, as `docs/operating/star.md` describes it.
+    fn secondary(&self, node: u16) -> Result<Config, Failure> {
         let id = node + 1 - self.cluster_of(node).start();
-        let cluster = if self.is_star {
-            node.div_ceil(star::SIZE)
-        } else {
-            77
-        };
-        let mut config = Config::new(cluster.into(), id.into(), &self.disk(node).join("data"));
+        let mut config = Config::new(2, id.into(), &self.disk(node).join("data"));
+        config.copy(&Config::read(&self.file(1, "toml"))?, &CLUSTER_KEYS);
+        config.set("tls.clients", "off");
+        config.set("cluster.nodes", self.present_nodes(node));
         config.take_orders_at(&format!("{}:{ADMIN}", Net::host(node)));
-        config.set("cores.cpus", vec![u32::from((node - 1) % cpus)]);
-        config.set("cluster.stream_shards", u32::from(super::tenants::POOL));
-        config.set("log.segment_bytes", SEGMENT_BYTES);
-        config.set("log.max_block_bytes", BLOCK_BYTES);
-        // The last scrub must read all logs within the time for a command.
-        config.set("log.scrub_bytes_per_s", 64 << 20);
-        config.set("log.retention", "fifo");
-        config.set("log.retention_bytes", self.kept_segments() * SEGMENT_BYTES);
-        let address = |it| format!("{}:{}", Net::host(it), self.ports[usize::from(it) - 1]);
-        let nodes = (1..).zip(self.cluster_of(node).map(address));
-        config.set("cluster.nodes", node_list(nodes));
-        if cluster == 2 || self.is_founded {
-            config.join_star(far_addresses(3 - cluster));
-        }
-        config
+        config.join_star(far_addresses(1));
+        config.apply(&self.settings(node));
+        Ok(config)
     }
 
     /// Starts a stopped node and returns at once. `clock_ms` is its clock skew, which only the
@@ -403,6 +485,18 @@ impl Drop for Fleet {
             let _ = succeed(Command::new("umount").arg("-l").arg(disk));
         }
     }
+}
+
+/// `millrace` with the operator's token. In a star it has no TLS, because the secondary has no
+/// certificates.
+pub fn operator(paths: &Paths, is_star: bool) -> Command {
+    let mut command = Command::new(paths.bin.join("millrace"));
+    credentials::withhold(&mut command);
+    command.env("MILLRACE_TOKEN_FILE", paths.work.join("operator.token"));
+    if !is_star {
+        command.env("MILLRACE_CA_FILE", paths.work.join("ca.pem"));
+    }
+    command
 }
 
 /// Where the other cluster of a star reaches this one.

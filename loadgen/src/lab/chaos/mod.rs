@@ -36,7 +36,7 @@ use crate::records::ledger::Ledger;
 use crate::signals::catch_signals;
 use crate::verify::{self, reader::Progress};
 use checker::Verdict;
-use faults::{Event, Faults, Kind};
+use faults::{Event, Faults, Kind, Missing};
 use fleet::Fleet;
 use history::{Cut, History, Readback};
 use load::{Clients, Setting};
@@ -120,10 +120,8 @@ struct Seen {
     kinds: &'static [Kind],
     /// The report's lines about the star, the moves and the streams.
     lines: String,
-    /// Whether clocks could be set wrong.
-    has_clocks: bool,
-    /// So many times each kind of fault has to come about.
-    least_of_a_kind: usize,
+    /// The kinds of faults that came about too seldom.
+    missing: Vec<Missing>,
     /// Changes of leader that were asked for, if nothing else was.
     leader_changes: Option<u32>,
     /// How long a shard may go without an ack.
@@ -164,10 +162,9 @@ pub fn chaos(args: &ChaosArgs) -> Result<bool, Failure> {
     say(&format!("seed {seed}, {nodes} nodes, {} s", args.seconds));
     let net = Net::new(&args.net);
     let mut fleet = Fleet::new(&paths, &net, args.faulty.as_deref(), nodes, args.star)?;
-    for node in fleet.ids() {
-        fleet.start(node, None)?;
-    }
-    let result = disturbed(args, &paths, &net, &mut fleet, seed, clock as u32);
+    let result = fleet.found();
+    let result =
+        result.and_then(|()| disturbed(args, &paths, &net, &mut fleet, seed, clock as u32));
     let seen = result.inspect_err(|_| keep_logs("chaos", &paths.work, fleet.ids()))?;
     report::show(&seen)?;
     if !report::failures(&seen).is_empty() {
@@ -203,6 +200,7 @@ fn inject(args: &ChaosArgs, faults: &mut Faults<'_>, run: u32) -> Result<Option<
         None if args.star => faults.run_star(lasts, run).map(Some),
         None => faults.run(lasts).map(|()| None),
     };
+    let disturbed = disturbed.and_then(|tail| faults.make_up(least_of_a_kind(args)).map(|()| tail));
     let healed = faults.heal();
     disturbed.and_then(|tail| healed.map(|()| tail))
 }
@@ -286,7 +284,7 @@ fn disturbed(
     let setting = setting(args, fleet, seed, run);
     let (rate, gap_ms) = rate_and_gap(args);
     let clients = Clients::start(&setting, PRODUCERS, rate)?;
-    let tenants = Tenants::start(setting.clone());
+    let tenants = Tenants::start(setting.clone(), fleet.credentials()?);
     rest(BEFORE)?;
     let mut faults = Faults::new(fleet, net, paths, star.as_ref(), &setting);
     let mover = Mover {
@@ -294,6 +292,7 @@ fn disturbed(
         setting: &setting,
     };
     let (tail, moves) = inject_beside(args, &mut faults, &mover, run)?;
+    let missing = faults.missing(least_of_a_kind(args));
     let Faults {
         events,
         flips,
@@ -329,8 +328,7 @@ fn disturbed(
         shards: args.size(),
         kinds: if args.star { &Kind::STAR } else { &Kind::ALL },
         lines,
-        has_clocks: fleet.has_clocks(),
-        least_of_a_kind: least_of_a_kind(args),
+        missing,
         leader_changes: args.leader_changes,
         gap_ms,
         rate,

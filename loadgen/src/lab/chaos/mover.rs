@@ -5,10 +5,11 @@
 
 use std::fmt::Write;
 use std::fs;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::fleet::operator;
 use super::load::Setting;
 use crate::Failure;
 use crate::lab::Paths;
@@ -26,7 +27,7 @@ pub struct Mover<'a> {
 impl Mover<'_> {
     /// Runs `millrace` for at most `limit`. Returns whether it succeeded.
     fn run(&self, words: &[&str], limit: Duration) -> Result<bool, Failure> {
-        let mut command = Command::new(self.paths.bin.join("millrace"));
+        let mut command = operator(self.paths, false);
         let nodes = self.setting.addresses.join(",");
         command.args(words).args(["--yes", "--node", &nodes]);
         command.current_dir(&self.paths.work);
@@ -65,7 +66,6 @@ impl Mover<'_> {
 
     /// Leaves three copies of each shard. That needs a scrub, which no short command would finish.
     pub fn begin(&self, limit: Duration) -> Result<(), Failure> {
-        self.insist(&["finalize"], limit)?;
         self.describe(3, [0, 1, 2, 2])?;
         self.insist(&["resize", "cluster.toml"], limit)
     }

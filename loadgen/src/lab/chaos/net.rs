@@ -14,8 +14,8 @@ use crate::net::proxy::{Proxy, Route, Trouble};
 
 /// Base port of every node, until it is replaced.
 pub const PORT: u16 = 7000;
-/// Port of every node's HTTP server.
-pub const ADMIN: u16 = 8000;
+/// Port of every node's HTTP server, as `init` chooses it.
+pub const ADMIN: u16 = PORT + 800;
 /// Where the clients are.
 const CLIENTS: &str = "10.77.0.100";
 

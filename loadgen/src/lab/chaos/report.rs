@@ -5,8 +5,9 @@
 
 use std::fmt::Write as _;
 use std::io::{self, Write as _};
+use std::ops::Range;
 
-use super::faults::{Event, Kind};
+use super::faults::{Event, Kind, Missing};
 use super::history::{End, History};
 use super::{ACKED_PERCENT, Seen};
 use crate::Failure;
@@ -36,15 +37,21 @@ impl Acks {
     /// A shard's longest gap between acks that overlaps this span, in milliseconds. Time before
     /// `from_us` is excluded, because it has another cause.
     pub fn longest_ms(&self, shard: u16, from_us: u64, to_us: u64) -> u64 {
+        let gaps = self.gaps_us(shard, from_us, to_us);
+        let lengths = gaps.map(|gap| gap.end.saturating_sub(gap.start));
+        lengths.max().unwrap_or(0) / 1000
+    }
+
+    /// A shard's gaps that overlap this span, without their time before it.
+    fn gaps_us(&self, shard: u16, from_us: u64, to_us: u64) -> impl Iterator<Item = Range<u64>> {
         let acks = self
             .0
             .get(usize::from(shard))
             .map_or(&[][..], Vec::as_slice);
         let first = acks.partition_point(|at| *at < from_us).saturating_sub(1);
         let pairs = acks[first..].windows(2);
-        let touching = pairs.take_while(|pair| pair[0] < to_us);
-        let within = touching.map(|pair| pair[1].saturating_sub(pair[0].max(from_us)));
-        within.max().unwrap_or(0) / 1000
+        let touching = pairs.take_while(move |pair| pair[0] < to_us);
+        touching.map(move |pair| pair[0].max(from_us)..pair[1])
     }
 
     /// The longest of any shard while this was done, and shortly after.
@@ -55,12 +62,16 @@ impl Acks {
         gaps.max().unwrap_or(0)
     }
 
-    /// The longest that the shards of a killed leader were without an ack.
-    fn without_leader_ms(&self, event: &Event) -> u64 {
-        let to_us = event.from_us + AFTERMATH_US;
-        let shards = event.led.iter();
-        let gaps = shards.map(|shard| self.longest_ms(*shard, event.from_us, to_us));
-        gaps.max().unwrap_or(0)
+    /// The longest that the shards of a killed leader were without an ack. Time from the next of
+    /// the `events` on is excluded, because that fault may be its cause.
+    fn without_leader_ms(&self, kill: &Event, events: &[Event]) -> u64 {
+        let mut starts = events.iter().map(|event| event.from_us);
+        let next_us = starts.find(|it| *it > kill.from_us).unwrap_or(u64::MAX);
+        let to_us = next_us.min(kill.from_us + AFTERMATH_US);
+        let shards = kill.led.iter();
+        let gaps = shards.flat_map(|shard| self.gaps_us(*shard, kill.from_us, to_us));
+        let gaps = gaps.map(|gap| gap.end.min(next_us).saturating_sub(gap.start));
+        gaps.max().unwrap_or(0) / 1000
     }
 }
 
@@ -114,7 +125,10 @@ fn findings(seen: &Seen) -> Findings {
     match seen.leader_changes {
         Some(asked) => changes(seen, &acks, asked, &mut slow),
         None => {
-            kinds(seen, &mut failed);
+            for Missing { kind, times, least } in &seen.missing {
+                let name = kind.name();
+                failed.push(format!("{name} happened {times} times, not {least}"));
+            }
             kills(seen, &acks, &mut slow);
         }
     }
@@ -125,30 +139,10 @@ fn findings(seen: &Seen) -> Findings {
     }
 }
 
-/// Kinds of faults that came about too seldom.
-fn kinds(seen: &Seen, failures: &mut Vec<String>) {
-    let done = |kind: Kind| {
-        let events = seen.events.iter();
-        events.filter(move |event| event.kind == kind && event.is_done)
-    };
-    let drawn = |kind: &Kind| seen.has_clocks || *kind != Kind::Clock;
-    for kind in seen.kinds.iter().copied().filter(drawn) {
-        let times = done(kind).count();
-        let least = match kind {
-            Kind::Restore => seen.least_of_a_kind.min(1),
-            _ => seen.least_of_a_kind,
-        };
-        if times < least {
-            let name = kind.name();
-            failures.push(format!("{name} happened {times} times, not {least}"));
-        }
-    }
-}
-
 /// What the kill of a leader must not cost while other things are done as well.
 fn kills(seen: &Seen, acks: &Acks, failures: &mut Vec<String>) {
     for event in &seen.events {
-        let gap_ms = acks.without_leader_ms(event);
+        let gap_ms = acks.without_leader_ms(event, &seen.events);
         if gap_ms > seen.gap_ms {
             let at = event.from_us as f64 / 1e6;
             failures.push(format!(
@@ -238,7 +232,7 @@ fn done(seen: &Seen, acks: &Acks) -> String {
         );
     }
     let killed = seen.events.iter().filter(|event| !event.led.is_empty());
-    let mut kills: Vec<u64> = killed.map(|event| acks.without_leader_ms(event)).collect();
+    let mut kills = Vec::from_iter(killed.map(|it| acks.without_leader_ms(it, &seen.events)));
     kills.sort_unstable();
     let _ = writeln!(
         out,
@@ -303,6 +297,30 @@ mod tests {
         assert_eq!(acks.longest_ms(0, 4_000_000, 6_000_000), 3_900);
         assert_eq!(acks.longest_ms(0, 0, u64::MAX), 4_000);
         assert_eq!(acks.longest_ms(7, 0, u64::MAX), 0);
+    }
+
+    #[test]
+    fn a_kill_is_not_blamed_for_the_next_fault() {
+        let event = |kind, from_us, led: &[u16]| Event {
+            kind,
+            text: String::new(),
+            from_us,
+            to_us: from_us,
+            led: led.to_vec(),
+            is_done: true,
+        };
+        let events = [
+            event(Kind::LeaderKill, 1_000_000, &[0]),
+            event(Kind::Blackout, 5_200_000, &[]),
+        ];
+        let gap_ms = |acks: &[u64], events: &[Event]| {
+            Acks(vec![acks.to_vec()]).without_leader_ms(&events[0], events)
+        };
+        let recovers = [900_000, 2_500_000, 3_900_000, 5_190_000, 12_000_000];
+        assert_eq!(gap_ms(&recovers, &events), 1_500);
+        let stays_down = [900_000, 12_000_000];
+        assert_eq!(gap_ms(&stays_down, &events), 4_200);
+        assert_eq!(gap_ms(&stays_down, &events[..1]), 11_000);
     }
 
     #[test]

@@ -1,7 +1,8 @@
 //! Creates, uses and deletes streams during a chaos run, round after round.
 //!
-//! In a round, a producer fills a new stream and workers of one group read it. Each value names
-//! its stream's id. A round that meets an error is given up, and the next one deletes its stream.
+//! In a round, the operator creates a stream, a producer fills it and workers of one group read it.
+//! Each value names its stream's id. A round that meets an error is given up, and the next one
+//! deletes its stream.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -11,7 +12,8 @@ use std::time::Duration;
 use millrace_client::NewRecord;
 use millrace_client::driver::blocking::{Cursors, Producer, Reader, Streams};
 use millrace_client::driver::{
-    ClientError, CursorsConfig, ProducerConfig, ReaderConfig, Retention, StreamInfo, StreamsConfig,
+    ClientError, Credentials, CursorsConfig, ProducerConfig, ReaderConfig, Retention, StreamInfo,
+    StreamsConfig,
 };
 
 use super::load::Setting;
@@ -38,11 +40,12 @@ pub struct Tenants {
 
 impl Tenants {
     /// Runs rounds until the load is over.
-    pub fn start(setting: Setting) -> JoinHandle<Tenants> {
+    pub fn start(setting: Setting, operator: Credentials) -> JoinHandle<Tenants> {
+        let config = StreamsConfig::new().timeout(PATIENCE).credentials(operator);
         thread::spawn(move || {
             let (mut found, mut random) = (Tenants::default(), Random::new(setting.seed));
             while !setting.is_over() {
-                let _ = found.round(&setting, &mut random);
+                let _ = found.round(&setting, &config, &mut random);
                 thread::sleep(PAUSE);
             }
             found
@@ -72,9 +75,14 @@ impl Tenants {
         )
     }
 
-    fn round(&mut self, setting: &Setting, random: &mut Random) -> Result<(), ClientError> {
+    fn round(
+        &mut self,
+        setting: &Setting,
+        operator: &StreamsConfig,
+        random: &mut Random,
+    ) -> Result<(), ClientError> {
         let (nodes, began_us) = (&setting.addresses, setting.now_us());
-        let streams = Streams::connect(nodes, &StreamsConfig::new().timeout(PATIENCE))?;
+        let streams = Streams::connect(nodes, operator)?;
         for old in &streams.list()?[1..] {
             streams.delete(&old.name)?;
             self.deletes += 1;

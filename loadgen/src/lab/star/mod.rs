@@ -25,8 +25,8 @@ use super::experiment::{Check, Common, Outcome};
 use super::{Paths, rest, say};
 use crate::Failure;
 use crate::local::Setup;
-use crate::net::exchange;
 use crate::net::proxy::Proxy;
+use crate::net::{credentials, exchange};
 
 /// Nodes of each cluster, and shards.
 pub const SIZE: u16 = 3;
@@ -93,6 +93,12 @@ impl Star {
     fn start_order(&self, words: &[&str]) -> Result<Child, Failure> {
         let mut command = Command::new(&self.program);
         command.args(words).arg("--yes").current_dir(&self.dir);
+        // No TLS, because no certificate names the proxy.
+        credentials::withhold(&mut command);
+        let token = self.dir.join("operator.token");
+        if token.exists() {
+            command.env("MILLRACE_TOKEN_FILE", token);
+        }
         Child::start(&mut command, &self.dir, "millrace", 2 * PATIENCE)
     }
 
