@@ -1,9 +1,10 @@
 //! The cases of `bench`, as data.
 //!
-//! A case has variants, and a variant runs its steps on a fresh cluster: three nodes with three
-//! shards, one core each and default settings, unless the variant says otherwise. Load flags are
-//! those of `loadgen run`, whose default is 16 connections with 8 batches of 100 JSON records of
-//! 100 B in flight, at level `quorum`. `measure.rs` runs a case, and `steps.rs` one variant.
+//! A case has variants, and a variant runs its steps on a fresh cluster of `millrace init`: three
+//! nodes with three shards, a small pool and one core each, unless the variant says otherwise. Load
+//! flags are those of `loadgen run`, whose default is 16 connections with 8 batches of 100 JSON
+//! records of 100 B in flight, at level `quorum`. `measure.rs` runs a case, and `steps.rs` one
+//! variant.
 
 use super::figures::Figure::{self, *};
 use Step::*;
@@ -22,6 +23,8 @@ pub enum Step {
     HighestRate(&'static str),
     /// A measured load at half of the highest rate that the case's first variant found.
     HalfLoad(&'static str),
+    /// A measured load on a new stream, which a group of workers reads.
+    Worked(&'static str),
     /// A load that writes this many bytes to each shard.
     Fill(u64),
     /// Times the build's own `millrace read` on shard 0, with this round trip in microseconds.
@@ -46,8 +49,10 @@ pub struct Variant {
     pub is_old: bool,
     /// Whether that build's load generator and client library make the load.
     pub has_old_client: bool,
-    /// Whether the load and the links between the nodes use TLS.
+    /// Whether the load uses TLS.
     pub is_tls: bool,
+    /// Whether `init` chooses the shards and the cores.
+    pub is_untouched: bool,
     pub shards: u16,
     /// Cores of each node. They share the CPUs of the machine.
     pub cores: u16,
@@ -62,6 +67,7 @@ fn variant(name: &'static str, steps: &[Step]) -> Variant {
         is_old: false,
         has_old_client: false,
         is_tls: false,
+        is_untouched: false,
         shards: 3,
         cores: 1,
         settings: "",
@@ -82,6 +88,11 @@ impl Variant {
 
     fn tls(mut self) -> Variant {
         self.is_tls = true;
+        self
+    }
+
+    fn untouched(mut self) -> Variant {
+        self.is_untouched = true;
         self
     }
 
@@ -114,7 +125,7 @@ impl Variant {
 pub enum Group {
     /// The nodes with their defaults. This group has no name.
     Basic,
-    /// The nodes beside the limits of the machine, with the compact record encoding.
+    /// The nodes beside the limits of the machine.
     Speed,
     /// millrace as applications use it. These cases run only if they are named.
     Used,
@@ -240,7 +251,7 @@ pub fn all() -> Vec<Case> {
         .chain(of(Group::Speed, speed()))
         .chain(of(
             Group::Used,
-            [clients(), library(), storage(), scale()].concat(),
+            [clients(), everyday(), library(), storage(), scale()].concat(),
         ))
         .collect()
 }
@@ -269,9 +280,9 @@ fn basic() -> Vec<Case> {
             .load("--rate 5000"),
         fresh("fresh-1k", "`1k` on nodes that have prepared their files, and on new ones", FULL_1K),
         fresh("fresh-one", "1,000 single records/s on prepared nodes and on new ones", SINGLE_100B),
-        case("tls", "`1k` without and with TLS")
+        case("tls", "`1k` without any TLS, and with TLS for nodes and clients")
             .in_turns()
-            .with(variant("plain", &[Load(FULL_1K)]))
+            .with(variant("plain", &[Load(FULL_1K)]).set("tls.mode=off"))
             .with(variant("tls", &[Load(FULL_1K)]).tls()),
     ]
 }
@@ -357,12 +368,24 @@ fn clients() -> Vec<Case> {
     ]
 }
 
+/// So many records may be unanswered that the library's own buffer is the limit.
+#[rustfmt::skip]
+fn everyday() -> Vec<Case> {
+    let case = |name, about, flags| case(name, about).with(variant("", &[Worked(flags)]).untouched());
+    vec![
+        case("everyday", "10,000 records/s with keys to a stream of 12 shards; 3 workers commit",
+             "--key-count 20000 --connections 1 --batch-records 1 --in-flight 256000 --rate 10000"),
+        case("everyday-full", "`everyday` at full load",
+             "--key-count 20000 --connections 1 --in-flight 2560"),
+    ]
+}
+
 #[rustfmt::skip]
 fn library() -> Vec<Case> {
     let case = |name, about| case(name, about).set(FIFO).warm_up_until_trimmed();
     let single = [Load("--library --readers 1")];
     let large = [Load("--library --readers 1 --bulk --record-bytes 1024 --batch-records 1000 \
-                       --connections 3")];
+                       --connections 3 --in-flight 2")];
     let paced = [Load("--library --readers 1 --rate 450000")];
     let keyed = [Load("--library --readers 1 --key-count 20000 --connections 1 --in-flight 2560")];
     let keyed_bulk =
@@ -386,14 +409,14 @@ fn library() -> Vec<Case> {
                                          --batch-records 8")]))
             .ratio("100b", "old-100b", RecordsPerS)
             .ratio("100b-bulk", "old-100b", RecordsPerS),
-        case("bulk", "`headline` with 3 producers that send about a full batch in each call")
+        case("bulk", "`headline` with 3 producers, each with two full batches in flight")
             .with(variant("old-100b", &single).old_with_client())
             .with(variant("100b", &[Load("--library --readers 1 --bulk --batch-records 8000 \
-                                          --connections 3")]))
+                                          --connections 3 --in-flight 2")]))
             .with(variant("1k", &large))
             .with(variant("1k-tls", &large).tls())
             .with(variant("16k", &[Load("--library --readers 1 --bulk --record-bytes 16384 \
-                                         --batch-records 63 --connections 3")]))
+                                         --batch-records 63 --connections 3 --in-flight 2")]))
             .ratio("100b", "old-100b", RecordsPerS)
             .ratio("1k-tls", "1k", RecordsPerS),
         case("latency", "`headline` at 450,000 records/s of 100 B")
@@ -447,7 +470,7 @@ fn scale() -> Vec<Case> {
             .ratio("1024", "3", MbPerS),
         case("pool", "full load on `default`, without and with 32 free logs for streams")
             .in_turns()
-            .with(variant("none", &[Load("")]))
+            .with(variant("none", &[Load("")]).set("cluster.stream_shards=0"))
             .with(variant("32", &[Load("")]).set("cluster.stream_shards=32")),
         case("busy-shard", "full load on one shard among 3 and among 1,024")
             .set(SMALL_SEGMENTS)

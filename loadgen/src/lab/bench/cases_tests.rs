@@ -21,8 +21,9 @@ fn every_released_case_is_in_its_group() {
     );
     assert_eq!(
         names(Group::Used),
-        "reads follow read-latency awaited keys producers headline bulk latency keys-64 \
-         keys-1024 fifo-1k fifo-16k zero-copy shards pool busy-shard memory cores idle-cores"
+        "reads follow read-latency awaited keys producers everyday everyday-full headline bulk \
+         latency keys-64 keys-1024 fifo-1k fifo-16k zero-copy shards pool busy-shard memory cores \
+         idle-cores"
     );
 }
 
@@ -43,7 +44,8 @@ fn loads_have_valid_flags_and_variants_name_each_other() {
             assert!(!case.in_turns || variant.only_load().is_some());
             for step in &variant.steps {
                 match step {
-                    Load(flags) | BriefLoad(flags) | HighestRate(flags) | HalfLoad(flags) => {
+                    Load(flags) | BriefLoad(flags) | HighestRate(flags) | HalfLoad(flags)
+                    | Worked(flags) => {
                         let line = format!("run --nodes a --ledger b {flags}");
                         let parsed = Flags::try_parse_from(line.split_whitespace());
                         assert!(parsed.is_ok(), "{flags}");

@@ -45,8 +45,12 @@ pub enum Figure {
     /// Records that failed or have an unknown outcome, warm-up included.
     Failed,
     CpuUsPerRecord,
+    /// CPU seconds a second, of all nodes together.
+    NodeCpus,
     MachineIdlePercent,
     WrittenPerByte,
+    /// A node's blocks with their padding, for each value byte.
+    KeptPerByte,
     SentPerByte,
     CodecRatio,
     BlockBytes,
@@ -59,9 +63,14 @@ pub enum Figure {
     ReadMbPerS,
     ReadP50Ms,
     ReadP99Ms,
+    /// Records that the workers of a group have read and committed.
+    HandledPerS,
+    /// From a record's `send` until a worker has it. So is the next.
+    HandledP50Ms,
+    HandledP99Ms,
     BehindRecords,
     DiskReadMbPerS,
-    /// From the start of `Cluster::up`, which adds about half a second.
+    /// From the start of `Cluster::up`, which also runs `init` and `node add`.
     LedS,
     IdlePercent,
     ResidentMb,
@@ -103,8 +112,10 @@ impl Figure {
             LagP99Ms => "lag p99 ms",
             Failed => "failed or unknown records",
             CpuUsPerRecord => "node CPU us a record",
+            NodeCpus => "CPUs used by all nodes",
             MachineIdlePercent => "machine idle, %",
             WrittenPerByte => "bytes written a byte",
+            KeptPerByte => "bytes kept a byte",
             SentPerByte => "bytes on a link a byte",
             CodecRatio => "codec ratio",
             BlockBytes => "bytes a block",
@@ -116,6 +127,9 @@ impl Figure {
             ReadMbPerS => "read MB/s",
             ReadP50Ms => "append to read p50 ms",
             ReadP99Ms => "append to read p99 ms",
+            HandledPerS => "handled records/s",
+            HandledP50Ms => "append to worker p50 ms",
+            HandledP99Ms => "append to worker p99 ms",
             BehindRecords => "records behind at the end",
             DiskReadMbPerS => "disk read MB/s",
             LedS => "seconds until led",

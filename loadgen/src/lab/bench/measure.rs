@@ -38,6 +38,8 @@ pub struct Build {
     pub paths: Paths,
     /// The deliberate fault of its nodes.
     pub fault: Option<String>,
+    /// Whether one of the compared builds lacks `init`. All then run the same kind of cluster.
+    pub is_hand_written: bool,
 }
 
 /// A variant on a build.

@@ -2,8 +2,9 @@
 //! comparisons of two sides.
 //!
 //! This file has the flags and the order of the work. `measure.rs` and `steps.rs` run the loads,
-//! and `limits.rs` measures the machine. `results.rs` sums up the `figures.rs` of all runs, with
-//! the verdicts of `paired.rs`. `table.rs` and `html.rs` show the results.
+//! `workers.rs` reads beside them, and `limits.rs` measures the machine. `results.rs` sums up the
+//! `figures.rs` of all runs, with the verdicts of `paired.rs`. `table.rs` and `html.rs` show the
+//! results.
 
 mod cases;
 mod chart;
@@ -15,6 +16,7 @@ pub(super) mod paired;
 mod results;
 mod steps;
 mod table;
+mod workers;
 
 use std::fs::{self, File};
 use std::path::PathBuf;
@@ -25,6 +27,7 @@ use millrace_wire::types::whole;
 use super::{Paths, go_on, say};
 use crate::Failure;
 use crate::disk::space;
+use crate::local::init;
 use crate::output::{print, write_json};
 use crate::signals::catch_signals;
 use cases::{Case, Group, NODES};
@@ -187,7 +190,17 @@ fn builds(args: &BenchArgs) -> Result<Vec<Build>, Failure> {
             name: name.to_owned(),
             paths: paths.checked()?,
             fault: None,
+            is_hand_written: false,
         });
+    }
+    let is_old = |build: &&Build| !init::is_in(&build.paths.bin.join("millrace"));
+    if let Some(old) = builds.iter().find(is_old) {
+        say(&format!(
+            "{} is too old for `millrace init` with a pool, so all sides run hand-written \
+             clusters, without TLS between the nodes",
+            old.name
+        ));
+        builds.iter_mut().for_each(|it| it.is_hand_written = true);
     }
     for (name, fault) in &args.fault {
         let Some(build) = builds.iter_mut().find(|build| build.name == *name) else {

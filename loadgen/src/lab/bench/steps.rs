@@ -20,12 +20,13 @@ use super::limits::{flush, run_for_json};
 use super::measure::Side;
 use super::results::{Round, Series};
 use super::table::NOT_COMPACT;
+use super::workers::{self, Workers};
 use crate::Failure;
 use crate::lab::cluster::Cluster;
 use crate::lab::load::Load;
 use crate::lab::{Paths, go_on, rest, say, verify_files};
 use crate::load::report::Report;
-use crate::local::Setup;
+use crate::local::{Setup, init};
 use crate::net::nodes::{self, Process};
 use crate::net::proxy::{Proxy, Route, Trouble};
 use crate::net::{credentials, exchange, port};
@@ -51,16 +52,21 @@ impl Nodes {
     /// Starts the cluster, with `settings` besides those of the case and the variant.
     pub fn up(side: Side, settings: &str) -> Result<Nodes, Failure> {
         let (case, variant, build) = (side.case, side.variant, side.build);
-        let is_compact = case.group == Group::Speed && has_compact(&build.paths);
-        if case.group == Group::Speed && !is_compact {
+        // A cluster of `init` is always compact. Older builds were measured so only for speed.
+        let wants_compact = case.group == Group::Speed || !build.is_hand_written;
+        let is_compact = wants_compact && has_compact(&build.paths);
+        if wants_compact && !is_compact {
             say(&format!("{} {NOT_COMPACT}", build.name));
         }
+        if variant.is_untouched && !init::is_in(&build.paths.bin.join("millrace")) {
+            return Err(Failure::Failed(format!(
+                "{} is too old for `millrace init` with a pool; name a newer build last",
+                build.name
+            )));
+        }
         // Nodes that accept TLS use it with each other, and the harness can stay plain.
-        let tls = if variant.is_tls {
-            "tls.mode=accept"
-        } else {
-            ""
-        };
+        let is_tls = variant.is_tls && build.is_hand_written;
+        let tls = if is_tls { "tls.mode=accept" } else { "" };
         let settings = [case.settings, variant.settings, settings, tls].map(str::split_whitespace);
         let mut settings: Vec<String> = settings.into_iter().flatten().map(str::to_owned).collect();
         if variant.cores > 1 {
@@ -73,7 +79,9 @@ impl Nodes {
             settings,
             proxy_delay: case.delay_ms.map(Duration::from_millis),
             is_compact,
-            is_tls: variant.is_tls,
+            is_tls,
+            is_hand_written: build.is_hand_written && !variant.is_untouched,
+            is_untouched: variant.is_untouched,
             fault: build.fault.clone(),
             ..Setup::default()
         };
@@ -168,6 +176,7 @@ impl Steps<'_> {
                 let rate = format!("--rate={}", (highest / 2.0).ceil().max(1.0));
                 round.run = Some(self.measure(nodes, full(flags).flag(rate))?);
             }
+            Step::Worked(flags) => round.run = Some(self.work(nodes, full(flags), figures)?),
             Step::Fill(bytes) => self.fill(cluster, bytes * u64::from(self.side.variant.shards))?,
             Step::Read(round_trip_us) => {
                 // The load before it only made the log.
@@ -205,6 +214,23 @@ impl Steps<'_> {
             Some(end) => Err(Failure::Failed(format!("the load ended {end}"))),
             None => Ok(nodes.run_of(report, seconds)),
         }
+    }
+
+    fn work(&self, nodes: &Nodes, load: Load, figures: &mut Figures) -> Result<Run, Failure> {
+        let cluster = &nodes.cluster;
+        workers::create_stream(cluster)?;
+        let workers = Workers::start(cluster, load.warmup_s, load.seconds)?;
+        // A cluster in daily use has prepared its files long ago.
+        wait_until_quiet(&cluster.node_pids()?)?;
+        let run = self.measure(nodes, load.flag(format!("--stream={}", workers::STREAM)))?;
+        figures.extend(workers.finish(run.report.acked)?);
+        let value_bytes = run.report.acked * run.report.record_bytes;
+        figures.insert(
+            KeptPerByte,
+            workers::kept_bytes(cluster)? / value_bytes as f64,
+        );
+        figures.insert(NodeCpus, run.of_window(|it| it.cpu_s / it.seconds));
+        Ok(run)
     }
 
     fn fill(&self, cluster: &Cluster, bytes: u64) -> Result<(), Failure> {

@@ -1,0 +1,168 @@
+//! The stream and the workers of the everyday cases.
+//!
+//! Three workers of one group each run the loop of `docs/clients/streams.md` on a thread: read a
+//! batch, handle it, commit. A record counts as handled once its commit has returned. The measured
+//! time begins one warm-up after the time of the oldest record, as the load's own does.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use hdrhistogram::Histogram;
+use millrace_client::driver::blocking::{Reader, Streams};
+use millrace_client::driver::{ClientError, ErrorKind, ReaderConfig, Retention, StreamsConfig};
+
+use super::figures::Figure::*;
+use super::figures::Figures;
+use crate::Failure;
+use crate::lab::cluster::Cluster;
+use crate::measure::progress::wall_us;
+use crate::measure::stats::{Latency, histogram};
+use crate::net::exchange;
+
+/// The name of the stream.
+pub const STREAM: &str = "orders";
+const SHARDS: u16 = 12;
+const GROUP: &str = "billing";
+const WORKERS: usize = 3;
+/// How long a worker waits for a batch before it checks whether the run is over.
+const WAIT: Duration = Duration::from_millis(200);
+
+/// Creates the stream, as the operator.
+pub fn create_stream(cluster: &Cluster) -> Result<(), Failure> {
+    let operator = cluster.tls()?.token_file(cluster.token_file());
+    let config = StreamsConfig::new().credentials(operator.map_err(Failure::failed)?);
+    let streams = Streams::connect(cluster.seeds(), &config).map_err(Failure::failed)?;
+    let created = streams.create(STREAM, SHARDS, Retention::new());
+    created.map(drop).map_err(Failure::failed)
+}
+
+/// The bytes of the stream's blocks on a node, in the mean: with padding and commits, but without
+/// prepared files.
+pub fn kept_bytes(cluster: &Cluster) -> Result<f64, Failure> {
+    let mut bytes = 0;
+    for address in cluster.seeds() {
+        let status = exchange::status(address).map_err(Failure::failed)?;
+        for log in status.shards.iter().filter(|it| it.stream_name() == STREAM) {
+            let unknown = || Failure::Failed(format!("{address} gives no size of a log"));
+            let size = log.size.ok_or_else(unknown)?;
+            bytes += size.record_bytes + size.bookkeeping_bytes;
+        }
+    }
+    Ok(bytes as f64 / cluster.seeds().len() as f64)
+}
+
+/// Workers that run until they are finished or dropped.
+pub struct Workers {
+    shared: Arc<Shared>,
+    threads: Vec<JoinHandle<Result<Tally, ClientError>>>,
+}
+
+struct Shared {
+    warmup_us: u64,
+    measured_us: u64,
+    /// The time of the oldest record so far, in microseconds since 1970.
+    began_us: AtomicU64,
+    is_over: AtomicBool,
+}
+
+/// What a worker has handled.
+struct Tally {
+    /// Records of the measured time.
+    measured: u64,
+    /// Records until the end of the measured time, the warm-up included.
+    in_time: u64,
+    latency_us: Histogram<u64>,
+}
+
+impl Workers {
+    /// Starts the workers. The load may begin later.
+    pub fn start(cluster: &Cluster, warmup_s: f64, seconds: f64) -> Result<Workers, Failure> {
+        let mut workers = Workers {
+            shared: Arc::new(Shared {
+                warmup_us: (warmup_s * 1e6) as u64,
+                measured_us: (seconds * 1e6) as u64,
+                began_us: AtomicU64::new(u64::MAX),
+                is_over: AtomicBool::new(false),
+            }),
+            threads: Vec::new(),
+        };
+        let config = ReaderConfig::all().stream(STREAM).group(GROUP).follow();
+        for _ in 0..WORKERS {
+            let reader = Reader::connect(cluster.seeds(), &config).map_err(Failure::failed)?;
+            let shared = workers.shared.clone();
+            let thread = thread::spawn(move || work(reader, &shared));
+            workers.threads.push(thread);
+        }
+        Ok(workers)
+    }
+
+    /// Stops the workers after a load that has acknowledged so many records.
+    pub fn finish(mut self, acked: u64) -> Result<Figures, Failure> {
+        self.shared.is_over.store(true, Ordering::Relaxed);
+        let (mut measured, mut in_time, mut latency_us) = (0, 0, histogram());
+        for thread in std::mem::take(&mut self.threads) {
+            let tally = thread.join().expect("a panic ends the process");
+            let tally = tally.map_err(|it| Failure::Failed(format!("a worker failed: {it}")))?;
+            if tally.measured == 0 {
+                return Err(Failure::failed("a worker has handled no record"));
+            }
+            measured += tally.measured;
+            in_time += tally.in_time;
+            latency_us += tally.latency_us;
+        }
+        let seconds = self.shared.measured_us as f64 / 1e6;
+        let latency_us = Latency::from(&latency_us);
+        Ok(Figures::from([
+            (HandledPerS, measured as f64 / seconds),
+            (HandledP50Ms, latency_us.p50 as f64 / 1000.0),
+            (HandledP99Ms, latency_us.p99 as f64 / 1000.0),
+            (BehindRecords, acked.saturating_sub(in_time) as f64),
+        ]))
+    }
+}
+
+impl Drop for Workers {
+    fn drop(&mut self) {
+        self.shared.is_over.store(true, Ordering::Relaxed);
+    }
+}
+
+fn work(mut reader: Reader, shared: &Shared) -> Result<Tally, ClientError> {
+    let mut tally = Tally {
+        measured: 0,
+        in_time: 0,
+        latency_us: histogram(),
+    };
+    let mut times_us = Vec::new();
+    while !shared.is_over.load(Ordering::Relaxed) {
+        let Some(batch) = reader.next_batch_within(WAIT)? else {
+            continue;
+        };
+        let read_us = wall_us();
+        times_us.clear();
+        times_us.extend(batch.records().map(|(_, record)| record.timestamp));
+        match reader.commit() {
+            // The shard's new worker handles these records again.
+            Err(error) if error.kind() == ErrorKind::CursorTaken => continue,
+            outcome => outcome?,
+        }
+        let oldest_us = times_us.first().copied().unwrap_or(read_us);
+        let began_us = shared.began_us.fetch_min(oldest_us, Ordering::Relaxed);
+        let from_us = began_us.min(oldest_us) + shared.warmup_us;
+        let committed_us = wall_us();
+        if committed_us >= from_us + shared.measured_us {
+            continue;
+        }
+        tally.in_time += times_us.len() as u64;
+        if committed_us >= from_us {
+            tally.measured += times_us.len() as u64;
+            for sent_us in &times_us {
+                let latency_us = read_us.saturating_sub(*sent_us);
+                tally.latency_us.saturating_record(latency_us);
+            }
+        }
+    }
+    Ok(tally)
+}
