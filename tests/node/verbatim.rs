@@ -9,7 +9,7 @@
 //! As a control: with the feature `faults` and `MILLRACE_FAULT=re_encode` or
 //! `re_encode_on_catch_up` the nodes' files differ, and the run says so in a line `verdict: `.
 
-use crate::support::{Cluster, PATIENCE, prints, wait_until};
+use crate::support::{Cluster, PATIENCE, succeeds, wait_until};
 use millrace::limits::{BATCH_HEADER, SEGMENT_HEADER};
 use millrace::types::{Epoch, Level, LogId, Offset, OriginId, ReadLevel, ShardId};
 use millrace::wire::batch::{self, CLIENT_HALF, ClientHalf};
@@ -170,16 +170,7 @@ fn append_one(set: &Cluster, bytes: &[u8]) -> u64 {
 /// Hands the log to the other one of the first two nodes.
 fn promote(set: &Cluster) {
     let from = set.leader(0);
-    prints(
-        &[
-            "promote",
-            "0",
-            &(3 - from).to_string(),
-            "--node",
-            &set.address(from),
-        ],
-        0,
-    );
+    succeeds(set.command(&format!("promote 0 {}", 3 - from)));
 }
 
 fn offset(set: &Cluster, node: usize, key: &str) -> u64 {
