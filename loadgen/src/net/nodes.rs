@@ -12,6 +12,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 use serde::{Deserialize, Serialize};
 
 use crate::net::exchange;
+use crate::signals::go_on;
 
 /// Time between two checks while waiting.
 const POLL: Duration = Duration::from_millis(100);
@@ -200,6 +201,15 @@ impl NodeStatus {
         Some((books(granted.used, granted.limit), units(granted.held)))
     }
 
+    /// Whether this node leads a log of the pool that it is to hand to a connected node.
+    pub fn owes_handover(&self) -> bool {
+        let led = self.0.shards.iter().filter(|log| log.role == Role::Leader);
+        let mut rosters = led
+            .filter(|log| log.kind.is_some())
+            .flat_map(|log| &log.roster);
+        rosters.any(|it| it.preferred != self.0.node && self.0.is_connected_to(it.preferred))
+    }
+
     /// Records that this node's followers lack, over all links.
     pub fn records_behind(&self) -> u64 {
         self.0.links.iter().map(|link| link.lag.records).sum()
@@ -262,6 +272,14 @@ pub fn wait_until_near(nodes: &[String], records: u64, limit: Duration) -> bool 
             .sum()
     };
     wait(limit, || behind().is_ok_and(|behind| behind <= records))
+}
+
+/// Waits until the logs of the pool have their preferred leaders, or a signal arrives. After `node
+/// add` or a restart that takes 10 s, and a stream that is created earlier gets uneven leaders.
+/// Returns whether the wait ended within `limit`.
+pub fn wait_for_preferred_leaders(nodes: &[String], limit: Duration) -> bool {
+    let owes = |address: &String| NodeStatus::ask(address).is_ok_and(|it| it.owes_handover());
+    wait(limit, || go_on().is_err() || !nodes.iter().any(owes))
 }
 
 /// Waits until every log has a leader with an open epoch; says what is missing if it has not.

@@ -9,7 +9,6 @@ use super::cases::NODES;
 use super::figures::Figure::*;
 use super::figures::Run;
 use super::results::{Comparison, Outcome, Results, Series};
-use crate::net::nodes::LinkReport;
 use crate::output::{figure, grouped};
 
 /// Follows the name of a side.
@@ -65,9 +64,7 @@ fn links(run: &Run) -> String {
     for node in &run.report.nodes {
         let cpu_s = node.cpu_s.unwrap_or(f64::NAN);
         let _ = write!(out, "  node {} CPU {cpu_s:.1} s", node.id);
-        // The logs of the pool come after the loaded shards.
-        let is_loaded = |link: &&LinkReport| link.shard < NODES;
-        for link in node.links.iter().filter(is_loaded) {
+        for link in &node.links {
             let mb = link.sent_bytes as f64 / 1e6;
             let (shard, peer) = (link.shard, link.peer);
             let _ = write!(out, "  shard {shard} to node {peer} {mb:.1} MB");

@@ -19,7 +19,7 @@ use crate::Failure;
 use crate::lab::cluster::Cluster;
 use crate::measure::progress::wall_us;
 use crate::measure::stats::{Latency, histogram};
-use crate::net::exchange;
+use crate::net::{exchange, nodes};
 
 /// The name of the stream.
 pub const STREAM: &str = "orders";
@@ -28,9 +28,15 @@ const GROUP: &str = "billing";
 const WORKERS: usize = 3;
 /// How long a worker waits for a batch before it checks whether the run is over.
 const WAIT: Duration = Duration::from_millis(200);
+/// How long the founder may take to hand the logs of the pool to their leaders.
+const HANDOVER: Duration = Duration::from_secs(60);
 
-/// Creates the stream, as the operator.
+/// Creates the stream as the operator, once the leaders of the pool are spread over the nodes.
 pub fn create_stream(cluster: &Cluster) -> Result<(), Failure> {
+    if !nodes::wait_for_preferred_leaders(cluster.seeds(), HANDOVER) {
+        let text = format!("the pool's leaders are not spread after {HANDOVER:?}");
+        return Err(Failure::Failed(text));
+    }
     let operator = cluster.tls()?.token_file(cluster.token_file());
     let config = StreamsConfig::new().credentials(operator.map_err(Failure::failed)?);
     let streams = Streams::connect(cluster.seeds(), &config).map_err(Failure::failed)?;
