@@ -69,9 +69,7 @@ pub unsafe fn export_variables(with_token: bool) {
     let Some(Folder { config, ca, token }) = Folder::find() else {
         return;
     };
-    let Some(address) = config.cluster.address(config.node.id) else {
-        return;
-    };
+    let address = &config.node.public_address;
     let token = if with_token { token } else { None };
     for (name, value) in [
         ("MILLRACE_NODES", Some(OsString::from(address))),
