@@ -197,9 +197,11 @@ impl Fleet {
         let backup = child::Child::start(backup.current_dir(&work), &work, "backup", COMMAND);
         star::output(backup?)?;
         nodes.clone().try_for_each(|node| self.erase(node))?;
-        nodes
-            .clone()
-            .try_for_each(|it| self.list_present_nodes(it))?;
+        for node in nodes.clone() {
+            // These nodes found a secondary, which only a hand-written configuration can do.
+            self.list_present_nodes(node)?;
+            self.edit_config(node, |config| config.set("cluster.join", false))?;
+        }
         let words = ["restore", "--from", "backup", "--config"];
         star::output(self.start_command(*nodes.start(), &words)?)?;
         nodes.into_iter().try_for_each(|it| self.start(it, None))
