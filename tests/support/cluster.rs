@@ -1,7 +1,7 @@
 //! A cluster of real nodes on loopback: their directory, ports, configurations and processes.
 //!
-//! A set is made as the guide makes it, with `init` and `node add`: it has TLS between its nodes, an
-//! operator's token and a pool. [`Cluster::by_hand`] writes the files instead.
+//! A set is made as the guide makes it, with `init` and `node add`: it has TLS between its nodes,
+//! an operator's token and a pool. [`Cluster::by_hand`] writes the files instead.
 //!
 //! Nodes count from 1, as their ids do. Settings are TOML, and take effect at a node's next start.
 //! A failed test prints the last log lines and the status of each node. `star.rs` joins clusters,
