@@ -73,7 +73,7 @@ fn a_log_that_a_start_would_close_fails_the_check() {
 
     fs::rename(log.join("checkpoint"), &aside).unwrap();
     check(&single, 2, "lost its checkpoint");
-    check(&single, 2, "--new-member=1 ");
+    check(&single, 2, "--new-member=1");
     fs::copy(
         single.data(1).join("7-0/checkpoint"),
         log.join("checkpoint"),

@@ -18,6 +18,7 @@ mod site;
 mod state;
 mod way;
 
+use crate::support::counts::repeats;
 use crate::support::wait_until;
 use edge::{Edge, assert_has, task};
 use kit::proxy::Proxy;
@@ -117,10 +118,11 @@ fn cut_requests_lose_nothing() {
     let proxy = Proxy::to(&store.address());
     let edge = Edge::start("", &task("copy", &proxy.url(), &store, ""));
     proxy.cut_every(9);
-    edge.append("camera-1", 1..=1500);
-    edge.wait_until_sent("copy", 1500);
+    let records = repeats(600, 1500);
+    edge.append("camera-1", 1..=records);
+    edge.wait_until_sent("copy", records);
     assert!(proxy.cuts() > 2, "{}", proxy.cuts());
-    assert_has(&store, "camera-1", 1..=1500);
+    assert_has(&store, "camera-1", 1..=records);
     let log = store.log();
     assert!(!log.contains("orrupted"), "{log}");
 }
@@ -543,7 +545,7 @@ fn a_queue_that_was_full_delivers_again_each_time() {
     let proxy = Proxy::to(&store.address());
     let few = "capacity = 20";
     let edge = Edge::start("", &task("copy", &proxy.url(), &store, few));
-    for round in 1..=20 {
+    for round in 1..=repeats(4, 20) {
         proxy.refuse(true);
         edge.append("camera-1", round * 100 - 99..=round * 100 - 60);
         wait_until("the queue overflows", || {

@@ -8,9 +8,7 @@ use std::fs;
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 fn three() -> [Machine; 3] {
-    let a = Machine::founder("");
-    let [b, c] = [(); 2].map(|()| Machine::joining(&a.invitation()));
-    succeeds(a.command(&format!("node add {} {}", b.address, c.address)));
+    let [a, b, c] = Machine::cluster("");
     assert_appended(&feed(a.command("append"), "one\n"));
     [a, b, c]
 }

@@ -6,6 +6,7 @@
 //! table. The index has no row: it exists only in memory and is built from block headers.
 
 use crate::mount::Mount;
+use crate::support::counts::repeats;
 use crate::support::{self, Cluster, assert_appended, finish, millrace, text, wait_until};
 use millrace::wire::block::{self, BlockHeader};
 use millrace::wire::checkpoint;
@@ -256,11 +257,13 @@ fn a_flipped_bit_in_any_part_is_repaired() {
     }
     set.wait_until_equal();
     let mut table: Vec<String> = Vec::new();
-    let bytes = [Byte::First, Byte::Last, Byte::Random(104_729)];
+    let mut bytes = [Byte::First, Byte::Last, Byte::Random(104_729)]
+        .into_iter()
+        .cycle();
     let mut turn = 0;
     for stopped in [false, true] {
         for leads in [true, false] {
-            for byte in bytes {
+            for byte in bytes.by_ref().take(repeats(1, 3) as usize) {
                 for part in PARTS {
                     turn += 1;
                     let row = cell(&mut set, stopped, leads, part, byte, turn);
@@ -367,7 +370,7 @@ fn an_order_to_repair_is_followed_to_its_end() {
     flip(&set, node, &file, position);
     let address = set.node(node).address.clone();
     let order = |option: &str| {
-        let mut command = millrace();
+        let mut command = set.operator();
         command.args(["scrub", option, "--node", &address]);
         std::thread::spawn(move || finish(command))
     };

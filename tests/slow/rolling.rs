@@ -52,7 +52,7 @@ fn produce(producer: &Producer, shard: u16, end: &AtomicBool) -> Seen {
 
 /// Committed blocks of each shard, as a node knows them.
 fn committed(cluster: &Cluster, node: usize) -> Vec<u64> {
-    let shards = cluster.logs(node);
+    let shards = cluster.default_shards(node);
     let ends = shards.iter().map(|shard| shard["high_watermark"].as_u64());
     ends.map(Option::unwrap_or_default).collect()
 }

@@ -326,8 +326,11 @@ fn a_protected_drive_keeps_every_record_without_dsync() {
         .args([&image, &copy]));
 
     let after = Image::mount(&copy, set.file("after"));
-    let restarted = set_on(&after.0, 1).with(sync).started();
-    let found = read_all(restarted.node(1));
+    let data = after.0.join("node-1");
+    set.set(&format!("node.data_dir = {data:?}"));
+    set.start_node(1);
+    let found = read_all(set.node(1));
+    set.kill(1);
     let all: Vec<u8> = (0..7).flat_map(record).collect();
     assert!(found == all, "{} of {} bytes", found.len(), all.len());
 }

@@ -1,6 +1,7 @@
 //! Consumers with a cursor: one that is killed again and again, and one that empties a queue.
 
 use super::star_of_sets;
+use crate::support::counts::repeats;
 use crate::support::{Cluster, assert_appended, die_with_us, feed, succeeds, wait_until};
 use millrace::blocking::{Cursors, Reader};
 use millrace::{CursorsConfig, ErrorKind, NewRecord, ReaderConfig};
@@ -9,14 +10,15 @@ use std::process::Stdio;
 use std::time::Duration;
 
 #[test]
-fn a_reader_that_is_killed_ten_times_repeats_only_uncommitted_records() {
-    const RECORDS: u64 = 1_000_000;
+fn a_reader_that_is_killed_repeats_only_uncommitted_records() {
+    let kills = repeats(4, 10);
+    let records = 100_000 * kills;
     let [primary, secondary] = star_of_sets();
-    let input: String = (0..RECORDS).map(|it| format!("{it:020}\n")).collect();
+    let input: String = (0..records).map(|it| format!("{it:020}\n")).collect();
     assert_appended(&feed(primary.command("append"), input));
     let cursors = Cursors::connect(primary.addresses(), &CursorsConfig::new()).unwrap();
     let (mut committed, mut repeated) = (0, 0);
-    for kill in 1..=10 {
+    for kill in 1..=kills {
         let mut command = primary.command("read --cursor billing --follow");
         die_with_us(command.stdout(Stdio::piped()));
         let mut child = command.spawn().unwrap();
@@ -29,7 +31,7 @@ fn a_reader_that_is_killed_ten_times_repeats_only_uncommitted_records() {
             if printed % 1000 == 0 {
                 std::thread::sleep(Duration::from_millis(15));
             }
-            if printed == kill * 90_000 - 40_000 && kill == 5 {
+            if printed == kill * 90_000 - 40_000 && kill == kills / 2 {
                 primary.switch_to(&secondary);
             }
             if printed == kill * 90_000 {
@@ -45,25 +47,25 @@ fn a_reader_that_is_killed_ten_times_repeats_only_uncommitted_records() {
         (committed, repeated) = (now, repeated + printed - now);
     }
     println!("{repeated} records came again");
-    assert!(committed > RECORDS / 2);
+    assert!(committed > records / 2);
     let rest = succeeds(secondary.command("read --cursor billing"));
     assert!(
         rest.lines()
             .map(|it| it.parse::<u64>().unwrap())
-            .eq(committed..RECORDS)
+            .eq(committed..records)
     );
 }
 
 #[test]
-fn a_gigabyte_passes_through_a_queue_of_32_mib() {
-    const RECORDS: u64 = 100_000;
+fn a_queue_of_32_mib_passes_many_times_its_size() {
+    let records = repeats(20_000, 100_000);
     let limit = "log = { retention = 'hard', retention_bytes = 33554432 }";
     let mut set = Cluster::new(3).shards(1).with(limit).founded();
     succeeds(set.command("cursor set queue --from start --trim-after 0s"));
     let value = |number: u64| number.to_le_bytes().repeat(1250);
     let (producer, (full, is_full)) = (set.producer(), std::sync::mpsc::channel());
     let producing = std::thread::spawn(move || {
-        for first in (0..RECORDS).step_by(50) {
+        for first in (0..records).step_by(50) {
             wait_until("the queue has room", || {
                 let mut transaction = producer.transaction(0);
                 (first..first + 50).for_each(|it| transaction.push(NewRecord::new(value(it))));
@@ -80,7 +82,7 @@ fn a_gigabyte_passes_through_a_queue_of_32_mib() {
     is_full.recv().unwrap();
     let config = ReaderConfig::new(0).cursor("queue").follow();
     let mut reader = Reader::connect(set.addresses(), &config).unwrap();
-    for number in 0..RECORDS {
+    for number in 0..records {
         assert!(reader.next_record().unwrap().unwrap().value == value(number));
         if number % 400 == 399 {
             reader.commit().unwrap();

@@ -45,7 +45,7 @@ fn four_languages_read_back_what_they_appended() {
 /// Loads a gateway with stalled readers, a gzip bomb, and eight bodies that get this status.
 fn assert_memory_is_bounded(retention: &str, status: u16) {
     let set = set_of_three(&format!(
-        "log = {{ retention = '{retention}', retention_bytes = 134217728 }}"
+        "log = {{ retention = '{retention}', retention_bytes = 33554432 }}"
     ));
     let Gateway { process, http } = Gateway::with(&set, "--timeout-ms 60000");
     let lines = format!("{}\n", "x".repeat(100)).repeat(1000);

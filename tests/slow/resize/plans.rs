@@ -86,7 +86,7 @@ fn concurrent_plans(pairs: u64) {
 
 #[test]
 fn of_two_concurrent_plans_one_wins() {
-    concurrent_plans(4);
+    concurrent_plans(crate::support::counts::repeats(2, 4));
 }
 
 #[test]

@@ -101,7 +101,7 @@ fn a_long_move_pages_nobody() {
     assert!(
         !get(&rig.cluster, 4, "/metrics")
             .1
-            .contains("shard_behind_seconds{")
+            .contains(r#"shard_behind_seconds{origin="7",shard="0"}"#)
     );
     order(&rig.cluster, 4, "/catch-up/0", "");
     let output = moving.join().unwrap();

@@ -111,7 +111,7 @@ fn a_single_node_starts_without_its_checkpoint() {
     a.stop();
     fs::remove_file(a.file("data/1-0/checkpoint")).unwrap();
     let checked = text(&finish(a.command("check")).stdout);
-    assert!(checked.contains("--new-member=SHARD"), "{checked}");
+    assert!(checked.contains("--new-member=0"), "{checked}");
     let mut book = Runbook::of(
         "operations.md",
         "Start a single node that lost its checkpoint",

@@ -40,9 +40,7 @@ pub fn recover(config: &Config, boot_id: [u8; 16]) -> Result<Vec<String>, Config
             ReplicaHistory::Blank => blank.push(log),
             ReplicaHistory::Lost if is_alone && !is_in_star(config, &directory) => {
                 let message = Message::CheckpointLost;
-                // A cluster with a node list takes that flag only with the shard.
-                let flag = format!("--new-member={}", log.shard);
-                let fix = message.fix().replace("--new-member", &flag);
+                let fix = message.fix().replace("SHARD", &log.shard.to_string());
                 return Err(refused(message.meaning().to_owned(), &fix));
             }
             ReplicaHistory::Lost if is_elsewhere(config, &directory) => {}

@@ -43,9 +43,9 @@ impl Blocking {
         })
     }
 
-    /// Starts the threads for TLS handshakes. Strangers can cause any number of them, so those beyond
-    /// their share run at a low priority. The others must not: on a busy machine such a thread waits
-    /// for seconds, and commands and new connections between nodes would time out.
+    /// Starts the threads for TLS handshakes. Strangers can cause any number of them, so those
+    /// beyond their share run at a low priority. The others must not: on a busy machine such a
+    /// thread waits for seconds, and commands and new connections between nodes would time out.
     pub(crate) fn for_handshakes(core: usize, bell: &Arc<Bell>) -> io::Result<Blocking> {
         let (bell, excess_bell) = (bell.clone(), bell.clone());
         let excess = Blocking::start(&format!("tls-excess-{core}"), 1, move |jobs| {

@@ -1,8 +1,8 @@
 //! Starts TLS on a connection, before its first frame.
 //!
 //! The first bytes of an accepted connection tell TLS from a frame, so both share a port. The
-//! cryptography of a handshake runs on another thread, with a bounded share of a busy CPU, because a
-//! stranger can cause any number of handshakes. The connection's deadline limits the time, and
+//! cryptography of a handshake runs on another thread, with a bounded share of a busy CPU, because
+//! a stranger can cause any number of handshakes. The connection's deadline limits the time, and
 //! rustls limits a handshake message to 64 KiB. TLS wraps the socket, below the frames: the logs
 //! know nothing of it, and plain connections keep their path without copies. Read `access.rs` next.
 

@@ -225,8 +225,8 @@ fn no_delete_in_the_new_primary_drops_the_tail_of_the_old_one() {
     runs(script, "tail_in_pool", 16);
 }
 
-/// A copy of B runs at other addresses, and dials the primary with B's ids. The mirror of a free log
-/// sends few heartbeats, but is alive.
+/// A copy of B runs at other addresses, and dials the primary with B's ids. The mirror of a free
+/// log sends few heartbeats, but is alive.
 #[test]
 fn a_copy_of_a_secondary_takes_no_feed_of_a_free_log() {
     let script = |seed, trace| {
