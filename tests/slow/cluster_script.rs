@@ -225,7 +225,8 @@ fn a_directory_of_the_released_script_stays_hand_written() {
     let (dir, port) = (cluster.dir(), cluster.base_port);
     std::fs::create_dir_all(dir.join("node-1")).expect("created");
     let marker = format!(
-        "millrace cluster, made by scripts/cluster\nnodes=1\nclusters=1\nbase_port={port}\nbin={}\n",
+        "millrace cluster, made by scripts/cluster\nnodes=1\nclusters=1\n\
+         base_port={port}\nbin={}\n",
         env!("CARGO_BIN_EXE_millrace")
     );
     let config = format!(

@@ -133,7 +133,7 @@ impl Setup {
         let why = if self.is_mesh {
             "`millrace init` makes no mesh"
         } else if self.peer_ports > 0 && !self.is_star {
-            "`millrace init` gives clients and other nodes the same address, so no proxy fits between"
+            "`millrace init` gives clients and nodes one address, so clients would use the proxy"
         } else if self.is_tls {
             "`millrace init` cannot renew a certificate, or sign one for a client"
         } else if self.is_hand_written {

@@ -371,7 +371,9 @@ fn clients() -> Vec<Case> {
 /// So many records may be unanswered that the library's own buffer is the limit.
 #[rustfmt::skip]
 fn everyday() -> Vec<Case> {
-    let case = |name, about, flags| case(name, about).with(variant("", &[Worked(flags)]).untouched());
+    let case = |name, about, flags| {
+        case(name, about).with(variant("", &[Worked(flags)]).untouched())
+    };
     vec![
         case("everyday", "10,000 records/s with keys to a stream of 12 shards; 3 workers commit",
              "--key-count 20000 --connections 1 --batch-records 1 --in-flight 256000 --rate 10000"),
