@@ -11,6 +11,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use rustix::fs::{SeekFrom, seek};
+use rustix::io::Errno;
+
 const WINDOW: u64 = 4 << 20;
 
 /// Progress of a walk, shared by its threads. Printed to stderr once a second, after the first
@@ -85,6 +88,11 @@ impl<'p> Reader<'p> {
         self.len == 0
     }
 
+    /// Whether the file has nothing but a hole from `position` on, as a free log of the pool has.
+    pub fn is_hole_from(&self, position: u64) -> bool {
+        seek(&self.file, SeekFrom::Data(position)) == Err(Errno::NXIO)
+    }
+
     /// `len` bytes at `position`, fewer at the end of the file.
     pub fn view(&mut self, position: u64, len: u64) -> io::Result<&[u8]> {
         let end = (position.saturating_add(len)).min(self.len);
@@ -93,7 +101,9 @@ impl<'p> Reader<'p> {
         }
         let held = self.start..self.start + self.bytes.len() as u64;
         if !(held.contains(&position) && end <= held.end) {
-            let load = (end - position).max(WINDOW).min(self.len - position);
+            // Reading ahead into a hole gains nothing.
+            let hole = seek(&self.file, SeekFrom::Hole(position)).unwrap_or(self.len);
+            let load = end.max(hole.min(position + WINDOW).min(self.len)) - position;
             self.bytes.resize(load as usize, 0);
             self.file.read_exact_at(&mut self.bytes, position)?;
             self.start = position;

@@ -407,6 +407,9 @@ impl Walk<'_> {
             return Ok(Found::Block(header));
         }
         let similar = self.similar(head);
+        if reader.is_hole_from(position) {
+            return Ok(Found::End);
+        }
         let limit = reader.len().min(position + WRITE_WINDOW + STEP);
         let mut at = position;
         while at < limit {
