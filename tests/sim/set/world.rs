@@ -239,7 +239,7 @@ impl World {
         for client in 0..self.clients.len() {
             self.after(1000, Task::Client(client));
         }
-        if self.options.has_pool && !self.options.leaves_pool_free {
+        if self.options.has_pool {
             self.after(1000, Task::Tenant);
         }
         self.after(0, Task::Control);
@@ -379,6 +379,7 @@ impl World {
             }
             Task::Restart { .. } => Ok(()),
             Task::View(machine) => self.share_view(machine),
+            Task::Tenant if self.options.leaves_pool_free => Ok(()),
             Task::Tenant => self.tenant_step(),
             Task::Client(client) => self.client_step(client),
             Task::Answer {

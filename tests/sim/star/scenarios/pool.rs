@@ -234,6 +234,9 @@ fn a_copy_of_a_secondary_takes_no_feed_of_a_free_log() {
         it.world.options.leaves_pool_free = true;
         it.world.sites[C].is_attended = false;
         let mut it = found(it)?;
+        // Acks would show that the mirror is alive.
+        it.world.clients_active = false;
+        it.pass(SECOND)?;
         let world = &mut it.world;
         world.sites[C].cluster = world.sites[B].cluster;
         for (from, to) in world.nodes_of(B).zip(world.nodes_of(C)) {
