@@ -317,11 +317,12 @@ def test_credentials(api: Any, secured: tuple[str, Path]) -> None:
         millrace.Credentials(cert_file=ca)
 
 
-def test_examples_of_the_manual_run(nodes: str) -> None:
+def test_examples_of_the_manual_run(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.chdir(node.folder)
     page = (Path(__file__).parents[3] / "docs" / "clients" / "python.md").read_text()
     examples = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     assert len(examples) >= 4
-    printed = python("\n".join(examples).replace("127.0.0.1:7200", nodes))
+    printed = python("\n".join(examples).replace("127.0.0.1:7200", node.address))
     assert printed.startswith("[b'hello', b'world']\n")
 
 

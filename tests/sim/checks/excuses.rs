@@ -102,7 +102,7 @@ rules! {
         "The directory belongs to another cluster, though `cluster.id` is the same.";
     /// Readers of a cluster that was promoted outside the star are not compared with the star.
     LEFT_THE_STAR = "operating/star.md":
-        "`millrace star promote --force` makes it writable on its own.";
+        "`millrace star promote --force --yes` there makes it writable on its own.";
 
     // Where the world needs its operator to come to rest.
 
