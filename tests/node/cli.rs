@@ -198,6 +198,18 @@ fn an_interrupted_append_says_what_it_did() {
     }
 }
 
+/// Whether bytes wait in a connection that the node at this address has accepted.
+fn has_unread_bytes(address: &str) -> bool {
+    let port = address.parse::<std::net::SocketAddr>().unwrap().port();
+    let sockets = std::fs::read_to_string("/proc/net/tcp").unwrap();
+    sockets.lines().skip(1).any(|line| {
+        let columns = Vec::from_iter(line.split_whitespace());
+        let (local, state, queues) = (columns[1], columns[3], columns[4]);
+        let is_established = local.ends_with(&format!(":{port:04X}")) && state == "01";
+        is_established && !queues.ends_with(":00000000")
+    })
+}
+
 /// An interrupted append waits only briefly for requests in flight to a suspended node.
 #[test]
 fn an_interrupted_append_does_not_wait_for_a_node_that_stands_still() {
@@ -216,9 +228,11 @@ fn an_interrupted_append_does_not_wait_for_a_node_that_stands_still() {
         .unwrap();
     // SAFETY: the children are ours and were not waited for.
     let signal = |pid: i32, signal| unsafe { libc::kill(pid, signal) };
-    signal(case.node.pid(), libc::SIGSTOP);
+    case.node.freeze();
     input.write_all(b"two\n").unwrap();
-    std::thread::sleep(Duration::from_millis(500));
+    wait_until("the record is at the node's socket", || {
+        has_unread_bytes(&case.node.address)
+    });
     let began = Instant::now();
     signal(child.id().try_into().unwrap(), libc::SIGINT);
     let output = child.wait_with_output().unwrap();
