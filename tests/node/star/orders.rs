@@ -1,7 +1,7 @@
 //! The operator's view of a star of single-node clusters: checks, orders, status and metrics.
 
 use crate::support::http::{ask, ask_as, get};
-use crate::support::{Cluster, append, assert_appended, finish, millrace, text, wait_until};
+use crate::support::{Cluster, append, assert_appended, finish, text, wait_until};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::fs;
@@ -21,7 +21,7 @@ fn path(cluster: &Cluster, name: &str) -> String {
 /// Runs a command against a cluster, and checks its exit code and output.
 #[track_caller]
 fn run(cluster: &Cluster, arguments: &[&str], code: i32, words: &str) -> String {
-    let mut command = millrace();
+    let mut command = cluster.operator();
     command
         .env("MILLRACE_NODES", cluster.address(1))
         .args(arguments);
@@ -152,7 +152,7 @@ fn apply_checks_added_clusters_and_needs_no_other_secondary() {
 
 #[test]
 fn a_secondary_is_healthy_and_a_repeated_switch_changes_nothing() {
-    let one = single(1).founded();
+    let one = Cluster::of_star(1, 1, 1).founded();
     let two = one.secondary(2, 1).started();
     await_page(&two, "/readyz", "millrace star apply");
     apply(&one, &[&two], 0, "");
@@ -225,7 +225,7 @@ fn check_manual(sites: [&Cluster; 2]) {
 
 #[test]
 fn rejoin_checks_the_primary_and_dumps_before_it_cuts() {
-    let mut one = single(1).founded();
+    let mut one = Cluster::of_star(1, 1, 1).founded();
     let mut two = one.secondary(2, 1).started();
     apply(&one, &[&two], 0, "");
     append_packed(&one, "a\n");
@@ -233,7 +233,7 @@ fn rejoin_checks_the_primary_and_dumps_before_it_cuts() {
     two.kill_all();
     let lost = "x".repeat(500);
     append_packed(&one, &format!("{lost}\n"));
-    let (config, dump) = (path(&one, "node-1.toml"), path(&one, "dump"));
+    let (config, dump) = (one.config(1).display().to_string(), path(&one, "dump"));
     let rejoin = [
         "star", "rejoin", "--config", &config, "--dump", &dump, "--yes",
     ];

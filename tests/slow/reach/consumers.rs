@@ -94,15 +94,20 @@ fn a_queue_of_32_mib_passes_many_times_its_size() {
         1 + is_full.try_iter().count()
     );
     set.wait_until_equal();
+    let files = || [1, 2, 3].map(|node| set.segments(node, "7-0"));
     wait_until("all nodes have trimmed the same segments", || {
-        let starts = set.ids().map(|node| set.logs(node)[0]["log_start"].clone());
-        starts
-            .collect::<Vec<_>>()
-            .windows(2)
-            .all(|it| it[0] == it[1])
+        let [one, two, three] = files();
+        one.len() <= 3 && one.keys().eq(two.keys()) && one.keys().eq(three.keys())
     });
     set.kill_all();
-    let [one, two, three] = [1, 2, 3].map(|node| set.segments(node, "7-0"));
-    assert!((1..=3).contains(&one.len()), "{:?}", one.keys());
-    assert!(one == two && one == three);
+    // The newest file may be a reused one. Each node has its own old bytes behind the last block.
+    let last = &value(records - 1)[..64];
+    let [one, two, three] = [1, 2, 3].map(|node| {
+        let mut files = set.segments(node, "7-0");
+        let mut newest = files.last_entry().expect("a segment");
+        let end = newest.get().windows(last.len()).rposition(|it| it == last);
+        newest.get_mut().truncate(end.unwrap_or(0));
+        files
+    });
+    assert!(one == two && one == three, "{:?}", one.keys());
 }

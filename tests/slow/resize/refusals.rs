@@ -113,18 +113,19 @@ fn a_node_with_another_secret_is_refused_and_keeps_its_id() {
 
 #[test]
 fn a_node_with_a_bucket_keeps_every_shard() {
-    let mut cluster = Cluster::by_hand(3);
+    let mut cluster = Cluster::new(3);
     let address = format!("127.0.0.1:{}", crate::support::ports::reserve(1));
     cluster.set_node(
         2,
         &format!("bucket = {{ name = 'edge', listen = {address:?} }}"),
     );
     let rig = Rig::finalized(cluster.started(), false);
+    let before = succeeds(rig.command("resize"));
     fails(
         rig.resizing(&[1, 2, 3], 1, " --yes"),
         &["node 2 has a bucket"],
     );
-    assert_not_resized(&rig);
+    assert_eq!(succeeds(rig.command("resize")), before);
 }
 
 /// Only a scrub finds the damage. The node that would leave has the last good copy.

@@ -9,8 +9,7 @@ const DAY: i64 = 86_400;
 const YEAR: i64 = 365 * DAY;
 
 fn single(mode: &str, more: &str) -> Plan {
-    let [plan] = Plan::cluster(1, &format!("[tls]\nmode = {mode:?}\n{CERTIFIED}{more}"));
-    plan
+    Plan::of_init(&format!("[tls]\nmode = {mode:?}\n{CERTIFIED}{more}"))
 }
 
 /// Writes `NAME.pem` with a chain, and `NAME.key` with the key of its first certificate.

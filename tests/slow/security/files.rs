@@ -31,7 +31,7 @@ fn the_ca_of_the_manual_works_and_openssl_verifies_every_port() {
     site.write("access.toml", example("# access.toml"));
     site.token("billing", "--status");
     let more = example("[tls]") + &example("[access]");
-    let [plan] = Plan::cluster(1, &more.replace("/etc/millrace/", ""));
+    let plan = Plan::of_init(&more.replace("/etc/millrace/", ""));
     let _node = site.start(&plan);
     for address in [&plan.address, &plan.admin] {
         let check = "-CAfile ca.pem -verify_return_error -verify_ip 127.0.0.1";
@@ -66,7 +66,7 @@ fn unusable_changes_are_reported_and_change_nothing() {
     let site = Site::new();
     site.token("admin", "--status");
     let more = format!("[tls]\nmode = \"require\"\n{CERTIFIED}[access]\nfile = \"access.toml\"\n");
-    let [plan] = Plan::cluster(1, &more);
+    let plan = Plan::of_init(&more);
     let _node = site.start(&plan);
     let flags = "--ca-file ca.pem --token-file admin.token";
     let security = || site.status(&plan, flags)["security"].clone();
@@ -112,7 +112,7 @@ fn certify(site: &Site, from_s: u64, to_s: u64) {
 #[test]
 fn a_new_certificate_is_used_only_while_it_is_valid() {
     let site = Site::new();
-    let [plan] = Plan::cluster(1, &format!("[tls]\nmode = \"accept\"\n{CERTIFIED}"));
+    let plan = Plan::of_init(&format!("[tls]\nmode = \"accept\"\n{CERTIFIED}"));
     let _node = site.start(&plan);
     let security = || site.status(&plan, "")["security"].clone();
     let now_s = || std::time::UNIX_EPOCH.elapsed().unwrap().as_secs();
@@ -237,7 +237,7 @@ fn files_work_as_people_save_them() {
     site.token("admin", "--read");
     let more = "[tls]\nmode = \"require\"\ncert_file = \"all.pem\"\nkey_file = \"all.pem\"\n\
                 node_ca_file = \"ca.pem\"\n[access]\nfile = \"access.toml\"\n";
-    let [plan] = Plan::cluster(1, more);
+    let plan = Plan::of_init(more);
     let _node = site.start(&plan);
     let status = site.status(&plan, "--ca-file ca.pem --token-file admin.token");
     assert_eq!(
@@ -306,7 +306,7 @@ fn a_revoked_token_stops_working_and_the_others_go_on() {
         site.write(file, site.read("reader.token"));
         millrace::security::rules::hash(site.read(file).trim().as_bytes())
     });
-    let [plan] = Plan::cluster(1, "[access]\nfile = \"access.toml\"\n");
+    let plan = Plan::of_init("[access]\nfile = \"access.toml\"\n");
     let _node = site.start(&plan);
     let works = || {
         let read = |file| format!("read --node {} --token-file {file}", plan.address);

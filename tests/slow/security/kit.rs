@@ -2,6 +2,8 @@
 
 use crate::pki;
 use crate::support::{Node, PATIENCE, millrace, ports, text};
+use loadgen::local::config::Config;
+use loadgen::local::init::Home;
 use millrace::client::driver::Credentials;
 use millrace::transport::connect;
 use serde_json::Value;
@@ -57,9 +59,14 @@ pub struct Plan {
     pub has_secret: bool,
     /// Further sections.
     pub more: String,
+    /// Whether `millrace init` founds the node, before `more` replaces its certificate or rules.
+    pub is_of_init: bool,
 }
 
 impl Plan {
+    const SMALL: &str =
+        "cluster.shards=2 cluster.stream_shards=2 cores.count=1 log.segment_bytes=4194304";
+
     /// The nodes of a cluster with a secret and two shards. Node 1 leads shard 0.
     pub fn cluster<const N: usize>(cluster: u32, more: &str) -> [Plan; N] {
         let members = [(); N].map(|()| free_address());
@@ -71,7 +78,15 @@ impl Plan {
             members: members.to_vec(),
             has_secret: true,
             more: more.to_owned(),
+            is_of_init: false,
         })
+    }
+
+    /// A single node of `init`, whose operator has brought files of their own.
+    pub fn of_init(more: &str) -> Plan {
+        let [mut plan] = Plan::cluster(1, more);
+        plan.is_of_init = true;
+        plan
     }
 
     fn name(&self) -> String {
@@ -120,6 +135,9 @@ impl Site {
 
     /// Writes a configuration, and returns the name of its file.
     pub fn configure(&self, plan: &Plan) -> String {
+        if plan.is_of_init {
+            return self.configure_after_init(plan);
+        }
         let (name, secret) = (plan.name(), "secret_file = \"secret\"\n");
         let mut text = format!(
             "[node]\nid = {}\ndata_dir = \"data-{name}\"\naddress = {:?}\nadmin = {:?}\n\
@@ -136,6 +154,29 @@ impl Site {
         }
         self.write(&format!("{name}.toml"), text + &plan.more);
         format!("{name}.toml")
+    }
+
+    fn configure_after_init(&self, plan: &Plan) -> String {
+        let home = Home {
+            folder: self.file(&format!("init-{}", plan.name())),
+            data: self.file(&format!("data-{}", plan.name())),
+            address: plan.address.clone(),
+        };
+        if !home.folder.exists() {
+            let admin = format!("node.admin={} {}", plan.admin, Plan::SMALL);
+            let settings = Vec::from_iter(admin.split(' ').map(str::to_owned));
+            home.found(millrace(), &settings).unwrap();
+        }
+        let mut config = Config::read(&home.config_file()).unwrap();
+        let own: Config = plan.more.parse().unwrap();
+        if own.get("tls.mode").is_some() {
+            // Clients then follow that mode.
+            config.remove("tls.clients");
+        }
+        config.merge(&own);
+        let name = plan.name() + ".toml";
+        config.write(&self.file(&name)).unwrap();
+        name
     }
 
     pub fn start(&self, plan: &Plan) -> Node {

@@ -21,8 +21,12 @@ use std::time::{Duration, Instant};
 
 const ADMIN: &str = "--ca-file ca.pem --token-file admin.token";
 
-/// A single node without a secret, with rules, a bucket at the returned address, and TLS.
+/// A single node with rules, a bucket at the returned address, and TLS.
 fn guarded(site: &Site, mode: &str) -> (Plan, String, Node) {
+    guard(site, mode, Plan::of_init)
+}
+
+fn guard(site: &Site, mode: &str, plan: fn(&str) -> Plan) -> (Plan, String, Node) {
     site.write(
         "access.toml",
         "[billing]\ncertificates = [\"Billing.example\"]\nread = [1]\n",
@@ -35,8 +39,7 @@ fn guarded(site: &Site, mode: &str) -> (Plan, String, Node) {
         "[tls]\nmode = {mode:?}\n{CERTIFIED}client_ca_file = \"ca.pem\"\n\
          [access]\nfile = \"access.toml\"\n[bucket]\nname = \"edge\"\nlisten = {api:?}\n"
     );
-    let [mut plan] = Plan::cluster(1, &more);
-    plan.has_secret = false;
+    let plan = plan(&more);
     let node = site.start(&plan);
     wait_until("the HTTP ports", || TcpStream::connect(&api).is_ok());
     (plan, api, node)
@@ -252,7 +255,12 @@ fn refusal(who: &Credentials, address: &str, body: Body, payload: usize) -> Opti
 #[test]
 fn no_frame_gets_around_the_rules() {
     let site = Site::new();
-    let (plan, _, _node) = guarded(&site, "accept");
+    let without_secret = |more: &str| {
+        let [mut plan] = Plan::cluster(1, more);
+        plan.has_secret = false;
+        plan
+    };
+    let (plan, _, _node) = guard(&site, "accept", without_secret);
     let (nobody, sensor) = (Credentials::default(), site.tls_as("sensor"));
     let ask = |who, body: Body, payload| refusal(who, &plan.address, body, payload);
     // The refusal comes although the payload never does, so no buffer waits for it.
@@ -309,7 +317,7 @@ fn with_a_ca_of_nodes_the_secret_alone_gives_no_right() {
         "[access]\nfile = \"access.toml\"\n[tls]\nmode = \"require\"\nclients = \"accept\"\n\
          {CERTIFIED}node_ca_file = \"ca.pem\"\n"
     );
-    let [plan] = Plan::cluster(1, &more);
+    let plan = Plan::of_init(&more);
     let _node = site.start(&plan);
     let secrets = Secrets {
         first: Secret::new(site.read("secret").as_bytes()).unwrap(),
@@ -331,7 +339,7 @@ fn anonymous_rights_do_not_open_a_bucket_to_other_machines() {
         site.write("access.toml", "[anonymous]\nread = true\n");
         let listen = api.replace("127.0.0.1", host);
         let bucket = format!("[bucket]\nname = \"edge\"\nlisten = {listen:?}\n");
-        let [plan] = Plan::cluster(1, &(bucket + "[access]\nfile = \"access.toml\"\n"));
+        let plan = Plan::of_init(&(bucket + "[access]\nfile = \"access.toml\"\n"));
         let _node = site.start(&plan);
         wait_until("the port", || TcpStream::connect(&api).is_ok());
         let answer = http(&Credentials::default(), &api, "HEAD /api/v1/b/edge", "", "");
@@ -408,7 +416,7 @@ fn only_callers_without_a_name_count_as_anonymous() {
     let site = Site::new();
     site.write("access.toml", "[anonymous]\nappend = true\n");
     site.token("admin", "--append --status");
-    let [plan] = Plan::cluster(1, "[access]\nfile = \"access.toml\"\n");
+    let plan = Plan::of_init("[access]\nfile = \"access.toml\"\n");
     let _node = site.start(&plan);
     let named = "--token-file admin.token";
     let count_after = |flags: &str| {
