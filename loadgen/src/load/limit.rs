@@ -9,6 +9,7 @@
 //! | a thread nearly always had work, or often waited for its CPU | the client or node CPU |
 //! | a node does not say how busy it was | unknown |
 //! | a round trip to a node takes longer than an append at the node | link |
+//! | disk writes do not queue up, and a core shares its CPU | node CPU |
 //! | disk writes explain the time of an append, or queue up | disk |
 //! | the lag of the follower explains it | link |
 //!
@@ -214,6 +215,14 @@ fn longest_wait(report: &Report, usage: &Usage, log: SlowestLog) -> Limit {
             "a round trip to a node took {round_trip_ms:.1} ms, an append there {append_ms:.1} ms"
         );
         return limit(Cause::Link, why, vec![more, compress]);
+    }
+    // The time of a write includes the core's wait for its CPU.
+    let cores = usage.nodes.iter().filter_map(|it| Some((it, it.core?)));
+    if let Some((node, core)) = cores.max_by(|a, b| a.1.waiting.total_cmp(&b.1.waiting))
+        && core.waiting >= CROWDED
+        && disk.in_flight < QUEUED_WRITES
+    {
+        return node_cpu(report, node, core);
     }
     if disk.write_ms >= EXPLAINS * append_ms || disk.in_flight >= QUEUED_WRITES {
         let why = format!(

@@ -94,6 +94,19 @@ fn a_core_that_shares_its_cpu_needs_another_cpu_and_not_more_cores() {
 }
 
 #[test]
+fn writes_that_seem_slow_on_a_shared_cpu_blame_the_disk_only_if_they_queue_up() {
+    let with = |in_flight| {
+        judged(|_, usage, log| {
+            usage.nodes[2].core = busy(0.36, 0.37);
+            log.disk.write_ms = 16.0;
+            log.disk.in_flight = in_flight;
+        })
+    };
+    assert_names(with(0.5), Cause::NodeCpu, &["node 3", "shares its CPU"]);
+    assert_names(with(5.0), Cause::Disk, &[]);
+}
+
+#[test]
 fn a_follower_that_lags_for_its_disk_is_no_slow_link() {
     let with = |write_ms, in_flight| {
         judged(|_, _, log| {
