@@ -11,8 +11,9 @@ use std::sync::{Arc, mpsc};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-/// A follower is paced only while it lacks many blocks.
-pub const SMALL_BLOCKS: &str = "log.max_block_bytes = 65536";
+/// A follower is paced only while it lacks many blocks, and only beyond the credit that it has
+/// granted before it knows that.
+pub const SMALL_BLOCKS: &str = "log.max_block_bytes = 65536\nlink.initial_credit_bytes = 1048576";
 
 pub struct Rig {
     pub cluster: Cluster,

@@ -270,10 +270,18 @@ fn a_log_that_a_promotion_caught_in_a_skip_can_rejoin() {
     let [mut old, new] = star_of([1, 1], "cluster.stream_shards = 1");
     old.stop(1);
     new.promote();
+    // Only a mirror skips. A log that starts as the primary may open an epoch first.
+    old.start_node(1);
+    wait_until("it mirrors", || {
+        let logs = old.logs(1);
+        logs.get(4).is_some_and(|it| it["role"] == "mirror")
+    });
+    old.stop(1);
     // The skip has dropped all blocks, and leads past the end of the new primary's log.
     let log = old.data(1).join("1-4");
     let mut bytes = std::fs::read(log.join("checkpoint")).unwrap();
-    let mut saved = checkpoint::read(&bytes[..4096]).unwrap();
+    let copies = bytes.chunks(4096).filter_map(checkpoint::read);
+    let mut saved = copies.max_by_key(|it| it.sequence).unwrap();
     (saved.log_start.block, saved.log_start.prev_epoch) = (BlockNo(500), Epoch(1));
     (saved.scan_from, saved.high_watermark) = (BlockNo(500), BlockNo(500));
     bytes
