@@ -23,7 +23,7 @@ pub(crate) fn threads_for(logs: usize) -> usize {
 const HANDSHAKE_SHARE: u32 = 10;
 /// The niceness that the kernel gives that share.
 const HANDSHAKE_NICENESS: i32 = 10;
-/// Handshakes can save up their share for this long. That is enough for about a thousand at once.
+/// Handshakes can save up their share for this long, because all logs of a node connect at once.
 const HANDSHAKE_SAVINGS: Duration = Duration::from_secs(2);
 
 type Job = Box<dyn FnOnce() + Send>;
