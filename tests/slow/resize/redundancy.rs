@@ -145,9 +145,7 @@ fn a_new_holders_full_disk_ends_the_wait_and_is_named() {
     let load = Load::start(&rig, 5000);
     let command = rig.resizing(&[1, 2], 2, " --yes --wait 4");
     let moving = std::thread::spawn(|| finish(command));
-    wait_until("the move begins", || {
-        rig.cluster.logs(2)[0]["durable_end"] != 0
-    });
+    rig.wait_until_only_shard_0_moves(&[1, 2]);
     let filler = File::create(disk.directory.join("filler")).unwrap();
     let free = rustix::fs::fstatvfs(&filler)
         .map(|it| it.f_bavail * it.f_frsize)

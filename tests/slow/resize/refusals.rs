@@ -157,22 +157,21 @@ fn fewer_copies_lose_no_block_that_is_damaged_on_the_node_that_stays() {
 #[test]
 fn a_move_that_cannot_end_is_no_success_and_turns_back() {
     let mut rig = Rig::start(
-        1,
+        2,
         1,
         &format!("link.catch_up_bytes_per_s = 1048576\n{SMALL_BLOCKS}"),
     );
     rig.fill(0, 30);
     rig.add(1);
-    let mut running = rig.resizing(&[1, 2], 2, " --yes --wait 3").spawn().unwrap();
-    wait_until("the move begins", || {
-        rig.cluster.logs(1)[0]["roster"]["step"] == "copying"
-    });
-    rig.cluster.kill(2);
+    let mut running = rig
+        .resizing(&[1, 2, 3], 3, " --yes --wait 3")
+        .spawn()
+        .unwrap();
+    rig.wait_until_only_shard_0_moves(&[1, 2, 3]);
+    rig.cluster.kill(3);
     assert_eq!(running.wait().unwrap().code(), Some(1));
-    assert!(
-        rig.resize(&[1], 1)
-            .contains("remove node 2; move 0 of 1 copies")
-    );
+    let said = rig.resize(&[1, 2], 2);
+    assert!(said.contains("remove node 3; move 0 of 2 copies"), "{said}");
     succeeds(rig.command("status"));
 }
 

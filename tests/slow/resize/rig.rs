@@ -2,6 +2,7 @@
 
 use crate::pki;
 use crate::support::{Cluster, die_with_us, feed, finish, millrace, succeeds, wait_until};
+use serde_json::{Value, json};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
@@ -177,6 +178,21 @@ impl Rig {
             String::from_utf8_lossy(&output.stdout).contains(words)
         });
         code
+    }
+
+    /// Waits until shard 0 is being copied, and all other logs have ended their moves to `nodes`.
+    pub fn wait_until_only_shard_0_moves(&self, nodes: &[usize]) {
+        wait_until("only shard 0 still moves", || {
+            nodes.iter().all(|&node| {
+                let logs = self.cluster.logs(node);
+                let is_at = |log: &Value, step: &str| {
+                    log["roster"]["to"] == json!(nodes) && log["roster"]["step"] == step
+                };
+                logs.split_first().is_some_and(|(first, others)| {
+                    is_at(first, "copying") && others.iter().all(|it| is_at(it, "stable"))
+                })
+            })
+        });
     }
 
     /// Appends this many MiB to a shard, in records of 1 KiB.
