@@ -5,6 +5,7 @@
 //! tests change together. `procedures.rs` has the same procedures in other kinds of clusters.
 
 mod backup;
+mod forward;
 mod nodes;
 mod operations;
 mod security;
@@ -19,6 +20,8 @@ use std::process::Command;
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
 pub struct Runbook {
+    lines: String,
+    /// The same without line breaks and indents.
     text: String,
     /// The printed commands that were not typed yet.
     left: Vec<String>,
@@ -34,6 +37,7 @@ impl Runbook {
         Runbook {
             left: commands(&text),
             text: Vec::from_iter(text.split_whitespace()).join(" "),
+            lines: text,
             values: Vec::new(),
         }
     }
@@ -50,12 +54,10 @@ impl Runbook {
         let is_inline = self.text.contains(&format!("`{printed}`"));
         let is_listed = self.text.contains(&format!("{printed} ")) || self.text.ends_with(printed);
         assert!(is_inline || is_listed, "the manual lacks `{printed}`");
-        self.left.retain(|it| it != printed);
+        self.left
+            .retain(|it| !printed.split(" | ").any(|part| part == it));
         // The test owns the node's process and its log.
-        let mut line = printed.trim_end_matches(" 2>log &").to_owned();
-        for (placeholder, value) in &self.values {
-            line = line.replace(placeholder, value);
-        }
+        let line = self.filled(printed.trim_end_matches(" 2>log &"));
         let program = millrace();
         let folder = Path::new(program.get_program()).parent().unwrap();
         let path = format!("{}:/usr/bin:/bin", folder.display());
@@ -64,6 +66,24 @@ impl Runbook {
         shell.env_clear().env("PATH", path);
         shell.current_dir(machine.file(""));
         shell
+    }
+
+    /// The section's first block of code that begins with these words, as a file or a script.
+    pub fn block(&self, first: &str) -> String {
+        let lines = self.lines.lines();
+        let lines = lines.skip_while(|it| !it.starts_with(&format!("    {first}")));
+        let lines = lines.map_while(|it| it.strip_prefix("    "));
+        let block = String::from_iter(lines.flat_map(|it| [it, "\n"]));
+        assert!(!block.is_empty(), "the manual lacks `{first}`");
+        self.filled(&block)
+    }
+
+    fn filled(&self, printed: &str) -> String {
+        let mut text = printed.to_owned();
+        for (placeholder, value) in &self.values {
+            text = text.replace(placeholder, value);
+        }
+        text
     }
 
     /// Leaves out the commands with this word, which are not for a cluster that `init` made.
@@ -122,8 +142,10 @@ fn assert_works(machine: &Machine) {
 fn every_runbook_has_a_test() {
     let files = [
         "backup",
+        "forward",
         "nodes",
         "operations",
+        "security",
         "star",
         "../released_program",
     ];
@@ -132,7 +154,15 @@ fn every_runbook_has_a_test() {
     let packed = |text: &str| text.replace([' ', '\n'], "");
     let tests = packed(&files.map(read).concat());
     let mut missing = Vec::new();
-    for page in ["backup", "operations", "replace", "resize", "star"] {
+    for page in [
+        "backup",
+        "forward",
+        "operations",
+        "replace",
+        "resize",
+        "security",
+        "star",
+    ] {
         let page = format!("{page}.md");
         for (heading, text) in sections(&page) {
             let call = format!("Runbook::of({page:?}, {heading:?}");

@@ -114,11 +114,13 @@ fn a_secondary_is_added_leads_and_is_removed() {
 fn a_secondary_is_promoted_and_the_old_primary_returns() {
     let ([mut a], mut b) = star();
     succeeds(a.command("stream create orders --shards 1"));
+    assert_appended(&feed(a.command("append --stream orders"), "coffee\n"));
     wait_until("the stream is mirrored", || {
-        text(&finish(b.command("stream list")).stdout).contains("orders")
+        finish(b.command("read --stream orders")).stdout == b"coffee\n"
     });
     b.stop();
     append(&a, "unmirrored\n");
+    assert_appended(&feed(a.command("append --stream orders"), "tea\n"));
     a.kill();
     b.start();
 
@@ -139,14 +141,15 @@ fn a_secondary_is_promoted_and_the_old_primary_returns() {
     let rejoin = "millrace star rejoin --node b1.example:7200 --dump lost.jsonl --yes";
     succeeds(book.typed(&a, rejoin));
     a.start();
+    let of_stream = "jq -c 'select(.stream == \"orders\") | del(.stream)' lost.jsonl | \
+                     millrace append --stream orders --format json --node b1.example:7200";
+    succeeds(book.typed(&a, of_stream));
+    assert_eq!(succeeds(b.command("read --stream orders")), "coffee\ntea\n");
+    let dump = fs::read_to_string(a.file("lost.jsonl")).unwrap();
+    let of_default = dump.lines().filter(|it| !it.contains("\"stream\""));
+    fs::write(a.file("lost.jsonl"), String::from_iter(of_default)).unwrap();
     let again = "millrace append --format json --node b1.example:7200 < lost.jsonl";
     succeeds(book.typed(&a, again));
     wait_until_holds(&a, "one\nunmirrored\n");
-    let of_stream = "millrace append --stream orders --format json --node b1.example:7200";
-    assert_appended(&feed(
-        book.typed(&a, of_stream),
-        fs::read(a.file("lost.jsonl")).unwrap(),
-    ));
-    assert_eq!(succeeds(b.command("read --stream orders")), "unmirrored\n");
     wait_until_well(&a);
 }
