@@ -16,26 +16,10 @@ const LIMIT_S: &str = "400";
 /// One at a time: two sets of nodes on a small machine slow one another.
 static ONE: Mutex<()> = Mutex::new(());
 
-/// Runs the script and returns its output. Retries once if slowness
-/// was the only failure. A wrong answer is never retried.
+/// Runs the script and returns its output. It must pass every check but those of rates: they
+/// measure the machine, which this test shares with others. `scripts/check long` demands them too.
 fn chaos(flags: &[&str]) -> String {
     let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
-    let (said, all, code) = run(flags);
-    let slow = code == Some(1) && said.contains("\nTOO SLOW ");
-    let (said, all, code) = if slow {
-        println!("tried once more: {all}");
-        run(flags)
-    } else {
-        (said, all, code)
-    };
-    assert_eq!(code, Some(0), "{all}");
-    assert!(!said.starts_with("skipped: "), "{said}");
-    println!("{all}");
-    said
-}
-
-/// One run: the standard output, all that was printed, and the code.
-fn run(flags: &[&str]) -> (String, String, Option<i32>) {
     let below = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
     let programs = tempfile::tempdir().expect("a folder");
     let program = |name: &str, path: &Path| {
@@ -62,7 +46,16 @@ fn run(flags: &[&str]) -> (String, String, Option<i32>) {
     let all = format!("{said}{}", text(&output.stderr));
     let left = fs::read_dir(below.path()).expect("the folder").count();
     assert_eq!(left, 0, "something is left: {all}");
-    (said, all, output.status.code())
+    let (last, code) = (
+        said.lines().last().unwrap_or_default(),
+        output.status.code(),
+    );
+    let mut slow = said.lines().filter(|it| it.starts_with("SLOW "));
+    let lacks_only_speed = last.starts_with("TOO SLOW ") && slow.all(|it| it.contains(" acked, "));
+    let is_ok = last.starts_with("ok ") && code == Some(0);
+    assert!(is_ok || lacks_only_speed, "{all}");
+    println!("{all}");
+    said
 }
 
 /// Every answer to a client stays true through kills, damage, suspensions, partitions, slow links
@@ -73,7 +66,6 @@ fn what_clients_were_told_survives_everything() {
     for line in [
         "checker     an invented ack: found\n",
         "checker     a removed record: found\n",
-        "\nok          ",
     ] {
         assert!(said.contains(line), "no `{}`", line.trim());
     }
@@ -85,5 +77,4 @@ fn what_clients_were_told_survives_everything() {
 fn leaders_change_under_load() {
     let said = chaos(&["--leader-changes", "10", "--rate", "1200"]);
     assert!(said.contains("exact") && !said.contains("DIFFER"));
-    assert!(said.contains("\nok          "));
 }
