@@ -181,9 +181,8 @@ fn records_that_could_not_be_printed_are_not_committed() {
 
 #[test]
 fn changes_need_the_right_cursors_and_marks_need_control() {
-    let mut node = Cluster::by_hand(1).for_star(1, 2);
-    let (file, rules) = (node.file("access.toml"), "[anonymous]\ncontrol = true\n");
-    std::fs::write(&file, rules).unwrap();
+    let mut node = Cluster::new(1).shards(2);
+    let file = node.config(1).with_file_name("access.toml");
     for (name, rights) in [
         ("viewer", "--read"),
         ("billing", "--read=0 --cursors=billing"),
@@ -197,8 +196,7 @@ fn changes_need_the_right_cursors_and_marks_need_control() {
             .arg(&file);
         std::fs::write(node.file(name), succeeds(command)).unwrap();
     }
-    node.set(&format!("access.file = {file:?}"));
-    let mut node = node.founded();
+    node = node.founded();
     let by = |node: &Cluster, name: &str, words: &str| {
         node.command(&format!(
             "{words} --token-file {}",

@@ -65,7 +65,7 @@ fn forbid(call: libc::c_long, errno: i32) -> std::io::Result<()> {
 fn io_uring_forbidden() {
     let place = Place::new();
     for (errno, cause) in [(libc::EPERM, "seccomp"), (libc::EACCES, "SELinux")] {
-        let mut command = serve(&place.write_config(1, ""));
+        let mut command = serve(&place.init(""));
         // SAFETY: the closure makes two system calls and touches no memory of the parent.
         unsafe { command.pre_exec(move || forbid(libc::SYS_io_uring_setup, errno)) };
         refuses(command, &["io_uring must be allowed", cause]);
@@ -95,7 +95,7 @@ fn a_file_system_without_rename_noreplace_fails_the_check() {
 #[test]
 fn too_little_locked_memory() {
     let place = Place::new();
-    let mut command = serve(&place.write_config(1, ""));
+    let mut command = serve(&place.init(""));
     let limit = || {
         let limit = libc::rlimit {
             rlim_cur: 65_536,
@@ -140,18 +140,17 @@ fn too_little_locked_memory_for_all_cores() {
 #[test]
 fn port_in_use() {
     let place = Place::new();
+    let config = place.init("");
     let held = std::net::TcpListener::bind(place.address()).unwrap();
-    refuses(
-        serve(&place.write_config(1, "")),
-        &["node.address", "the port must be free"],
-    );
+    refuses(serve(&config), &["node.address", "the port must be free"]);
     drop(held);
 }
 
 #[test]
 fn more_executors_than_cpus() {
     let place = Place::new();
-    let mut command = serve(&place.write_config(1, "[cores]\ncount = 2\n"));
+    place.init("");
+    let mut command = serve(&place.init("[cores]\ncount = 2\n"));
     let keep_one_cpu = || {
         let mut only = rustix::thread::CpuSet::new();
         only.set(rustix::thread::sched_getcpu());
@@ -165,11 +164,10 @@ fn more_executors_than_cpus() {
 #[test]
 fn no_data_directory() {
     let place = Place::new();
+    let config = place.init("");
+    std::fs::remove_dir_all(place.data()).unwrap();
     std::fs::write(place.data(), "a file").unwrap();
-    refuses(
-        serve(&place.write_config(1, "")),
-        &["node.data_dir", "must be a directory"],
-    );
+    refuses(serve(&config), &["node.data_dir", "must be a directory"]);
 }
 
 #[test]
@@ -248,7 +246,7 @@ fn a_check_takes_a_directory_that_a_start_would_create() {
 #[test]
 fn too_few_open_files() {
     let place = Place::new();
-    let config = place.write_config(1, "");
+    let config = place.init("");
     let few = |mut command: Command| {
         let limit = || {
             let limit = libc::rlimit {

@@ -387,7 +387,7 @@ fn a_full_btrfs_takes_records_into_its_segments() {
 #[test]
 fn a_log_without_descriptors_goes_on_when_there_are_some() {
     let place = Place::new();
-    let config = place.write_config(1, "");
+    let config = place.init("");
     let said = place.directory.path().join("said");
     let mut command = millrace();
     command.arg("serve").arg("--config").arg(&config);

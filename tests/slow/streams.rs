@@ -182,15 +182,14 @@ fn end_full_disks(nodes: usize, command: &str, kept_bytes: u64) {
 
 #[test]
 fn a_token_opens_only_its_stream() {
-    let mut rig = Rig::secured(1, 1);
+    let mut rig = Rig::start(1, 1, "");
     let mut command = crate::support::millrace();
     let words = "token new shop --file access.toml --append=orders --read=orders --cursors=billing";
     command
         .args(words.split(' '))
-        .current_dir(rig.cluster.file(""));
+        .current_dir(rig.cluster.home(1).folder);
     std::fs::write(rig.cluster.file("shop"), succeeds(command)).unwrap();
     rig.cluster.stop(1);
-    rig.cluster.set("cluster.stream_shards = 1");
     rig.cluster.start_node(1);
     let shop = |words: &str| {
         let mut command = rig.command(words);
