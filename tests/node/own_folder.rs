@@ -1,7 +1,7 @@
 //! Commands that name nodes, typed in a node's folder: which nodes get the operator's token.
 
 use crate::support::machine::Machine;
-use crate::support::{Node, Place, assert_appended, fails, feed, succeeds};
+use crate::support::{Node, Place, assert_appended, fails, feed, finish, succeeds};
 use std::io::Read;
 use std::net::TcpListener;
 
@@ -23,6 +23,15 @@ fn named_nodes_of_the_own_cluster_take_orders() {
         scrub.env("MILLRACE_NODES", format!("{},{}", a.address, b.address));
         succeeds(scrub);
     }
+}
+
+#[test]
+fn the_system_configuration_serves_in_any_other_folder() {
+    let (own, elsewhere) = (Machine::founder("--secure-clients"), Machine::new());
+    assert_eq!(finish(elsewhere.command("read")).status.code(), Some(2));
+    let mut append = elsewhere.command("append");
+    append.env("MILLRACE_SYSTEM_CONFIG", own.file("millrace.toml"));
+    assert_appended(&feed(append, "one\n"));
 }
 
 #[test]

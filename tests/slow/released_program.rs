@@ -15,6 +15,8 @@ fn released(words: &str) -> Command {
         .expect("this test needs the last release; fix: RELEASED_MILLRACE=$(scripts/released)");
     let mut command = Command::new(program);
     command.args(words.split_whitespace());
+    // It would take this variable for a mistyped key.
+    command.env_remove(millrace::local::SYSTEM_CONFIG_VARIABLE);
     command
 }
 

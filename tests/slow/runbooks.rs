@@ -64,6 +64,7 @@ impl Runbook {
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", &format!("exec {line}")]);
         shell.env_clear().env("PATH", path);
+        shell.env(millrace::local::SYSTEM_CONFIG_VARIABLE, "");
         shell.current_dir(machine.file(""));
         shell
     }

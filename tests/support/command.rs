@@ -1,6 +1,7 @@
 //! Runs commands, and checks how they end.
 
 use super::PATIENCE;
+use millrace::local::SYSTEM_CONFIG_VARIABLE;
 use std::fs;
 use std::io::{Read, Write};
 use std::os::unix::process::CommandExt;
@@ -17,6 +18,7 @@ pub fn millrace() -> Command {
             command.env_remove(name);
         }
     }
+    command.env(SYSTEM_CONFIG_VARIABLE, "");
     command
 }
 

@@ -21,6 +21,7 @@ import pytest
 
 # A node refuses variables with this prefix that it does not know.
 ENVIRONMENT = {name: it for name, it in os.environ.items() if not name.startswith("MILLRACE_")}
+ENVIRONMENT["MILLRACE_SYSTEM_CONFIG"] = ""
 SHARDS = 64
 
 

@@ -19,6 +19,8 @@ use std::time::Duration;
 pub const CONFIG: &str = "millrace.toml";
 /// The configuration of the Debian package.
 pub const SYSTEM_CONFIG: &str = "/etc/millrace/node.toml";
+/// Names another file in its place. If the variable is empty, there is none.
+pub const SYSTEM_CONFIG_VARIABLE: &str = "MILLRACE_SYSTEM_CONFIG";
 /// The cluster's CA, beside the configuration.
 pub const CA: &str = "ca.pem";
 /// The operator's token, beside the configuration.
@@ -26,7 +28,8 @@ pub const OPERATOR_TOKEN: &str = "operator.token";
 
 /// The configuration of this machine's node, if it has one.
 pub fn config_file() -> Option<PathBuf> {
-    [CONFIG, SYSTEM_CONFIG]
+    let system = std::env::var_os(SYSTEM_CONFIG_VARIABLE);
+    [CONFIG.into(), system.unwrap_or(SYSTEM_CONFIG.into())]
         .into_iter()
         .map(PathBuf::from)
         .find(|it| it.is_file())

@@ -114,6 +114,7 @@ pub const OTHER_VARIABLES: &[&str] = &[
     "MILLRACE_CERT_FILE",
     "MILLRACE_KEY_FILE",
     "MILLRACE_TOKEN_FILE",
+    "MILLRACE_SYSTEM_CONFIG",
     #[cfg(feature = "faults")]
     "MILLRACE_FAULT",
     #[cfg(feature = "faults")]
