@@ -263,7 +263,16 @@ fn definition(program: &'static str) -> clap::Command {
         lab += &format!("\n  {:<14} {about}", command.get_name());
     }
     let hidden = |it: clap::Command| if is_of_lab(&it) { it.hide(true) } else { it };
-    all.mut_subcommands(hidden).after_help(lab)
+    // `parse` supplies --nodes, so the usage must not demand it.
+    let usage = |it: clap::Command| match it.get_name() {
+        name @ ("run" | "read") => {
+            let usage = format!("{program} {name} [OPTIONS]");
+            it.override_usage(usage)
+        }
+        _ => it,
+    };
+    let all = all.mut_subcommands(hidden).mut_subcommands(usage);
+    all.after_help(lab)
 }
 
 /// Parses the arguments. A command that lacks `--nodes` asks this machine's node. The parser prints

@@ -98,6 +98,39 @@ fn a_named_node_gets_the_folders_token_and_a_low_rate_is_the_limit() {
 }
 
 #[test]
+fn a_rate_beyond_all_reach_gives_the_rate_that_was_reached() {
+    let a = founder("");
+    // The whole run is spent on the records that were due in the warm-up.
+    let flags = "--warmup 0.5 --seconds 2 --rate 100000000 --in-flight 1 --json report.json";
+    let table = succeeds(load(&a, &format!("run {flags}")));
+    let report = Report::read(&a.file("report.json")).unwrap();
+    assert!(report.records_per_s > Some(0.0), "{table}");
+    assert!(
+        report.latency_us.is_none() && report.fell_behind(),
+        "{table}"
+    );
+}
+
+#[test]
+fn a_node_that_is_down_is_named_and_not_waited_for() {
+    let [a, _b, mut c] = Machine::cluster("");
+    succeeds(a.command("stream create orders --shards 2"));
+    succeeds(a.command("status --wait 60"));
+    c.stop();
+    let flags = "--stream orders --settle 3600";
+    let table = succeeds(load(&a, &format!("{BRIEFLY} {flags}")));
+    assert!(table.contains("no answer   from node 3"), "{table}");
+}
+
+#[test]
+fn a_report_is_printed_although_its_file_fails() {
+    let a = founder("");
+    let ended = finish(load(&a, &format!("{BRIEFLY} --json /dev/full")));
+    assert_eq!(ended.status.code(), Some(1));
+    assert!(text(&ended.stdout).contains("throughput"));
+}
+
+#[test]
 fn a_signal_or_an_error_deletes_the_stream() {
     let a = founder("");
     let before = streams(&a);
@@ -131,7 +164,7 @@ fn the_next_run_deletes_a_leftover_only_after_its_time() {
     assert!(ended.status.success(), "{said}");
     assert!(said.contains("deleted loadgen-1000-0000000a"), "{said}");
     assert_eq!(streams(&a), before);
-    let (_, fix) = said.split_once("killed: millrace ").expect("a fix");
+    let (_, fix) = said.split_once("folder: millrace ").expect("a fix");
     succeeds(a.command(fix.lines().next().unwrap()));
     assert_eq!(streams(&a).matches("loadgen-").count(), 1);
 }
@@ -141,6 +174,17 @@ fn a_run_without_room_or_rights_changes_nothing() {
     let a = founder("");
     let before = streams(&a);
     refuses(load(&a, "run --scratch-shards 5"), &["pass 4 or less"]);
+    for flag in [
+        "--json no/such",
+        "--json .",
+        "--level qorum",
+        "--record-bytes 9",
+    ] {
+        let ended = finish(load(&a, &format!("run {flag}")));
+        let said = text(&ended.stderr);
+        assert_eq!(ended.status.code(), Some(2), "{said}");
+        assert!(said.contains(flag) && !said.contains("scratch"), "{said}");
+    }
     let anonymous = load(&a, &format!("run --nodes {} --ca-file ca.pem", a.address));
     fails(anonymous, &["`control`", "--stream NAME"]);
     assert_eq!(streams(&a), before);

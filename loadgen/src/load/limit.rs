@@ -7,7 +7,7 @@
 //! | no rate, or many records without an ack | unknown |
 //! | nearly all records that were due were sent | the offered rate |
 //! | a thread nearly always had work, or often waited for its CPU | the client or node CPU |
-//! | a node does not say how busy it was | unknown |
+//! | a node is down, or does not say how busy it was | unknown |
 //! | a round trip to a node takes longer than an append at the node | link |
 //! | disk writes do not queue up, and a core shares its CPU | node CPU |
 //! | disk writes explain the time of an append, or queue up | disk |
@@ -36,6 +36,8 @@ const EXPLAINS: f64 = 0.25;
 const QUEUED_WRITES: f64 = 3.0;
 /// Beyond this many records, a larger batch saves little.
 const LARGE_BATCH: u64 = 1_000;
+
+const STATUS: &str = "`millrace status`, which names the cluster's problems";
 
 /// What can limit a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -67,19 +69,17 @@ pub struct Limit {
 }
 
 impl Limit {
-    /// Judges a run on a cluster of so many nodes.
-    pub fn of(report: &Report, nodes: usize) -> Limit {
+    /// Judges a run on a cluster of these nodes.
+    pub fn of(report: &Report, nodes: &[u32]) -> Limit {
         let measured = report.measured;
         let (Some(usage), Some(_)) = (&report.usage, report.records_per_s) else {
             return unknown("too little was measured", "a longer run: --seconds 20");
         };
         if (measured.failed + measured.unknown) * 100 > measured.appended {
             let why = "more than 1 % of the records got no ack";
-            return unknown(why, "`millrace status`, which names the cluster's problems");
+            return unknown(why, STATUS);
         }
-        // At the end, each sender may be just about to send a batch.
-        let slack = (measured.appended / 50).max(report.connections * report.batch_records);
-        if report.rate != "max" && report.unsent <= slack {
+        if report.rate != "max" && !report.fell_behind() {
             return Limit {
                 cause: Cause::OfferedRate,
                 evidence: format!("the cluster kept up with --rate {}", report.rate),
@@ -89,14 +89,16 @@ impl Limit {
         if let Some(limit) = saturated_thread(report, usage) {
             return limit;
         }
-        let known = usage.nodes.iter().filter(|it| it.core.is_some()).count();
+        let is_silent = |id: &&u32| usage.nodes.iter().all(|it| it.id != **id);
+        if let Some(id) = nodes.iter().find(is_silent) {
+            return unknown(&format!("node {id} did not answer all the time"), STATUS);
+        }
+        let are_known = usage.nodes.iter().all(|it| it.core.is_some());
         match usage.slowest_log {
-            Some(log) if known == nodes && usage.client.is_some() => {
-                longest_wait(report, usage, log)
-            }
+            Some(log) if are_known && usage.client.is_some() => longest_wait(report, usage, log),
             _ => unknown(
                 "not every node says how busy it was",
-                "again when all nodes run, in this version and without cores.spin_us",
+                "again when all nodes have this version, and no cores.spin_us",
             ),
         }
     }
@@ -155,10 +157,7 @@ fn client_cpu(report: &Report, busy: Busy) -> Limit {
     });
     Limit {
         cause: Cause::Client,
-        evidence: format!(
-            "the thread that sends was busy {:.0} % of the time",
-            100.0 * busy.share()
-        ),
+        evidence: format!("the thread that sends {busy}"),
         advice,
     }
 }
@@ -166,7 +165,7 @@ fn client_cpu(report: &Report, busy: Busy) -> Limit {
 fn node_cpu(report: &Report, node: &NodeUsage, core: Busy) -> Limit {
     let mut advice = Vec::from_iter(larger_batches(report));
     advice.push(if core.waiting >= CROWDED {
-        "cores.cpus with CPUs that nothing else uses: this core shares its CPU".to_owned()
+        "a CPU that this core does not share: move other work away, or set cores.cpus".to_owned()
     } else {
         format!(
             "cores.count = {} on the nodes, if they have the CPUs, and a shard for each core",
@@ -175,11 +174,7 @@ fn node_cpu(report: &Report, node: &NodeUsage, core: Busy) -> Limit {
     });
     Limit {
         cause: Cause::NodeCpu,
-        evidence: format!(
-            "a core of node {} was busy {:.0} % of the time",
-            node.id,
-            100.0 * core.share()
-        ),
+        evidence: format!("a core of node {} {core}", node.id),
         advice,
     }
 }

@@ -55,7 +55,7 @@ fn judged(change: impl FnOnce(&mut Report, &mut Usage, &mut SlowestLog)) -> (Cau
     change(&mut report, &mut usage, &mut log);
     usage.slowest_log = Some(log);
     report.usage = Some(usage);
-    let limit = Limit::of(&report, 3);
+    let limit = Limit::of(&report, &[1, 2, 3]);
     (limit.cause, limit.text())
 }
 
@@ -76,9 +76,9 @@ fn the_busier_of_two_saturated_threads_is_the_limit() {
             usage.nodes[1].core = busy(core, 0.0);
         })
     };
-    let words = ["busy 99 %", "--bulk", "--batch-records 1000"];
+    let words = ["ran 99 %", "--bulk", "--batch-records 1000"];
     assert_names(with(0.99, 0.85), Cause::Client, &words);
-    let words = ["node 2 was busy 99 %", "cores.count = 2"];
+    let words = ["node 2 ran 99 %", "cores.count = 2"];
     assert_names(with(0.85, 0.99), Cause::NodeCpu, &words);
 }
 
@@ -102,7 +102,7 @@ fn writes_that_seem_slow_on_a_shared_cpu_blame_the_disk_only_if_they_queue_up() 
             log.disk.in_flight = in_flight;
         })
     };
-    assert_names(with(0.5), Cause::NodeCpu, &["node 3", "shares its CPU"]);
+    assert_names(with(0.5), Cause::NodeCpu, &["node 3", "does not share"]);
     assert_names(with(5.0), Cause::Disk, &[]);
 }
 
@@ -155,4 +155,8 @@ fn missing_evidence_names_no_limit() {
         log.disk.write_ms = 30.0;
     });
     unknown(silent, "not every node");
+    unknown(
+        judged(|_, usage, _| _ = usage.nodes.pop()),
+        "node 3 did not",
+    );
 }

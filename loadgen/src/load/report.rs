@@ -20,7 +20,7 @@ use crate::load::limit::Limit;
 use crate::load::readers::ReadReport;
 use crate::measure::stats::{Counts, Latency, Stats};
 use crate::measure::timeline::Slice;
-use crate::measure::usage::{Busy, Usage};
+use crate::measure::usage::Usage;
 use crate::measure::window::Window;
 use crate::net::nodes::{Lag, LinkReport};
 use crate::output::grouped;
@@ -184,6 +184,9 @@ pub struct Report {
     pub run: String,
     /// Whether every follower held all records when the run ended.
     pub settled: bool,
+    /// The nodes that did not answer when the run ended.
+    #[serde(default)]
+    pub silent_nodes: Vec<u32>,
     /// Filled in by `summary`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verify: Option<Verdict>,
@@ -201,11 +204,21 @@ impl From<Counts> for Measured {
 }
 
 impl Report {
-    /// Enters what the run counted. `record_bytes` is to be set before.
+    /// Whether the run had a timetable, and could not send all that was due.
+    pub fn fell_behind(&self) -> bool {
+        // At the end, each sender may be just about to send a batch.
+        self.unsent > (self.measured.appended / 50).max(self.connections * self.batch_records)
+    }
+
+    /// Enters what the run counted. The load's settings are to be set before.
     pub fn count(&mut self, stats: &Stats, logs: &[LogId]) {
-        let seconds = stats.measured_s();
-        let acked = stats.measured.acked as f64;
-        let per_s = (seconds >= SECONDS_LEAST).then_some(acked / seconds);
+        self.measured = stats.measured.into();
+        self.unsent = stats.unsent;
+        let (acked, seconds) = match self.fell_behind() {
+            true => stats.acked_with_backlog(),
+            false => (stats.measured.acked, stats.measured_s()),
+        };
+        let per_s = (seconds >= SECONDS_LEAST).then_some(acked as f64 / seconds);
         self.records_per_s = per_s.map(tenths);
         let mb = |per_s: f64| (per_s * self.record_bytes as f64 / 1e4).round() / 100.0;
         self.mb_per_s = per_s.map(mb);
@@ -217,11 +230,10 @@ impl Report {
             failed: self.failed,
             unknown: self.unknown,
         } = stats.total;
-        self.measured = stats.measured.into();
-        self.unsent = stats.unsent;
         [self.raw_bytes, self.stored_bytes] = stats.batch_bytes;
-        self.latency_us = per_s.map(|_| Latency::from(&stats.latency_us));
-        self.late_us = per_s.map(|_| Latency::from(&stats.late_us));
+        let has_times = per_s.is_some() && !stats.latency_us.is_empty();
+        self.latency_us = has_times.then(|| Latency::from(&stats.latency_us));
+        self.late_us = has_times.then(|| Latency::from(&stats.late_us));
         self.latency_curve = curve(&stats.latency_us);
         let report = |(index, log): (usize, &LogId)| ShardReport {
             origin: u64::from(log.origin.0),
@@ -392,7 +404,7 @@ impl Report {
             ..
         }) = self.usage
         {
-            let _ = write!(out, "client      thread {}", busy_text(busy));
+            let _ = write!(out, "client      thread {busy}");
             out.extend(round_trip_ms.map(|ms| format!("  round trip {ms:.2} ms")));
             out.push('\n');
         }
@@ -403,6 +415,10 @@ impl Report {
             let more = self.nodes.len() - NODES_SHOWN;
             let _ = writeln!(out, "            and {more} more nodes: --json has all");
         }
+        if !self.silent_nodes.is_empty() {
+            let ids = Vec::from_iter(self.silent_nodes.iter().map(u32::to_string)).join(", ");
+            let _ = writeln!(out, "no answer   from node {ids}; see `millrace status`");
+        }
         if let Some(window) = &self.window {
             let _ = writeln!(out, "window      {}", window.text(self.record_bytes));
         }
@@ -412,11 +428,7 @@ impl Report {
         let mut parts = Vec::new();
         let mut all = self.usage.iter().flat_map(|it| &it.nodes);
         if let Some(usage) = all.find(|it| u64::from(it.id) == node.id) {
-            parts.extend(
-                usage
-                    .core
-                    .map(|it| format!("busiest core {}", busy_text(it))),
-            );
+            parts.extend(usage.core.map(|it| format!("busiest core {it}")));
             parts.extend(
                 usage
                     .disk_write_ms
@@ -480,14 +492,6 @@ impl Report {
     pub fn read(path: &Path) -> io::Result<Report> {
         serde_json::from_slice(&fs::read(path)?).map_err(io::Error::other)
     }
-}
-
-fn busy_text(busy: Busy) -> String {
-    format!(
-        "ran {:.0} %, waited for a CPU {:.0} %",
-        100.0 * busy.running,
-        100.0 * busy.waiting
-    )
 }
 
 fn tenths(number: f64) -> f64 {

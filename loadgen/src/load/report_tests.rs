@@ -159,7 +159,7 @@ fn the_table_of_a_large_cluster_fits_one_screen() {
     };
     let mut report = report();
     report.nodes = (1..=16).map(node).collect();
-    report.limit = Some(Limit::of(&report, 16));
+    report.limit = Some(Limit::of(&report, &Vec::from_iter(1..=16)));
     let table = report.table();
     assert!(table.lines().count() <= 20, "{table}");
     assert!(

@@ -21,6 +21,8 @@ use millrace_wire::limits::{
 };
 use millrace_wire::record;
 use millrace_wire::types::{Level, LogId, OriginId, ShardId, whole};
+use rustix::fs::{Access, access};
+use rustix::io::Errno;
 
 use crate::Failure;
 use crate::load::driver::library::{self, Library};
@@ -60,7 +62,8 @@ const LAB: &str = "For the lab";
 pub struct RunArgs {
     /// Base addresses of nodes, host:port, separated by commas. Set: any node. Mesh: every node
     /// that should take load [default: the node of millrace.toml, else of /etc/millrace/node.toml]
-    #[arg(long, required = true, env = "MILLRACE_NODES", value_delimiter = ',')]
+    #[arg(long, alias = "node", required = true, value_delimiter = ',')]
+    #[arg(env = "MILLRACE_NODES", hide_env_values = true)]
     pub nodes: Vec<String>,
     /// Seconds to measure
     #[arg(long, default_value_t = 20.0)]
@@ -218,6 +221,7 @@ pub(crate) fn parse_pid(text: &str) -> Result<(u64, u32), String> {
 
 /// Runs the load; returns whether there is a rate, so whether it got as far as it was to measure.
 pub fn run(args: &RunArgs) -> Result<bool, Failure> {
+    args.json.as_deref().map_or(Ok(()), check_report_path)?;
     // The report needs the status of the nodes.
     if let Err(error) = exchange::status(&args.nodes[0])
         && error.kind() == io::ErrorKind::PermissionDenied
@@ -234,10 +238,39 @@ pub fn run(args: &RunArgs) -> Result<bool, Failure> {
     conclude(args, measure(args, new_run())?)
 }
 
+/// Refuses a place for the report before the load. It leaves an earlier report as it is.
+fn check_report_path(path: &Path) -> Result<(), Failure> {
+    let folder = path.parent().filter(|it| *it != Path::new(""));
+    let written = if path.exists() {
+        path
+    } else {
+        folder.unwrap_or(Path::new("."))
+    };
+    let allowed = match path.is_dir() {
+        true => Err(Errno::ISDIR),
+        false => access(written, Access::WRITE_OK),
+    };
+    allowed.map_err(|error| {
+        let fix = "name a file in a folder that you can write";
+        Failure::BadInput(format!("--json {}: {error}; fix: {fix}", path.display()))
+    })
+}
+
 /// Runs the load on a stream that is deleted afterwards, however the load ends.
 fn run_on_scratch(args: &RunArgs) -> Result<bool, Failure> {
-    times(args)?;
     let cluster = stream::metadata(&args.nodes, args.stream())?;
+    let mut args = RunArgs {
+        library: true,
+        bulk: args.bulk || !args.library,
+        ..args.clone()
+    };
+    // Only these two flags cannot be checked before the stream exists.
+    let for_any_stream = RunArgs {
+        shards: Vec::new(),
+        key_count: None,
+        ..args.clone()
+    };
+    plan(&for_any_stream, &cluster, 0)?;
     let statuses = statuses(&addresses(&cluster));
     if statuses.iter().any(NodeStatus::owes_handover) {
         note("waiting until the nodes have shared the free logs evenly");
@@ -247,17 +280,12 @@ fn run_on_scratch(args: &RunArgs) -> Result<bool, Failure> {
     }
     let statuses = Vec::from_iter(statuses.into_iter().map(|it| it.0));
     // The run waits for the readers, and then for the followers.
-    let lasts = Duration::from_secs_f64(args.warmup + args.seconds) + 2 * settle_time(args);
+    let lasts = Duration::from_secs_f64(args.warmup + args.seconds) + 2 * settle_time(&args);
     let run = new_run();
     catch_signals();
     catch_hangup();
     let scratch = Scratch::create(&args.nodes, &statuses, args.scratch_shards, run, lasts)?;
-    let args = RunArgs {
-        stream: Some(scratch.name.clone()),
-        library: true,
-        bulk: args.bulk || !args.library,
-        ..args.clone()
-    };
+    args.stream = Some(scratch.name.clone());
     let report = measure(&args, run);
     let deleted = scratch.delete();
     match &deleted {
@@ -286,12 +314,17 @@ fn measure(args: &RunArgs, run: u32) -> Result<Report, Failure> {
     catch_signals();
     let (mut report, mut entries) = load(args, &plan, &metadata, &addresses)?;
     report.lag_us = slowest(&statuses(&addresses), &earlier, args.stream());
-    report.settled = settle(args, &addresses);
+    // Only a ledger is worth the wait for a node that is down: `verify` compares all nodes.
+    let is_down = |address: &String| exchange::status(address).is_err();
+    let waits = args.ledger.is_some() || !addresses.iter().any(is_down);
+    report.settled = waits && settle(args, &addresses);
     let later = statuses(&addresses);
     report.nodes = node_reports(args, &later, &before, &earlier);
     if args.turns.is_none() {
-        report.limit = Some(Limit::of(&report, addresses.len()));
+        let ids = Vec::from_iter(metadata.nodes.iter().map(|it| it.node.0));
+        report.limit = Some(Limit::of(&report, &ids));
     }
+    report.silent_nodes = silent_nodes(&metadata, &later);
     if let Some(path) = &args.ledger {
         stream::to_stored(&args.nodes, &later, args.stream(), &mut entries)?;
         write_ledger(path, args, &plan, &metadata, entries)?;
@@ -320,19 +353,17 @@ fn write_ledger(
 
 /// Writes and prints the report. Returns whether it has a rate.
 fn conclude(args: &RunArgs, report: Report) -> Result<bool, Failure> {
-    if let Some(path) = &args.json {
-        report
-            .write(path)
-            .map_err(|error| Failure::at(path, error))?;
-    }
+    let write = |path| report.write(path).map_err(|error| Failure::at(path, error));
+    let written = args.json.as_deref().map(write);
     let mut out = report.table();
-    if !report.settled && !INTERRUPTED.load(Ordering::Relaxed) {
+    if !report.settled && report.silent_nodes.is_empty() && !INTERRUPTED.load(Ordering::Relaxed) {
         let seconds = args.settle;
         out.push_str(&format!(
             "behind      a follower lacked records after {seconds} s\n"
         ));
     }
     print(&out)?;
+    written.transpose()?;
     if let Some(failure) = report.read.and_then(|read| read.failure) {
         return Err(Failure::Failed(failure));
     }
@@ -535,9 +566,12 @@ fn connections(args: &RunArgs, logs: &[LogId]) -> Result<u32, Failure> {
     if (least..=most).contains(&connections) {
         return Ok(connections);
     }
+    let why = match least {
+        1 => String::new(),
+        _ => format!(", because each of the {least} {what} needs one"),
+    };
     Err(Failure::BadInput(format!(
-        "--connections {connections}: need at least one for each of the {least} {what}, at most \
-         {most}"
+        "--connections {connections}: pass {least} to {most}{why}"
     )))
 }
 
@@ -626,7 +660,7 @@ fn shards(named: &[u16], metadata: &MetadataOk) -> Result<Vec<u16>, Failure> {
     match shards.iter().find(|shard| **shard >= all) {
         None => Ok(shards),
         Some(shard) => Err(Failure::BadInput(format!(
-            "--shards {shard}: the cluster has {all}, numbered from 0"
+            "--shards {shard}: the stream has {all}, numbered from 0"
         ))),
     }
 }
@@ -678,14 +712,22 @@ fn processes(args: &RunArgs) -> Result<Vec<Process>, Failure> {
 
 /// The status of each node that answers.
 fn statuses(addresses: &[String]) -> Vec<NodeStatus> {
-    let ask = |address: &String| match NodeStatus::ask(address) {
-        Ok(status) => Some(status),
-        Err(error) => {
-            note(format_args!("no status of {address}: {error}"));
-            None
-        }
-    };
+    let ask = |address: &String| NodeStatus::ask(address).ok();
     addresses.iter().filter_map(ask).collect()
+}
+
+/// The nodes that have given no status. Prints why.
+fn silent_nodes(metadata: &MetadataOk, statuses: &[NodeStatus]) -> Vec<u32> {
+    let mut silent = Vec::new();
+    for node in &metadata.nodes {
+        if statuses.iter().all(|it| it.0.node != node.node.0) {
+            silent.push(node.node.0);
+            if let Err(error) = NodeStatus::ask(&node.address) {
+                note(format_args!("no status of node {}: {error}", node.node));
+            }
+        }
+    }
+    silent
 }
 
 /// What each link of a node that leads sent since the load began, without those of free logs.

@@ -81,7 +81,7 @@ impl Scratch {
         delete(&self.streams, name).map_err(|error| {
             Failure::Failed(format!(
                 "the scratch stream is left: {error}; then run `millrace stream delete {name} \
-                 --yes`"
+                 --yes` in a node's folder"
             ))
         })
     }
@@ -130,8 +130,8 @@ fn delete_leftovers(streams: &Streams, now_s: u64) -> Result<u16, ClientError> {
                 continue;
             }
             Some(_) => note(format_args!(
-                "{name} belongs to another run; if that was killed: millrace stream delete {name} \
-                 --yes"
+                "{name} belongs to another run; if that was killed, run in a node's folder: \
+                 millrace stream delete {name} --yes"
             )),
             None => {}
         }

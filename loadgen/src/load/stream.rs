@@ -17,7 +17,9 @@ use crate::records::ledger::{ANY_SHARD, Entry, State};
 pub fn metadata(nodes: &[String], stream: &str) -> Result<MetadataOk, Failure> {
     if stream == DEFAULT {
         let found = exchange::any_metadata(nodes);
-        return found.map_err(|error| Failure::Failed(format!("no node answers: {error}")));
+        let fix = "run this in the folder of a running node, or pass --nodes HOST:PORT";
+        let failed = |error| Failure::Failed(format!("no node answers: {error}; fix: {fix}"));
+        return found.map_err(failed);
     }
     wait(async { Ok(connect(nodes, stream).await?.cluster()) })
 }

@@ -87,6 +87,8 @@ pub struct Stats {
     pub second_us: Histogram<u64>,
     /// Time of the last ack of a measured batch.
     pub last_ack_ns: u64,
+    /// Records that were due in the warm-up and acked after it, and the time of the last such ack.
+    backlog: (u64, u64),
     /// Acked records of the whole run, by log, in the order of the plan.
     pub acked_by_log: Vec<u64>,
     /// The longest time between two acks of each log of which any was acknowledged.
@@ -111,6 +113,7 @@ impl Stats {
             late_us: histogram(),
             second_us: histogram(),
             last_ack_ns: from_ns,
+            backlog: (0, from_ns),
             acked_by_log: vec![0; logs],
             gap_ns_by_log: vec![0; logs],
             last_ack_by_log: vec![None; logs],
@@ -159,6 +162,9 @@ impl Stats {
             self.measured.end(state, records);
         }
         if let State::Acked(_) = state {
+            if due_ns < self.from_ns && now_ns >= self.from_ns {
+                self.backlog = (self.backlog.0 + records, now_ns);
+            }
             self.acked_by_log[log] += records;
             self.gap(log, now_ns);
             self.last_ack_by_log[log] = Some(now_ns);
@@ -180,6 +186,15 @@ impl Stats {
     pub fn close(&mut self, over_ns: u64, now_ns: u64) {
         self.over_ns = over_ns;
         (0..self.gap_ns_by_log.len()).for_each(|log| self.gap(log, now_ns));
+    }
+
+    /// All records that were acked after the warm-up, whenever they were due, and the seconds that
+    /// took. This is the rate of a cluster that falls behind the timetable.
+    pub fn acked_with_backlog(&self) -> (u64, f64) {
+        let (records, last_ns) = self.backlog;
+        let seconds = (last_ns - self.from_ns) as f64 / 1e9;
+        let records = self.measured.acked + records;
+        (records, seconds.max(self.measured_s()))
     }
 
     fn gap(&mut self, log: usize, now_ns: u64) {

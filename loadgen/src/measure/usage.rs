@@ -4,6 +4,7 @@
 //! A thread reads each node's status at both ends of the measured time, and times round trips in
 //! between. So it works with nodes on other machines. `load/limit.rs` draws the conclusion.
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
@@ -32,6 +33,13 @@ impl Busy {
     /// Both shares together.
     pub fn share(self) -> f64 {
         (self.running + self.waiting).min(1.0)
+    }
+}
+
+impl fmt::Display for Busy {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (running, waiting) = (100.0 * self.running, 100.0 * self.waiting);
+        write!(out, "ran {running:.0} %, waited for a CPU {waiting:.0} %")
     }
 }
 

@@ -26,7 +26,8 @@ pub fn connect(address: &str, ports: u16) -> io::Result<Stream> {
         let port = port.parse::<u16>().ok()?.checked_add(ports)?;
         Some(format!("{host}:{port}"))
     });
-    let address = raised.ok_or_else(|| io::Error::other(format!("{address}: no such port")))?;
+    let address =
+        raised.ok_or_else(|| io::Error::other(format!("{address}: no port, as in HOST:7100")))?;
     let opened = credentials::current().open(&address, WAIT);
     opened.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))
 }

@@ -62,7 +62,10 @@ pub struct Library {
 pub fn drive(plan: Plan, library: Library, progress: Arc<Progress>) -> io::Result<Outcome> {
     let run = move || {
         if let Some(cpu) = plan.cpu {
-            pin(cpu).map_err(|error| io::Error::other(format!("--cpu {cpu}: {error}")))?;
+            pin(cpu).map_err(|error| {
+                let fix = "name a CPU that `taskset -cp $$` lists";
+                io::Error::other(format!("--cpu {cpu}: {error}; fix: {fix}"))
+            })?;
         }
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
@@ -141,10 +144,11 @@ async fn connect(plan: &Plan, library: &Library, routes: &[Route]) -> io::Result
         for task in routes.iter().map(start).collect::<Vec<_>>() {
             let number = clients.len() + 1;
             clients.push(task.await?.map_err(|error| {
-                io::Error::other(format!(
-                    "producer {number} cannot connect (this process may open {files} files): \
-                     {error}"
-                ))
+                let limit = match number {
+                    1 => String::new(),
+                    _ => format!(" (this process may open {files} files)"),
+                };
+                io::Error::other(format!("producer {number} cannot connect{limit}: {error}"))
             })?);
         }
     }

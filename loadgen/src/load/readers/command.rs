@@ -25,7 +25,8 @@ use crate::signals::catch_signals;
 pub struct ReadArgs {
     /// Base addresses of nodes, host:port, separated by commas [default: the node of millrace.toml,
     /// else of /etc/millrace/node.toml]
-    #[arg(long, required = true, env = "MILLRACE_NODES", value_delimiter = ',')]
+    #[arg(long, alias = "node", required = true, value_delimiter = ',')]
+    #[arg(env = "MILLRACE_NODES", hide_env_values = true)]
     nodes: Vec<String>,
     /// The stream
     #[arg(long, default_value = "default")]
