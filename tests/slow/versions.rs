@@ -256,8 +256,9 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
     let told = said(&done);
     assert!(done.status.success(), "{told}");
     for node in cluster.ids() {
-        let words = format!("node {node} is finalized with {USUAL}");
-        assert!(told.contains(&words), "{told}");
+        // The nodes after the first may hear it from a peer before their order arrives.
+        let says = |verb| told.contains(&format!("node {node} {verb} finalized with {USUAL}"));
+        assert!(says("is") || node > 1 && says("was"), "{told}");
         cluster.stop(node);
         cluster.start_node(node);
     }
