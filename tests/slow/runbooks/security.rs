@@ -77,11 +77,11 @@ fn a_leaked_token_is_replaced() {
     wait_until_admits(&b, "old.token", true);
 
     let mut book = Runbook::of("security.md", "When a key leaks");
-    book.set("token revoke", "millrace token revoke --file access.toml");
     book.set("NAME", "shop");
     book.set("FILE", "old.token");
-    succeeds(book.typed(&a, "token revoke NAME --from FILE"));
-    wait_until("status names the node that was missed", || {
+    let revoke = "millrace token revoke NAME --file access.toml --from FILE";
+    succeeds(book.typed(&a, revoke));
+    wait_until("status fails for the node that was missed", || {
         !finish(book.typed(&a, "millrace status")).status.success()
     });
     copy("access.toml", &a, &b);
