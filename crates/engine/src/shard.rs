@@ -168,17 +168,11 @@ impl ReplicatedLog {
 
     /// When the shell must send the next [`Event::Timer`].
     pub fn poll_timeout(&self) -> Option<Time> {
-        // While a mirror delays retention, the star's heartbeats provide the timer.
-        let trims = matches!(self.role(), Role::Leader | Role::Mirror)
-            && self.cx.star.needed().is_none()
-            && !self.cx.star.keeps_all();
         let timeouts = [
             self.cx.log.poll_timeout(),
             self.cx.replica.poll_timeout(),
             self.cx.star.poll_timeout(),
-            trims
-                .then(|| self.trimming.poll_timeout(&self.cx))
-                .flatten(),
+            self.trimming.poll_timeout(&self.cx),
             self.appends.poll_timeout(),
             held::poll_timeout(&self.cx),
             self.reads.poll_timeout(),
@@ -440,8 +434,11 @@ impl ReplicatedLog {
             self.appends.answer(&mut self.cx, now);
             idle &= !self.pump_star(now, buffers);
             idle &= !confirming::advance(&mut self.cx, &mut self.reads, now, buffers);
+            if idle {
+                let urgent = self.appends.take_urgent_trim();
+                idle = !self.trimming.advance(&mut self.cx, now, urgent);
+            }
         }
-        self.trimming.advance(&mut self.cx, now);
         self.reads.retry(&mut self.cx, buffers);
     }
 

@@ -973,6 +973,15 @@ impl Star {
         self.feeds.needed(self.now)
     }
 
+    /// The highest log start of the primary's nodes, and of the nodes that pass its blocks on here.
+    pub fn trimmed_elsewhere(&self) -> Option<BlockNo> {
+        let branch = self.standing.version().branch();
+        let reports = self.sources.seen().map(|it| it.report);
+        let near = reports.filter(|it| it.member || it.cluster == self.config.cluster);
+        let sound = near.filter(|it| it.sound && it.reign.branch() == branch);
+        sound.map(|it| it.log_start).max()
+    }
+
     /// Whether trims must wait for the nodes that are late for a forced promotion.
     pub fn keeps_all(&self) -> bool {
         self.now < self.keeps_until

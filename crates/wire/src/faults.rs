@@ -221,6 +221,10 @@ pub enum Fault {
     SecondaryFounds,
     /// Give a worker a shard while another worker's lease runs.
     TakeIgnoresLease,
+    /// As leader, trim without asking a majority.
+    TrimUnconfirmed,
+    /// As mirror, trim by the last tag or mark that arrived.
+    MirrorTrimsAlone,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -341,6 +345,8 @@ impl Fault {
         (Fault::FeedChangesHands, "feed_changes_hands"),
         (Fault::SecondaryFounds, "secondary_founds"),
         (Fault::TakeIgnoresLease, "take_ignores_lease"),
+        (Fault::TrimUnconfirmed, "trim_unconfirmed"),
+        (Fault::MirrorTrimsAlone, "mirror_trims_alone"),
     ];
 }
 

@@ -42,6 +42,8 @@ pub(super) struct Appends {
     are_peers_full: bool,
     /// The last order that met full disks. It goes on trimming until its tag is committed.
     urgent: Option<TagOrder>,
+    /// The log start that it calls for.
+    urgent_trim: Option<BlockNo>,
 }
 
 /// A checked request that is not in the log yet.
@@ -450,7 +452,7 @@ impl Appends {
         buffers: &mut dyn Buffers,
     ) -> bool {
         if held::is_short_of_space(cx) {
-            retention::trim_ahead_of(order, cx, now);
+            self.urgent_trim = retention::point_ahead_of(order, cx, now);
             self.urgent = Some(*order);
         }
         if cx.replica.waits_for_space() {
@@ -530,8 +532,13 @@ impl Appends {
                 it.stamp == order.stamp && it.block >= cx.replica.high_watermark()
             })
         {
-            retention::trim_ahead_of(order, cx, now);
+            self.urgent_trim = retention::point_ahead_of(order, cx, now);
         }
+    }
+
+    /// The trim that an order needs to end full disks.
+    pub fn take_urgent_trim(&mut self) -> Option<BlockNo> {
+        self.urgent_trim.take()
     }
 
     /// Moves waiting requests into the log while there is room.

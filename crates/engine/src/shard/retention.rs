@@ -1,16 +1,23 @@
 //! Trims a log, and tells operators about trims by age and about clocks that disagree.
 //!
-//! A leader or a mirror trims by its own retention settings (`wal/retention.rs`) and by the marked
-//! cursors. A follower trims to its leader's log start.
+//! Limits and marks travel in the log, so a node that is cut off may hold outdated ones. Therefore
+//! no node trims by them on its own word:
+//!
+//! | role | trims what `wal/retention.rs` calls for |
+//! |---|---|
+//! | leader | once a majority has confirmed that it still led when that was due |
+//! | mirror | as far as the primary has trimmed, or the node's own settings allow |
+//! | follower | no: it trims to its leader's log start |
 //!
 //! The retention in a log's tag overrules the node's settings. While a tag is not committed, the
-//! log keeps everything, unless disks are full ([`trim_ahead_of`]).
+//! log keeps everything, unless disks are full ([`point_ahead_of`]).
 //!
 //! A cursor counts once its entry is committed. While disks are too full for that, the leader's
 //! answer to the reader is enough (`held.rs`): a trim needs no space.
 
 use super::{Context, Retention, Role, WalConfig};
 use crate::faults::{self, Fault};
+use crate::replica::{Confirmation, Ticket};
 use crate::wal::Mark;
 use millrace_wire::limits::{TICK_AHEAD_S, bookkeeping_allowance};
 use millrace_wire::message::Message;
@@ -30,13 +37,13 @@ fn retention_of(label: &Label, cx: &Context) -> Retention {
     }
 }
 
-/// Trims as this order will once it is committed, if the log accepts it. On full disks its tag may
-/// need the very space that it frees. The catalog has already decided the change.
-pub(super) fn trim_ahead_of(order: &TagOrder, cx: &mut Context, now: Time) {
+/// The log start that this order will call for once it is committed, if the log accepts it. On full
+/// disks its tag may need the very space that it frees. The catalog has already decided the change.
+pub(super) fn point_ahead_of(order: &TagOrder, cx: &mut Context, now: Time) -> Option<BlockNo> {
     let before = cx.log.tag().copied().unwrap_or_default();
     let (end, epoch) = (cx.log.log_end(), cx.replica.epoch());
     let after = before.after(order, end, cx.log.open_end_offset(), epoch);
-    let to = after.and_then(|tag| match &order.change {
+    after.and_then(|tag| match &order.change {
         TagChange::Probe => None,
         TagChange::Free(_) => Some(tag.start.block),
         TagChange::Label(label) => {
@@ -45,10 +52,45 @@ pub(super) fn trim_ahead_of(order: &TagOrder, cx: &mut Context, now: Time) {
             cx.log.set_retention(cx.config.wal.retention);
             point
         }
-    });
-    if let Some(to) = to {
-        cx.log.trim(to);
+    })
+}
+
+/// Trims up to `to`, and tells operators if age was the reason.
+fn trim(cx: &mut Context, now: Time, to: Option<BlockNo>) {
+    let before = cx.log.log_start();
+    let Some(to) = to.filter(|to| *to > before.block) else {
+        return;
+    };
+    let expired_us = cx.log.expired_us(now, to);
+    cx.log.trim(to);
+    let start = cx.log.log_start();
+    if let (Some(age_us), Some(limit_us)) = (expired_us, cx.config.wal.retention.age_us)
+        && cx.role() != Role::Follower
+        && start != before
+    {
+        let (age_s, limit_s) = (age_us / SECOND_US, limit_us / SECOND_US);
+        let tag = cx.log.tag().copied().unwrap_or_default();
+        let setting = tag
+            .label
+            .map_or("log.retention_age_s", |_| "the stream's limit");
+        let text = format!(
+            "trimmed records {} to {}: a segment is at least {age_s} s old, and \
+                 {setting} is {limit_s}",
+            tag.start.shown_offset(before.offset),
+            tag.start.shown_offset(start.offset)
+        );
+        cx.notice(Message::TrimmedByAge, text);
     }
+}
+
+/// A trim that waits for a majority.
+#[derive(Clone, Copy, Debug)]
+struct Proposal {
+    ticket: Ticket,
+    /// What the committed limits and marks called for when the ticket was taken.
+    due: Option<BlockNo>,
+    /// The same for an order that full disks hold up.
+    urgent: Option<BlockNo>,
 }
 
 #[derive(Debug, Default)]
@@ -60,6 +102,7 @@ pub(super) struct Trimming {
     /// What the marked cursors allow once the blocks below this end are committed.
     noted: Option<(BlockNo, Mark)>,
     committed: Option<Mark>,
+    proposal: Option<Proposal>,
 }
 
 impl Trimming {
@@ -93,48 +136,78 @@ impl Trimming {
         (retention, retention.trim_bytes.map(bookkeeping_allowance))
     }
 
-    pub fn advance(&mut self, cx: &mut Context, now: Time) {
+    /// Trims what is due, or `urgent` by [`point_ahead_of`]. Returns whether the replica has a new
+    /// ticket to act on.
+    pub fn advance(&mut self, cx: &mut Context, now: Time, urgent: Option<BlockNo>) -> bool {
         (cx.config.wal.retention, cx.config.wal.bookkeeping_allowance) = self.current(cx);
         cx.log.set_retention(cx.config.wal.retention);
         self.note_committed_mark(cx);
-        let mark = self.mark(cx);
-        let (to, decides) = match cx.role() {
-            Role::Leader | Role::Mirror if cx.star.keeps_all() => return,
-            Role::Leader | Role::Mirror => {
-                (cx.log.retention_point(now, mark, cx.star.needed()), true)
+        match cx.role() {
+            Role::Leader => {
+                self.check_tick(cx, now);
+                return self.advance_leader(cx, now, urgent);
             }
-            Role::Follower => (Some(cx.replica.leader_start()), false),
-            Role::Recovering | Role::Opening | Role::Idle | Role::Failed => return,
-        };
-        self.check_tick(cx, now);
-        let before = cx.log.log_start();
-        let Some(to) = to.filter(|to| *to > before.block) else {
-            return;
-        };
-        let expired_us = cx.log.expired_us(now, to);
-        cx.log.trim(to);
-        let start = cx.log.log_start();
-        if let (Some(age_us), Some(limit_us)) = (expired_us, cx.config.wal.retention.age_us)
-            && decides
-            && start != before
-        {
-            let (age_s, limit_s) = (age_us / SECOND_US, limit_us / SECOND_US);
-            let tag = cx.log.tag().copied().unwrap_or_default();
-            let setting = tag
-                .label
-                .map_or("log.retention_age_s", |_| "the stream's limit");
-            let text = format!(
-                "trimmed records {} to {}: a segment is at least {age_s} s old, and \
-                 {setting} is {limit_s}",
-                tag.start.shown_offset(before.offset),
-                tag.start.shown_offset(start.offset)
-            );
-            cx.notice(Message::TrimmedByAge, text);
+            Role::Mirror => trim(cx, now, self.point_of_mirror(cx, now)),
+            Role::Follower => trim(cx, now, Some(cx.replica.leader_start())),
+            Role::Recovering | Role::Opening | Role::Idle | Role::Failed => return false,
         }
+        self.check_tick(cx, now);
+        false
     }
 
-    /// As leader or mirror: when the oldest segment is old enough to go.
+    fn advance_leader(&mut self, cx: &mut Context, now: Time, urgent: Option<BlockNo>) -> bool {
+        let due = self.point(cx, now);
+        // No other node can depose a sole candidate.
+        if !cx.replica.config().electing || faults::active(Fault::TrimUnconfirmed) {
+            self.proposal = None;
+            trim(cx, now, due.max(urgent));
+            return false;
+        }
+        if let Some(proposal) = self.proposal {
+            match cx.replica.confirmation(proposal.ticket) {
+                Confirmation::Pending | Confirmation::NoMajority => return false,
+                // A limit that was raised meanwhile counts at once.
+                Confirmation::Confirmed => {
+                    trim(cx, now, proposal.due.min(due).max(proposal.urgent))
+                }
+                Confirmation::Deposed => {}
+            }
+        }
+        let has_work = due.max(urgent).is_some_and(|to| cx.log.would_trim(to));
+        self.proposal = has_work.then(|| Proposal {
+            ticket: cx.replica.ticket(),
+            due,
+            urgent,
+        });
+        has_work
+    }
+
+    /// The log start that this node's limits and marks call for.
+    fn point(&self, cx: &Context, now: Time) -> Option<BlockNo> {
+        if cx.star.keeps_all() {
+            return None;
+        }
+        cx.log.retention_point(now, self.mark(cx), cx.star.needed())
+    }
+
+    fn point_of_mirror(&self, cx: &Context, now: Time) -> Option<BlockNo> {
+        let due = self.point(cx, now)?;
+        let certain = match cx.log.tag() {
+            _ if faults::active(Fault::MirrorTrimsAlone) => Some(due),
+            // No later order brings back the streams before this one.
+            Some(tag) if tag.label.is_some() => Some(tag.start.block),
+            _ => cx.log.retention_point(now, None, cx.star.needed()),
+        };
+        Some(due).min(certain.max(cx.star.trimmed_elsewhere()))
+    }
+
+    /// When the oldest segment is old enough to go. For a mirror, and for a leader that waits for
+    /// one, the star's heartbeats provide the timer.
     pub fn poll_timeout(&self, cx: &Context) -> Option<Time> {
+        let waits = self.proposal.is_some() || cx.star.needed().is_some() || cx.star.keeps_all();
+        if waits || cx.role() != Role::Leader {
+            return None;
+        }
         cx.log.retention_timeout(self.mark(cx))
     }
 

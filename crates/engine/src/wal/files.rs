@@ -377,11 +377,18 @@ impl Files {
         BlockNo(self.committed_end().0.saturating_sub(kept))
     }
 
-    /// Removes whole segments below `to`. The new log start is saved before any file is freed.
-    pub(crate) fn trim(&mut self, to: BlockNo) {
+    /// The first segment that a trim to `to` keeps; none if it removes nothing.
+    pub(crate) fn first_after_trim(&self, to: BlockNo) -> Option<&Segment> {
         let (to, segments) = (to.min(self.trim_end()), self.segments.iter().skip(1));
         let starts = segments.take_while(|one| one.named && one.base() <= to);
-        let Some(first) = starts.last() else { return };
+        starts.last()
+    }
+
+    /// Removes whole segments below `to`. The new log start is saved before any file is freed.
+    pub(crate) fn trim(&mut self, to: BlockNo) {
+        let Some(first) = self.first_after_trim(to) else {
+            return;
+        };
         let start = Tail::before(&first.header).log_start();
         assert!(
             start.block <= self.committed_end(),

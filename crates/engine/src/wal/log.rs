@@ -838,9 +838,16 @@ impl Log {
     /// Removes whole committed segments below `to`. This is allowed while a truncation waits for
     /// writes, because those writes may need the freed space.
     pub fn trim(&mut self, to: BlockNo) {
-        if self.state == State::Open && self.job.truncation().is_none_or(Truncation::waits) {
+        if self.would_trim(to) {
             self.files.trim(to);
         }
+    }
+
+    /// Whether [`Log::trim`] would remove a segment now.
+    pub fn would_trim(&self, to: BlockNo) -> bool {
+        let may_trim =
+            self.state == State::Open && self.job.truncation().is_none_or(Truncation::waits);
+        may_trim && self.files.first_after_trim(to).is_some()
     }
 
     /// As leader: where retention and a committed `mark` want the log to start, for [`Log::trim`].
