@@ -3,8 +3,11 @@
 //! A hanging disk reports no error, so only time reveals it. The disk counts as hanging once an
 //! operation that appends or elections wait for is older than `LinkConfig::disk_hangs_us`. That
 //! includes a write that waits for space. The node does not lead while its disk hangs.
+//!
+//! Clients whose load waits that long for one operation are refused, so they can try another node.
 
 use super::Context;
+use millrace_wire::code::Code;
 use millrace_wire::message::Message;
 use millrace_wire::types::Time;
 
@@ -64,6 +67,11 @@ impl DiskWatch {
     }
 
     pub fn on_time(&mut self, cx: &mut Context, now: Time) {
+        if loads_overdue_at(cx).is_some_and(|at| at <= now) {
+            for request in cx.loads.abandon() {
+                cx.refuse(request, Code::NotReady, [0; 2]);
+            }
+        }
         if self.space.is_calm(now) {
             cx.notice(Message::DiskHasSpace, "the disk has space again".to_owned());
         }
@@ -72,8 +80,22 @@ impl DiskWatch {
     pub fn poll_timeout(&self, cx: &Context) -> Option<Time> {
         let hangs_us = cx.config.link.disk_hangs_us;
         let hang = self.hang.timeout(cx.log.owed_since(), hangs_us);
-        hang.into_iter().chain(self.space.calm_at).min()
+        [hang, self.space.calm_at, loads_overdue_at(cx)]
+            .into_iter()
+            .flatten()
+            .min()
     }
+}
+
+fn loads_overdue_at(cx: &Context) -> Option<Time> {
+    if !cx.loads.has_client() {
+        return None;
+    }
+    Some(
+        cx.log
+            .loads_wait_since()?
+            .plus_us(cx.config.link.disk_hangs_us),
+    )
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

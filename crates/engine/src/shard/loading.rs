@@ -28,6 +28,7 @@ pub(super) struct Loading {
     /// The number of reads per client connection; no entry is zero.
     reads_of: BTreeMap<ConnectionId, usize>,
     fetches: usize,
+    finds: usize,
     /// The offsets at which loads for readers begin, each with the load's id.
     offsets: BTreeSet<(Offset, u64)>,
 }
@@ -69,11 +70,27 @@ impl Loading {
         }
         let own = self.purposes.iter();
         let own = own.filter(|(_, purpose)| reader(purpose) == Some(connection));
-        let own: Vec<_> = own.map(|(id, purpose)| (*id, offset(purpose))).collect();
-        for (id, offset) in own {
-            self.end(id);
-            self.begin(id, Purpose::Ahead(offset));
+        for id in Vec::from_iter(own.map(|(id, _)| *id)) {
+            self.disown(id);
         }
+    }
+
+    /// Whether a client waits for a load.
+    pub fn has_client(&self) -> bool {
+        self.reads + self.finds > 0
+    }
+
+    /// Lets the loads of all clients end without an answer. Returns their requests.
+    pub fn abandon(&mut self) -> Vec<Request> {
+        let all = self.purposes.iter();
+        let own = Vec::from_iter(all.filter_map(|(id, purpose)| Some((*id, request(purpose)?))));
+        own.iter().for_each(|(id, _)| self.disown(*id));
+        own.into_iter().map(|(_, request)| request).collect()
+    }
+
+    fn disown(&mut self, id: u64) {
+        let purpose = self.end(id).expect("it is in flight");
+        self.begin(id, Purpose::Ahead(offset(&purpose)));
     }
 
     /// Records a load under an id from [`Loading::next_id`].
@@ -82,6 +99,7 @@ impl Loading {
             self.reads += 1;
             *self.reads_of.entry(connection).or_default() += 1;
         }
+        self.finds += usize::from(matches!(purpose, Purpose::Find(_)));
         self.fetches += usize::from(matches!(purpose, Purpose::Fetch(_)));
         self.offsets.extend(offset(&purpose).map(|at| (at, id)));
         let before = self.purposes.insert(id, purpose);
@@ -103,6 +121,7 @@ impl Loading {
         if let Some(offset) = offset(&purpose) {
             self.offsets.remove(&(offset, id));
         }
+        self.finds -= usize::from(matches!(purpose, Purpose::Find(_)));
         self.fetches -= usize::from(matches!(purpose, Purpose::Fetch(_)));
         Some(purpose)
     }
@@ -121,6 +140,15 @@ fn reader(purpose: &Purpose) -> Option<ConnectionId> {
         Purpose::Read(read) => Some(read.request.connection),
         Purpose::Blocks(wanted) => Some(wanted.request.connection),
         Purpose::Ahead(_) | Purpose::Find(_) | Purpose::Run(_) | Purpose::Fetch(_) => None,
+    }
+}
+
+fn request(purpose: &Purpose) -> Option<Request> {
+    match purpose {
+        Purpose::Read(read) => Some(read.request),
+        Purpose::Blocks(wanted) => Some(wanted.request),
+        Purpose::Find(request) => Some(*request),
+        Purpose::Ahead(_) | Purpose::Run(_) | Purpose::Fetch(_) => None,
     }
 }
 

@@ -1025,6 +1025,19 @@ impl Log {
         self.files.owed_since(self.quiet_since)
     }
 
+    /// Start time of the oldest pending disk operation that a load may wait for.
+    pub fn loads_wait_since(&self) -> Option<Time> {
+        let holds_up = |(purpose, _): &(Purpose, Time)| {
+            matches!(purpose, Purpose::Load(_)) || self.is_truncating()
+        };
+        self.files
+            .disk
+            .purposes()
+            .filter(holds_up)
+            .map(|(_, since)| since)
+            .min()
+    }
+
     /// The buffer of the open block, and its header so far, without CRCs.
     pub fn open_block(&self) -> Option<(BufferId, BlockHeader)> {
         let open = self.open.as_ref()?;
