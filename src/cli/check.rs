@@ -227,7 +227,7 @@ fn logs(config: &Config, is_running: bool) -> Result<String, ConfigError> {
     if is_running {
         return Ok("recovery not tried: a node runs with this data directory".to_owned());
     }
-    trial::recover(config, preflight::boot_id(config)).map(|warnings| but(&warnings))
+    trial::recover(config, preflight::boot_id()).map(|warnings| but(&warnings))
 }
 
 /// Whether the nodes are those of the data directory, have addresses, and can reach this one.

@@ -111,6 +111,20 @@ impl Replica {
         self.state.start_tail(doubt, !was_clean);
     }
 
+    /// The machine has rebooted after an unclean stop, with this epoch promised. Call it between
+    /// [`Replica::recovered_roster`] and [`Replica::started`].
+    pub fn rebooted(&mut self, now: Time, promised: Epoch) {
+        let holders = self
+            .roster()
+            .map_or(self.config().voters.len(), |it| it.holders().len());
+        self.state.set_time(now);
+        self.state.doubt_epoch(promised);
+        // Fewer than three nodes elect no leader without each other anyway.
+        if holders < 3 || promised.0 == 0 || active(Fault::RebootWithoutDoubt) {
+            self.state.end_doubt_of_reboot();
+        }
+    }
+
     /// Recovery found this promise and high watermark. A log without a checkpoint is `Blank`.
     pub fn started(&mut self, now: Time, promise: Promise, committed: BlockNo, log: &dyn LogView) {
         let state = &mut self.state;
@@ -124,7 +138,7 @@ impl Replica {
             let end = log.log_end();
             let text = format!("dropped the doubt about the blocks from {end} on (--new-member)");
             state.notice(Message::LogAdopted, text);
-            state.end_doubt();
+            state.end_doubts(|_| true);
         }
         if state.config().new_member && state.rosters().is_resized() {
             let at = now.plus_us(2 * state.config().retry_backoff_us + state.config().gather_us);
@@ -156,9 +170,8 @@ impl Replica {
         self.advance_time(now);
         let end = log.durable_end();
         let is_reached = |doubt: Doubt| (log.epoch_before(end), end) >= doubt.position();
-        if self.state.tail().doubt.is_some_and(is_reached) || active(Fault::DoubtEndsEarly) {
-            self.state.end_doubt();
-        }
+        self.state
+            .end_doubts(|doubt| is_reached(doubt) || active(Fault::DoubtEndsEarly));
         self.follower.durable(&mut self.state, log);
         self.leader.commit(&mut self.state, log);
     }
@@ -223,8 +236,25 @@ impl Replica {
     /// Handles the timers that are due.
     pub fn on_time(&mut self, now: Time, log: &dyn LogView) {
         self.advance_time(now);
+        if self.state.doubt_expires_at().is_some_and(|at| at <= now) {
+            self.end_crash_wait();
+        }
         self.follower.on_time(&mut self.state, log);
         self.leader.on_time(&mut self.state, log);
+    }
+
+    fn end_crash_wait(&mut self) {
+        let state = &mut self.state;
+        let wait_s = state.config().crash_wait_us / 1_000_000;
+        let text = format!(
+            "cluster.crash_wait_s has passed ({wait_s} s): this node's vote counts again, although \
+             the loss of power may have destroyed its last blocks"
+        );
+        state.notice(Message::CrashWaitOver, text);
+        state.end_doubt_of_reboot();
+        if !active(Fault::ExpiryUntold) {
+            self.follower.make_candidates_ask_again(state);
+        }
     }
 
     /// The next thing to do.
@@ -254,6 +284,7 @@ impl Replica {
             self.leader.due(self.follower.rests(), &self.state),
             self.follower.due(&self.state),
             self.repairs.due(),
+            self.state.doubt_expires_at(),
             self.state.rosters().due(self.state.now()),
         ];
         times.into_iter().flatten().min()
@@ -909,8 +940,8 @@ impl Replica {
     }
 
     /// What this replica may have acknowledged and no longer holds.
-    pub fn doubt(&self) -> Option<DoubtView> {
-        DoubtView::of(&self.state)
+    pub fn doubt(&self, now: Time) -> Option<DoubtView> {
+        DoubtView::of(now, &self.state)
     }
 
     /// The link from the leader; none if this node leads.

@@ -282,7 +282,7 @@ impl ReplicatedLog {
             is_full: log.is_full(),
             disk_waits_us: log.owed_since().map(|at| now.since_us(at)),
             waits_for: replica.waits_for().to_owned(),
-            doubt: replica.doubt(),
+            doubt: replica.doubt(now),
             verified_end: replica.verified_end(),
             following: replica.following(now),
             append_latency: self.appends.latency(),
@@ -522,6 +522,7 @@ impl ReplicatedLog {
             Output::Save { token, promise } => self.saves.save_promise(cx, token, promise),
             Output::SaveRoster(roster) => self.saves.set_roster(roster),
             Output::EndDoubt => cx.log.end_doubt(),
+            Output::AcceptBoot => cx.log.accept_boot(),
             Output::Delete => self.delete(),
             Output::AppendEpoch { epoch } => {
                 self.opening = Some(epoch);
@@ -692,13 +693,16 @@ impl ReplicatedLog {
         cx.replica.recovered_roster(saved.roster(), &view);
         cx.replica
             .recovered_tail(recovered.doubt, recovered.is_clean);
+        if recovered.has_rebooted {
+            cx.replica.rebooted(now, promise.epoch);
+        }
         cx.star.advance_time(now);
         cx.star.started(topology, joined, &mut cx.replica, &view);
         cx.replica
             .started(now, promise, recovered.high_watermark, &view);
         self.appends.durable(cx.log.durable_end());
         self.note_committed(self.cx.replica.high_watermark());
-        report_recovery(&mut self.cx, recovered);
+        report_recovery(&mut self.cx, now, recovered);
     }
 
     /// Closes the log until the node restarts.
@@ -756,7 +760,7 @@ impl ReplicatedLog {
 }
 
 /// Tells operators what recovery found.
-fn report_recovery(cx: &mut Context, recovered: &Recovered) {
+fn report_recovery(cx: &mut Context, now: Time, recovered: &Recovered) {
     Repair::on_recovered(cx, recovered);
     if recovered.history == ReplicaHistory::Lost && cx.log.repairs() && cx.role() != Role::Idle {
         let text = Message::MemoryLost.meaning().to_owned();
@@ -778,7 +782,7 @@ fn report_recovery(cx: &mut Context, recovered: &Recovered) {
     }
     // A mirror does not vote, so its doubt delays no election.
     if cx.replica.is_member()
-        && let Some(doubt) = cx.replica.doubt()
+        && let Some(doubt) = cx.replica.doubt(now)
     {
         let (text, end) = (doubt.text(), recovered.log_end);
         let text = format!("this node {text}; its log now ends at block {end}");

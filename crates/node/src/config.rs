@@ -124,6 +124,8 @@ pub struct Cluster {
     pub copies: Option<u8>,
     /// Minimum election timeout, milliseconds. The maximum is twice this value.
     pub election_timeout_ms: u64,
+    /// How long a bare majority waits for the other voters after a loss of power, seconds.
+    pub crash_wait_s: u64,
     /// `cluster.nodes`, by ascending id. Private, because it is stale once the cluster is resized:
     /// use a [`NodeList`].
     nodes: Vec<NodeEntry>,

@@ -297,7 +297,7 @@ fn prepare_node(
         new_lanes: (0..cores).map(|_| Mutex::default()).collect(),
         core_bytes: memory::core_bytes(&config, kernel::memory_bytes()),
         cores_stopped: AtomicUsize::new(0),
-        boot_id: kernel::boot_id(config.log.dsync),
+        boot_id: kernel::boot_id(),
         options,
         catch_up_bytes_per_s: AtomicU64::new(config.link.catch_up_bytes_per_s),
         cpus,

@@ -6,6 +6,7 @@
 //! `Doubt` reports it.
 
 use super::bytes::{epoch_fits, position_fits, put, u32_at, u64_at};
+use crate::limits::POSITION_MAX;
 use crate::types::{BlockNo, Epoch};
 
 /// Bytes of a doubt in the checkpoint, without the zeros that follow.
@@ -23,6 +24,21 @@ pub struct Doubt {
 }
 
 impl Doubt {
+    /// The doubt after a loss of power, which may destroy any number of the last blocks without a
+    /// trace. It is never saved.
+    pub fn of_whole_epoch(epoch: Epoch) -> Doubt {
+        Doubt {
+            epoch,
+            end: BlockNo(POSITION_MAX),
+            committed_end: BlockNo(0),
+        }
+    }
+
+    /// Whether it has no known end.
+    pub fn is_of_whole_epoch(&self) -> bool {
+        self.end.0 == POSITION_MAX
+    }
+
     /// The doubt as elections compare logs: by the last epoch, then by the end.
     pub fn position(&self) -> (Epoch, BlockNo) {
         (self.epoch, self.end)

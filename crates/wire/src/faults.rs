@@ -225,6 +225,14 @@ pub enum Fault {
     TrimUnconfirmed,
     /// As mirror, trim by the last tag or mark that arrived.
     MirrorTrimsAlone,
+    /// Treat a loss of power like a killed process.
+    RebootWithoutDoubt,
+    /// Save the new boot id at the start, so that a restart ends the wait.
+    RebootForgotten,
+    /// Save a clean stop during the wait after a reboot.
+    StopEndsWait,
+    /// Do not tell candidates that the wait after a reboot has ended.
+    ExpiryUntold,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -347,6 +355,10 @@ impl Fault {
         (Fault::TakeIgnoresLease, "take_ignores_lease"),
         (Fault::TrimUnconfirmed, "trim_unconfirmed"),
         (Fault::MirrorTrimsAlone, "mirror_trims_alone"),
+        (Fault::RebootWithoutDoubt, "reboot_without_doubt"),
+        (Fault::RebootForgotten, "reboot_forgotten"),
+        (Fault::StopEndsWait, "stop_ends_wait"),
+        (Fault::ExpiryUntold, "expiry_untold"),
     ];
 }
 

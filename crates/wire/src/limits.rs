@@ -296,6 +296,10 @@ pub const CORE_CHECKPOINTS_PER_S: u64 = 100;
 /// After this time it proceeds with a majority.
 pub const GATHER_MS: u64 = 1_000;
 
+/// Default for `cluster.crash_wait_s`. Servers differ by a minute in booting, but a machine that
+/// never returns is more common than a destroyed last block, so the wait must end.
+pub const CRASH_WAIT_S: u64 = 120;
+
 /// Largest buffer, and so the largest block, batch and run of blocks in one frame.
 pub const MAX_BUFFER_BYTES: usize = WRITE_WINDOW as usize;
 

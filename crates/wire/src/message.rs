@@ -118,6 +118,10 @@ messages! {
         "no voter holds the blocks that a replica truncated after a crash, so the log goes on \
          without them",
         "none after a power loss: those writes were never committed";
+    CrashWaitOver 95 Warn
+        "after a loss of power, this replica has stopped waiting for the absent voters",
+        "start the absent node; if it holds records that no other node has, it keeps them, and \
+         `millrace status` says so";
     LogClosed 19 Error
         "the log is closed until restart",
         "see the fix in the line";

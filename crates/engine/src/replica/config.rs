@@ -58,6 +58,8 @@ pub struct Config {
     pub held_blocks: usize,
     /// How long a starting leader waits for all members before a majority is enough.
     pub gather_us: u64,
+    /// How long a voter doubts its whole epoch after an unclean stop and a reboot.
+    pub crash_wait_us: u64,
     /// Shortest election timeout; the longest is twice that.
     pub election_timeout_us: u64,
     /// How long the preferred leader must have been caught up before it is handed the leadership.

@@ -697,6 +697,14 @@ impl Follower {
         (self.leader, self.heard_at) = (Reported::default(), state.now());
     }
 
+    /// Closes the connections on which this replica has reported its position. A sole candidate asks
+    /// only once on each.
+    pub fn make_candidates_ask_again(&mut self, state: &mut State) {
+        for connection in Vec::from_iter(self.data.values().copied()) {
+            self.close(connection, Code::NotLeader, state);
+        }
+    }
+
     pub fn follows(&self, connection: ConnectionId) -> bool {
         self.following == Some(connection)
     }

@@ -53,6 +53,8 @@ pub enum Output {
     SaveRoster(Box<Roster>),
     /// Remove the doubt from the checkpoint.
     EndDoubt,
+    /// Save that the wait after a reboot is over. Nothing waits for the save.
+    AcceptBoot,
     /// Delete all blocks and start again at block 0, then call `deleted`.
     Delete,
     /// Append the empty block that opens `epoch` before any other block, then call `sealed` as

@@ -21,6 +21,8 @@ pub struct State {
     now: Time,
     promise: Promise,
     tail: TailReport,
+    /// The doubt after a reboot, and when it expires. `tail` has the doubt from traces.
+    reboot: Option<(Doubt, Time)>,
     rosters: Rosters,
     saving: Option<(SaveToken, Promise, Option<Roster>)>,
     next_token: u64,
@@ -44,6 +46,7 @@ impl State {
                 history: ReplicaHistory::Blank,
             },
             tail: TailReport::default(),
+            reboot: None,
             rosters: Rosters::default(),
             saving: None,
             next_token: 0,
@@ -198,7 +201,18 @@ impl State {
         } else {
             Epoch(0)
         };
-        TailReport { led, ..self.tail }
+        let of_reboot = self.reboot.map(|(doubt, _)| doubt);
+        let doubt = self
+            .tail
+            .doubt
+            .into_iter()
+            .chain(of_reboot)
+            .reduce(Doubt::merged);
+        TailReport {
+            led,
+            doubt,
+            ..self.tail
+        }
     }
 
     pub fn start_tail(&mut self, doubt: Option<Doubt>, has_crashed: bool) {
@@ -210,17 +224,42 @@ impl State {
         self.tail.led = epoch;
     }
 
-    /// Nothing waits for the save: a doubt that comes back only delays an election.
-    pub fn end_doubt(&mut self) {
-        if self.tail.doubt.take().is_some() {
+    /// Doubts all of `epoch` for a while. Doubting one block would fail if the third voter lags.
+    pub fn doubt_epoch(&mut self, epoch: Epoch) {
+        let until = self.now.plus_us(self.config.crash_wait_us);
+        self.reboot = Some((Doubt::of_whole_epoch(epoch), until));
+    }
+
+    /// When the doubt after a reboot expires.
+    pub fn doubt_expires_at(&self) -> Option<Time> {
+        self.reboot.map(|(_, until)| until)
+    }
+
+    /// The doubt from traces, which never expires.
+    pub fn lasting_doubt(&self) -> Option<Doubt> {
+        self.tail.doubt
+    }
+
+    pub fn end_doubt_of_reboot(&mut self) {
+        if self.reboot.take().is_some() {
+            self.push(Output::AcceptBoot);
+        }
+    }
+
+    /// Nothing waits for the saves: a doubt that comes back only delays an election.
+    pub fn end_doubts(&mut self, is_over: impl Fn(Doubt) -> bool) {
+        if self.tail.doubt.take_if(|doubt| is_over(*doubt)).is_some() {
             self.push(Output::EndDoubt);
+        }
+        if self.reboot.is_some_and(|(doubt, _)| is_over(doubt)) {
+            self.end_doubt_of_reboot();
         }
     }
 
     /// This replica durably holds every block that can have been committed before its start.
     pub fn caught_up(&mut self) {
         self.tail.has_crashed = false;
-        self.end_doubt();
+        self.end_doubts(|_| true);
     }
 
     /// Marks the history as lost. Unlike a promise, the mark takes effect before it is saved.
@@ -233,6 +272,7 @@ impl State {
     pub fn lose_copy(&mut self) {
         self.lose_history();
         (self.high_watermark, self.tail) = (BlockNo(0), TailReport::default());
+        self.end_doubt_of_reboot();
         self.push(Output::Delete);
     }
 

@@ -125,6 +125,7 @@ pub fn config(node: u32, members: u32) -> Config {
         first_election_us: 0,
         held_blocks: limits::HELD_BLOCKS,
         gather_us: limits::GATHER_MS * 1000,
+        crash_wait_us: limits::CRASH_WAIT_S * 1_000_000,
         election_timeout_us: limits::ELECTION_TIMEOUT_MS * 1000,
         handover_us: limits::HANDOVER_MS * 1000,
         handover_most_us: limits::HANDOVER_MOST_MS * 1000,
@@ -400,7 +401,7 @@ impl Net {
         let now = self.now;
         let it = self.nodes.get_mut(&id).expect("a node");
         match output {
-            Output::SaveRoster(_) | Output::Delete | Output::EndDoubt => {
+            Output::SaveRoster(_) | Output::Delete | Output::EndDoubt | Output::AcceptBoot => {
                 unreachable!("the simulator has rosters and doubts")
             }
             Output::Send { connection, body } => self.send(id, connection, body, Vec::new()),

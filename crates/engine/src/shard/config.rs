@@ -54,6 +54,8 @@ pub struct LinkConfig {
     pub first_election_us: u64,
     /// How long a starting leader waits for all members before a majority is enough.
     pub gather_us: u64,
+    /// How long a bare majority waits for the other voters after a loss of power.
+    pub crash_wait_us: u64,
     /// A member starts an election after one to two times this long without a leader.
     pub election_timeout_us: u64,
     /// How long the preferred leader must have been caught up before it is handed the leadership.
@@ -75,6 +77,7 @@ impl Default for LinkConfig {
             heartbeat_us: limits::HEARTBEAT_MS * 1000,
             first_election_us: 0,
             gather_us: limits::GATHER_MS * 1000,
+            crash_wait_us: limits::CRASH_WAIT_S * 1_000_000,
             election_timeout_us: limits::ELECTION_TIMEOUT_MS * 1000,
             handover_us: limits::HANDOVER_MS * 1000,
             handover_most_us: limits::HANDOVER_MOST_MS * 1000,
@@ -133,6 +136,7 @@ impl LogSettings {
             first_election_us: link.first_election_us,
             held_blocks: self.wal.held_blocks,
             gather_us: link.gather_us,
+            crash_wait_us: link.crash_wait_us,
             election_timeout_us: link.election_timeout_us,
             handover_us: link.handover_us,
             handover_most_us: link.handover_most_us,

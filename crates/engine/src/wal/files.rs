@@ -247,16 +247,21 @@ impl Files {
 
     /// Saves the checkpoint of a clean stop. Until `zero_until`, a call zeroes leftovers instead:
     /// files without them equal those of other replicas, and older versions open them.
-    pub fn save_clean(&mut self, zero_until: Time, buffers: &mut dyn Buffers) {
+    /// Returns whether it has saved.
+    pub fn save_clean(&mut self, zero_until: Time, buffers: &mut dyn Buffers) -> bool {
         let Files { segments, disk, .. } = self;
         let has_time = disk.clock() < zero_until && !disk.is_full();
         if has_time && segments.zero_before(BlockNo(u64::MAX), disk, buffers) {
-            return;
+            return false;
         }
         let has_leftovers = segments.has_leftovers();
         self.save_hints();
+        // Otherwise a restart would end the wait that follows a loss of power.
+        let is_clean = self.saver.checkpoint().boot_id == self.config.boot_id
+            || faults::active(Fault::StopEndsWait);
         self.saver
-            .save(|saved| (saved.clean, saved.has_leftovers) = (true, has_leftovers));
+            .save(|saved| (saved.clean, saved.has_leftovers) = (is_clean, has_leftovers));
+        true
     }
 
     /// Saves the hints and the list of damage. Do not call it while a truncation erases blocks.

@@ -62,6 +62,7 @@ pub struct Log {
     quiet_since: Time,
     /// A stopping log zeroes leftovers until this time.
     zero_until: Time,
+    has_saved_stop: bool,
 }
 
 /// Driving the log.
@@ -84,6 +85,7 @@ impl Log {
             hints: HintTimer::default(),
             quiet_since: now,
             zero_until: now,
+            has_saved_stop: false,
             files: Files::new(config),
         };
         log.advance_time(now);
@@ -334,6 +336,15 @@ impl Log {
         }
     }
 
+    /// Saves the present boot id, so that no later start reports this reboot.
+    pub fn accept_boot(&mut self) {
+        let boot_id = self.files.config.boot_id;
+        if self.state == State::Open && self.checkpoint().boot_id != boot_id {
+            self.files.save(|saved| saved.boot_id = boot_id);
+            self.raise_hints();
+        }
+    }
+
     /// Writes a blank log's first checkpoint. Blocks are accepted at once, and written after it.
     pub fn create(&mut self, history: History) -> SaveId {
         assert!(self.state == State::Open && self.is_blank());
@@ -362,8 +373,8 @@ impl Log {
         if works || !self.loads.is_idle() {
             return;
         }
-        if !self.is_blank() && !self.checkpoint().clean {
-            self.files.save_clean(self.zero_until, buffers);
+        if !self.is_blank() && !self.has_saved_stop {
+            self.has_saved_stop = self.files.save_clean(self.zero_until, buffers);
         } else if self.files.saver.is_idle() {
             self.close(State::Stopped, Output::Stopped);
         }

@@ -53,6 +53,9 @@ pub struct Recovered {
     pub doubt: Option<Doubt>,
     /// Whether it was stopped cleanly, or is blank: then nothing that was accepted is missing.
     pub is_clean: bool,
+    /// Whether the machine has rebooted after an unclean stop, and other voters may hold blocks that
+    /// vanished here. Every start says so, until [`super::Log::accept_boot`].
+    pub has_rebooted: bool,
     /// Where it begins.
     pub log_start: LogStart,
     /// End of the recovered blocks, all of which are durable.

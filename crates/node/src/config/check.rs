@@ -128,6 +128,13 @@ fn cluster(file: &file::Cluster, data_dir: Option<&str>) -> Checked<Cluster> {
         join: file.join.unwrap_or(false),
         copies: None,
         election_timeout_ms: timeout_ms,
+        crash_wait_s: or(
+            "cluster.crash_wait_s",
+            &file.crash_wait_s,
+            limits::CRASH_WAIT_S,
+            0,
+            86_400,
+        )?,
         nodes,
         secret_files: secret_files(file.secret_file.as_ref())?,
     })

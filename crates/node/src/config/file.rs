@@ -126,6 +126,7 @@ pub(super) struct Cluster {
     pub(super) join: Option<bool>,
     pub(super) election: Option<bool>,
     pub(super) election_timeout_ms: Option<Whole>,
+    pub(super) crash_wait_s: Option<Whole>,
     pub(super) secret_file: Option<Paths>,
     pub(super) nodes: Vec<NodeEntry>,
 }

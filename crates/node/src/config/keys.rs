@@ -48,6 +48,8 @@ keys! {
     "cluster.election", "sets of three nodes or more", "whether any node of a set may lead";
     "cluster.election_timeout_ms", limits::ELECTION_TIMEOUT_MS,
         "shortest silence of a leader before an election; the longest is twice that";
+    "cluster.crash_wait_s", limits::CRASH_WAIT_S,
+        "how long a bare majority waits for the other nodes after a loss of power";
     "cluster.secret_file", "none",
         "file with the cluster's secret, or two files while it is rotated";
     "cores.count", 1, "executors, one per CPU";

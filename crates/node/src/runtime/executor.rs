@@ -142,6 +142,7 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
         rpc_timeout_us: config.link.rpc_timeout_ms * 1000,
         retry_backoff_us: config.link.retry_backoff_ms * 1000,
         election_timeout_us: config.cluster.election_timeout_ms * 1000,
+        crash_wait_us: config.cluster.crash_wait_s * 1_000_000,
         first_election_us: place.saturating_sub(limits::CROWDED_LOGS) as u64
             * limits::FIRST_ELECTIONS_APART_US,
         ..LinkConfig::default()

@@ -7,17 +7,15 @@ use std::fs;
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 /// The kernel's boot id, which changes with each reboot. If it is unreadable, a reboot cannot be
-/// ruled out, so each start gets a new id. `dsync`: whether writes survive a reboot anyway.
-pub(super) fn boot_id(dsync: bool) -> [u8; 16] {
+/// ruled out, so each start gets a new id.
+pub(super) fn boot_id() -> [u8; 16] {
     let text = fs::read_to_string(BOOT_ID).unwrap_or_default();
     read_boot_id(&text).unwrap_or_else(|| {
-        if !dsync {
-            tracing::warn!(
-                "{BOOT_ID} cannot be read: with log.sync = \"none\" each start after a crash \
-                 counts as one after a loss of power, and this node may have to catch up before \
-                 it leads; fix: let the service read it (systemd: ProcSubset=all)"
-            );
-        }
+        tracing::warn!(
+            "{BOOT_ID} cannot be read: each start after a crash counts as one after a loss of \
+             power, which can delay elections; fix: let the service read it (systemd: \
+             ProcSubset=all)"
+        );
         new_boot_id()
     })
 }

@@ -242,8 +242,8 @@ pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
 }
 
 /// The boot id with which a start would recover the logs.
-pub fn boot_id(config: &Config) -> [u8; 16] {
-    super::kernel::boot_id(config.log.dsync)
+pub fn boot_id() -> [u8; 16] {
+    super::kernel::boot_id()
 }
 
 /// The number of files in a directory; 0 if it does not exist.

@@ -12,6 +12,9 @@
 //! * No log wins that lacks blocks whose commit an erased header proves. Only an operator may drop
 //!   them. A forced promotion is that operator's word for the blocks of the old primary.
 //!
+//! A loss of power can destroy the last blocks without a trace. So after an unclean stop and a
+//! reboot, a voter doubts its whole epoch. Only that doubt expires, after `crash_wait_us`.
+//!
 //! `opening.rs` applies these rules.
 //!
 //! A torn tail could instead cost a replica its whole history, but then one loss of power would
@@ -22,7 +25,7 @@ use crate::replica::leader::member::Member;
 use crate::replica::{LogView, State};
 use millrace_wire::body;
 use millrace_wire::doubt::Doubt;
-use millrace_wire::types::{BlockNo, Epoch, NodeId};
+use millrace_wire::types::{BlockNo, Epoch, NodeId, Time};
 
 /// What a replica says about the end of its log, beside its position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -131,6 +134,20 @@ impl Objection {
     }
 }
 
+/// The log line of a winner that goes on in spite of a node's doubt.
+pub fn explain_drop(node: NodeId, doubt: &Doubt) -> String {
+    let Doubt { epoch, end, .. } = doubt;
+    let blocks = if doubt.is_of_whole_epoch() {
+        "any later blocks".to_owned()
+    } else {
+        format!("the blocks below {end}")
+    };
+    format!(
+        "all voters answered, and none holds {blocks} of epoch {epoch} that node {node} may have \
+         begun to write: going on without them"
+    )
+}
+
 /// A replica's own doubt, for operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DoubtView {
@@ -138,14 +155,25 @@ pub struct DoubtView {
     pub doubt: Doubt,
     /// The voters that this node has no connection with.
     pub absent: Vec<NodeId>,
+    /// Seconds until the doubt expires, if it does.
+    pub left_s: Option<u64>,
 }
 
 impl DoubtView {
-    pub(crate) fn of(state: &State) -> Option<DoubtView> {
-        let (config, doubt) = (state.config(), state.tail().doubt?);
+    pub(crate) fn of(now: Time, state: &State) -> Option<DoubtView> {
+        let (config, lasting) = (state.config(), state.lasting_doubt());
+        let doubt = lasting.or(state.tail().doubt)?;
+        let left_s = match (lasting, state.doubt_expires_at()) {
+            (None, Some(at)) => Some(at.since_us(now).div_ceil(1_000_000)),
+            _ => None,
+        };
         let is_absent = |it: &NodeId| *it != config.node && state.rosters().peer(*it).0.is_none();
         let absent = config.voters.iter().copied().filter(is_absent).collect();
-        Some(DoubtView { doubt, absent })
+        Some(DoubtView {
+            doubt,
+            absent,
+            left_s,
+        })
     }
 
     /// What the replica lacks, as the rest of a sentence about it.
@@ -155,12 +183,19 @@ impl DoubtView {
 
     /// What to do if no leader is elected.
     pub fn fix(&self) -> String {
-        fix_for(&self.doubt, &self.absent)
+        let fix = fix_for(&self.doubt, &self.absent);
+        match self.left_s {
+            Some(seconds) => format!("{fix}; this node stops waiting in {seconds} s"),
+            None => fix,
+        }
     }
 }
 
 fn lack_of(doubt: &Doubt) -> String {
     match doubt.committed_end {
+        BlockNo(0) if doubt.is_of_whole_epoch() => {
+            "may have lost its last blocks when its machine went down".to_owned()
+        }
         BlockNo(0) => format!(
             "may have acknowledged blocks below {} that it lost in a crash",
             doubt.end

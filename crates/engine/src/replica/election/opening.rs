@@ -407,12 +407,7 @@ impl Opening {
         match objection(voters, members, state, log) {
             None => true,
             Some(Objection::Unproven(node, doubt)) if self.is_unanimous(members, state) => {
-                let text = format!(
-                    "all voters answered, and none holds the blocks below {} of epoch {} that node \
-                     {node} may have begun to write: going on without them",
-                    doubt.end, doubt.epoch
-                );
-                state.notice(Message::DoubtDropped, text);
+                state.notice(Message::DoubtDropped, doubts::explain_drop(node, &doubt));
                 true
             }
             Some(objection) => {

@@ -80,11 +80,14 @@ pub(crate) fn install((layout, mut found, producers): Scanned, files: &mut Files
         format!("both copies of the checkpoint: the one at {at} was damaged, or cut off by a crash")
     });
     let (from, blocks) = (tail.next, found.torn.len() as u64);
+    let config = &files.config;
+    let votes = history == ReplicaHistory::Whole && config.repairs && !config.is_mesh;
     Recovered {
         history,
         torn: (blocks > 0).then_some(Torn { from, blocks }),
         doubt: saved.doubt,
         is_clean: saved.clean || history == ReplicaHistory::Blank,
+        has_rebooted: votes && !saved.clean && saved.boot_id != config.boot_id,
         log_start: files.index.start(),
         log_end: tail.next,
         end_offset: tail.end_offset,
@@ -142,7 +145,9 @@ pub(crate) fn first_save(recovered: &Recovered, files: &mut Files) {
     files.saver.save(|saved| {
         (saved.clean, saved.deleting) = (false, false);
         saved.has_leftovers = files.segments.has_leftovers();
-        saved.boot_id = files.config.boot_id;
+        if !recovered.has_rebooted || faults::active(Fault::RebootForgotten) {
+            saved.boot_id = files.config.boot_id;
+        }
         saved.volatile = !files.config.writes_survive;
     });
     let saved = Step::Saved(files.save_hints());
