@@ -7,7 +7,7 @@
 //!
 //! This file adopts new topologies, changes the log's role and handles *orders* (an operator's
 //! changes). Read `star/standing.rs` first: it defines member, mirror, reign and branch. Then read
-//! `star/feeds.rs` and `star/mirror.rs` for the flow of blocks.
+//! `star/part.rs` for the states, and `star/feeds.rs` and `star/mirror.rs` for the flow of blocks.
 //!
 //! In a resized cluster, an idle log only watches and reports. It neither takes nor feeds blocks.
 
@@ -15,9 +15,11 @@ pub mod change;
 
 mod addresses;
 mod choice;
+mod contact;
 mod feeds;
 mod mirror;
 mod output;
+mod part;
 mod sources;
 mod standing;
 
@@ -30,13 +32,13 @@ use crate::replica::admit::Place;
 use crate::replica::{self, LogView, Replica, Role, Verdict};
 use change::{Order, OrderError};
 use choice::Choice;
+use contact::Contact;
 use feeds::Feeds;
 use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{Body, Fetch, ReplicaHistory, Replicate, Report, Watch};
 use millrace_wire::code::Code;
 use millrace_wire::limits::{
-    FREE_WATCH_MS, PROMOTION_GRACE_MS, STAR_PATIENCE_MS, STAR_START_MS, SWITCH_EPOCH_MAX,
-    SWITCH_LAG_MS, WATCH_MS,
+    FREE_WATCH_MS, PROMOTION_GRACE_MS, SWITCH_EPOCH_MAX, SWITCH_LAG_MS, WATCH_MS,
 };
 use millrace_wire::message::Message;
 use millrace_wire::streams::LogKind;
@@ -44,9 +46,10 @@ use millrace_wire::topology::{Cluster, Topology, Version};
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, OriginId, ShardId, Time};
 use mirror::Mirror;
 use output::Outputs;
+use part::Part;
 use sources::Sources;
 use standing::Standing;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 /// One log's part in a star.
 #[derive(Debug)]
@@ -65,26 +68,12 @@ pub struct Star {
     mirror: Mirror,
     out: Outputs,
     now: Time,
-    running: bool,
+    part: Part,
+    contact: Contact,
     /// Checkpoint writes in flight. A log takes up its new role only when there are none.
     saving: usize,
-    /// An operator's change that waits for the WAL.
-    ordered: Option<Topology>,
-    /// After a start, appends wait until the other clusters have reported, or until this time.
-    asks_until: Time,
-    /// See [`PROMOTION_GRACE_MS`].
-    keeps_until: Time,
-    /// When another cluster was last heard.
-    contact_at: Time,
     /// Whether the addresses of `star.join` are among the watched ones.
     asks_join: bool,
-    /// When the mirror was last replicating, or the primary last changed.
-    settled_at: Time,
-    /// Nodes of this cluster that reported being mirrors while this log was one too.
-    fellow_mirrors: BTreeSet<NodeId>,
-    state: MirrorState,
-    /// When the name of `state` last changed.
-    state_since: Time,
 }
 
 // Events.
@@ -107,17 +96,10 @@ impl Star {
             feeds: Feeds::default(),
             out: Outputs::default(),
             now: Time(0),
-            running: false,
+            part: Part::Recovering,
+            contact: Contact::default(),
             saving: 0,
-            ordered: None,
-            asks_until: Time(0),
-            keeps_until: Time(0),
-            contact_at: Time(0),
             asks_join: false,
-            settled_at: Time(0),
-            fellow_mirrors: BTreeSet::new(),
-            state: MirrorState::default(),
-            state_since: Time(0),
         }
     }
 
@@ -134,36 +116,37 @@ impl Star {
         replica: &mut Replica,
         log: &dyn LogView,
     ) {
+        assert!(!self.part.is_running(), "a log starts once");
         self.standing = Standing::new(&self.config, known, joined);
         self.borrow_role(log);
-        self.running = true;
-        self.settled_at = self.now;
-        self.state_since = self.now;
+        self.follow_standing();
         replica.set_membership(self.standing.membership(log));
         self.follow_cluster_nodes(replica);
         if self.standing.known().or(log.topology()).is_some() || self.is_mirror() {
-            self.asks_until = self.now.plus_us(STAR_START_MS * 1000);
+            self.contact.begin_asking(self.now);
             self.watch(log);
         }
     }
 
     /// The log has stopped or failed. Closes its feeds; peers time out on its other connections.
     pub fn stop(&mut self) {
-        self.running = false;
+        self.part = Part::Stopped;
         self.end_intake(Code::Stopping);
         self.feeds.end(|_| true, Code::Stopping, &mut self.out);
     }
 
     /// An [`Output::Save`] is on disk.
     pub fn saved(&mut self) {
+        assert!(self.saving > 0, "each save ends once");
         self.saving -= 1;
     }
 
     /// Updates the star state that all logs of this node share.
     pub fn set_node_view(&mut self, view: NodeView, log: &dyn LogView) {
         self.node = view;
-        if self.running && self.is_added() && self.node.first.is_some() {
+        if self.part.is_running() && self.is_added() && self.node.first.is_some() {
             self.borrow_role(log);
+            self.follow_standing();
             self.watch(log);
         }
     }
@@ -237,7 +220,7 @@ impl Star {
             // so this is what shows a dead one.
             replica.repeat_roster(peer.node);
         }
-        if !self.running {
+        if !self.part.is_running() {
             self.out.close(connection, Code::NotReady);
         } else if dialed {
             self.sources.up(self.now, peer, connection, &mut self.out);
@@ -279,7 +262,7 @@ impl Star {
         self.sources.heard(self.now, connection);
         let watcher = self.feeds.peer_of(connection);
         let result = match (body, watcher) {
-            _ if !self.running => Err(Code::Stopping),
+            _ if !self.part.is_running() => Err(Code::Stopping),
             (Body::Report(report), None) => self.on_report(connection, report, replica, log),
             // The answer to a repair fetch.
             (Body::Nack(_), None) => return replica.on_body(self.now, connection, body, log),
@@ -341,9 +324,11 @@ impl Star {
             self.learn(topology, replica, log);
         }
         if peer.cluster != self.config.cluster {
-            self.contact_at = self.now;
-        } else if !report.member && self.is_mirror() {
-            self.fellow_mirrors.insert(peer.node);
+            self.contact.renew_lease(self.now);
+        } else if !report.member
+            && let Part::Mirror(mirroring) = &mut self.part
+        {
+            mirroring.fellows.insert(peer.node);
         }
         Ok(())
     }
@@ -410,7 +395,7 @@ impl Star {
         self.out.pop().or_else(|| {
             let is_alone = self.sources.is_empty() && self.feeds.is_empty();
             let has_topology = log.topology().or(self.node.newest.as_ref()).is_some();
-            if self.running && (has_topology || !is_alone) {
+            if self.part.is_running() && (has_topology || !is_alone) {
                 self.advance(replica, log);
             }
             self.out.pop()
@@ -419,14 +404,14 @@ impl Star {
 
     /// When to poll again.
     pub fn poll_timeout(&self) -> Option<Time> {
-        if !self.running {
+        if !self.part.is_running() {
             return None;
         }
         self.sources
             .due()
             .into_iter()
             .chain(self.mirror.due())
-            .chain(self.keeps_all().then_some(self.keeps_until))
+            .chain(self.keeps_until())
             .min()
     }
 
@@ -475,8 +460,8 @@ impl Star {
         if self.mirror.source().is_some_and(|it| !self.uses(it.1)) {
             self.mirror.stop();
         }
-        if now < self.asks_until && self.have_all_reported() {
-            self.asks_until = now;
+        if self.contact.is_asking(now) && self.have_all_reported() {
+            self.contact.end_asking();
         }
         // A mirror becomes a member only once that is saved. An existing member is updated even
         // during a save, because a new commit limit must apply at once.
@@ -499,6 +484,38 @@ impl Star {
             standing.share(cluster, report.committed_end, report.sound)
         };
         self.feeds.send(now, share, &self.set, log, &mut self.out);
+        self.assert_invariants(replica);
+    }
+
+    /// Call it after each change of the standing.
+    fn follow_standing(&mut self) {
+        self.part.take_role(self.standing.is_member(), self.now);
+    }
+
+    fn assert_invariants(&self, replica: &Replica) {
+        match &self.part {
+            Part::Mirror(_) => {
+                assert!(!self.standing.is_member(), "the state follows the standing");
+                assert!(!replica.is_member(), "a mirror neither votes nor leads");
+            }
+            Part::Member(_) => {
+                assert!(self.standing.is_member(), "the state follows the standing");
+                assert!(
+                    self.mirror.source().is_none(),
+                    "a member takes blocks only from its leader"
+                );
+                assert!(
+                    replica.is_member() || self.saving > 0,
+                    "a member votes once its role is saved"
+                );
+            }
+            Part::Recovering | Part::Stopped => panic!("only a running log advances"),
+        }
+        let is_watched = |(_, connection)| self.sources.peer_of(connection).is_some();
+        assert!(
+            self.mirror.source().is_none_or(is_watched),
+            "blocks come only from an address that this node chose"
+        );
     }
 
     /// Takes over the nodes of a resized cluster. Returns whether they have changed.
@@ -531,7 +548,7 @@ impl Star {
                 addresses::resized(known, here, &self.node.neighbours, replica.cluster_nodes());
             if let Some(mut next) = correction.clone().or(reported.flatten()).or(resized) {
                 next.version = next.version.next();
-                self.ordered = Some(next);
+                self.part.order(next);
             }
         }
         correction
@@ -540,10 +557,10 @@ impl Star {
     /// Whether a topology change or the node's start is under way.
     fn is_busy(&self, log: &dyn LogView) -> bool {
         let version = self.standing.version();
-        self.ordered.is_some()
+        self.part.member().is_none_or(|it| it.ordered.is_some())
             || logged(log) != version
             || self.node.held != version
-            || self.now < self.asks_until
+            || self.contact.is_asking(self.now)
     }
 
     /// Learns from the log's own blocks, and from the other logs of this node.
@@ -595,15 +612,23 @@ impl Star {
             // it keeps them.
             self.standing.leave();
         }
-        if was_levelling && self.kind == LogKind::Pool {
-            self.keeps_until = self.now.plus_us(PROMOTION_GRACE_MS * 1000);
-        }
-        if topology.reign != old_reign || old.0 == 0 {
-            self.settled_at = self.now;
+        assert!(
+            topology.version >= old,
+            "a log never goes back to an older topology"
+        );
+        self.follow_standing();
+        match &mut self.part {
+            Part::Member(reigning) if was_levelling && self.kind == LogKind::Pool => {
+                reigning.keeps_until = self.now.plus_us(PROMOTION_GRACE_MS * 1000);
+            }
+            Part::Mirror(mirroring) if topology.reign != old_reign || old.0 == 0 => {
+                mirroring.settled_at = self.now;
+            }
+            _ => {}
         }
         if was_alone {
             // The primary's lease (`Config::lease_us`) starts when the first secondary is added.
-            self.contact_at = self.now;
+            self.contact.renew_lease(self.now);
         }
         if self.is_mirror() {
             replica.set_membership(None);
@@ -692,7 +717,8 @@ impl Star {
         }
         // This node may have forgotten votes and acks. They matter only while some node of this
         // cluster is a member, so the history counts as complete once all of them are mirrors.
-        let is_mirror = |it: &NodeId| *it == self.set.node || self.fellow_mirrors.contains(it);
+        let fellows = &self.part.mirror().expect("the log is a mirror").fellows;
+        let is_mirror = |it: &NodeId| *it == self.set.node || fellows.contains(it);
         let is_between_reigns = self.nodes.iter().all(is_mirror)
             && (!self.standing.is_primary() || self.standing.is_levelling());
         if is_between_reigns && self.standing.known().is_some() {
@@ -701,9 +727,10 @@ impl Star {
         if self.may_join(replica, log) {
             self.end_intake(Code::Replaced);
             self.mirror.forget();
-            self.fellow_mirrors.clear();
             self.standing.join();
-            (self.asks_until, self.contact_at) = (self.now, self.now);
+            self.follow_standing();
+            self.contact.end_asking();
+            self.contact.renew_lease(self.now);
             return self.save();
         }
         if replica.is_idle() {
@@ -711,7 +738,7 @@ impl Star {
         }
         let choice = self.choice(replica, log);
         let best = choice
-            .best(self.is_patient())
+            .best(self.part.is_patient(self.now))
             .map(|it| (it.peer, it.connection));
         if best != self.mirror.source() {
             self.end_intake(Code::Replaced);
@@ -723,21 +750,23 @@ impl Star {
     }
 
     fn update_state(&mut self, replica: &Replica, log: &dyn LogView) {
-        if !self.is_mirror() || replica.is_idle() {
-            self.state = MirrorState::NoSource;
-            self.state_since = self.now;
-            return;
+        match &mut self.part {
+            Part::Mirror(_) if !replica.is_idle() => {}
+            Part::Mirror(mirroring) => {
+                mirroring.state = MirrorState::NoSource;
+                mirroring.since = self.now;
+                return;
+            }
+            _ => return,
         }
         let state = match self.choice(replica, log).state() {
             // Do not report `Replicating` yet: the feed may still show that this log has diverged.
             MirrorState::Replicating if !self.is_sound(replica, log) => MirrorState::NoSource,
             state => state,
         };
-        if state == MirrorState::Replicating {
-            self.settled_at = self.now;
-        }
-        if core::mem::replace(&mut self.state, state).name() != state.name() {
-            self.state_since = self.now;
+        if let Part::Mirror(mirroring) = &mut self.part
+            && mirroring.set_state(state, self.now)
+        {
             let text = format!("mirror is {}: {}", state.name(), self.cause(replica, log));
             let message = match state {
                 MirrorState::Replicating | MirrorState::Removed => Message::MirrorChanged,
@@ -747,10 +776,6 @@ impl Star {
             self.out
                 .notice(message, text.trim_end_matches(": ").to_owned());
         }
-    }
-
-    fn is_patient(&self) -> bool {
-        self.now.since_us(self.settled_at) < STAR_PATIENCE_MS * 1000
     }
 
     /// Whether this mirror may become a member of the primary's set.
@@ -772,7 +797,7 @@ impl Star {
         }
         if self.standing.is_levelling() {
             let count = 1 + informed.count();
-            let enough = count == nodes || 2 * count > nodes && !self.is_patient();
+            let enough = count == nodes || 2 * count > nodes && !self.part.is_patient(self.now);
             // Catch up with the other nodes first, unless this replica has diverged from them. In
             // that case the election decides whose log wins.
             return enough && (differs || !self.choice(replica, log).is_behind());
@@ -831,7 +856,7 @@ impl Star {
             (log.log_start(), replica.high_watermark())
         };
         let fed = if self.is_mirror() {
-            self.state == MirrorState::Replicating
+            self.part.state() == MirrorState::Replicating
         } else {
             replica.epoch_known_open(self.now).is_some()
         };
@@ -868,7 +893,7 @@ impl Star {
         if self.set.mesh {
             return Err(OrderError::Mesh);
         }
-        if !self.running {
+        if !self.part.is_running() {
             return Err(OrderError::Busy);
         }
         let (known, version) = (self.standing.known(), self.standing.version());
@@ -910,7 +935,9 @@ impl Star {
                 return Err(OrderError::NoEpochs);
             }
         }
-        Ok(self.ordered.insert(next).version)
+        let version = next.version;
+        self.part.order(next);
+        Ok(version)
     }
 
     /// The topology that this leader must append now: an order, a forced promotion, or a change
@@ -921,7 +948,11 @@ impl Star {
         log: &dyn LogView,
     ) -> Option<&Topology> {
         let (leads, logged) = (replica.role() == Role::Leader, logged(log));
-        self.ordered.take_if(|it| !leads || it.version <= logged);
+        if let Part::Member(reigning) = &mut self.part {
+            reigning
+                .ordered
+                .take_if(|it| !leads || it.version <= logged);
+        }
         if !leads || replica.hands_over() || self.standing.closing(log).is_some() {
             return None;
         }
@@ -937,7 +968,7 @@ impl Star {
         // Shard 0 commits a change first, and the other leaders copy it from their own node. So one
         // commit decides for all shards, and a crash cannot leave a change half decided.
         let all = [
-            self.ordered.as_ref(),
+            self.part.ordered(),
             self.node.newest.as_ref().filter(follows),
         ];
         all.into_iter().flatten().find(|it| it.version > logged)
@@ -957,9 +988,8 @@ impl Star {
         {
             return redirect(closing);
         }
-        let lease_us = self.config.lease_us;
-        let expired = lease_us > 0 && self.now.since_us(self.contact_at) >= lease_us;
-        if self.is_mirror() || self.standing.is_levelling() || self.now < self.asks_until {
+        let expired = self.contact.has_expired(self.config.lease_us, self.now);
+        if self.is_mirror() || self.standing.is_levelling() || self.contact.is_asking(self.now) {
             Some((Code::NotReady, [0; 2]))
         } else if expired && self.others().next().is_some() {
             Some((Code::LeaseExpired, [0; 2]))
@@ -984,7 +1014,12 @@ impl Star {
 
     /// Whether trims must wait for the nodes that are late for a forced promotion.
     pub fn keeps_all(&self) -> bool {
-        self.now < self.keeps_until
+        self.keeps_until().is_some()
+    }
+
+    fn keeps_until(&self) -> Option<Time> {
+        let until = self.part.member()?.keeps_until;
+        (self.now < until).then_some(until)
     }
 
     /// Whether the log is a mirror.
@@ -1023,7 +1058,7 @@ impl Star {
     pub fn status(&self, now: Time, replica: &Replica, log: &dyn LogView) -> Status {
         let refuses = match self.refuses_appends(log) {
             _ if replica.role() != Role::Leader => String::new(),
-            Some(_) if self.now < self.asks_until => {
+            Some(_) if self.contact.is_asking(self.now) => {
                 "it is asking the other clusters for their topology".to_owned()
             }
             Some((code, details)) => code.explain(details),
@@ -1064,7 +1099,7 @@ impl Star {
 
     /// What the mirror's state means, and its fix.
     fn cause(&self, replica: &Replica, log: &dyn LogView) -> String {
-        match (self.state, self.choice(replica, log).stall()) {
+        match (self.part.state(), self.choice(replica, log).stall()) {
             (MirrorState::Stalled, Some(stall)) => stall.to_owned(),
             (MirrorState::Gap(..), _) if self.kind == LogKind::Pool => {
                 output::GAP_IN_POOL.to_owned()
@@ -1079,7 +1114,7 @@ impl Star {
     }
 
     fn mirror_view(&self, now: Time, replica: &Replica, log: &dyn LogView) -> MirrorView {
-        let state = self.state;
+        let state = self.part.state();
         // A leader with a topology is sound, unless a forced promotion has started its reign.
         let primary = self.standing.known().map(|it| it.primary);
         let has_forgotten = self.sources.seen().map(|it| it.report).any(|it| {
@@ -1103,7 +1138,7 @@ impl Star {
         MirrorView {
             state,
             cause,
-            since_us: now.since_us(self.state_since),
+            since_us: self.part.mirror().map_or(0, |it| now.since_us(it.since)),
             source: self.mirror.source().map(|it| it.0),
             lag_records: lag.filter(|lag| is_comparable || *lag > 0),
             hears_leader: leader.is_some(),
