@@ -11,6 +11,7 @@ mod committed;
 mod credentials;
 mod cursor;
 mod diverge;
+mod dump;
 mod entry;
 mod finalize;
 mod forward;
@@ -105,6 +106,8 @@ enum Command {
     Scrub(scrub::Arguments),
     /// Inspect a damaged log of a stopped node, and truncate it at the damage.
     Salvage(salvage::Arguments),
+    /// Print the records in a folder of a node's salvaged/, as lines of JSON.
+    Dump(dump::Arguments),
     /// Back up the committed blocks of a running cluster. Later runs copy only new blocks.
     Backup(backup::Arguments),
     /// Restore a backup for a new cluster, or one lost shard of a running cluster.
@@ -130,7 +133,11 @@ impl Command {
             self,
             Init(_) | Serve(_) | Replace(_) | Salvage(_) | Restore(_) | Check(_)
         );
-        !of_node && !matches!(self, Token(_) | Config(_) | Completion(_) | Man(_))
+        !of_node
+            && !matches!(
+                self,
+                Token(_) | Dump(_) | Config(_) | Completion(_) | Man(_)
+            )
     }
 }
 
@@ -343,6 +350,7 @@ pub fn run() -> ExitCode {
         Command::Diverge(arguments) => diverge::run(&arguments),
         Command::Scrub(arguments) => scrub::run(&arguments),
         Command::Salvage(arguments) => salvage::run(&arguments),
+        Command::Dump(arguments) => dump::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Backup(arguments) => backup::run(&arguments),
         Command::Restore(arguments) => restore::run(&arguments),
         Command::Token(arguments) => token::run(&arguments),

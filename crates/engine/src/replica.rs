@@ -944,6 +944,11 @@ impl Replica {
         DoubtView::of(now, &self.state)
     }
 
+    /// Records before this epoch may have been acknowledged, even if the leader lacks them.
+    pub fn marked_epoch(&self) -> Epoch {
+        self.state.marked()
+    }
+
     /// The link from the leader; none if this node leads.
     pub fn following(&self, now: Time) -> Option<Following> {
         self.is_follower()

@@ -23,6 +23,7 @@ mod loading;
 mod picking;
 mod reads;
 mod receiving;
+pub mod rejoined;
 mod repair;
 pub mod restored;
 mod retention;
@@ -40,7 +41,9 @@ use crate::replica::{self, LogView, Promise};
 use crate::star::{self, change};
 pub use crate::wal::config::Config as WalConfig;
 pub use crate::wal::least_remembered;
-pub use crate::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName};
+pub use crate::wal::op::{
+    CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName, Kept,
+};
 pub use crate::wal::retention::Retention;
 use crate::wal::{self, Loaded, ReadError, Recovered, State};
 pub use crate::wal::{HintBudget, ScrubBudget};
@@ -490,6 +493,7 @@ impl ReplicatedLog {
             Output::Truncating { blocks, records } => {
                 self.receiving.on_truncating(cx, blocks, records)
             }
+            Output::Kept { kept, had_room } => receiving::on_kept(cx, kept, had_room),
             Output::Truncated => {
                 // The durable end moved back: the replacement blocks are not durable yet.
                 self.appends.durable(cx.log.durable_end());
@@ -667,7 +671,7 @@ impl ReplicatedLog {
             Purpose::Ahead(_) => {}
             Purpose::Run(run) if repairable => {
                 cx.replica.run_damaged(now, run.connection);
-                cx.star.run_sent(run.connection, &[], 0);
+                cx.star.run_damaged(run.connection, run.from);
             }
             Purpose::Run(run) => cx.run_sent(now, run.connection, &[], 0),
             Purpose::Fetch(fetch) if repairable => sending::refuse_fetch(cx, &fetch),

@@ -20,6 +20,7 @@ mod feeds;
 mod mirror;
 mod output;
 mod part;
+mod skip;
 mod sources;
 mod standing;
 
@@ -47,6 +48,7 @@ use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, OriginId, Shard
 use mirror::Mirror;
 use output::Outputs;
 use part::Part;
+use skip::Skip;
 use sources::Sources;
 use standing::Standing;
 use std::collections::BTreeMap;
@@ -187,17 +189,6 @@ impl Star {
         }
     }
 
-    /// Whether this mirror skips a gap, like a follower. Otherwise a delete during an outage would
-    /// stop it for good. A mirror that may have diverged keeps its records.
-    fn may_reset(&self, replica: &Replica, log: &dyn LogView) -> bool {
-        if self.kind != LogKind::Pool {
-            return false;
-        }
-        let is_on_branch = self.standing.is_on_branch(replica.high_watermark(), log);
-        let is_bare = log.end_offset_of(log.log_start()) == log.end_offset_of(log.log_end());
-        is_on_branch || is_bare || active(Fault::DivergedMirrorResets)
-    }
-
     fn watch_every_us(&self) -> u64 {
         let most_us = match self.config.lease_us {
             _ if !self.is_light => 0,
@@ -264,8 +255,15 @@ impl Star {
         let result = match (body, watcher) {
             _ if !self.part.is_running() => Err(Code::Stopping),
             (Body::Report(report), None) => self.on_report(connection, report, replica, log),
-            // The answer to a repair fetch.
-            (Body::Nack(_), None) => return replica.on_body(self.now, connection, body, log),
+            // The answer to a repair fetch, or a feed that has met damage.
+            (Body::Nack(nack), None) => {
+                if nack.code == Code::BlocksDamaged.number()
+                    && nack.first >= replica.high_watermark()
+                {
+                    self.sources.on_damage(self.now, connection, nack.first);
+                }
+                return replica.on_body(self.now, connection, body, log);
+            }
             (_, None) => Err(Code::WrongDirection),
             (Body::Fetch(fetch), Some(peer)) => {
                 let share = self.share(peer.cluster, replica, log).unwrap_or_default();
@@ -346,7 +344,7 @@ impl Star {
         let mut result = Err(Code::WrongDirection);
         if self.is_intake(connection) && !replica.is_idle() {
             let keeps_records = !self.standing.is_on_branch(replica.high_watermark(), log);
-            let may_reset = self.may_reset(replica, log);
+            let may_reset = self.choice(replica, log).skips_to(body.log_start);
             let place = match self.standing.fork_below(log.log_start(), log) {
                 Some(at) => Place::Diverged(at),
                 None => Mirror::place(body, headers, keeps_records, may_reset, replica, log),
@@ -378,6 +376,24 @@ impl Star {
     ) {
         self.feeds
             .run_sent(self.now, connection, headers, buffer_bytes);
+    }
+
+    /// See [`Replica::run_damaged`]. The mirror is told, because another node may have the block.
+    pub fn run_damaged(&mut self, connection: ConnectionId, first: BlockNo) {
+        self.feeds
+            .run_damaged(self.now, connection, first, &mut self.out);
+    }
+
+    /// Whether this mirror's records go to `salvaged/` when it skips a gap.
+    pub fn keeps_skipped(&self, replica: &Replica, log: &dyn LogView) -> bool {
+        !log.is_empty()
+            && self.skip(replica, log) == Skip::Keeping
+            && !active(Fault::SkipKeepsNothing)
+    }
+
+    /// Says whether those records found room.
+    pub fn skip_found_room(&mut self, had_room: bool) {
+        self.mirror.set_lacks_room((!had_room).then_some(self.now));
     }
 
     /// Lets the feeds ask again for blocks that found no room.
@@ -737,9 +753,7 @@ impl Star {
             return;
         }
         let choice = self.choice(replica, log);
-        let best = choice
-            .best(self.part.is_patient(self.now))
-            .map(|it| (it.peer, it.connection));
+        let best = choice.best().map(|it| (it.peer, it.connection));
         if best != self.mirror.source() {
             self.end_intake(Code::Replaced);
             if let Some((peer, connection)) = best {
@@ -759,7 +773,14 @@ impl Star {
             }
             _ => return,
         }
-        let state = match self.choice(replica, log).state() {
+        let (choice, before) = (self.choice(replica, log), self.part.state());
+        let state = match choice.state() {
+            // Each attempt to skip ends with a new connection to the source.
+            MirrorState::NoSource
+                if choice.lacks_room() && matches!(before, MirrorState::Gap(..)) =>
+            {
+                before
+            }
             // Do not report `Replicating` yet: the feed may still show that this log has diverged.
             MirrorState::Replicating if !self.is_sound(replica, log) => MirrorState::NoSource,
             state => state,
@@ -814,10 +835,17 @@ impl Star {
         holds && !differs && (all_closed || reign.is_forced() || active(Fault::JoinEarly))
     }
 
+    fn skip(&self, replica: &Replica, log: &dyn LogView) -> Skip {
+        Skip::of(self.config.cluster, &self.standing, replica, log)
+    }
+
     fn choice<'a>(&'a self, replica: &'a Replica, log: &'a dyn LogView) -> Choice<'a> {
         Choice {
             cluster: self.config.cluster,
-            may_reset: self.may_reset(replica, log),
+            now: self.now,
+            is_patient: self.part.is_patient(self.now),
+            nodes: self.nodes.len(),
+            skip: self.skip(replica, log),
             standing: &self.standing,
             sources: &self.sources,
             mirror: &self.mirror,
@@ -1041,17 +1069,19 @@ impl Star {
         best.map(|it| it.peer.node)
     }
 
-    /// The nodes from which this mirror may fetch its damaged blocks.
+    /// The nodes from which this mirror may fetch its damaged blocks, its own cluster first.
     pub fn repair_sources(&self) -> Vec<(NodeId, ConnectionId)> {
         let branch = self.standing.version().branch();
-        let usable = self.sources.seen().filter(|it| {
-            let is_near = self.is_intake(it.connection) || it.peer.cluster == self.config.cluster;
-            is_near
-                && it.report.sound
+        let mut usable = Vec::from_iter(self.sources.seen().filter(|it| {
+            it.report.sound
                 && it.report.reign.branch() == branch
                 && self.mirror.diverged_at().is_none()
-        });
-        usable.map(|it| (it.peer.node, it.connection)).collect()
+        }));
+        usable.sort_by_key(|it| it.peer.cluster != self.config.cluster);
+        usable
+            .iter()
+            .map(|it| (it.peer.node, it.connection))
+            .collect()
     }
 
     /// The log's part in the star, for operators.
@@ -1099,13 +1129,7 @@ impl Star {
 
     /// What the mirror's state means, and its fix.
     fn cause(&self, replica: &Replica, log: &dyn LogView) -> String {
-        match (self.part.state(), self.choice(replica, log).stall()) {
-            (MirrorState::Stalled, Some(stall)) => stall.to_owned(),
-            (MirrorState::Gap(..), _) if self.kind == LogKind::Pool => {
-                output::GAP_IN_POOL.to_owned()
-            }
-            (state, _) => state.cause(),
-        }
+        self.choice(replica, log).cause(self.part.state())
     }
 
     /// Whether this mirror is catching up at a limited rate.

@@ -11,6 +11,7 @@ pub mod files;
 pub(crate) mod filesystem;
 pub mod hard_links;
 pub mod identity;
+pub mod kept;
 pub(crate) mod members;
 pub mod removal;
 pub(crate) mod spares;

@@ -97,6 +97,8 @@ pub struct Snapshot {
     pub lost_member_list: Option<String>,
     /// When a program last copied blocks without knowing that this cluster has streams.
     pub old_backup_at: Option<Instant>,
+    /// The folders that the node has made in `salvaged/`.
+    pub kept: Vec<crate::datadir::kept::Folder>,
 }
 
 impl Snapshot {

@@ -45,6 +45,7 @@
 //! | 0x33 | Rest | leader -> replica, control connection, after a Ping | | |
 //! | 0x34 | Roster | node <-> node, in a resized cluster | | |
 //! | 0x35 | Doubt | replica -> leader, before a Position | | |
+//! | 0x36 | Marked | leader -> replica, before any block | | |
 //! | 0x40 | Watch | dialing node -> node, star connection | Report | |
 //! | 0x41 | Report | node -> dialing node, star connection | | |
 //! | 0x42 | Reign | leader -> replica, before Where | | |
@@ -661,6 +662,12 @@ frames! {
         led: Epoch,
         /// 1: the replica was not stopped cleanly, and has neither caught up nor led since.
         crashed: u8,
+    }
+    /// An election after a crash went on without a voter (capability `marked_epochs`). The replica
+    /// keeps the records of earlier epochs that it must truncate.
+    Marked 0x36 {
+        /// The highest epoch that began that way, as far as the leader knows.
+        epoch: Epoch,
     }
     /// The heartbeat of a star connection.
     Watch 0x40 {

@@ -66,6 +66,8 @@ capabilities! {
         "the node understands Doubt: its elections allow for blocks that a voter may have lost";
     SharedFacts "shared_facts" bit 11 since "0.3.0"
         "the node tells its peers its retention and what it has finalized, and refuses stale plans";
+    MarkedEpochs "marked_epochs" bit 12 since "0.3.0"
+        "the node understands Marked: it keeps records that an election after a crash has dropped";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.
@@ -199,9 +201,10 @@ mod tests {
             (9, "pulses", "0.2.0"),
             (10, "doubts", "0.3.0"),
             (11, "shared_facts", "0.3.0"),
+            (12, "marked_epochs", "0.3.0"),
         ];
         assert_eq!(rows, published);
-        assert_eq!(Capabilities::HERE.bits(), 0b1111_1111_1110);
+        assert_eq!(Capabilities::HERE.bits(), 0b1_1111_1111_1110);
     }
 
     #[test]
@@ -238,6 +241,7 @@ mod tests {
                 "pulses",
                 "doubts",
                 "shared_facts",
+                "marked_epochs",
                 "resize",
                 "cursors",
                 "star",

@@ -233,6 +233,20 @@ pub enum Fault {
     StopEndsWait,
     /// Do not tell candidates that the wait after a reboot has ended.
     ExpiryUntold,
+    /// Never mark an epoch, so that a late voter keeps nothing.
+    NoMark,
+    /// Mark an epoch although no voter has crashed.
+    MarkEveryEpoch,
+    /// Save the log start after a gap before its first block is durable.
+    SkipFreesFirst,
+    /// Skip a gap without keeping the old segments.
+    SkipKeepsNothing,
+    /// Skip a gap only while the primary has a leader.
+    SkipNeedsLeader,
+    /// Let a former primary that lacks the promotion skip a gap.
+    FormerPrimarySkips,
+    /// Skip a gap although the old segments found no room.
+    SkipWithoutRoom,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -359,6 +373,13 @@ impl Fault {
         (Fault::RebootForgotten, "reboot_forgotten"),
         (Fault::StopEndsWait, "stop_ends_wait"),
         (Fault::ExpiryUntold, "expiry_untold"),
+        (Fault::NoMark, "no_mark"),
+        (Fault::MarkEveryEpoch, "mark_every_epoch"),
+        (Fault::SkipFreesFirst, "skip_frees_first"),
+        (Fault::SkipKeepsNothing, "skip_keeps_nothing"),
+        (Fault::SkipNeedsLeader, "skip_needs_leader"),
+        (Fault::FormerPrimarySkips, "former_primary_skips"),
+        (Fault::SkipWithoutRoom, "skip_without_room"),
     ];
 }
 

@@ -607,6 +607,14 @@ pub const STAR_START_MS: u64 = 5_000;
 /// source. And it waits for all nodes to learn of a forced promotion.
 pub const STAR_PATIENCE_MS: u64 = 1_000;
 
+/// How long a mirror waits before it tries another damaged source, or a skip that lacked room. Each
+/// attempt costs a connection and a run of blocks.
+pub const SOURCE_RETRY_MS: u64 = 2_000;
+
+/// Free space must exceed `salvaged/` by this share of the disk, or a node keeps nothing more
+/// there. So repeated gaps cannot fill the disk.
+pub const SALVAGE_RESERVE_PERCENT: u64 = 10;
+
 /// How long a log of the pool puts off trims after a forced promotion. A mirror may skip a gap only
 /// once it has compared itself with the new primary, and a delete would remove the blocks for that.
 pub const PROMOTION_GRACE_MS: u64 = 3_000;

@@ -122,6 +122,14 @@ messages! {
         "after a loss of power, this replica has stopped waiting for the absent voters",
         "start the absent node; if it holds records that no other node has, it keeps them, and \
          `millrace status` says so";
+    RecordsKept 96 Warn
+        "records left this replica, and are kept in salvaged/: a mirror skipped a gap, or a leader \
+         was elected without this node after a crash",
+        "`millrace status` names the folder, and the command that prints its records";
+    RecordsNotKept 97 Error
+        "a leader was elected without this node after a crash, and the records that only this \
+         node had found no room in salvaged/",
+        "keep more than a tenth of the disk free, and remove old folders from salvaged/";
     LogClosed 19 Error
         "the log is closed until restart",
         "see the fix in the line";

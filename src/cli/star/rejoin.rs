@@ -7,19 +7,16 @@
 use super::end_preview;
 use super::watch::{GRACE, PATIENCE, POLL_INTERVAL, Watch};
 use crate::cli::credentials::credentials;
-use crate::cli::print::Shown;
-use crate::cli::{ConfigArguments, Failure, backup, say};
+use crate::cli::{ConfigArguments, Failure, backup, dump, say};
 use clap::Args;
-use millrace::client::codec;
 use millrace::client::driver::blocking::Client;
 use millrace::config::Config;
 use millrace::datadir::identity;
 use millrace::offline::salvage::tails::{self, Chain, Tail, Tails};
 use millrace::types::{BlockNo, LogId};
-use millrace::wire::block::{self, BlockHeader};
-use millrace::wire::streams::{DEFAULT_ID, Label, LogKind, Tag};
+use millrace::wire::block;
+use millrace::wire::streams::{Label, LogKind};
 use millrace::wire::topology::{Cluster, Topology};
-use millrace::wire::{batch, record};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -57,7 +54,13 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let mut tails = Tails::open(&config).map_err(at(data))?;
     let known = tails.topology().map_err(at(data))?;
     let watch = find_primary(&arguments.primary, &config, &known)?;
-    find_tails(&mut tails, &config, &watch)?;
+    let unled = find_tails(&mut tails, &config, &watch)?;
+    // An interrupted run may have begun to cut a log that has no leader now.
+    if let Some(shard) = unled.first()
+        && (tails.is_empty() || tails.was_interrupted())
+    {
+        return Err(watch.no_leader(*shard));
+    }
     if !arguments.yes {
         return if tails.is_empty() {
             Ok(())
@@ -74,7 +77,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let fill = |out: &mut dyn Write| {
             tails.read(|header, bytes, tag| {
                 if has_records(header.log) {
-                    dump(header, bytes, tag, out)
+                    dump::write_block(header, bytes, tag, out)
                 } else {
                     Ok(())
                 }
@@ -94,19 +97,36 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
             aside.display()
         ))?;
     }
+    if let Some(shard) = unled.first() {
+        say(format_args!(
+            "repeat this command once the other logs have a leader, with a new file for --dump"
+        ))?;
+        return Err(watch.no_leader(*shard));
+    }
     Ok(say(format_args!(
         "start the node, and it will follow cluster {}",
         watch.primary()
     ))?)
 }
 
-/// Compares each log with the primary's, and says what was not mirrored.
-fn find_tails(tails: &mut Tails, config: &Config, watch: &Watch) -> Result<(), Failure> {
+/// Compares each log with the primary's, and says what was not mirrored. Returns the logs that have
+/// no leader to compare with.
+fn find_tails(tails: &mut Tails, config: &Config, watch: &Watch) -> Result<Vec<u16>, Failure> {
+    let mut unled = Vec::new();
     let data = &config.node.data_dir;
     let mut in_pool = BTreeMap::new();
     for log in config.cluster.logs() {
         let shard = log.shard.0;
-        let leader = watch.leader(shard).ok_or_else(|| watch.no_leader(shard))?;
+        let Some(leader) = watch
+            .leader(shard)
+            .filter(|it| it.held(shard) >= watch.version())
+        else {
+            say(format_args!(
+                "log {log}: left as it is, because it has no leader"
+            ))?;
+            unled.push(shard);
+            continue;
+        };
         let mut client = Client::connect_with(&leader.address, &credentials())?;
         client.use_stored_logs()?;
         let tail = tails.find(log, |end| chain(&mut client, log, end));
@@ -128,7 +148,7 @@ fn find_tails(tails: &mut Tails, config: &Config, watch: &Watch) -> Result<(), F
             describe(Some(tail))
         ))?;
     }
-    Ok(())
+    Ok(unled)
 }
 
 /// Splits the tails of these logs by stream, and counts offsets as each stream does.
@@ -206,7 +226,8 @@ fn find_primary(addresses: &[String], config: &Config, known: &Topology) -> Resu
     } else if topology.cluster(config.cluster.id).is_none() {
         format!("its star does not list cluster {}", config.cluster.id)
     } else {
-        watch.find_leaders(PATIENCE)?;
+        // A log without a leader must not hold up the others.
+        _ = watch.find_leaders(PATIENCE);
         return Ok(watch);
     };
     Err(Failure::Failed(format!(
@@ -238,33 +259,4 @@ fn chain(client: &mut Client, log: LogId, end: BlockNo) -> io::Result<Chain> {
             "the primary's block {last} arrived damaged; fix: run the command again"
         ))),
     }
-}
-
-/// Writes the records of a block as `read --format json` does, each with its shard.
-fn dump(header: &BlockHeader, bytes: &[u8], tag: &Tag, out: &mut dyn Write) -> io::Result<()> {
-    for (bytes, prefix) in block::walk(bytes, header).filter(|it| it.1.record_count > 0) {
-        let unreadable = || {
-            io::Error::other(format!(
-                "the batch at offset {} of shard {} cannot be decoded; fix: leave out --dump, \
-                 and salvaged/ still keeps its bytes",
-                prefix.base_offset, header.log.shard
-            ))
-        };
-        let half = batch::client_half(bytes);
-        let stored = &bytes[usize::from(prefix.header_len)..prefix.total_len()];
-        let body = codec::decompress(&half, stored).map_err(|_| unreadable())?;
-        for (offset, record) in
-            (tag.start.shown_offset(prefix.base_offset).0..).zip(record::read_body(&half, &body))
-        {
-            let record = record.map_err(|_| unreadable())?;
-            let mut line = Shown::new(&record, offset, half.flags & batch::FLAG_UPDATE != 0).json();
-            line["shard"] = header.log.shard.0.into();
-            // The log may belong to another stream by now.
-            if let Some(label) = tag.label.filter(|it| it.id != DEFAULT_ID) {
-                (line["stream"], line["shard"]) = (label.name.as_str().into(), label.shard.into());
-            }
-            writeln!(out, "{line}")?;
-        }
-    }
-    Ok(())
 }

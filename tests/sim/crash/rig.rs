@@ -140,7 +140,7 @@ impl Rig {
                 self.check_load_end(result);
             }
             Output::Found { .. } => panic!("nobody searches here"),
-            Output::Space { .. } | Output::Truncating { .. } => {}
+            Output::Space { .. } | Output::Truncating { .. } | Output::Kept { .. } => {}
             Output::Health(_) => panic!("nothing rots here"),
             Output::Failed(what) => self.failed = Some(what),
             Output::Release(buffer) => self.buffers.release(buffer),

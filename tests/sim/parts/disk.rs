@@ -257,7 +257,7 @@ impl Disk {
                 node
             }
             DiskOp::Open { name, .. } => self.names.get(&name).copied().unwrap_or(Node(u64::MAX)),
-            DiskOp::SyncDirectory { .. } => Node(u64::MAX),
+            DiskOp::SyncDirectory { .. } | DiskOp::Keep { .. } => Node(u64::MAX),
             DiskOp::Name { file, .. }
             | DiskOp::Free { file, .. }
             | DiskOp::Write { file, .. }
@@ -326,6 +326,12 @@ impl Disk {
                 assert!(aligned, "{op:?}: not aligned");
             }
             DiskOp::Sync { .. } | DiskOp::SyncDirectory { .. } => {}
+            DiskOp::Keep { kept, .. } => {
+                assert!(
+                    self.names.contains_key(&FileName::Segment(kept.segment)),
+                    "{op:?}: no such file"
+                );
+            }
         }
     }
 
@@ -350,7 +356,9 @@ impl Disk {
             DiskOp::Write { file, .. } if *file == CHECKPOINT_FILE => &mut counts.checkpoint,
             DiskOp::Write { .. } => &mut counts.write,
             DiskOp::Read { .. } => &mut counts.read,
-            DiskOp::Sync { .. } | DiskOp::SyncDirectory { .. } => &mut counts.sync,
+            DiskOp::Sync { .. } | DiskOp::SyncDirectory { .. } | DiskOp::Keep { .. } => {
+                &mut counts.sync
+            }
         };
         *counter += 1;
     }
@@ -466,6 +474,10 @@ impl Disk {
                 let is_reused = !is_zero(self.nodes[&entry.node].current().page(0));
                 self.reuses += u64::from(is_reused);
                 Ok(is_reused.into())
+            }
+            DiskOp::Keep { .. } => {
+                failed(entry.fault)?;
+                Ok((self.options.may_keep && !self.options.full).into())
             }
             DiskOp::Name { .. } => self.end_name_change(entry),
             DiskOp::Free {

@@ -26,6 +26,8 @@ pub struct DiskOptions {
     pub no_space: Chance,
     /// Whether there is no space for another segment file.
     pub full: bool,
+    /// Whether `salvaged/` may grow, unless the disk is full.
+    pub may_keep: bool,
     /// How many segment files fit, with `next.seg`. A sparse one always fits.
     pub most_files: Option<usize>,
 }
@@ -43,6 +45,7 @@ impl DiskOptions {
             read_error: Chance::NEVER,
             no_space: Chance::NEVER,
             full: false,
+            may_keep: true,
             most_files: None,
         }
     }

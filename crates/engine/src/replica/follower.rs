@@ -418,9 +418,16 @@ impl Follower {
             Body::Sealed(sealed) if may_lead && sealed.epoch == self.epoch => {
                 self.pace.hear(state.now(), sealed);
             }
+            Body::Marked(marked) if self.follows(connection) => {
+                state.mark(marked.epoch.min(self.epoch))
+            }
             Body::Stopped(stopped) if may_lead => self.stopped = Some(stopped.clone()),
             Body::Rest(rest) if rest.epoch == self.epoch => self.on_rest(connection, state),
-            Body::Ping(_) | Body::Sealed(_) | Body::Stopped(_) | Body::Rest(_) => {}
+            Body::Ping(_)
+            | Body::Sealed(_)
+            | Body::Stopped(_)
+            | Body::Rest(_)
+            | Body::Marked(_) => {}
             // A late answer from a former member.
             Body::Pong(_) if state.rosters().is_resized() => {}
             _ => return false,
@@ -697,8 +704,8 @@ impl Follower {
         (self.leader, self.heard_at) = (Reported::default(), state.now());
     }
 
-    /// Closes the connections on which this replica has reported its position. A sole candidate asks
-    /// only once on each.
+    /// Closes the connections on which this replica has reported its position. A sole candidate
+    /// asks only once on each.
     pub fn make_candidates_ask_again(&mut self, state: &mut State) {
         for connection in Vec::from_iter(self.data.values().copied()) {
             self.close(connection, Code::NotLeader, state);

@@ -23,6 +23,8 @@ pub struct State {
     tail: TailReport,
     /// The doubt after a reboot, and when it expires. `tail` has the doubt from traces.
     reboot: Option<(Doubt, Time)>,
+    /// The highest epoch that is known to be marked (`election/gathering.rs`).
+    marked: Epoch,
     rosters: Rosters,
     saving: Option<(SaveToken, Promise, Option<Roster>)>,
     next_token: u64,
@@ -47,6 +49,7 @@ impl State {
             },
             tail: TailReport::default(),
             reboot: None,
+            marked: Epoch(0),
             rosters: Rosters::default(),
             saving: None,
             next_token: 0,
@@ -217,6 +220,14 @@ impl State {
 
     pub fn start_tail(&mut self, doubt: Option<Doubt>, has_crashed: bool) {
         (self.tail.doubt, self.tail.has_crashed) = (doubt, has_crashed);
+    }
+
+    pub fn marked(&self) -> Epoch {
+        self.marked
+    }
+
+    pub fn mark(&mut self, epoch: Epoch) {
+        self.marked = self.marked.max(epoch);
     }
 
     /// This replica has opened `epoch`.

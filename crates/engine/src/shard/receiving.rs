@@ -5,7 +5,7 @@
 //! under it. `replica/admit.rs` has the rules, and `sending.rs` the other side.
 
 use super::repair::Repair;
-use super::{Context, View};
+use super::{Context, Kept, View};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::replica::Verdict;
@@ -68,8 +68,20 @@ impl Receiving {
                     cx.replica.epoch().max(headers[0].epoch)
                 );
                 self.truncate(cx, from, reason);
+                keep_if_marked(cx, from);
             }
-            Verdict::Reset { start } => reset(cx, start),
+            Verdict::Reset { start } if cx.star.uses(connection) => {
+                let keeps = cx.star.keeps_skipped(&cx.replica, &view);
+                if !keeps {
+                    announce_reset(cx, start);
+                }
+                return cx.log.skip(start, buffer, headers[0], keeps, buffers);
+            }
+            Verdict::Reset { start } => {
+                announce_reset(cx, start);
+                cx.log.reset(start);
+                keep_if_marked(cx, start.block);
+            }
             Verdict::AckAgain | Verdict::Refuse(_) | Verdict::Ignore => {}
         }
         cx.release(buffer);
@@ -95,14 +107,51 @@ impl Receiving {
     }
 }
 
-/// Discards the whole log and restarts it at the leader's log start.
-fn reset(cx: &mut Context, start: LogStart) {
+/// Keeps the records from `from` on if an election may have lost them (`election/gathering.rs`).
+fn keep_if_marked(cx: &mut Context, from: BlockNo) {
+    if cx
+        .log
+        .epoch_of(from)
+        .is_some_and(|it| it < cx.replica.marked_epoch())
+    {
+        cx.log.keep_truncated();
+    }
+}
+
+/// Tells operators, and a mirror that waits to skip, what became of records that were to be kept.
+pub(super) fn on_kept(cx: &mut Context, Kept { from, end, .. }: Kept, had_room: bool) {
+    if cx.star.is_mirror() {
+        cx.star.skip_found_room(had_room);
+        if !had_room {
+            return;
+        }
+        count_reset(cx);
+    }
+    if from >= end {
+        return;
+    }
+    let (message, place) = if had_room {
+        (Message::RecordsKept, "are kept")
+    } else {
+        (Message::RecordsNotKept, "find no room")
+    };
+    cx.notice(
+        message,
+        format!("offsets {from} up to {end} leave this log, and {place} in salvaged/"),
+    );
+}
+
+fn count_reset(cx: &mut Context) {
     cx.counters.resets += 1;
     cx.counters.blocks_cut += cx.log.log_end().0 - cx.log.committed_end().0;
+}
+
+/// The whole log is about to go, and to restart at the sender's log start.
+fn announce_reset(cx: &mut Context, start: LogStart) {
+    count_reset(cx);
     let LogStart { block, offset, .. } = start;
     let text = format!("resetting to the leader's log start: block {block}, record {offset}");
     cx.notice_emptying(Message::BlocksCut, text);
-    cx.log.reset(start);
 }
 
 /// The headers of the blocks in a payload; `None` if a block is damaged or incomplete.

@@ -5,19 +5,29 @@
 //! nodes copy from the gateway. So each block crosses the network between the clusters only once.
 //! Within its cluster, a node depends only on better-ranked nodes for new blocks, which rules out
 //! cycles. If the primary's leader is unreachable, a mirror copies from any node that is ahead.
+//!
+//! A source whose next block is damaged comes last. A mirror that keeps its records skips a gap
+//! only if no source can continue its log.
 
 use super::mirror::Mirror;
 use super::output::{MirrorState, Peer};
+use super::skip::Skip;
 use super::sources::{Seen, Sources};
 use super::standing::Standing;
+use crate::faults::{Fault, active};
 use crate::replica::{LogView, Replica};
-use millrace_wire::types::{NodeId, OriginId};
+use millrace_wire::limits::SOURCE_RETRY_MS;
+use millrace_wire::types::{BlockNo, NodeId, OriginId, Time};
 
 /// Everything that the choice depends on.
 pub struct Choice<'a> {
     pub cluster: OriginId,
-    /// Whether the mirror skips a gap.
-    pub may_reset: bool,
+    /// How many nodes that cluster has.
+    pub nodes: usize,
+    pub now: Time,
+    /// Whether the mirror still waits for those nodes.
+    pub is_patient: bool,
+    pub skip: Skip,
     pub standing: &'a Standing,
     pub sources: &'a Sources,
     pub mirror: &'a Mirror,
@@ -28,7 +38,7 @@ pub struct Choice<'a> {
 impl<'a> Choice<'a> {
     /// The source to copy from now. While `is_patient`, a node that can reach a better-ranked node
     /// waits for that node to become the gateway, and starts no feed from another cluster.
-    pub fn best(&self, is_patient: bool) -> Option<Seen<'a>> {
+    pub fn best(&self) -> Option<Seen<'a>> {
         let committed = self.replica.high_watermark();
         let is_complete = self
             .standing
@@ -49,7 +59,7 @@ impl<'a> Choice<'a> {
         }
         let is_remote = current.is_some_and(|it| it.peer.cluster != self.cluster);
         let waits =
-            is_patient && !is_remote && self.sources.seen().any(|it| self.outranks(it.peer));
+            self.is_patient && !is_remote && self.sources.seen().any(|it| self.outranks(it.peer));
         let mut near = self
             .usable()
             .filter(|it| !waits || it.peer.cluster == self.cluster);
@@ -63,6 +73,7 @@ impl<'a> Choice<'a> {
         let leader = self.leader().map(|it| it.peer);
         near.find(|it| Some(it.peer) == leader)
             .or(ahead)
+            .or_else(|| self.damaged_source())
             .or(current)
     }
 
@@ -91,6 +102,7 @@ impl<'a> Choice<'a> {
         let (committed, log) = (self.replica.high_watermark(), self.log);
         let trimmed = self.willing().filter(|it| !self.continues(it));
         let kept_from = trimmed.map(|it| it.report.start_offset).min();
+        let lacks_room = self.lacks_room() && kept_from.is_some() && !self.can_catch_up();
         if let Some(at) = self.mirror.diverged_at() {
             MirrorState::Diverged(at)
         } else if self
@@ -101,22 +113,53 @@ impl<'a> Choice<'a> {
             MirrorState::Removed
         } else if self.stall().is_some() {
             MirrorState::Stalled
-        } else if self.is_fed() {
+        } else if self.is_fed() && !lacks_room {
             MirrorState::Replicating
+        } else if self.damaged_source().is_some() && !self.is_behind() {
+            MirrorState::Stalled
         } else if let Some(to) = kept_from
-            && !self.is_behind()
+            && (lacks_room || self.skip == Skip::Forbidden && !self.is_behind())
         {
             match self.standing.fork_below(log.log_end(), log) {
                 Some(at) => MirrorState::Diverged(at),
                 None => MirrorState::Gap(log.end_offset_of(committed).unwrap_or_default(), to),
             }
+        } else if self.skip == Skip::Forbidden
+            && let Some(at) = self.standing.fork_below(log.log_start(), log)
+        {
+            MirrorState::Diverged(at)
         } else {
             MirrorState::NoSource
         }
     }
 
+    /// What the mirror's `state` means, and its fix.
+    pub fn cause(&self, state: MirrorState) -> String {
+        match state {
+            MirrorState::Stalled if let Some(stall) = self.stall() => stall.to_owned(),
+            MirrorState::Stalled
+                if let Some(Seen {
+                    peer,
+                    damage: Some((block, _)),
+                    ..
+                }) = self.damaged_source() =>
+            {
+                format!(
+                    "block {block} is damaged on {peer}, and no other reachable node has it; fix: \
+                     start the nodes that are down, or see `millrace status` in that cluster"
+                )
+            }
+            MirrorState::Gap(from, to) if self.lacks_room() => format!(
+                "records {from} up to {to} are trimmed on every reachable node, and this disk \
+                 lacks the room to keep the older ones in salvaged/; fix: free space, or stop \
+                 this node and move the log's directory to another disk"
+            ),
+            _ => state.cause(),
+        }
+    }
+
     /// Why this node's disk takes no blocks, with the fix.
-    pub fn stall(&self) -> Option<&'static str> {
+    fn stall(&self) -> Option<&'static str> {
         if self.log.is_full() {
             Some("this node's disk is full; fix: free space, or use a larger disk")
         } else if self.log.damaged_from().is_some() {
@@ -147,15 +190,76 @@ impl<'a> Choice<'a> {
     }
 
     fn usable(&self) -> impl Iterator<Item = Seen<'a>> + Clone {
-        self.willing().filter(|it| self.continues(it))
+        self.willing().filter(|it| {
+            let start = it.report.log_start;
+            // A source that has just skipped a gap itself may have no block to continue with.
+            let has_block = it.report.committed_end > start;
+            !self.is_damaged(it) && (self.continues(it) || has_block && self.skips_to(start))
+        })
     }
 
     fn continues(&self, source: &Seen) -> bool {
-        let start = source.report.log_start;
-        // A source that has just skipped a gap itself may have no block to continue with.
-        let has_block = source.report.committed_end > start;
-        let skips = self.may_reset && has_block && start >= self.replica.high_watermark();
-        skips || self.mirror.can_continue_from(start, self.log)
+        self.mirror
+            .can_continue_from(source.report.log_start, self.log)
+    }
+
+    /// Whether a source has more blocks that continue this log.
+    fn can_catch_up(&self) -> bool {
+        let is_ahead = |it: &Seen| it.report.committed_end > self.replica.high_watermark();
+        self.willing()
+            .any(|it| self.continues(&it) && is_ahead(&it) && !self.is_damaged(&it))
+    }
+
+    /// Whether the mirror would now restart its log at a source's log start.
+    pub fn skips_to(&self, start: BlockNo) -> bool {
+        match self.skip {
+            _ if start < self.replica.high_watermark() => false,
+            Skip::Forbidden => false,
+            Skip::Dropping => true,
+            Skip::Keeping if self.mirror.can_continue_from(start, self.log) => false,
+            Skip::Keeping if active(Fault::SkipNeedsLeader) && self.leader().is_none() => false,
+            Skip::Keeping => {
+                let own = self
+                    .sources
+                    .seen()
+                    .filter(|it| it.peer.cluster == self.cluster);
+                let has_heard_all = 1 + own.count() >= self.nodes || !self.is_patient;
+                let may_retry = self
+                    .mirror
+                    .lacked_room_at()
+                    .is_none_or(|at| self.is_long_ago(at));
+                has_heard_all && may_retry && !self.can_catch_up()
+            }
+        }
+    }
+
+    /// Whether the last attempt to skip found no room for the old records.
+    pub fn lacks_room(&self) -> bool {
+        self.skip == Skip::Keeping && self.mirror.lacked_room_at().is_some()
+    }
+
+    fn is_long_ago(&self, at: Time) -> bool {
+        self.now.since_us(at) >= SOURCE_RETRY_MS * 1000
+    }
+
+    /// Whether the source could not send a block that this mirror still needs from it.
+    fn is_damaged(&self, source: &Seen) -> bool {
+        let first = self.replica.high_watermark().max(source.report.log_start);
+        source
+            .damage
+            .is_some_and(|(block, _)| (first..source.report.committed_end).contains(&block))
+    }
+
+    /// The damaged source to try. They take turns, because any of them may get its repair.
+    fn damaged_source(&self) -> Option<Seen<'a>> {
+        let fits = |it: &Seen| self.continues(it) || self.skips_to(it.report.log_start);
+        let damaged = self.willing().filter(|it| self.is_damaged(it) && fits(it));
+        damaged.max_by_key(|it| {
+            (
+                it.damage.is_some_and(|(_, at)| self.is_long_ago(at)),
+                self.is_current(it),
+            )
+        })
     }
 
     fn is_current(&self, source: &Seen) -> bool {

@@ -12,7 +12,7 @@ use crate::replica::admit::{self, Hints};
 use crate::replica::{self, Config, LogView, Output};
 use core::ops::Range;
 use millrace_wire::block::BlockHeader;
-use millrace_wire::body::{Body, Position, Replicate, Report};
+use millrace_wire::body::{Body, CreditLimits, Nack, Position, Replicate, Report};
 use millrace_wire::code::Code;
 use millrace_wire::limits::{MIRROR_PROGRESS_MS, STAR_WATCHERS, WATCH_MS};
 use millrace_wire::topology::{Topology, Version};
@@ -202,6 +202,30 @@ impl Feeds {
             let capped = |it: &BlockHeader| (it.block, it.last_tick.min(Tick(now.0)));
             feed.ticks.extend(headers.iter().map(capped));
         }
+    }
+
+    /// The run from `first` on has met a damaged block. The feed tries again with each heartbeat.
+    pub fn run_damaged(
+        &mut self,
+        now: Time,
+        connection: ConnectionId,
+        first: BlockNo,
+        out: &mut Outputs,
+    ) {
+        let Some(feed) = self.feed_on(connection) else {
+            return;
+        };
+        feed.link.sent(now, &[], 0);
+        let nack = Nack {
+            code: Code::BlocksDamaged.number(),
+            first,
+            next: first,
+            promised: Epoch(0),
+            hint_epoch: Epoch(0),
+            hint_first: BlockNo(0),
+            limits: CreditLimits::default(),
+        };
+        out.send(connection, nack);
     }
 
     pub(super) fn retry_loads(&mut self) {

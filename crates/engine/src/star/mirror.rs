@@ -1,9 +1,9 @@
 //! The receiving side of a feed: admits blocks, acknowledges them and grants credit.
 //!
 //! A mirror applies the follower's rules (`replica/admit.rs`) with two exceptions. It resets a log
-//! that holds blocks only in the pool. After a forced promotion it never truncates records, because
-//! the old primary may have acknowledged them. A feed carries only committed blocks, so every local
-//! block that matches the feed is committed too.
+//! that holds blocks only as `skip.rs` allows. After a forced promotion it never truncates records,
+//! because the old primary may have acknowledged them. A feed carries only committed blocks, so
+//! every local block that matches the feed is committed too.
 //!
 //! A mirror stores the primary's blocks unchanged, including those without records. So offsets,
 //! epochs and producers are the same in every cluster, and the log itself is the mirror's position.
@@ -32,6 +32,10 @@ pub struct Mirror {
     /// to find where it and the local log agree.
     needs: Option<BlockNo>,
     diverged_at: Option<BlockNo>,
+    /// When a skip last failed for lack of room, unless the log has grown since.
+    lacked_room_at: Option<Time>,
+    /// The first block after a gap, until it is durable. It came from a feed, so it is committed.
+    after_gap: Option<BlockNo>,
 }
 
 /// The state that ends with the feed.
@@ -56,6 +60,8 @@ impl Mirror {
             verified_end: BlockNo(0),
             needs: None,
             diverged_at: None,
+            lacked_room_at: None,
+            after_gap: None,
         }
     }
 
@@ -79,6 +85,14 @@ impl Mirror {
         self.diverged_at
     }
 
+    pub fn lacked_room_at(&self) -> Option<Time> {
+        self.lacked_room_at
+    }
+
+    pub fn set_lacks_room(&mut self, at: Option<Time>) {
+        self.lacked_room_at = at;
+    }
+
     /// Whether a source whose log starts at `start` still has the blocks that this mirror needs.
     pub fn can_continue_from(&self, start: BlockNo, log: &dyn LogView) -> bool {
         log.is_empty() || start <= self.needs.unwrap_or(log.log_end())
@@ -87,6 +101,7 @@ impl Mirror {
     /// Forgets all comparisons with sources, because the primary's log may be a different one now.
     pub fn forget(&mut self) {
         (self.verified_end, self.needs, self.diverged_at) = (BlockNo(0), None, None);
+        self.after_gap = None;
     }
 
     /// Asks a source for a feed.
@@ -202,6 +217,7 @@ impl Mirror {
                 self.pace.update(now, missing, &mut self.credit);
                 if writes {
                     self.needs = None;
+                    self.lacked_room_at = None;
                     return Ok(Verdict::Write);
                 }
                 intake.acked = None;
@@ -218,7 +234,11 @@ impl Mirror {
             }
             Place::OutOfSync(hints) => (Verdict::Ignore, Code::OutOfSync, hints.next),
             Place::Truncate(from) => (Verdict::Truncate { from }, Code::Overloaded, from),
-            Place::Reset(start) => (Verdict::Reset { start }, Code::Overloaded, run.first),
+            Place::Reset(start) => {
+                self.needs = None;
+                self.after_gap = Some(start.block);
+                (Verdict::Reset { start }, Code::Overloaded, run.first)
+            }
             Place::Refuse(Code::BlocksDamaged) => (Verdict::Ignore, Code::Overloaded, run.first),
             Place::Refuse(code) => (Verdict::Refuse(code), code, log.log_end()),
         };
@@ -267,6 +287,11 @@ impl Mirror {
                 Some((_, current)) if current == connection => self.credit.dispose(weight),
                 _ => self.credit.dispose_older(weight),
             }
+        }
+        let is_durable =
+            |it: &mut BlockNo| *it == log.log_start() && *it < durable_end && !log.is_truncating();
+        if let Some(block) = self.after_gap.take_if(is_durable) {
+            self.verified_end = self.verified_end.max(block.next());
         }
         replica.commit(self.verified_end.min(durable_end));
         let Some(intake) = &mut self.intake else {

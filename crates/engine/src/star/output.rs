@@ -157,21 +157,15 @@ pub enum MirrorState {
     /// It gets no new blocks from the primary.
     #[default]
     NoSource,
-    /// It has a source, but its own disk is full, damaged or hung.
+    /// It has a source, but its own disk is full, damaged or hung, or the next block is damaged.
     Stalled,
-    /// The mirror needs the records between these offsets, but all reachable nodes trimmed them.
+    /// All reachable nodes trimmed the records between these offsets, and it cannot skip them.
     Gap(Offset, Offset),
     /// From this block on, it holds blocks that the primary does not have.
     Diverged(BlockNo),
     /// The mirror's cluster has left the star.
     Removed,
 }
-
-/// The cause of a gap that a log of the pool does not skip. A mere delete can make it, so the fix
-/// spares the node's other logs.
-pub(super) const GAP_IN_POOL: &str = "a delete or retention has left no block in common with any \
-    reachable node, and this log may hold records that were never mirrored; fix: if it lasts, stop \
-    this node and run `millrace star rejoin`";
 
 impl MirrorState {
     /// The state as operators see it.
@@ -195,8 +189,9 @@ impl MirrorState {
                 .to_owned(),
             MirrorState::Stalled => "this node's disk is full or damaged, or hangs".to_owned(),
             MirrorState::Gap(from, to) => format!(
-                "records {from} up to {to} are trimmed on every reachable node; fix: stop this \
-                 node, move its data directory aside, and start it again"
+                "records {from} up to {to} are trimmed on every reachable node, and this log may \
+                 hold records that were never mirrored; fix: if it lasts, stop this node and run \
+                 `millrace star rejoin`"
             ),
             MirrorState::Diverged(at) => format!(
                 "this log differs from the primary's at block {at}; fix: stop this node and run \

@@ -8,7 +8,8 @@
 //! ```
 //!
 //! A mirror becomes a member when it joins its own cluster's reign, and a member becomes a mirror
-//! when it learns of another reign. `standing.rs` decides both. Each change starts with a fresh state.
+//! when it learns of another reign. `standing.rs` decides both. Each change starts with a fresh
+//! state.
 
 use super::MirrorState;
 use millrace_wire::limits::STAR_PATIENCE_MS;

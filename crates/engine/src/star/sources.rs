@@ -12,7 +12,7 @@ use crate::replica::Config;
 use millrace_wire::body::{Report, Watch};
 use millrace_wire::code::Code;
 use millrace_wire::limits::WATCH_MS;
-use millrace_wire::types::{ConnectionId, Time};
+use millrace_wire::types::{BlockNo, ConnectionId, Time};
 use std::collections::BTreeMap;
 
 #[derive(Debug, Default)]
@@ -33,6 +33,7 @@ struct Source {
     is_receiving: bool,
     report: Option<Report>,
     refused: Option<Refused>,
+    damage: Option<(BlockNo, Time)>,
 }
 
 /// A connected node and its latest report.
@@ -41,6 +42,8 @@ pub struct Seen<'a> {
     pub peer: Peer,
     pub connection: ConnectionId,
     pub report: &'a Report,
+    /// The last block that it could not send because of damage, and when it said so.
+    pub damage: Option<(BlockNo, Time)>,
 }
 
 /// How long a star connection may be silent before it is closed. This is always several `Watch`
@@ -179,6 +182,12 @@ impl Sources {
         }
     }
 
+    pub fn on_damage(&mut self, now: Time, connection: ConnectionId, block: BlockNo) {
+        if let Some(source) = self.on(connection) {
+            source.damage = Some((block, now));
+        }
+    }
+
     /// The nodes that have reported on their current connection.
     pub fn seen(&self) -> impl Iterator<Item = Seen<'_>> + Clone {
         self.all.iter().filter_map(|(peer, source)| {
@@ -186,6 +195,7 @@ impl Sources {
                 peer: *peer,
                 connection: source.connection?,
                 report: source.report.as_ref()?,
+                damage: source.damage,
             })
         })
     }

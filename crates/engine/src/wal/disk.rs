@@ -40,6 +40,9 @@ pub(crate) enum Work {
     Recover,
     Settle,
     Truncate,
+    Keep,
+    /// Writes the segment header and the first block after a gap.
+    Skip,
     Trim,
     Scrub,
     Repair,
@@ -59,6 +62,8 @@ impl Purpose {
             Purpose::Background(Work::Recover) => "reading the log at start",
             Purpose::Background(Work::Settle) => "making the recovered log durable",
             Purpose::Background(Work::Truncate) => "truncating the log",
+            Purpose::Background(Work::Keep) => "linking segments into salvaged/",
+            Purpose::Background(Work::Skip) => "writing the first block after a gap",
             Purpose::Background(Work::Trim) => "freeing a trimmed segment file",
             Purpose::Background(Work::Scrub) => "reading for the scrub",
             Purpose::Background(Work::Repair) => "repairing a segment",
@@ -81,6 +86,7 @@ impl InFlight {
     fn own_buffer(&self) -> Option<BufferId> {
         match (self.op, self.purpose) {
             (_, Purpose::Write(_) | Purpose::Save) => None,
+            (DiskOp::Write { position: 1.., .. }, Purpose::Background(Work::Skip)) => None,
             (DiskOp::Write { buffer, .. }, _) => Some(buffer),
             _ => None,
         }
@@ -145,6 +151,10 @@ impl Disk {
             start: bytes.start,
             len: bytes.len(),
         });
+    }
+
+    pub(crate) fn purpose_of(&self, ticket: Ticket) -> Purpose {
+        self.in_flight[&ticket].purpose
     }
 
     /// Handles a completion. Returns `None` for an operation that will be retried.

@@ -26,6 +26,15 @@ use millrace_wire::limits::SEGMENT_HEADER;
 use millrace_wire::streams::LogKind;
 use millrace_wire::types::{BlockNo, BufferId, Tick, Time};
 
+/// The block with which a mirror continues after a gap. It begins its buffer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct AfterGap {
+    pub(crate) buffer: BufferId,
+    pub(crate) header: BlockHeader,
+    /// Whether its tag names a stream.
+    pub(crate) has_stream: bool,
+}
+
 /// The components of one log. Each keeps its own state private.
 #[derive(Debug)]
 pub(crate) struct Files {
@@ -40,6 +49,8 @@ pub(crate) struct Files {
     pub(crate) damage: Damages,
     pub(crate) steps: Steps,
     pub(crate) reader: Reader,
+    /// Set while a skip is under way.
+    pub(crate) after_gap: Option<AfterGap>,
     committed: BlockNo,
     /// Bytes of bookkeeping in the sealed segments.
     sealed_bookkeeping: u64,
@@ -66,6 +77,7 @@ impl Files {
             damage: Damages::default(),
             steps: Steps::default(),
             reader: Reader::default(),
+            after_gap: None,
             committed: BlockNo(0),
             sealed_bookkeeping: 0,
             damage_save: SaveId(0),
@@ -305,7 +317,10 @@ impl Files {
         match self.config.kind {
             LogKind::Default => false,
             LogKind::Catalog => true,
-            LogKind::Pool => self.producers.tag().is_none_or(|it| it.label.is_none()),
+            LogKind::Pool => match &self.after_gap {
+                Some(block) => !block.has_stream,
+                None => self.producers.tag().is_none_or(|it| it.label.is_none()),
+            },
         }
     }
 
@@ -313,7 +328,12 @@ impl Files {
     pub(crate) fn poll_segments(&mut self, buffers: &mut dyn Buffers) {
         let saved = self.saver.checkpoint();
         let has_moved = saved.roster.is_some() || saved.members.is_empty();
-        if has_moved && !saved.members.contains(&self.config.node) && self.segments.is_quiet() {
+        let is_awaited = self.after_gap.is_some();
+        if has_moved
+            && !is_awaited
+            && !saved.members.contains(&self.config.node)
+            && self.segments.is_quiet()
+        {
             let unused = self.segments.take_next().map(Step::Free);
             self.frees_next |= unused.is_some();
             return self.steps.push(Work::Trim, unused);
@@ -329,7 +349,7 @@ impl Files {
         }
         let may_reuse = self.may_reuse();
         self.segments
-            .poll(may_reuse, is_light, &mut self.disk, buffers);
+            .poll(may_reuse, is_light, is_awaited, &mut self.disk, buffers);
     }
 
     /// Queues the steps that delete all blocks. The first save decides it, even across a crash.
@@ -444,7 +464,9 @@ impl Files {
             // request counts only while blocks wait for the file.
             Purpose::Provide if !self.segments.needs_file() => None,
             Purpose::Provide => Some(since.max(quiet_since)),
-            Purpose::Background(Work::Settle | Work::Truncate) => Some(since),
+            Purpose::Background(Work::Settle | Work::Truncate | Work::Keep | Work::Skip) => {
+                Some(since)
+            }
             // These may be slow without a hung disk: a drive can retry a bad sector for 30 s.
             Purpose::Background(_) | Purpose::Load(_) => None,
             Purpose::Save | Purpose::SegmentHeader | Purpose::Leftovers => Some(since),
@@ -483,6 +505,10 @@ impl Files {
         self.say_durable();
     }
 
+    pub(crate) fn drop_block_after_gap(&mut self) {
+        self.disk.release(self.after_gap.take().map(|it| it.buffer));
+    }
+
     /// Asks the log to close, with a text for operators.
     pub(crate) fn fail(&mut self, reason: String) {
         self.failure.get_or_insert(reason);
@@ -495,6 +521,7 @@ impl Files {
     /// Releases every buffer; no operation follows.
     pub(crate) fn close(&mut self) {
         self.disk.close();
+        self.drop_block_after_gap();
         self.disk.release(self.saver.release());
         self.disk.release(self.recent.truncate(BlockNo(0)));
         self.steps.close(&mut self.disk);

@@ -17,7 +17,7 @@ use super::output::{Recovered, RecoveryError};
 use super::recovery::arrange::{ALONE_FIX, DAMAGE_FIX};
 use super::recovery::{Halt, Recovery};
 use crate::buffers::Buffers;
-use truncate::Truncation;
+use truncate::{Obstacle, Truncation};
 
 #[derive(Debug)]
 pub(crate) enum Job {
@@ -32,7 +32,7 @@ pub(crate) enum Progress {
     Waits(Work),
     Recovered(Recovered),
     Refused(RecoveryError),
-    /// A truncation has ended. It is not done if it met damage.
+    /// A truncation has ended. It is not done if it met an obstacle.
     Truncated {
         is_done: bool,
     },
@@ -59,8 +59,9 @@ impl Job {
                 };
                 match result {
                     Ok(()) => {}
-                    Err(block) if files.config.repairs => files.suspect(block),
-                    Err(block) => {
+                    Err(Obstacle::NoRoom) => files.drop_block_after_gap(),
+                    Err(Obstacle::Damage(block)) if files.config.repairs => files.suspect(block),
+                    Err(Obstacle::Damage(block)) => {
                         files.fail(format!("truncating the log: block {block} is damaged"))
                     }
                 }

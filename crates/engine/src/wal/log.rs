@@ -9,7 +9,7 @@
 
 use super::config::Config;
 use super::disk::{Purpose, Work};
-use super::files::Files;
+use super::files::{AfterGap, Files};
 use super::job::truncate::Truncation;
 use super::job::{Job, Progress};
 use super::op::{DiskError, DiskOp, DiskResult, FileEntry};
@@ -137,10 +137,15 @@ impl Log {
             return;
         }
         self.advance_time(now);
+        // The first block after a gap must not wait for the space that its own skip will free.
+        let is_optional = self.job.truncation().is_some_and(Truncation::frees_space)
+            && self.files.disk.purpose_of(ticket) == Purpose::Background(Work::Skip);
         // A stopping log does not retry on a full disk: the write was never reported as durable.
-        let (files, may_retry) = (&mut self.files, self.state != State::Stopping);
+        let may_retry = self.state != State::Stopping && !is_optional;
+        let files = &mut self.files;
         match files.disk.complete(ticket, result, may_retry) {
             None => {}
+            Some((_, Err(DiskError::NoSpace))) if is_optional => {}
             Some((Purpose::Load(id), result)) => self.loads.on_read(id, result, files, buffers),
             Some((Purpose::Provide | Purpose::Name, Err(DiskError::NoSpace))) => {
                 files.segments.on_done(false);
@@ -170,6 +175,7 @@ impl Log {
                 files.reader.on_done(count, buffers);
                 match work {
                     Work::Trim => files.disk.retry_now(),
+                    Work::Keep if let Job::Truncate(it) = &mut self.job => it.on_kept(count > 0),
                     Work::Scrub => self.scrub.on_read(now, count as u64, &files.config),
                     _ => {}
                 }
@@ -823,6 +829,48 @@ impl Log {
         self.job = Job::Truncate(Box::new(reset));
     }
 
+    /// As mirror: resets the log, and continues it with the block at the start of `buffer`, which
+    /// the log takes. With `keeps`, the old records go to `salvaged/` first; see [`Output::Kept`].
+    pub fn skip(
+        &mut self,
+        start: LogStart,
+        buffer: BufferId,
+        header: BlockHeader,
+        keeps: bool,
+        buffers: &dyn Buffers,
+    ) {
+        if !self.is_ready() {
+            return self.files.disk.release([buffer]);
+        }
+        assert!(
+            !self.files.is_committed(start.block),
+            "a skip leads forward"
+        );
+        let tag = Tag::in_block(buffers.bytes(buffer), &header);
+        let has_stream = tag.is_some_and(|it| it.label.is_some());
+        self.files.after_gap = Some(AfterGap {
+            buffer,
+            header,
+            has_stream,
+        });
+        if !keeps {
+            return self.reset(start);
+        }
+        let from = start.block.min(self.log_end());
+        self.job = Job::Truncate(Box::new(Truncation::keeping_all(
+            from,
+            start,
+            &mut self.files,
+        )));
+    }
+
+    /// Lets the truncation or reset that has just begun link what it erases into `salvaged/`.
+    pub fn keep_truncated(&mut self) {
+        if let Job::Truncate(truncation) = &mut self.job {
+            truncation.keep_suffix();
+        }
+    }
+
     /// Removes all blocks and files, and restarts the log at block 0; `Truncated` follows.
     pub fn delete(&mut self) {
         if self.is_ready() {
@@ -838,12 +886,16 @@ impl Log {
 
     /// The first block that the running truncation removes. `log_end` changes only on completion.
     pub fn truncating_from(&self) -> Option<BlockNo> {
-        self.job.truncation().map(Truncation::from)
+        self.certain_truncation().map(Truncation::from)
     }
 
     /// The new log start, during a reset.
     pub fn resetting_to(&self) -> Option<LogStart> {
-        self.job.truncation()?.new_start()
+        self.certain_truncation()?.new_start()
+    }
+
+    fn certain_truncation(&self) -> Option<&Truncation> {
+        self.job.truncation().filter(|it| !it.is_tentative())
     }
 
     /// Removes whole committed segments below `to`. This is allowed while a truncation waits for

@@ -5,7 +5,7 @@
 //! exactly one completion, with its ticket. The shell never retries. "Durably" means that the
 //! effect survives a power loss once the operation has completed.
 
-use millrace_wire::types::{BlockNo, BufferId, FileId, Ticket};
+use millrace_wire::types::{BlockNo, BufferId, Epoch, FileId, Offset, Ticket};
 
 /// A file in the directory of one log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +31,19 @@ pub struct FileEntry {
 
 /// The checkpoint file's id: it is open from the start.
 pub const CHECKPOINT_FILE: FileId = FileId(0);
+
+/// Records that leave a log, and that an operator may still want.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Kept {
+    /// The first block of the segment in which they begin. They reach the log's end.
+    pub segment: BlockNo,
+    /// The offset of the first.
+    pub from: Offset,
+    /// The offset after the last.
+    pub end: Offset,
+    /// The epoch of the last block. With it, equal offsets mean equal records.
+    pub epoch: Epoch,
+}
 
 /// One operation. Positions, lengths and buffer ranges are multiples of 4096.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -116,6 +129,15 @@ pub enum DiskOp {
         /// The file, open.
         file: FileId,
     },
+    /// Links the segments of these records into a folder of `salvaged/`, durably. Later changes to
+    /// the log do not reach that folder. Repeating the operation does no harm. Completes with 1, or
+    /// with 0 if the disk lacks room.
+    Keep {
+        /// Names the operation.
+        ticket: Ticket,
+        /// The records.
+        kept: Kept,
+    },
     /// Makes the names in the log's directory durable.
     SyncDirectory {
         /// Names the operation.
@@ -138,6 +160,7 @@ impl DiskOp {
             | DiskOp::Write { ticket, .. }
             | DiskOp::Read { ticket, .. }
             | DiskOp::Sync { ticket, .. }
+            | DiskOp::Keep { ticket, .. }
             | DiskOp::SyncDirectory { ticket } => ticket,
         }
     }

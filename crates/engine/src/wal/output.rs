@@ -3,7 +3,7 @@
 //! Outputs come in order and need no answer. Every `end` is exclusive. Buffers stay with the log
 //! unless stated otherwise. Read `log.rs` next.
 
-use super::op::DiskError;
+use super::op::{DiskError, Kept};
 use core::fmt;
 use core::ops::Range;
 use millrace_wire::block::BlockHeader;
@@ -53,8 +53,8 @@ pub struct Recovered {
     pub doubt: Option<Doubt>,
     /// Whether it was stopped cleanly, or is blank: then nothing that was accepted is missing.
     pub is_clean: bool,
-    /// Whether the machine has rebooted after an unclean stop, and other voters may hold blocks that
-    /// vanished here. Every start says so, until [`super::Log::accept_boot`].
+    /// Whether the machine has rebooted after an unclean stop, and other voters may hold blocks
+    /// that vanished here. Every start says so, until [`super::Log::accept_boot`].
     pub has_rebooted: bool,
     /// Where it begins.
     pub log_start: LogStart,
@@ -317,6 +317,14 @@ pub enum Output {
         blocks: Range<BlockNo>,
         /// The offsets of the records in those blocks.
         records: Range<Offset>,
+    },
+    /// Records that are about to leave the log are in `salvaged/`, or found no room there. Without
+    /// room, a skip does not take place.
+    Kept {
+        /// The records.
+        kept: Kept,
+        /// Whether they are in `salvaged/`.
+        had_room: bool,
     },
     /// A truncation is done, and the log takes blocks again. If any block was removed, all
     /// remaining blocks are durable.

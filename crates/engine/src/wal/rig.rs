@@ -388,6 +388,7 @@ impl Rig {
                 }
                 bytes.len()
             }
+            DiskOp::Keep { .. } => 1,
             DiskOp::Open { .. } | DiskOp::Sync { .. } | DiskOp::SyncDirectory { .. } => 0,
         }
     }

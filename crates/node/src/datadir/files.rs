@@ -12,7 +12,7 @@ use super::hard_links::{is_linked, replace_by_copy};
 use super::spares::Spares;
 use super::unreadable::is_unreadable;
 use crate::config::ConfigError;
-use millrace_engine::shard::{DiskError, FileEntry, FileName};
+use millrace_engine::shard::{DiskError, FileEntry, FileName, Kept};
 use millrace_wire::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT};
 use millrace_wire::segment;
 use millrace_wire::types::{BlockNo, LogId, OriginId, ShardId};
@@ -37,6 +37,7 @@ pub(crate) enum Job {
     Free(FileName, bool),
     /// Reopens a file. A hard-linked file is first replaced with a copy.
     Separate(FileName),
+    Keep(Kept),
     SyncDirectory,
 }
 
@@ -53,7 +54,7 @@ impl Job {
         match self {
             Job::Open(name) | Job::Free(name, _) | Job::Separate(name) => file_name(name),
             Job::Provide { .. } | Job::Name(_) => file_name(FileName::Next),
-            Job::SyncDirectory => String::new(),
+            Job::Keep(_) | Job::SyncDirectory => String::new(),
         }
     }
 }
@@ -72,14 +73,14 @@ impl LogDirectory {
         settled_bytes(file)
     }
 
-    /// Carries out a job. Returns the file that the job opened, if any, and whether it is a reused
-    /// one.
+    /// Carries out a job. Returns the file that the job opened, if any, and its answer: whether
+    /// that file is a reused one, or whether kept records found room.
     pub(crate) fn carry_out(
         &self,
         job: Job,
         spares: &Spares,
     ) -> Result<(Option<File>, bool), DiskError> {
-        let mut is_reused = false;
+        let mut answer = false;
         let done = match job {
             Job::Open(name) => open_direct(&self.path(name), false, self.dsync).map(Some),
             Job::Provide {
@@ -93,7 +94,7 @@ impl LogDirectory {
                     spares.provide(&target, may_reuse)
                 };
                 provided.and_then(|reused| {
-                    is_reused = reused;
+                    answer = reused;
                     let opened = open_direct(&target, false, self.dsync);
                     if opened.is_err() {
                         // Provisioning failed. Free the name for the next attempt.
@@ -105,13 +106,17 @@ impl LogDirectory {
             Job::Free(name, is_reusable) => self.free(name, is_reusable, spares).map(|()| None),
             Job::Name(base) => self.name(base).map(|()| None),
             Job::Separate(name) => self.separate(name, spares).map(Some),
+            Job::Keep(kept) => super::kept::link(&self.directory, kept).map(|had_room| {
+                answer = had_room;
+                None
+            }),
             Job::SyncDirectory => sync_directory(&self.directory).map(|()| None),
         };
         let can_wait = matches!(job, Job::Provide { .. } | Job::Name(_) | Job::Separate(_));
         if done.is_ok() && can_wait {
             spares.out_of_descriptors.store(false, Ordering::Relaxed);
         }
-        done.map(|file| (file, is_reused)).map_err(|error| {
+        done.map(|file| (file, answer)).map_err(|error| {
             if can_wait && is_out_of_descriptors(&error) {
                 if !spares.out_of_descriptors.swap(true, Ordering::Relaxed) {
                     tracing::error!(%error, "no descriptor is left for the next segment: the logs \

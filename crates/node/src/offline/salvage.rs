@@ -9,6 +9,7 @@
 //! write the final checkpoint. While the checkpoint is marked, a log without peers refuses to
 //! start. A log with peers counts its *history as lost*: it must catch up before it votes.
 
+pub mod folder;
 pub mod tails;
 
 pub use super::scan::Damage;
@@ -17,6 +18,7 @@ use crate::atomic_file;
 use crate::datadir::files::{create_directory, rename_new, sync_directory};
 use crate::datadir::hard_links::open_unshared;
 use crate::datadir::unreadable::read_at;
+use millrace_engine::shard::rejoined::checkpoint_after_cut;
 use millrace_engine::wal::{ALONE_FIX, Config};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::{self, Checkpoint, History, LogStart};
@@ -215,25 +217,6 @@ fn checkpoint_during_cut(known: &Checkpoint, from: BlockNo, lost: bool) -> Check
         high_watermark,
         history: if lost { History::Lost } else { known.history },
         clean: false,
-        ..known
-    }
-}
-
-/// The checkpoint of a log that ends at `from` now.
-fn checkpoint_after_cut(known: Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
-    let history = if lost { History::Lost } else { known.history };
-    let mut faulty = known.faulty.clone();
-    faulty.retain(|(_, end)| *end <= from);
-    Checkpoint {
-        // The checkpoint from `checkpoint_during_cut` used the sequence number in between.
-        sequence: known.sequence + 2,
-        scan_from: known.scan_from.min(from),
-        high_watermark: known.high_watermark.min(from),
-        history,
-        clean: false,
-        faulty,
-        // The operator has chosen to drop what follows.
-        doubt: None,
         ..known
     }
 }

@@ -27,6 +27,9 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Instant;
 
+/// The file of a job that concerns the log's directory.
+const NO_FILE: FileId = FileId(u64::MAX);
+
 /// An operation that has ended, and the log that it belongs to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Done {
@@ -72,14 +75,14 @@ impl Request {
     /// Runs the job, blocking the calling thread.
     pub(super) fn carry_out(self) -> Outcome {
         let done = self.log_dir.carry_out(self.job, &self.spares);
-        let is_reused = done.as_ref().is_ok_and(|(_, is_reused)| *is_reused);
+        let answer = done.as_ref().is_ok_and(|(_, answer)| *answer);
         let opened = done.map(|(file, _)| file);
         let written = match (&opened, &self.write) {
             (Ok(Some(file)), Some(write)) => {
                 let written = file.write_at(write.bytes.bytes(), write.position);
                 written.map_err(|error| disk_error(&error))
             }
-            _ => Ok(usize::from(is_reused)),
+            _ => Ok(usize::from(answer)),
         };
         let settled = match &opened {
             Ok(Some(file)) => self.log_dir.settled(file),
@@ -283,8 +286,9 @@ impl Disk {
             DiskOp::Free {
                 file, is_reusable, ..
             } => self.change(log, ticket, file, Change::Free { is_reusable }),
+            DiskOp::Keep { kept, .. } => self.queue_job(log, ticket, NO_FILE, Job::Keep(kept)),
             DiskOp::SyncDirectory { .. } => {
-                self.queue_job(log, ticket, CHECKPOINT_FILE, Job::SyncDirectory);
+                self.queue_job(log, ticket, NO_FILE, Job::SyncDirectory)
             }
             DiskOp::Write {
                 file,
@@ -545,7 +549,7 @@ impl Log {
                 open.name = FileName::Segment(base);
                 return;
             }
-            Job::Free(..) | Job::SyncDirectory => return,
+            Job::Free(..) | Job::Keep(_) | Job::SyncDirectory => return,
         };
         let file = Rc::new(opened.expect("these jobs open a file"));
         let open = OpenFile {

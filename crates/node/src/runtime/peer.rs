@@ -436,7 +436,11 @@ fn may_send(connection: &Connection, body: &Body) -> bool {
         (Channel::Data, Body::Fetch(_) | Body::FetchOk(_) | Body::Nack(_)) => true,
         (
             Channel::Data,
-            Body::Where(_) | Body::Replicate(_) | Body::TakeOver(_) | Body::Reign(_),
+            Body::Where(_)
+            | Body::Replicate(_)
+            | Body::TakeOver(_)
+            | Body::Reign(_)
+            | Body::Marked(_),
         ) => !dialed,
         (
             Channel::Data,

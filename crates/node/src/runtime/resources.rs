@@ -2,8 +2,9 @@
 //!
 //! A separate thread measures usage every few seconds, because a file system may hang. A log
 //! refuses appends if the disk is full or no descriptor is left for its next segment. `status.rs`
-//! shows the numbers.
+//! shows the numbers, and the folders that the node has made in `salvaged/`.
 
+use crate::datadir::kept::{self, Folder};
 use crate::status::Resources;
 use millrace_wire::message::Message;
 use rustix::process::{Resource, getrlimit};
@@ -23,6 +24,7 @@ const FILES_LOW: u64 = 20;
 
 /// The latest measurement. It is process-wide.
 static LAST: Mutex<Option<(Instant, Resources)>> = Mutex::new(None);
+static KEPT: Mutex<Vec<Folder>> = Mutex::new(Vec::new());
 
 /// Starts the measuring thread. Later calls do nothing.
 pub(super) fn watch(directory: &Path) {
@@ -41,6 +43,10 @@ pub(super) fn last() -> Option<Resources> {
     let last = *LAST.lock().unwrap_or_else(PoisonError::into_inner);
     last.filter(|(at, _)| at.elapsed() < STALE)
         .map(|(_, found)| found)
+}
+
+pub(super) fn kept_folders() -> Vec<Folder> {
+    KEPT.lock().unwrap_or_else(PoisonError::into_inner).clone()
 }
 
 fn measure_periodically(directory: &Path) {
@@ -71,6 +77,8 @@ fn measure_periodically(directory: &Path) {
                 warn_low_descriptors(&found);
             }
         }
+        let folders = kept::list(directory);
+        *KEPT.lock().unwrap_or_else(PoisonError::into_inner) = folders;
         std::thread::sleep(EVERY);
     }
 }

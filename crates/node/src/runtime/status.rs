@@ -39,6 +39,7 @@ pub(super) fn snapshot(node: &Node) -> Snapshot {
         cores,
         resources,
         bucket,
+        kept: resources::kept_folders(),
         old_backup_at: *node.old_backup_at.read(),
         lost_member_list: is_lost.then(|| identity::lost_list(&node.config)),
     };

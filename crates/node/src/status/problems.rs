@@ -18,7 +18,7 @@ mod peers;
 pub mod redundancy;
 pub mod star;
 
-pub use facts::{Lacks, Lag, NodeFlag, Remedy, Shards, StarNode, Tally};
+pub use facts::{Lacks, Lag, NodeFlag, Remedy, Shards, ShellWord, StarNode, Tally};
 
 use super::Snapshot;
 use crate::status_json::{LinkState, ReportedProblem, Severity, Subject};
@@ -185,6 +185,11 @@ problems! {
         DiskFull { log: LogId } => Unhealthy about log,
             text("log {log} has no space: its disk is full and appends are refused"),
             fix("{}", Code::NoSpace.fix());
+        RecordsKept { log: LogId, from: u64, end: u64, megabytes: u64, folder: ShellWord } =>
+            Warning about log,
+            text("offsets {from} up to {end} have left log {log}, and may be on no other node; \
+                  {folder} keeps them ({megabytes} MB)"),
+            fix("on that machine, `millrace dump {folder}` prints them; then remove the folder");
 
         // The bucket.
         BucketUnready { why: String } => Unready,
@@ -367,6 +372,8 @@ problems! {
         // Warnings about a cluster.
         NodeWarns { node: u32, why: String } => Warning,
             text("{why}");
+        NodeKeepsRecords { node: u32, problem: ReportedProblem } => Warning,
+            text("node {node}: {problem}");
         NodeWithOtherSettings { node: u32, differences: String } => Warning,
             text("node {node} differs from other nodes: {differences}"),
             fix("give all nodes the same values; until then, the larger limits decide what is \

@@ -136,6 +136,7 @@ fn later_peer_bodies() -> Vec<Body> {
             crashed: 1,
         }
         .into(),
+        Marked { epoch: E1 }.into(),
     ]
 }
 

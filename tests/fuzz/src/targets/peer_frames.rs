@@ -19,7 +19,9 @@ pub fn may_come(data: bool, dialed: bool, body: &Body) -> bool {
         Body::Roster(_) => true,
         Body::Rest(_) => !data,
         Body::Fetch(_) | Body::FetchOk(_) | Body::Nack(_) => data,
-        Body::Where(_) | Body::Replicate(_) | Body::TakeOver(_) => data && !dialed,
+        Body::Where(_) | Body::Replicate(_) | Body::TakeOver(_) | Body::Marked(_) => {
+            data && !dialed
+        }
         Body::Position(_)
         | Body::Doubt(_)
         | Body::ReplicateOk(_)
@@ -265,6 +267,7 @@ fn rare_frame(input: &mut Input<'_>, status: &LogStatus) -> Body {
     let block = BlockNo(u64::from(block));
     match which % 4 {
         0 => Stopped { epoch, why, block }.into(),
+        1 if why >= 128 => Marked { epoch }.into(),
         1 => Rest { epoch }.into(),
         2 if why >= 128 => Doubt {
             epoch,

@@ -20,7 +20,7 @@
 use super::copying::{Copying, Progress};
 use super::doubts::{self, Objection};
 use super::fresh_epoch::fresh_epoch;
-use super::gathering::Gathering;
+use super::gathering::{self, Gathering};
 use crate::faults::{Fault, active};
 use crate::link::Backoff;
 use crate::replica::admit::Run;
@@ -455,6 +455,15 @@ impl Opening {
             let obstacles = (self.refused_fetches[*index], at.log_start);
             (at.last_epoch, at.next, Reverse(obstacles))
         });
+        let copied = best
+            .and_then(|(_, it)| it.position())
+            .map(|at| (at.last_epoch, at.next));
+        let end = copied
+            .unwrap_or_default()
+            .max((log.last_epoch(), log.log_end()));
+        if gathering::leaves_voter_out(end, members, state) {
+            state.mark(self.epoch);
+        }
         (self.phase, self.founding) = (Phase::Settling, false);
         if let Some((index, source)) = best
             && let Some(copying) = Copying::start(source, self.epoch, state, log)

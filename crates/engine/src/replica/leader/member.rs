@@ -10,7 +10,7 @@ use crate::replica::admit::{self, Hints};
 use crate::replica::election::doubts::TailReport;
 use crate::replica::{LogView, State, roster};
 use millrace_wire::body::{
-    Ping, Pong, Position, Reign, ReplicaHistory, Rest, Sealed, Stopped, Where,
+    Marked, Ping, Pong, Position, Reign, ReplicaHistory, Rest, Sealed, Stopped, Where,
 };
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
@@ -301,6 +301,13 @@ impl Member {
         let next = admit::step_back(log, Hints::of_position(position));
         let (peer, acked) = (self.id(), self.link.matched());
         let shared = shared_end(position, log);
+        let epoch = state.marked();
+        if epoch.0 > 0
+            && self.can(Capability::MarkedEpochs)
+            && let Some(connection) = self.link.connection()
+        {
+            state.send(connection, Marked { epoch });
+        }
         self.link.start(next, shared.unwrap_or_default());
         match shared {
             Err(at) => self.link.diverge(at),

@@ -5,7 +5,7 @@
 
 use crate::buffers::Buffers;
 use crate::wal::disk::{Disk, Purpose, Work};
-use crate::wal::op::DiskOp;
+use crate::wal::op::{DiskOp, Kept};
 use crate::wal::output::SaveId;
 use crate::wal::write::saver::Saver;
 use millrace_wire::limits::SEGMENT_HEADER;
@@ -22,6 +22,9 @@ pub(crate) enum Step {
     /// Write a buffer, then release it: file, position, buffer, length.
     Write(FileId, u64, BufferId, usize),
     Header(FileId, SegmentHeader),
+    /// Write a segment's first block, and keep its buffer: file, buffer, length.
+    FirstBlock(FileId, BufferId, usize),
+    Keep(Kept),
     Name(FileId, BlockNo),
     Free(FileId),
     /// Free a file that may be reused as it is.
@@ -67,6 +70,10 @@ impl Steps {
                 disk.write(purpose, file, position, buffer, 0..len);
             }
             Step::Write(file, at, buffer, len) => disk.write(purpose, file, at, buffer, 0..len),
+            Step::FirstBlock(file, buffer, len) => {
+                disk.write(purpose, file, SEGMENT_HEADER as u64, buffer, 0..len);
+            }
+            Step::Keep(kept) => disk.submit(purpose, |ticket| DiskOp::Keep { ticket, kept }),
             Step::Header(file, header) => {
                 let buffer = disk.take(SEGMENT_HEADER, buffers)?;
                 segment::write(buffers.bytes_mut(buffer), &header);

@@ -11,6 +11,10 @@
 //!
 //! A deletion is a reset to block 0. It marks the checkpoint instead of step 3, and frees all
 //! files.
+//!
+//! Records that are to be kept are linked into `salvaged/` before step 3. A mirror's *skip* is a
+//! reset that writes its first block to `next.seg` before it saves the new log start. A crash then
+//! leaves the old log or that block, so a promotion always finds the tag and the cursors.
 
 use super::reader::ReadableFile;
 use super::search::Search;
@@ -20,6 +24,7 @@ use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::wal::disk::Work;
 use crate::wal::files::Files;
+use crate::wal::op::Kept;
 use crate::wal::output::Output;
 use crate::wal::read::index::Tail;
 use crate::wal::write::producers::Producers;
@@ -37,9 +42,28 @@ enum Stage {
     Wait,
     Walk(Walk),
     Drain,
+    /// Waits for the links in `salvaged/`, and then knows whether they found room.
+    Keep(Kept, bool),
     Search(Search),
     Erase,
     SaveStart(LogStart),
+}
+
+/// What goes to `salvaged/` first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Keeping {
+    Nothing,
+    /// The erased suffix, if there is room.
+    Suffix,
+    /// The whole log. Without room, nothing changes.
+    All,
+}
+
+/// Why a truncation has ended with nothing changed.
+pub(crate) enum Obstacle {
+    /// This block below the truncation must be repaired first.
+    Damage(BlockNo),
+    NoRoom,
 }
 
 /// A truncation or a reset under way.
@@ -48,6 +72,7 @@ pub(crate) struct Truncation {
     from: BlockNo,
     new_start: Option<LogStart>,
     stage: Stage,
+    keeping: Keeping,
     /// The walk, once it has passed the last block that stays.
     kept: Option<Walk>,
     producers: Producers,
@@ -65,9 +90,42 @@ impl Truncation {
             from,
             new_start,
             stage,
+            keeping: Keeping::Nothing,
             kept: None,
             producers: files.producers.emptied(),
         }
+    }
+
+    /// A reset that takes place only once the whole log is in `salvaged/`.
+    pub(crate) fn keeping_all(from: BlockNo, start: LogStart, files: &mut Files) -> Self {
+        Truncation {
+            new_start: Some(start),
+            stage: Stage::Drain,
+            keeping: Keeping::All,
+            ..Truncation::new(from, None, files)
+        }
+    }
+
+    pub(crate) fn keep_suffix(&mut self) {
+        assert!(self.waits(), "nothing is erased yet");
+        self.keeping = Keeping::Suffix;
+    }
+
+    /// Whether the blocks may stay for lack of room in `salvaged/`.
+    pub(crate) fn is_tentative(&self) -> bool {
+        self.keeping == Keeping::All && matches!(self.stage, Stage::Drain | Stage::Keep(..))
+    }
+
+    /// Whether the files that it frees give their space back.
+    pub(crate) fn frees_space(&self) -> bool {
+        self.keeping == Keeping::Nothing
+    }
+
+    pub(crate) fn on_kept(&mut self, had_room: bool) {
+        let Stage::Keep(kept, _) = self.stage else {
+            panic!("links are made in one stage only");
+        };
+        self.stage = Stage::Keep(kept, had_room);
     }
 
     /// Removes the copy of a node that no longer holds the log.
@@ -94,13 +152,12 @@ impl Truncation {
         matches!(self.stage, Stage::Wait | Stage::Drain)
     }
 
-    /// Continues the truncation; `None` until it ends. The error is a damaged block below `from`.
+    /// Continues the truncation; `None` until it ends.
     pub(crate) fn run(
         &mut self,
         files: &mut Files,
         buffers: &dyn Buffers,
-    ) -> Option<Result<(), BlockNo>> {
-        let is_deletion = self.is_deletion();
+    ) -> Option<Result<(), Obstacle>> {
         while files.steps.is_empty() {
             self.stage = match &mut self.stage {
                 Stage::Wait if files.writer.durable_end() < self.from => return None,
@@ -115,7 +172,7 @@ impl Truncation {
                     while walk.tail.next < self.from {
                         let Seen::Block(header, bytes) = walk.block(&mut files.reader, buffers)?
                         else {
-                            return Some(Err(walk.tail.next));
+                            return Some(Err(Obstacle::Damage(walk.tail.next)));
                         };
                         self.producers.take_in(bytes, &header);
                         files.index.learn(&header);
@@ -124,12 +181,17 @@ impl Truncation {
                     self.kept = Some(*walk);
                     self.announce(files)
                 }
-                Stage::Drain if !files.is_quiet() => return None,
-                Stage::Drain if is_deletion => {
-                    files.delete();
-                    Stage::Erase
+                Stage::Drain => self.drain(files)?,
+                &mut Stage::Keep(kept, had_room) => {
+                    files.disk.say(Output::Kept { kept, had_room });
+                    if self.keeping == Keeping::All
+                        && !had_room
+                        && !faults::active(Fault::SkipWithoutRoom)
+                    {
+                        return Some(Err(Obstacle::NoRoom));
+                    }
+                    Stage::Search(self.search(files))
                 }
-                Stage::Drain => Stage::Search(self.search(files)),
                 Stage::Search(search) => {
                     search.run(&mut files.reader, buffers)?;
                     let marks = search.marks().iter().map(|mark| (mark.file, mark.position));
@@ -140,6 +202,7 @@ impl Truncation {
                     let saved = Step::Saved(files.saver.lower(self.from));
                     files.steps.push(Work::Truncate, [saved]);
                     files.steps.push(Work::Truncate, steps);
+                    self.write_block_after_gap(files);
                     Stage::Erase
                 }
                 Stage::Erase => {
@@ -153,11 +216,86 @@ impl Truncation {
                 }
                 Stage::SaveStart(start) => {
                     files.reset(self.from, *start);
+                    if let Some(block) = files.after_gap.take() {
+                        files.push(block.buffer, &[block.header], buffers);
+                    }
                     return Some(Ok(()));
                 }
             };
         }
         None
+    }
+
+    /// Waits for the operations in flight, and for the file that a skip needs.
+    fn drain(&self, files: &mut Files) -> Option<Stage> {
+        if files.disk.is_full() {
+            if self.keeping == Keeping::All
+                && let Some(kept) = self.records_to_keep(files)
+            {
+                return Some(Stage::Keep(kept, false));
+            }
+            // The old files must go first, or a delete could never arrive.
+            files.drop_block_after_gap();
+        }
+        let lacks_file =
+            files.after_gap.is_some() && files.segments.fit_next(files.is_light()).is_none();
+        if lacks_file || !files.is_quiet() {
+            return None;
+        }
+        if self.is_deletion() {
+            files.delete();
+            return Some(Stage::Erase);
+        }
+        let Some(kept) = self.records_to_keep(files) else {
+            return Some(Stage::Search(self.search(files)));
+        };
+        if kept.from < kept.end {
+            files.steps.push(Work::Keep, [Step::Keep(kept)]);
+        }
+        Some(Stage::Keep(kept, true))
+    }
+
+    fn records_to_keep(&self, files: &Files) -> Option<Kept> {
+        let first = match self.keeping {
+            Keeping::Nothing => return None,
+            Keeping::Suffix => self.from,
+            Keeping::All => files.index.start().block,
+        };
+        let segment = files.segments.of(first)?.header;
+        let from = self
+            .kept
+            .map(|walk| walk.tail.end_offset)
+            .or(files.index.end_offset_of(first));
+        Some(Kept {
+            segment: segment.base_block,
+            from: from.unwrap_or(segment.base_offset),
+            end: files.writer.durable_offset(),
+            epoch: files.index.tail().epoch,
+        })
+    }
+
+    /// The roll that follows the reset writes the same bytes again, and names the file.
+    fn write_block_after_gap(&self, files: &mut Files) {
+        let Some((block, start)) = files.after_gap.zip(self.new_start) else {
+            return;
+        };
+        if faults::active(Fault::SkipFreesFirst) {
+            return;
+        }
+        let file = files
+            .segments
+            .fit_next(files.is_light())
+            .expect("the skip has waited for it");
+        let header = Tail::at_start(&start).segment(files.config.log);
+        files.steps.push(Work::Skip, [Step::Header(file, header)]);
+        files.steps.push(
+            Work::Skip,
+            [Step::FirstBlock(
+                file,
+                block.buffer,
+                block.header.padded_len(),
+            )],
+        );
     }
 
     fn tail(&self, files: &Files) -> Tail {

@@ -222,18 +222,22 @@ impl Segments {
         (last.base(), position)
     }
 
-    /// Starts the next operation of a roll, or asks for the next file.
+    /// Starts the next operation of a roll, or asks for the next file, which `is_awaited` by a
+    /// skip.
     pub(crate) fn poll(
         &mut self,
         may_reuse: bool,
         is_light: bool,
+        is_awaited: bool,
         disk: &mut Disk,
         buffers: &mut dyn Buffers,
     ) -> Option<()> {
         self.next = match self.next {
             _ if disk.retry_at().is_some() => return None,
             // Only a new file shows that a full disk has space again.
-            Next::Missing if is_light && !self.needs_file() && !disk.is_full() => return None,
+            Next::Missing if is_light && !is_awaited && !self.needs_file() && !disk.is_full() => {
+                return None;
+            }
             Next::Missing => {
                 self.is_next_sparse = is_light;
                 let file = disk.new_file();
@@ -304,6 +308,14 @@ impl Segments {
     pub(crate) fn expect_leftovers(&mut self) {
         if let Some(last) = self.list.back_mut() {
             last.leftovers_end = last.len;
+        }
+    }
+
+    /// The file that is ready for the next roll, if it suits a log that `is_light` or not.
+    pub(crate) fn fit_next(&self, is_light: bool) -> Option<FileId> {
+        match self.next {
+            Next::Ready(file) if self.is_next_sparse == is_light => Some(file),
+            _ => None,
         }
     }
 

@@ -6,14 +6,16 @@
 //! files are then the same as without the interruption. The caller holds the lock of the data
 //! directory.
 
+use super::folder::read_blocks;
 use super::{cut, log_start, partial, read_checkpoint, survey, write_checkpoint};
 use crate::atomic_file;
 use crate::config::Config;
 use crate::datadir::files::{create_directory, sync_directory};
 use crate::offline::scan::{Headers, Segment, after, search, segments, walk};
+pub use millrace_engine::shard::rejoined::Chain;
+use millrace_engine::shard::rejoined::{self, Fork, fork, shared};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::LogStart;
-use millrace_wire::limits::SEGMENT_HEADER;
 use millrace_wire::sealed::{self, Contents};
 use millrace_wire::streams::Tag;
 use millrace_wire::topology::Topology;
@@ -22,21 +24,9 @@ use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
 use std::ops::Range;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 const JOURNAL: &str = "rejoin.json";
-
-/// What the primary knows of the block before some position.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Chain {
-    /// Retention has removed it.
-    Trimmed,
-    /// The CRC of the block's header.
-    Crc(u32),
-    /// The primary's committed log ends earlier.
-    NotCommitted,
-}
 
 /// The end of a log, from the first block that differs from the primary's.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -97,6 +87,11 @@ impl<'a> Tails<'a> {
             newest = std::cmp::max_by_key(newest, topology.unwrap_or_default(), |it| it.version);
         }
         Ok(newest)
+    }
+
+    /// Whether an earlier run has begun to move tails.
+    pub fn was_interrupted(&self) -> bool {
+        !self.begun.is_empty()
     }
 
     /// Whether no tail was found.
@@ -199,26 +194,14 @@ impl<'a> Tails<'a> {
             let own = starts.find(|it| it.block.0 == tail.blocks.start);
             let mut next = own.unwrap_or(self.start_before(tail)?);
             let mut tag = Tag::default();
-            for file in files.chunks(1) {
-                let mut headers = Vec::new();
-                let take = |header: &BlockHeader| {
-                    headers.push(*header);
-                    true
-                };
-                next = walk(file, next, log, Headers::Optional, take)?.end;
-                let (file, mut position) = (File::open(&file[0].path)?, SEGMENT_HEADER);
-                for header in headers {
-                    let is_wanted = tail.blocks.contains(&header.block.0);
-                    if is_wanted || header.first_in_segment {
-                        let mut bytes = vec![0; header.padded_len()];
-                        file.read_exact_at(&mut bytes, position as u64)?;
-                        tag = Tag::in_block(&bytes, &header).unwrap_or(tag);
-                        if is_wanted {
-                            visit(&header, &bytes, &tag)?;
-                        }
+            for file in &files {
+                next = read_blocks(file, next, log, &mut tag, |header, bytes, tag| {
+                    if tail.blocks.contains(&header.block.0) {
+                        visit(header, bytes, tag)
+                    } else {
+                        Ok(())
                     }
-                    position += header.padded_len();
-                }
+                })?;
             }
             if next.block.0 < tail.blocks.end {
                 return Err(io::Error::other(format!(
@@ -311,63 +294,12 @@ fn starts(first: LogStart, files: &[Segment]) -> Vec<LogStart> {
     [first].into_iter().chain(later).collect()
 }
 
-/// Counts the leading `boundaries` (ascending, between blocks) at which the primary has the same
-/// CRC or has trimmed the block.
-fn shared(
-    boundaries: &[LogStart],
-    primary: &mut impl FnMut(BlockNo) -> io::Result<Chain>,
-) -> io::Result<usize> {
-    let (mut low, mut high) = (0, boundaries.len());
-    while low < high {
-        let middle = low.midpoint(high);
-        let boundary = boundaries[middle];
-        if [Chain::Trimmed, Chain::Crc(boundary.prev_crc)].contains(&primary(boundary.block)?) {
-            low = middle + 1;
-        } else {
-            high = middle;
-        }
-    }
-    Ok(low)
-}
-
-/// Where a log diverges from the primary's log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fork {
-    /// No block differs from a committed block of the primary.
-    None,
-    /// The block at the boundary with this index is the first that differs.
-    At(usize),
-    /// No retained block boundary matches, so the first difference cannot be found.
-    Unknown,
-}
-
-/// Finds the fork, given the boundaries between consecutive blocks.
-fn fork(
-    boundaries: &[LogStart],
-    primary: &mut impl FnMut(BlockNo) -> io::Result<Chain>,
-) -> io::Result<Fork> {
-    let at = shared(boundaries, primary)?.saturating_sub(1);
-    if primary(boundaries[at].block)? != Chain::Crc(boundaries[at].prev_crc) {
-        return Ok(Fork::Unknown);
-    }
-    let Some(next) = boundaries.get(at + 1) else {
-        return Ok(Fork::None);
-    };
-    Ok(match primary(next.block)? {
-        Chain::Crc(crc) if crc != next.prev_crc => Fork::At(at),
-        _ => Fork::None,
-    })
-}
-
-/// Resets the log start in an emptied log's checkpoint, so that the log can restart at any block.
-/// The old log start may refer to a block that the primary never had.
+/// See [`rejoined::forget_start`].
 fn forget_start(directory: &Path) -> io::Result<()> {
     let Some(mut known) = read_checkpoint(directory)? else {
         return Ok(());
     };
-    (known.log_start, known.scan_from, known.high_watermark) = Default::default();
-    known.faulty.clear();
-    known.sequence += 1;
+    rejoined::forget_start(&mut known);
     write_checkpoint(directory, &known)
 }
 

@@ -130,6 +130,15 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
         }
         let warnings = status.security.iter().flat_map(|it| it.warnings.clone());
         found.extend(warnings.map(|why| Problem::NodeWarns { node, why }));
+        let kept = status
+            .problems
+            .iter()
+            .flatten()
+            .filter(|it| it.kind == "records_kept");
+        found.extend(
+            kept.cloned()
+                .map(|problem| Problem::NodeKeepsRecords { node, problem }),
+        );
     }
     for log in cluster.logs() {
         let leader = cluster.leader(log).and_then(|it| cluster.replica(it, log));

@@ -33,6 +33,23 @@ impl fmt::Display for NodeFlag {
     }
 }
 
+/// A path in a suggested command, quoted if a shell would not take it as it is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ShellWord(pub(super) String);
+
+impl fmt::Display for ShellWord {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self
+            .0
+            .chars()
+            .all(|it| it.is_alphanumeric() || "/.-_".contains(it))
+        {
+            return f.write_str(&self.0);
+        }
+        write!(f, "'{}'", self.0.replace('\'', r"'\''"))
+    }
+}
+
 /// How many of a log's voters can take part.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Tally {

@@ -6,7 +6,7 @@
 //! does not make it unhealthy. Neither does another node's lag. In a star, a mirror (a secondary
 //! cluster's copy of a log) must replicate and keep up, and a leader must be allowed to append.
 
-use super::{Lag, NodeFlag, Problem, Remedy, Tally};
+use super::{Lag, NodeFlag, Problem, Remedy, ShellWord, Tally};
 use crate::status::{
     Behind, BucketReport, LinkStatus, LinkView, LogStatus, Role, Snapshot, TaskReport,
 };
@@ -87,6 +87,13 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     if let Some(why) = snapshot.lost_member_list.clone() {
         found.push(Problem::MemberListLost { why });
     }
+    found.extend(snapshot.kept.iter().map(|it| Problem::RecordsKept {
+        log: it.log,
+        from: it.offsets.start,
+        end: it.offsets.end,
+        megabytes: it.bytes.div_ceil(1_000_000),
+        folder: ShellWord(it.path.display().to_string()),
+    }));
     found
 }
 

@@ -1,0 +1,93 @@
+//! What `millrace star rejoin` decides: where a stopped log parts from the primary's, and its
+//! checkpoint after the cut.
+//!
+//! The command moves the files (`offline/salvage/tails.rs`), and the simulator moves its own.
+
+use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
+use millrace_wire::types::BlockNo;
+
+/// What the primary knows of the block before some position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Chain {
+    /// Retention has removed it.
+    Trimmed,
+    /// The CRC of the block's header.
+    Crc(u32),
+    /// The primary's committed log ends earlier.
+    NotCommitted,
+}
+
+/// Counts the leading `boundaries` (ascending, between blocks) at which the primary has the same
+/// CRC or has trimmed the block.
+pub fn shared<E>(
+    boundaries: &[LogStart],
+    primary: &mut impl FnMut(BlockNo) -> Result<Chain, E>,
+) -> Result<usize, E> {
+    let (mut low, mut high) = (0, boundaries.len());
+    while low < high {
+        let middle = low.midpoint(high);
+        let boundary = boundaries[middle];
+        if [Chain::Trimmed, Chain::Crc(boundary.prev_crc)].contains(&primary(boundary.block)?) {
+            low = middle + 1;
+        } else {
+            high = middle;
+        }
+    }
+    Ok(low)
+}
+
+/// Where a log diverges from the primary's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fork {
+    /// No block differs from a committed block of the primary.
+    None,
+    /// The block at the boundary with this index is the first that differs.
+    At(usize),
+    /// No retained block boundary matches, so the first difference cannot be found.
+    Unknown,
+}
+
+/// Finds the fork, given the boundaries between consecutive blocks.
+pub fn fork<E>(
+    boundaries: &[LogStart],
+    primary: &mut impl FnMut(BlockNo) -> Result<Chain, E>,
+) -> Result<Fork, E> {
+    let at = shared(boundaries, primary)?.saturating_sub(1);
+    if primary(boundaries[at].block)? != Chain::Crc(boundaries[at].prev_crc) {
+        return Ok(Fork::Unknown);
+    }
+    let Some(next) = boundaries.get(at + 1) else {
+        return Ok(Fork::None);
+    };
+    Ok(match primary(next.block)? {
+        Chain::Crc(crc) if crc != next.prev_crc => Fork::At(at),
+        _ => Fork::None,
+    })
+}
+
+/// The checkpoint of a log that ends at `from` now.
+pub fn checkpoint_after_cut(known: Checkpoint, from: BlockNo, lost: bool) -> Checkpoint {
+    let history = if lost { History::Lost } else { known.history };
+    let mut faulty = known.faulty.clone();
+    faulty.retain(|(_, end)| *end <= from);
+    Checkpoint {
+        // The checkpoint that marked the cut used the sequence number in between.
+        sequence: known.sequence + 2,
+        scan_from: known.scan_from.min(from),
+        high_watermark: known.high_watermark.min(from),
+        history,
+        clean: false,
+        faulty,
+        // The operator has chosen to drop what follows.
+        doubt: None,
+        ..known
+    }
+}
+
+/// Resets the log start in an emptied log's checkpoint, so that the log can restart at any block.
+/// The old log start may refer to a block that the primary never had.
+pub fn forget_start(known: &mut Checkpoint) {
+    (known.log_start, known.scan_from, known.high_watermark) = Default::default();
+    known.faulty.clear();
+    known.sequence += 1;
+}
