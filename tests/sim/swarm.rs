@@ -105,16 +105,6 @@ fn a_damaged_voter_settles_no_roster() {
     runs_exactly(script, "a_damaged_voter_settles_no_roster", 1);
 }
 
-/// In these seeds the operator empties the target of a switch, repairs a gap beside emptied nodes
-/// without a copy, and rebuilds a log whose damage holds up a mirror.
-#[test]
-#[ignore = "scripts/check runs it"]
-fn the_runbooks_end_rare_gaps() {
-    const SEEDS: [u64; 3] = [2443, 3265, 3364];
-    let script = |at, trace| seed::run(Wanted::ANY, SEEDS[at as usize % SEEDS.len()], trace);
-    runs_exactly(script, "the_runbooks_end_rare_gaps", SEEDS.len() as u64);
-}
-
 /// The swarm on all cores: two seeds, or as many as `scripts/simulate` asks for.
 #[test]
 fn long_swarm() {

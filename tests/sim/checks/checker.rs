@@ -12,6 +12,7 @@ use millrace::limits::PRODUCER_BATCHES;
 use millrace::types::{Level, ReadLevel};
 use millrace::wire::body::CreditLimits;
 use millrace::wire::producers::Producer;
+use millrace::wire::streams::Tag;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
@@ -386,7 +387,16 @@ impl Checker {
     /// Checks an idle node's producer table against the committed log.
     pub fn producers_known(&self, node: usize, said: &[Producer]) -> Checked {
         let mut known: BTreeMap<u64, (u16, VecDeque<(u32, u64)>)> = BTreeMap::new();
-        for batch in self.by_offset.values() {
+        // A log forgets its producers with their stream.
+        let (mut stream, mut stream_start) = (Tag::default().id(), 0);
+        for block in &self.committed {
+            if let Some(tag) = block.tag
+                && tag.id() != stream
+            {
+                (stream, stream_start) = (tag.id(), block.base_offset);
+            }
+        }
+        for (_, batch) in self.by_offset.range(stream_start..) {
             let Some((id, epoch, sequence)) = batch.producer else {
                 continue;
             };

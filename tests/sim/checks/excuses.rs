@@ -1,39 +1,13 @@
-//! Everything that the simulator excuses, and every combination that it does not draw.
+//! What the simulator excuses, and every combination that it does not draw.
 //!
-//! Each rule quotes the sentence of the manual that allows it. The code that is lenient names its
-//! rule, through `covers` or `forbids`. The tests below fail if the manual loses a sentence, or if
-//! a rule is not used. To excuse something new, first make the manual say so.
+//! An *excuse* is what no design could avoid, or what the user chose. Anything else that a check
+//! lets pass belongs in `defects.rs`. `rule.rs` says how both lists are used.
 //!
 //! `set/rot.rs` skips three kinds of damage for another reason: its image of the disk cannot follow
 //! them. `World::lose_checkpoint` stands in for a missing or short checkpoint, and for damage to
 //! its only sound copy. `next.seg` is damaged only while its node is down.
 
-/// A sentence of the manual.
-#[derive(Clone, Copy, Debug)]
-pub struct Rule {
-    /// A file of `docs/`.
-    page: &'static str,
-    sentence: &'static str,
-}
-
-impl Rule {
-    /// Whether a check is waived: only if the rule's condition holds.
-    pub fn covers(self, condition: bool) -> bool {
-        condition
-    }
-
-    /// Whether a fault or an order is left out: only if the rule's condition holds.
-    pub fn forbids(self, condition: bool) -> bool {
-        condition
-    }
-}
-
-macro_rules! rules {
-    ($($(#[$doc:meta])* $name:ident = $page:literal: $sentence:literal;)*) => {
-        $($(#[$doc])* pub const $name: Rule = Rule { page: $page, sentence: $sentence };)*
-        const ALL: &[(&str, Rule)] = &[$((stringify!($name), $name)),*];
-    };
-}
+use super::rule::rules;
 
 rules! {
     // Acknowledged records that may be missing.
@@ -51,12 +25,13 @@ rules! {
     FORCED_PROMOTION = "operating/star.md":
         "the records not yet mirrored, even if acknowledged at `quorum`; they stay on the old \
          primary's disks";
-    /// Those that the old primary has itself deleted are on no disk, not even as a trimmed log.
-    POOL_SKIPS_GAP = "operating/star.md": "a mirror skips the gap by itself";
-    /// Such a log has lost its tag and its cursors, but no record that the primary still had.
+    /// Those that the old primary's own operator has deleted are on no disk.
+    POOL_SKIPS_GAP = "operating/star.md":
+        "a mirror drops the records that a delete or a limit has removed";
+    /// A mirror without space for one block is promoted by force, and has no tag and no cursors.
     PROMOTED_IN_GAP = "operating/star.md":
-        "If it is promoted before the first block after the gap arrives, that shard counts as \
-         missing";
+        "On a full disk, such a mirror frees its old files first. If it is promoted before the \
+         first block after the gap arrives, that shard counts as missing";
     /// Acks before a restore. The backup's own blocks must be there.
     RESTORE = "operating/backup.md":
         "Records appended after the last backup are lost, and new records reuse their offsets.";
@@ -85,7 +60,7 @@ rules! {
     MINORITY_OF_DISKS = "concepts/guarantees.md": "the loss of any minority of disks";
     /// A log may start after its marked cursors.
     RETENTION_PASSES_MARKS = "clients/cursors.md": "`fifo` retention still trims above its limits.";
-    /// So may a log in a star that a cluster joined late.
+    /// So may a log in a star, up to where it ended when a cluster joined that way.
     FROM_NOW = "operating/star.md": "skip the records written so far";
     /// A segment may go before its age.
     MARKS_PASS_RETENTION = "operating/operations.md":
@@ -94,9 +69,6 @@ rules! {
     /// A reader without an epoch may be refused beyond the log's end, and starts again.
     READER_REWINDS = "operating/backup.md":
         "A consumer that stores only its offset must rewind by itself.";
-    /// A reader that stands exactly at the log's start is not told of a truncation before it.
-    LAST_BATCH_TRIMMED = "concepts/guarantees.md":
-        "This check is not possible once retention has trimmed that batch.";
     /// A node with such a disk is not checked. The others must refuse it.
     FOREIGN_DISK = "operating/replace.md":
         "The directory belongs to another cluster, though `cluster.id` is the same.";
@@ -108,28 +80,14 @@ rules! {
 
     /// A closed log is restarted.
     REOPEN = "operating/operations.md": "Apply the fix in the log line and restart the node.";
-    /// A log that refuses to open after such damage is emptied.
-    REBUILD = "operating/operations.md":
-        "a segment file is missing (not the last one), too short or swapped with another";
-    /// A blank node that has joined the other cluster is emptied again.
-    JOINED_FOREIGN = "operating/replace.md":
-        "An empty node also joins that other cluster if its first contact is the node with this \
-         directory.";
-    /// Such a mirror is emptied, unless the primary still has what it needs.
+    /// The operator who forced the promotion runs `star rejoin`.
     GAP = "operating/star.md":
-        "A mirror that was away too long stops and names the missing offsets.";
-    /// Such a mirror is emptied, if it really holds a block that the primary lacks.
+        "a former primary that lacks the promotion may hold records that were never mirrored";
+    /// The operator rebuilds a mirror whose damaged block is on no other disk.
+    LAST_COPY_DAMAGED = "operating/star.md":
+        "If the only copy of a block is damaged on a secondary, that node keeps logging";
+    /// Such a mirror rejoins, if it really holds a block that the primary lacks.
     DIVERGED = "operating/star.md": "its logs show `diverged` if they hold unmirrored blocks";
-    /// At rest, such a reader starts again.
-    READER_OF_THE_LOSER = "operating/star.md":
-        "A reader that has read the loser's own records may get a timeout instead of `Truncated`";
-    /// With damage to a second node, the run ends and is counted.
-    LEFT_BEHIND = "operating/star.md":
-        "A node of the promoted cluster that shows `gap` or `diverged` does not vote, so it \
-         counts as a lost disk";
-    /// The operator rebuilds a mirror whose damaged block is trimmed everywhere else.
-    LAST_COPY_DAMAGED = "operating/operations.md":
-        "it stays damaged, and a new replica cannot catch up past it";
     /// A switch is undone by force if its target gets a gap, or most of its nodes are emptied.
     SWITCH_STOPS = "operating/star.md": "To go on sooner, promote the surviving cluster by force.";
 
@@ -137,8 +95,9 @@ rules! {
 
     /// No damage and no blank disk in a site of one node.
     SOLE_COPY = "operating/replace.md": "A cluster of one node has nothing to copy from";
-    /// None in a resized site whose shards may have fewer than three copies. Elsewhere in a resized
-    /// site, one disk at a time, because any move may lead to three.
+    /// None while a resized set has fewer than three copies or moves there, and no such move during
+    /// damage. None in a star's site that ever has so few. Elsewhere in a resized site, one disk at
+    /// a time, because any move may lead to three.
     FEWER_COPIES = "operating/resize.md":
         "Before it lowers `copies`, the command scrubs the copies that stay, because one that \
          leaves might be the last good one";
@@ -157,6 +116,9 @@ rules! {
         "`switch` and `promote` refuse until a majority can vote.";
     /// No blocks of 4 KiB in a star with cursors, where the table would hold one producer.
     TABLE_FITS_A_BLOCK = "concepts/guarantees.md": "That table must fit into one block";
+    /// No retry of a producer's first batch in the pool, where a delete may come in between.
+    FIRST_BATCH = "concepts/guarantees.md":
+        "If the log forgets it before the retry arrives, it is appended twice.";
     /// No pool in a mesh, or with small blocks.
     POOL_NEEDS = "reference/configuration.md":
         "Needs a set, and `log.max_block_bytes` of at least 16,384";
@@ -165,51 +127,4 @@ rules! {
         "the cluster is a mesh, or has `cluster.election = false`";
     /// No mesh among the sites of a star.
     MESH_IS_NO_SITE = "operating/star.md": "A mesh cannot be part of a star.";
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{ALL, Rule};
-    use std::path::Path;
-
-    fn read(path: &Path) -> String {
-        std::fs::read_to_string(path).unwrap_or_else(|why| panic!("{}: {why}", path.display()))
-    }
-
-    fn is_in_manual(rule: Rule) -> bool {
-        let page = Path::new(env!("CARGO_MANIFEST_DIR"))
-            .join("../../docs")
-            .join(rule.page);
-        let text = read(&page);
-        Vec::from_iter(text.split_whitespace())
-            .join(" ")
-            .contains(rule.sentence)
-    }
-
-    fn sources(folder: &Path) -> String {
-        let entries = std::fs::read_dir(folder).expect("a folder");
-        let paths = entries.map(|entry| entry.expect("an entry").path());
-        paths
-            .map(|it| if it.is_dir() { sources(&it) } else { read(&it) })
-            .collect()
-    }
-
-    #[test]
-    fn every_rule_quotes_the_manual() {
-        let missing = Vec::from_iter(ALL.iter().filter(|(_, rule)| !is_in_manual(*rule)));
-        assert!(missing.is_empty(), "the manual does not say: {missing:#?}");
-        let invented = Rule {
-            page: "concepts/guarantees.md",
-            sentence: "the loss of any majority of disks",
-        };
-        assert!(!is_in_manual(invented));
-    }
-
-    #[test]
-    fn every_rule_is_used() {
-        let code = sources(Path::new(env!("CARGO_MANIFEST_DIR")));
-        let names = ALL.iter().map(|(name, _)| name);
-        let unused = Vec::from_iter(names.filter(|it| !code.contains(&format!("excuses::{it}"))));
-        assert!(unused.is_empty(), "delete these rules: {unused:?}");
-    }
 }

@@ -78,7 +78,11 @@ pub struct BlockFacts {
 impl BlockFacts {
     /// Whether it begins a segment, and has no tag.
     pub fn lacks_tag(&self) -> bool {
-        self.tag.is_none() && matches!(self.cursors.first(), Some(Change::Table(_)))
+        self.tag.is_none() && self.begins_segment()
+    }
+
+    pub fn begins_segment(&self) -> bool {
+        matches!(self.cursors.first(), Some(Change::Table(_)))
     }
 }
 

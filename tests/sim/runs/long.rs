@@ -9,6 +9,7 @@ use super::report::{KINDS, MOVES, OF_STARS, Report};
 use super::seed::{self, Shape, Wanted};
 use super::{Script, complain, run as run_one};
 use crate::checks::verdict::Verdict;
+use crate::checks::{defects, excuses};
 use crate::scenarios::Traced;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -30,6 +31,8 @@ pub struct Asked {
     pub time: Option<Duration>,
     /// Seeds, the last one not included.
     pub seeds: std::ops::Range<u64>,
+    /// Whether to go on after a failing seed, and to list all of them.
+    pub keeps_going: bool,
 }
 
 impl Asked {
@@ -49,6 +52,7 @@ impl Asked {
         Asked {
             time: seconds.map(Duration::from_secs),
             seeds: seeds.unwrap_or(0..end),
+            keeps_going: text("SIMULATE_KEEP_GOING").is_some(),
         }
     }
 }
@@ -115,7 +119,7 @@ pub fn run(asked: &Asked) -> Result<(), String> {
     };
     std::thread::scope(|scope| {
         let workers: Vec<_> = (0..cores)
-            .map(|_| scope.spawn(|| work(script, asked.seeds.end, &shared)))
+            .map(|_| scope.spawn(|| work(script, asked, &shared)))
             .collect();
         let mut told = began;
         while workers.iter().any(|worker| !worker.is_finished()) {
@@ -140,10 +144,10 @@ pub fn run(asked: &Asked) -> Result<(), String> {
 }
 
 /// One thread: seed after seed.
-fn work(script: Script, end: u64, shared: &Shared) {
+fn work(script: Script, asked: &Asked, shared: &Shared) {
     while !shared.over.load(Ordering::Relaxed) {
         let seed = shared.next.fetch_add(1, Ordering::Relaxed);
-        if seed >= end {
+        if seed >= asked.seeds.end {
             return;
         }
         let (result, _) = run_one(script, seed, 0);
@@ -154,10 +158,17 @@ fn work(script: Script, end: u64, shared: &Shared) {
                 done.acked.push(report.under_faults);
             }
             Err(verdict) => {
+                if asked.keeps_going {
+                    println!(
+                        "seed {seed}: {:.200}",
+                        verdict.to_string().replace('\n', " ")
+                    );
+                }
+
                 if done.failed.as_ref().is_none_or(|(first, _)| seed < *first) {
                     done.failed = Some((seed, verdict));
                 }
-                shared.over.store(true, Ordering::Relaxed);
+                shared.over.fetch_or(!asked.keeps_going, Ordering::Relaxed);
             }
         }
     }
@@ -192,6 +203,8 @@ fn judge(
     let sum = &done.sum;
     let events = [&MOVES[..], &OF_STARS].concat();
     println!("{sum}\n{}{}", sum.table_of(&events), sum.pairs);
+    print!("{}", sum.table_of_rules("excuse", excuses::ALL));
+    print!("{}", sum.table_of_rules("known defect", defects::ALL));
     let hash = |seed| {
         let (result, trace) = run_one(script, seed, 0);
         result.map(|_| trace.borrow().hash())

@@ -12,6 +12,7 @@ pub mod trace;
 
 use self::report::{LEFT_BEHIND, Report, UNDECIDABLE};
 use self::trace::Trace;
+use crate::checks::rule;
 use crate::checks::verdict::{Name, Verdict};
 use crate::set::world::World;
 use std::cell::RefCell;
@@ -80,7 +81,7 @@ pub fn run(
             details: text.unwrap_or_else(|| "without words".to_owned()),
         })
     });
-    let result = result.or_else(|verdict| {
+    let mut result = result.or_else(|verdict| {
         let ending = match verdict.name {
             Name::Undecidable => UNDECIDABLE,
             Name::LeftBehind => LEFT_BEHIND,
@@ -90,6 +91,10 @@ pub fn run(
         report.count(ending, 1);
         Ok(report)
     });
+    let applied = rule::take_applied();
+    if let Ok(report) = &mut result {
+        report.rules = applied.into_iter().map(|name| (name, (1, seed))).collect();
+    }
     (result, trace)
 }
 

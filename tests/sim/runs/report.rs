@@ -5,6 +5,7 @@
 
 use super::pairs::{FEATURES, Pairs};
 use crate::checks::log_checks::Outcome;
+use crate::checks::rule::Rule;
 use core::fmt;
 use std::collections::BTreeMap;
 
@@ -13,6 +14,8 @@ use std::collections::BTreeMap;
 pub struct Report {
     /// Kind of fault, event or feature -> how often.
     pub faults: BTreeMap<&'static str, u64>,
+    /// Excuse or defect -> the runs in which it applied, and the seed of one.
+    pub rules: BTreeMap<&'static str, (u64, u64)>,
     /// Which features met which faults.
     pub pairs: Pairs,
     /// Acknowledged at `local`, `leader`, `quorum`.
@@ -75,14 +78,14 @@ pub const OF_STARS: [&str; 14] = [
     "restore_secondary",
     "restore_alone",
     "diverged",
-    "gap",
+    "salvaged",
     "retry_across_clusters",
     "blank_disk_in_pair",
     "new_address",
 ];
 
 /// Every kind of fault that a full run must have reached.
-pub const KINDS: [&str; 43] = [
+pub const KINDS: [&str; 45] = [
     "delay",
     "cut",
     "one_way_cut",
@@ -94,6 +97,7 @@ pub const KINDS: [&str; 43] = [
     "power_loss",
     "power_loss_of_all",
     "pause",
+    "pause_between_calls",
     "clock_step",
     "lost_write",
     "torn_write",
@@ -111,6 +115,7 @@ pub const KINDS: [&str; 43] = [
     "misdirected",
     "unreadable",
     "zeroed_sector",
+    "noisy_sector",
     "vanished_write",
     "shortened_file",
     "missing_file",
@@ -135,10 +140,11 @@ pub const UNDECIDABLE: &str = "undecidable";
 pub const LEFT_BEHIND: &str = "left_behind";
 
 /// What follows from damage and power losses. No run needs to reach these.
-pub const AFTERMATH: [&str; 5] = [
+pub const AFTERMATH: [&str; 6] = [
     UNDECIDABLE,
     LEFT_BEHIND,
     "log_rebuilt",
+    "gap",
     "bare_majority_waits",
     "bare_majority_elects",
 ];
@@ -179,6 +185,18 @@ impl Report {
         kinds.iter().map(row).collect()
     }
 
+    /// One line for each of these rules, with the runs in which it applied.
+    pub fn table_of_rules(&self, title: &str, rules: &[Rule]) -> String {
+        let row = |Rule { name, .. }: &Rule| match self.rules.get(name) {
+            Some((runs, seed)) => format!("{name:<24}{runs:>9}  such as {seed}\n"),
+            None => format!("{name:<24}{:>9}\n", 0),
+        };
+        format!(
+            "{title:<24}    seeds\n{}",
+            String::from_iter(rules.iter().map(row))
+        )
+    }
+
     /// Those of these kinds that never happened.
     pub fn missing_among(&self, kinds: &[&'static str]) -> Vec<&'static str> {
         let never = |kind: &&str| self.faults.get(kind).is_none_or(|times| *times == 0);
@@ -192,6 +210,9 @@ impl Report {
         }
         for (sum, more) in self.acked.iter_mut().zip(other.acked) {
             *sum += more;
+        }
+        for (name, (runs, seed)) in &other.rules {
+            self.rules.entry(name).or_insert((0, *seed)).0 += runs;
         }
         self.pairs.add(&other.pairs);
         self.under_faults += other.under_faults;

@@ -8,7 +8,7 @@
 use super::election::electing;
 use super::{FIRST, LEADER, SECOND, Traced, world};
 use crate::checks::checker::Checker;
-use crate::checks::excuses;
+use crate::checks::defects;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::disk::Disk;
 use crate::runs::report::Report;
@@ -97,7 +97,7 @@ impl World {
             .iter_mut()
             .filter(|at| at.blank && !at.is_stranger)
         {
-            if excuses::JOINED_FOREIGN.covers(at.standing.membership.cluster == foreign) {
+            if defects::JOINED_FOREIGN.covers(at.standing.membership.cluster == foreign) {
                 at.standing = known_disks::blank(node_index(at.id), at.run);
             }
         }

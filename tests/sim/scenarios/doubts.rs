@@ -18,7 +18,7 @@ use millrace::shard::status::Role;
 use millrace::types::{BlockNo, Level};
 use millrace::wal::op::FileName;
 
-type Ran = Result<Report, Verdict>;
+pub type Ran = Result<Report, Verdict>;
 
 /// Long enough for several elections.
 const ELECTIONS_US: u64 = 8_000_000;
@@ -27,7 +27,7 @@ const HEADER: u64 = 40;
 const BODY: u64 = 140;
 
 /// A set of three whose files do not roll.
-fn options(seed: u64) -> Options {
+pub fn options(seed: u64) -> Options {
     let mut options = electing(seed, 3);
     options.disk.segment_bytes = 2 << 20;
     (options.producers, options.large_append) = (0, crate::parts::rng::Chance::NEVER);
@@ -35,7 +35,7 @@ fn options(seed: u64) -> Options {
 }
 
 /// An idle set whose checkpoints know of every block.
-fn idle(seed: u64, options: Options, trace: Traced) -> Result<World, Verdict> {
+pub fn idle(seed: u64, options: Options, trace: Traced) -> Result<World, Verdict> {
     let mut world = world(seed, options, trace)?;
     world.clients_active = false;
     world.wait_for_leader()?;
@@ -45,7 +45,7 @@ fn idle(seed: u64, options: Options, trace: Traced) -> Result<World, Verdict> {
 
 impl World {
     /// Commits so many blocks, one after the other. Returns the number of the first.
-    fn commit_blocks(&mut self, blocks: u64) -> Result<u64, Verdict> {
+    pub fn commit_blocks(&mut self, blocks: u64) -> Result<u64, Verdict> {
         let first = self.checker.committed_end();
         self.hang_up(0)?;
         self.connect(0, self.leader());
@@ -58,7 +58,7 @@ impl World {
         Ok(first)
     }
 
-    fn step_until(&mut self, what: &str, done: impl Fn(&World) -> bool) -> Checked {
+    pub fn step_until(&mut self, what: &str, done: impl Fn(&World) -> bool) -> Checked {
         let until_us = self.now_us + ELECTIONS_US;
         while !done(self) {
             ensure(self.step(until_us)?, Name::Stuck, || format!("no {what}"))?;
@@ -72,16 +72,16 @@ impl World {
         self.run_for(5_000)
     }
 
-    fn crash(&mut self, nodes: &[usize]) {
+    pub fn crash(&mut self, nodes: &[usize]) {
         nodes.iter().for_each(|node| self.crash_node(*node, false));
     }
 
-    fn start_all(&mut self, nodes: &[usize]) -> Checked {
+    pub fn start_all(&mut self, nodes: &[usize]) -> Checked {
         nodes.iter().try_for_each(|node| self.start_node(*node))
     }
 
     /// Leaves a page of an unfinished write after a stopped node's last block.
-    fn tear(&mut self, node: usize) {
+    pub fn tear(&mut self, node: usize) {
         let at = &mut self.nodes[node];
         let last = at.image.end() - 1;
         let (base, position) = at.image.place_of(last).expect("it is held");
@@ -91,7 +91,7 @@ impl World {
     }
 
     /// Whether any node leads within the time for several elections.
-    fn elects(&mut self) -> Result<bool, Verdict> {
+    pub fn elects(&mut self) -> Result<bool, Verdict> {
         let until_us = self.now_us + ELECTIONS_US;
         while self.now_us < until_us {
             self.run_for(50_000)?;
@@ -104,12 +104,12 @@ impl World {
         Ok(false)
     }
 
-    fn must_elect(&mut self) -> Checked {
+    pub fn must_elect(&mut self) -> Checked {
         ensure(self.elects()?, Name::Stuck, || "no leader".to_owned())
     }
 
     /// The running nodes lack committed blocks, so they must wait for the others.
-    fn waits_then_rests(mut self) -> Ran {
+    pub fn waits_then_rests(mut self) -> Ran {
         let waited = self.elects().map_err(|verdict| Verdict {
             name: Name::AckedLost,
             ..verdict
@@ -118,7 +118,7 @@ impl World {
         self.rests()
     }
 
-    fn rests(mut self) -> Ran {
+    pub fn rests(mut self) -> Ran {
         if self.options.electing {
             return self.give_back_and_rest();
         }

@@ -135,6 +135,17 @@ impl Lockstep {
     /// Gives a node an event, and carries out its actions.
     pub fn tell(&mut self, id: u32, event: Event) {
         self.handle(id, event);
+        self.poll(id);
+    }
+
+    /// The node was paused for `us` between its last event and the poll for its actions.
+    pub fn resume_after(&mut self, id: u32, us: u64) {
+        let node = self.node(id);
+        node.now = node.now.plus_us(us);
+        self.poll(id);
+    }
+
+    fn poll(&mut self, id: u32) {
         loop {
             let node = self.node(id);
             let Some(action) = node.log.poll_action(node.now, &mut node.buffers) else {

@@ -24,10 +24,12 @@ mod moves;
 mod opening;
 mod producers;
 mod pulses;
+mod reboots;
 mod script;
 mod stops;
 mod streams;
 mod tests;
+mod trims;
 mod writes;
 
 use crate::checks::checker::memory_held;

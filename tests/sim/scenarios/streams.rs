@@ -12,7 +12,7 @@ use millrace::wire::cursors::ClaimKind::{self, Attend, Release, Take};
 use millrace::wire::streams::{LogKind, TagChange, TagOrder};
 
 /// Node 1 leads the stream with id 1, which has one record.
-fn stream() -> Lockstep {
+pub fn stream() -> Lockstep {
     let mut set = Lockstep::of(3, LogKind::Pool);
     set.run_until("node 1 leads", |set| set.status(1).role == Role::Leader);
     set.order(1, label(1, None));
@@ -23,9 +23,13 @@ fn stream() -> Lockstep {
 }
 
 impl Lockstep {
-    fn order(&mut self, stamp: u64, change: TagChange) -> Request {
+    pub fn order(&mut self, stamp: u64, change: TagChange) -> Request {
+        self.order_at(1, stamp, change)
+    }
+
+    pub fn order_at(&mut self, node: u32, stamp: u64, change: TagChange) -> Request {
         let (stream, epoch_floor) = (self.stream.take(), Epoch(0));
-        let request = self.ask(1, |it| {
+        let request = self.ask(node, |it| {
             tag_event(
                 it,
                 TagOrder {
@@ -40,7 +44,7 @@ impl Lockstep {
     }
 
     /// Appends far more than fits into so many files on the `full` nodes.
-    fn overfill(&mut self, full: &[u32], files: usize, burst: usize) {
+    pub fn overfill(&mut self, full: &[u32], files: usize, burst: usize) {
         for node in full {
             self.node(*node).disk.options_mut().most_files = Some(files);
         }
@@ -245,4 +249,27 @@ fn a_backup_gets_many_small_blocks_in_one_answer() {
     });
     set.settle();
     assert_eq!(set.payload_bytes, 20 * 4096);
+}
+
+#[test]
+fn a_search_on_a_hung_disk_is_refused() {
+    let mut set = stream();
+    set.run_for(1_500_000);
+    set.node(2).is_disk_stalled = true;
+    let search = set.ask(2, |request| Event::Find {
+        request,
+        timestamp: 0,
+    });
+    set.run_for(6_000_000);
+    judge(
+        set.code(search) == Some(Code::NotReady),
+        "the search has no deadline",
+    );
+    set.node(2).is_disk_stalled = false;
+    set.settle();
+    assert_eq!(
+        set.code(search),
+        Some(Code::NotReady),
+        "it is answered once"
+    );
 }

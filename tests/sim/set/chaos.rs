@@ -12,6 +12,7 @@ use super::node::{Process, node_index};
 use super::options::Fault;
 use super::rot::{Damage, Rot};
 use super::world::{Task, World};
+use crate::checks::defects;
 use crate::checks::excuses;
 use crate::checks::verdict::Checked;
 use crate::parts::disk::DiskFault;
@@ -51,6 +52,8 @@ pub struct Chaos {
     pub hung_until_us: u64,
     /// When a fault last hindered any node.
     pub disturbed_us: u64,
+    /// The sum of all leaps of monotonic clocks.
+    pub leaps_us: u64,
     /// No request arrives late after this time.
     pub late_until_us: u64,
     /// The last requests that may arrive twice, each with its client.
@@ -141,6 +144,7 @@ impl Chaos {
             handover_until_us: 0,
             hung_until_us: 0,
             disturbed_us: 0,
+            leaps_us: 0,
             late_until_us: 0,
             repeatable: VecDeque::new(),
             own_disks: BTreeMap::new(),
@@ -216,7 +220,7 @@ impl World {
                 let has_gap = !self.nodes[node].rot.gaps().is_empty();
                 let is_refused = has_gap || !self.process(node).has_recovered;
                 self.crash_node(node, false);
-                if excuses::REBUILD.covers(is_refused && self.nodes[node].harm.may_close) {
+                if defects::REBUILD.covers(is_refused && self.nodes[node].harm.may_close) {
                     self.report.count("log_rebuilt", 1);
                     self.wipe(node);
                 }
@@ -316,7 +320,8 @@ impl World {
         let minority = ((set.len() - 1) / 2).max(1);
         let is_forbidden = excuses::SOLE_COPY.forbids(set.len() == 1)
             || excuses::MINORITY_OF_DISKS.forbids(harmed >= minority)
-            || excuses::FEWER_COPIES.forbids(is_resized && (site.least_copies < 3 || harmed > 0));
+            || excuses::FEWER_COPIES
+                .forbids(is_resized && (self.may_have_few_copies(node) || harmed > 0));
         !is_forbidden && !self.nodes[node].blank && !self.nodes[node].is_stranger
     }
 
@@ -356,6 +361,7 @@ impl World {
             Fault::Misdirected => self.rot(Damage::Misdirected, node),
             Fault::Unreadable => self.rot(Damage::Unreadable, node),
             Fault::ZeroedSector => self.rot(Damage::ZeroedSector, node),
+            Fault::NoisySector => self.rot(Damage::NoisySector, node),
             Fault::VanishedWrite => self.rot(Damage::Vanished, node),
             Fault::DamageInCrash => self.damage_in_crash(node, wide),
             Fault::LostCheckpoint => self.lose_checkpoint(node),
@@ -368,7 +374,10 @@ impl World {
     /// The machine crashes, perhaps with `all` others, and its disk is damaged before it returns.
     fn damage_in_crash(&mut self, node: usize, all: bool) {
         self.report.count("damage_in_a_crash", 1);
-        let (power_lost, what) = (self.chaos.rng.flip(), self.chaos.rng.index(8));
+        let (power_lost, what) = (
+            self.chaos.rng.flip(),
+            self.chaos.rng.index(Damage::ALL.len() + 1),
+        );
         for other in if all { self.set_of(node) } else { vec![node] } {
             self.crash_for_a_while(other, power_lost);
         }
@@ -669,7 +678,30 @@ impl World {
 
     fn pause(&mut self, node: usize) {
         let lasting = self.chaos.rng.between(1_000, 1_200_000);
-        self.pause_for(node, lasting);
+        let calls = *self
+            .chaos
+            .rng
+            .pick(&[None, Some(0), Some(0), Some(1), Some(2), Some(5)]);
+        match (calls, &mut self.nodes[node].process) {
+            (Some(calls), Some(process)) => process.pauses_after = Some((calls, lasting)),
+            _ => self.pause_for(node, lasting),
+        }
+    }
+
+    /// Counts a call into the engine. Returns whether the process was paused before that call.
+    pub fn pauses_before_call(&mut self, node: usize) -> bool {
+        let process = self.nodes[node].process.as_mut();
+        let plan = process.and_then(|it| it.pauses_after.take());
+        match plan {
+            Some((0, lasting_us)) if self.chaos.active => {
+                self.report.count("pause_between_calls", 1);
+                self.pause_for(node, lasting_us);
+                return true;
+            }
+            Some((calls @ 1.., us)) => self.process(node).pauses_after = Some((calls - 1, us)),
+            _ => {}
+        }
+        false
     }
 
     /// Pauses a node's process for `lasting_us`.
@@ -720,5 +752,6 @@ impl World {
             self.nodes[node].wall_clock.step(leap_us);
         }
         self.report.count("clock_step", 1);
+        self.chaos.leaps_us += leap_us;
     }
 }

@@ -145,9 +145,8 @@ pub struct Client {
 impl Client {
     /// A client that has sent nothing.
     pub fn new(id: u32, rng: Rng, options: &Options) -> Client {
-        // A log forgets its producers with their stream, and these clients name no stream.
         let shard = id as usize % options.shards;
-        let produces = (id as usize) < options.producers && !options.is_in_pool(shard);
+        let produces = (id as usize) < options.producers;
         Client {
             id,
             shard,

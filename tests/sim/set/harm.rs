@@ -5,7 +5,7 @@
 //!
 //! docs/concepts/guarantees.md excuses a loss if "writes vanish without a trace" before the
 //! checkpoint has recorded them, "and the other holder is late". The world judges both by its own
-//! clock.
+//! clock. After a reboot, late means later than `cluster.crash_wait_s`.
 
 use super::image::Image;
 use super::node::Node;
@@ -31,10 +31,12 @@ pub struct Harm {
     held: BTreeSet<(u64, u32)>,
     /// The damage is of a kind that closes the log, by "Rebuild one node's copy of a log".
     pub may_close: bool,
-    /// The damage may have left no trace.
+    /// Damage since the last recovery may have left no trace.
     pub is_traceless: bool,
-    /// At the first start after such damage: the time, and `recorded_end`.
-    vanished: Option<(u64, u64)>,
+    /// The machine has lost power since the last recovery.
+    pub has_rebooted: bool,
+    /// The starts after such damage.
+    vanished: Vec<Vanished>,
     /// The end of the blocks that were undamaged at its last start.
     pub sound_end: u64,
     /// How long the node has worked undisturbed, and its durable ends at such times.
@@ -42,6 +44,16 @@ pub struct Harm {
     ends: VecDeque<(u64, u64)>,
     /// The checkpoint has had the time to record the blocks below it.
     pub recorded_end: u64,
+}
+
+/// A start that may not notice that blocks are gone.
+#[derive(Clone, Copy, Debug)]
+struct Vanished {
+    started_us: u64,
+    /// How far the machine's monotonic clock was ahead.
+    ahead_us: u64,
+    recorded_end: u64,
+    has_rebooted: bool,
 }
 
 impl Harm {
@@ -66,11 +78,21 @@ impl Harm {
         self.held.contains(&(facts.block, facts.header_crc))
     }
 
-    pub fn started(&mut self, now_us: u64, sound_end: u64) {
+    pub fn started(&mut self, now_us: u64, ahead_us: u64, sound_end: u64) {
         self.sound_end = sound_end;
         if self.is_traceless {
-            self.vanished.get_or_insert((now_us, self.recorded_end));
+            self.vanished.push(Vanished {
+                started_us: now_us,
+                ahead_us,
+                recorded_end: self.recorded_end,
+                has_rebooted: self.has_rebooted,
+            });
         }
+    }
+
+    pub fn recovered(&mut self) {
+        self.is_traceless = false;
+        self.has_rebooted = false;
     }
 
     /// The node has worked for another `us`, and holds the blocks below `end`.
@@ -132,7 +154,7 @@ impl World {
                 && node.rot.is_empty()
             {
                 let harm = &mut node.harm;
-                (harm.since_block, harm.vanished) = (None, None);
+                (harm.since_block, harm.vanished) = (None, Vec::new());
                 (harm.may_close, harm.is_traceless) = (false, false);
             }
         }
@@ -155,16 +177,19 @@ impl World {
             facts.is_some_and(|facts| !image.holds(facts))
         };
         let first = (0..=last.block).find(lacks).unwrap_or(last.block);
-        let is_undecidable = |(started_us, recorded_end): (u64, u64)| {
-            let is_late = self.chaos.disturbed_us > started_us + self.options.link.gather_us / 2;
-            first >= recorded_end && is_late
+        let is_undecidable = |at: &Node, start: &Vanished| {
+            let waited_us = self.now_us - start.started_us + (at.clock_ahead_us - start.ahead_us);
+            let must_wait = start.has_rebooted
+                && !self.options.mesh
+                && waited_us < self.options.link.crash_wait_us;
+            let is_late =
+                self.chaos.disturbed_us > start.started_us + self.options.link.gather_us / 2;
+            first >= start.recorded_end && is_late && !must_wait
         };
-        let mut vanished = self
-            .set_of(node)
-            .into_iter()
-            .filter_map(|it| self.nodes[it].harm.vanished);
+        let mut set = self.set_of(node).into_iter().map(|it| &self.nodes[it]);
+        let is_excused = set.any(|at| at.harm.vanished.iter().any(|it| is_undecidable(at, it)));
         Err(Verdict {
-            name: if excuses::VANISHED_WRITES.covers(vanished.any(is_undecidable)) {
+            name: if excuses::VANISHED_WRITES.covers(is_excused) {
                 Name::Undecidable
             } else {
                 Name::AckedLost

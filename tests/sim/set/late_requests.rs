@@ -6,7 +6,9 @@ use super::chaos::Step;
 use super::client::{ClientRequest, Waiting};
 use super::node::Arrival;
 use super::world::{Task, World};
+use crate::checks::excuses;
 use millrace::shard::Event;
+use millrace::wire::batch::client_half;
 
 /// How many requests are kept for a repeat.
 const KEPT: usize = 64;
@@ -16,7 +18,13 @@ const LATE_US: u64 = 1_000_000;
 impl World {
     /// Keeps a request if a client may send it twice: a numbered batch, or one about cursors.
     pub fn keep_for_repeat(&mut self, client: usize, request: &ClientRequest, waiting: Waiting) {
+        let is_first = match request {
+            ClientRequest::Append { batch, .. } => client_half(batch).base_sequence == 0,
+            _ => false,
+        };
+        let is_in_pool = self.options.is_in_pool(self.clients[client].shard);
         let may_repeat = match waiting {
+            _ if excuses::FIRST_BATCH.forbids(is_first && is_in_pool) => false,
             Waiting::Append { .. } => self.clients[client].producer.is_some(),
             _ => matches!(request, ClientRequest::Cursor(..)),
         };

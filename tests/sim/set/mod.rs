@@ -8,6 +8,7 @@ pub mod clock;
 pub mod harm;
 pub mod image;
 pub mod known_disks;
+pub mod limits;
 pub mod node;
 pub mod options;
 pub mod producer;
@@ -20,6 +21,7 @@ pub mod tenants;
 pub mod world;
 
 mod late_requests;
+mod salvaged;
 mod world_client;
 mod world_confirmed;
 mod world_cursors;

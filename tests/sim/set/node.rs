@@ -100,6 +100,8 @@ pub struct Process {
     pub starved: VecDeque<Arrival>,
     /// When its pause ends.
     pub paused_until_us: Option<u64>,
+    /// It will pause after so many polls of its log, and for so long.
+    pub pauses_after: Option<(u32, u64)>,
     /// Whether its recovery has ended.
     pub has_recovered: bool,
     /// Whether it said that it stopped cleanly.
@@ -166,6 +168,8 @@ pub struct Node {
     pub rot: Rot,
     /// What the world has done to the disk.
     pub harm: Harm,
+    /// Number and CRC of the blocks that it has linked into `salvaged/`.
+    pub salvaged: BTreeSet<(u64, u32)>,
     /// Whether it has deleted its copy after a move. Its leader may not know yet.
     pub has_deleted: bool,
     /// The running process, if any.
@@ -232,6 +236,7 @@ impl Node {
             disk,
             rot: Rot::default(),
             harm: Harm::default(),
+            salvaged: BTreeSet::new(),
             has_deleted: false,
             process: None,
             run: 0,
@@ -364,6 +369,7 @@ impl Node {
             inbox: VecDeque::new(),
             starved: VecDeque::new(),
             paused_until_us: None,
+            pauses_after: None,
             has_recovered: false,
             stopped: false,
             timer_spins: (0, 0),
@@ -391,7 +397,7 @@ impl Node {
             };
             (start..sound.end()).find(is_stray).unwrap_or(sound.end())
         };
-        self.harm.started(now_us, sound_end);
+        self.harm.started(now_us, self.clock_ahead_us, sound_end);
     }
 
     fn config(&self, options: &Options) -> LogSettings {
@@ -495,7 +501,7 @@ impl Node {
                     _ => Image::default().take_in(0, &pages, position, end),
                 };
             }
-            DiskOp::Read { .. } => {}
+            DiskOp::Read { .. } | DiskOp::Keep { .. } => {}
         }
         Vec::new()
     }
@@ -519,6 +525,7 @@ impl Node {
             }
             self.disk = self.disk.crash_with(&outcomes, rng);
             self.boot = self.boot.wrapping_add(1);
+            self.harm.has_rebooted = true;
         } else {
             self.disk = self.disk.kill(rng);
         }

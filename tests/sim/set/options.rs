@@ -66,6 +66,8 @@ pub enum Fault {
     ZeroedSector,
     /// Completed writes of blocks vanish.
     VanishedWrite,
+    /// A sector at rest gets random bytes.
+    NoisySector,
     /// A machine crashes, alone or with all others, and its disk gets any damage. Files may also
     /// be shortened or missing.
     DamageInCrash,
@@ -118,11 +120,12 @@ impl Fault {
     ];
 
     /// More kinds that half of the runs have.
-    pub const DAMAGE: [Fault; 4] = [
+    pub const DAMAGE: [Fault; 5] = [
         Fault::ZeroedSector,
         Fault::VanishedWrite,
         Fault::DamageInCrash,
         Fault::DamageBehind,
+        Fault::NoisySector,
     ];
 }
 
@@ -247,6 +250,7 @@ impl Options {
                 heartbeat_us: 30_000,
                 first_election_us: 0,
                 gather_us: 300_000,
+                crash_wait_us: 4_000_000,
                 election_timeout_us: 300_000,
                 handover_us: 400_000,
                 handover_most_us: 1_600_000,
@@ -300,6 +304,7 @@ impl Options {
         }
         let damage = Fault::DAMAGE.into_iter().filter(|_| rare.flip());
         options.faults.extend(damage);
+        options.link.crash_wait_us = *rare.pick(&[1_000_000, 4_000_000]);
         options
     }
 

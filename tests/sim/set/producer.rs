@@ -131,6 +131,18 @@ impl ProducerSide {
         }
     }
 
+    /// Starts a new epoch if the first batch of this one needs a retry. A log forgets its producers
+    /// with their stream, and the retry of a client that names no stream would look new.
+    pub fn give_up_first_batch(&mut self) {
+        if self
+            .unacked
+            .front()
+            .is_some_and(|it| it.base_sequence == 0 && it.on.is_none())
+        {
+            self.begin_anew();
+        }
+    }
+
     /// Starts a new epoch because the log lost earlier batches. The unacknowledged batches were
     /// never appended, so new ones replace them.
     fn begin_anew(&mut self) {

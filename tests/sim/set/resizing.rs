@@ -32,6 +32,9 @@ pub struct Resizing {
     pub draws: bool,
     /// It orders the same again until the move is done.
     pub repeats: bool,
+    /// While the log may come to have fewer than three copies: the newest roster at the last sign
+    /// of that.
+    few_at: Option<Stamp>,
     rng: Rng,
 }
 
@@ -83,6 +86,7 @@ impl World {
             target: voters,
             draws: false,
             repeats: true,
+            few_at: (first < 3).then(Stamp::default),
             rng: rng.fork(),
         };
         let mut world = World::new(options, rng, trace);
@@ -126,7 +130,16 @@ impl World {
         self.after(ORDER_EVERY_US, Task::Operator);
         let (count, is_active) = (self.nodes.len(), self.chaos.active);
         let newest = self.newest_roster().clone();
-        let least = self.sites[0].least_copies;
+        let is_harmed = self
+            .nodes
+            .iter()
+            .any(|it| it.has_lost_blocks() || it.is_stranger);
+        let is_few = self.may_have_few_copies(0);
+        let least = if excuses::FEWER_COPIES.forbids(is_harmed && !is_few) {
+            3
+        } else {
+            self.sites[0].least_copies
+        };
         let Resizing { rng, draws, .. } = self.resizing_mut();
         let patience = if newest.step == Step::Stable { 3 } else { 12 };
         if *draws && is_active && rng.below(patience) == 0 {
@@ -137,6 +150,7 @@ impl World {
                 self.resizing_mut().target = newest.voters;
             }
         }
+        self.watch_copies();
         let Resizing {
             target, repeats, ..
         } = &*self.resizing_mut();
@@ -145,6 +159,30 @@ impl World {
             self.order(&target)?;
         }
         Ok(())
+    }
+
+    /// Notes whether the log has fewer than three copies, or an order for that may be under way.
+    fn watch_copies(&mut self) {
+        let newest = self.newest_roster().clone();
+        let is_settled = self.is_settled(0, 0) && self.nodes[0].roster() == Some(&newest);
+        let Resizing { target, few_at, .. } = self.resizing_mut();
+        if newest
+            .halves()
+            .chain([newest.target(), &*target])
+            .any(|it| it.nodes.len() < 3)
+        {
+            *few_at = Some(newest.stamp);
+        } else if is_settled && newest.voters == *target {
+            few_at.take_if(|stamp| *stamp < newest.stamp);
+        }
+    }
+
+    /// Whether the log of a resized site has fewer than three copies, or is on its way there.
+    pub fn may_have_few_copies(&self, node: usize) -> bool {
+        let is_few =
+            |it: &Resizing| it.few_at.is_some() || self.newest_roster().voters.nodes.len() < 3;
+        self.sites[self.nodes[node].site].least_copies < 3
+            && self.resizing.as_ref().is_none_or(is_few)
     }
 
     /// Gives an order to each node that leads and has another target.

@@ -29,6 +29,7 @@ pub enum Damage {
     Misdirected,
     Unreadable,
     ZeroedSector,
+    NoisySector,
     /// The file is zero from a page on.
     Vanished,
     /// The file ends before a page. Only while its node is down.
@@ -38,7 +39,7 @@ pub enum Damage {
 }
 
 impl Damage {
-    pub const ALL: [Damage; 7] = [
+    pub const ALL: [Damage; 8] = [
         Damage::Flip,
         Damage::Misdirected,
         Damage::Unreadable,
@@ -46,6 +47,7 @@ impl Damage {
         Damage::Vanished,
         Damage::Shortened,
         Damage::Missing,
+        Damage::NoisySector,
     ];
 
     fn name(self) -> &'static str {
@@ -54,6 +56,7 @@ impl Damage {
             Damage::Misdirected => "misdirected",
             Damage::Unreadable => "unreadable",
             Damage::ZeroedSector => "zeroed_sector",
+            Damage::NoisySector => "noisy_sector",
             Damage::Vanished => "vanished_write",
             Damage::Shortened => "shortened_file",
             Damage::Missing => "missing_file",
@@ -268,6 +271,10 @@ impl World {
             // This is how the shell reports an unreadable page.
             (Damage::Unreadable, _) => bytes.fill(0xFF),
             (Damage::ZeroedSector, _) => bytes[within / SECTOR * SECTOR..][..SECTOR].fill(0),
+            (Damage::NoisySector, _) => {
+                let sector = &mut bytes[within / SECTOR * SECTOR..][..SECTOR];
+                sector.fill_with(|| self.chaos.rng.next_u64() as u8);
+            }
             (Damage::Vanished, _) => {
                 (bytes, pages.end) = (vec![0; DISK_ALIGNMENT], file.len() / PAGE)
             }
@@ -297,8 +304,9 @@ impl World {
             at.image = Image::scan(&at.disk, &at.rot);
         }
         at.harm.may_close |= removes || at.rot.has_header_and_more();
-        // In a reused file, an old page looks like a leftover.
-        let looks_old = damage == Damage::Misdirected && at.disk.counts().free > 0;
+        // In a reused file, noise or an old page looks like a leftover.
+        let looks_old = matches!(damage, Damage::Misdirected | Damage::NoisySector)
+            && at.disk.counts().free > 0;
         at.harm.is_traceless |= looks_old
             || matches!(
                 damage,

@@ -4,7 +4,7 @@
 //! judged by the committed blocks alone. The world's other clients use the same log as stored.
 
 use super::client::Client;
-use super::options::Options;
+use super::options::{Fault, Options};
 use super::world::{Task, World};
 use super::world_client::batches_of;
 use crate::checks::checker::{Checker, SentAppend};
@@ -34,6 +34,12 @@ pub struct Tenants {
     /// The ids of all streams, which are also their first stamps.
     streams: Vec<u64>,
     deleting: BTreeSet<u64>,
+    /// A draw of eight deletes the stream from this number on. Only a stream that lives long gets
+    /// old.
+    deletes_from: u64,
+    segment_bytes: u64,
+    /// So many orders had been sent when a leader last lacked space.
+    sent_while_full: usize,
     /// The present holder id of each worker. A release ends it.
     holders: [u64; 3],
     /// By stream, leader and epoch: the holder that was last confirmed, and the leader's time then.
@@ -61,7 +67,10 @@ pub fn key(id: u64) -> StreamKey {
 }
 
 pub fn label(id: u64, bytes: Option<u64>) -> TagChange {
-    let retention = TrimLimits { bytes, age_s: None };
+    limited(id, TrimLimits { bytes, age_s: None })
+}
+
+pub fn limited(id: u64, retention: TrimLimits) -> TagChange {
     TagChange::Label(Label {
         id,
         name: key(id).name,
@@ -114,11 +123,35 @@ impl Tenants {
             seen: None,
             streams: Vec::new(),
             deleting: BTreeSet::new(),
+            deletes_from: if options.has(Fault::Pause) && options.election_seed.is_multiple_of(2) {
+                8
+            } else {
+                5
+            },
+            segment_bytes: options.disk.segment_bytes,
+            sent_while_full: 0,
             holders: [1 << 32, 2 << 32, 3 << 32],
             leases: BTreeMap::new(),
             open: BTreeMap::new(),
             promoted_empty: BTreeSet::new(),
         }
+    }
+
+    /// Whether a delete or a limit has met full disks, and no later order is committed. `stamp` is
+    /// that of the committed tag.
+    pub fn has_urgent_order(&mut self, is_full: bool, stamp: u64) -> bool {
+        if is_full {
+            self.sent_while_full = self.orders.len();
+        }
+        let open = self.orders[..self.sent_while_full].iter().rev();
+        open.take_while(|it| it.stamp >= stamp)
+            .any(|it| match it.change {
+                TagChange::Probe => false,
+                TagChange::Free(_) => true,
+                TagChange::Label(label) => {
+                    it.stamp > stamp && label.retention != TrimLimits::default()
+                }
+            })
     }
 
     fn draw_order(&mut self) -> TagOrder {
@@ -130,7 +163,11 @@ impl Tenants {
                 self.streams.push(stamp);
                 label(stamp, None)
             }
-            (Some(id), 2..5) if !self.deleting.contains(&id) => label(id, rng.flip().then_some(1)),
+            (Some(id), draw) if draw < self.deletes_from && !self.deleting.contains(&id) => {
+                let bytes = *rng.pick(&[None, None, None, Some(1), Some(4 * self.segment_bytes)]);
+                let age_s = rng.flip().then_some(1);
+                limited(id, TrimLimits { bytes, age_s })
+            }
             (Some(id), _) => {
                 self.deleting.insert(id);
                 TagChange::Free(id)
@@ -163,18 +200,24 @@ fn extent(checker: &Checker, id: u64) -> Range<u64> {
 }
 
 impl World {
-    /// Whether a delete or a limit was sent for the stream whose records reach this offset.
-    pub fn is_ordered_away(&self, shard: usize, end: u64) -> bool {
-        let mut ids = self.tenants.orders.iter().filter_map(|it| match it.change {
-            TagChange::Probe => None,
-            TagChange::Free(id) => Some(id),
-            TagChange::Label(label) => label.retention.bytes.map(|_| label.id),
-        });
-        ids.any(|id| {
-            self.checker
-                .branches(shard)
-                .any(|(_, it)| end <= extent(it, id).end)
-        })
+    /// Gives the leader an order, in a run without other users of the pool.
+    pub fn order_tag(&mut self, stamp: u64, change: TagChange) -> Checked {
+        let leader = self.leader_in(self.primary(), self.options.shards - 1);
+        let request = Request {
+            connection: self.net.fresh_id(),
+            correlation: 0,
+        };
+        self.deliver(
+            leader,
+            tag_event(
+                request,
+                TagOrder {
+                    stamp,
+                    epoch_floor: Epoch(0),
+                    change,
+                },
+            ),
+        )
     }
 
     /// Sends one request, mostly to the leader.

@@ -83,6 +83,10 @@ pub struct World {
     pub last_cursor_answer: Option<millrace::wire::body::Body>,
     /// The committed cursors, by shard and branch.
     pub cursors: BTreeMap<(usize, u32), super::world_cursors::Model>,
+    /// When the log of the pool got its blocks.
+    pub growth: super::limits::Growth,
+    /// Whether the operator is adding a site that skips the records so far.
+    pub adds_from_now: bool,
     /// The appends that have a condition: offset and epoch, and how their producer numbered them.
     pub conditions: BTreeMap<BatchId, ((Offset, Epoch), ClientHalf)>,
     /// The operator who moves the log of a set.
@@ -208,6 +212,8 @@ impl World {
             pings: 0,
             last_cursor_answer: None,
             cursors: Default::default(),
+            growth: Default::default(),
+            adds_from_now: false,
             conditions: BTreeMap::new(),
             resizing: None,
             stamps: BTreeMap::new(),

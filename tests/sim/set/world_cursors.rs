@@ -4,6 +4,7 @@
 //! it, each acknowledged entry must have been in it, and no log is trimmed beyond its marks.
 
 use super::client::{ClientRequest, Waiting};
+use super::limits::Segments;
 use super::world::World;
 use crate::checks::excuses;
 use crate::checks::facts::{BatchId, BlockFacts};
@@ -31,10 +32,11 @@ pub struct Model {
     /// The furthest that marks and tags have ever allowed a trim.
     released: u64,
     tag: Option<Tag>,
+    segments: Segments,
 }
 
 impl Model {
-    /// A change of the stream ends its cursors and records. A stream's limit may trim anything.
+    /// A change of the stream ends its cursors and records.
     fn take_tag(&mut self, block: &BlockFacts, may_lose_tag: bool) -> Checked {
         if block.lacks_tag() && may_lose_tag {
             self.table.clear();
@@ -58,9 +60,7 @@ impl Model {
             self.released = self.released.max(block.base_offset);
         }
         self.tag = block.tag.or(self.tag);
-        if self.tag.and_then(|it| it.label?.retention.bytes).is_some() {
-            self.released = self.released.max(block.end_offset);
-        }
+        self.segments.take_in(block);
         Ok(())
     }
 
@@ -168,7 +168,7 @@ impl World {
 
     /// Compares a node's log start with the committed marks. Call it after its high watermark.
     pub fn check_cursors(&mut self, node: usize, status: &LogStatus) -> Checked {
-        let (shard, mut released) = (self.nodes[node].shard, 0);
+        let shard = self.nodes[node].shard;
         let may_hold = self.options.may_hold_commits() && status.role == Role::Leader;
         if excuses::HELD_MARK.covers(may_hold) {
             let marked = status.cursors.iter().filter(|it| it.trim_after_s.is_some());
@@ -179,34 +179,66 @@ impl World {
         let image = &self.nodes[node].image;
         if image.start() == image.end()
             && self.options.is_in_pool(shard)
+            && (self.options.may_lack_space() || self.nodes[node].harm.is_harmed())
             && self.nodes[node].version().is_forced()
         {
             self.tenants.promoted_empty.insert((shard, image.start()));
         }
+        self.apply_limits(node, status);
         for (branch, checker) in self.checker.branches(shard) {
             let model = self.cursors.entry((shard, branch)).or_default();
             while let Some(block) = checker.committed_block(model.end) {
                 let was_empty = self.tenants.promoted_empty.contains(&(shard, block.block));
-                model.take_in(block, excuses::PROMOTED_IN_GAP.covers(was_empty))?;
+                model.take_in(
+                    block,
+                    excuses::PROMOTED_IN_GAP
+                        .covers(was_empty && block.lacks_tag() && model.tag.is_some()),
+                )?;
                 model.end += 1;
             }
-            released = model.released.max(released);
+            if excuses::FROM_NOW.covers(self.adds_from_now) {
+                model.released = model.released.max(checker.committed_offset());
+            }
         }
+        self.apply_limits(node, status);
+        let models = self.cursors.range((shard, 0)..(shard + 1, 0));
+        let released = models.map(|(_, it)| it.released).max().unwrap_or(0);
         let start = status.log_start_offset.0;
-        // The log also starts later if retention trims it, or if a site skips the first records.
         let is_in_pool = self.options.is_in_pool(shard);
         let has_retention = self.options.retention != Retention::default() && !is_in_pool;
-        let has_other_cause = excuses::RETENTION_PASSES_MARKS.covers(has_retention)
-            || excuses::FROM_NOW.covers(self.sites.iter().any(|it| it.from_now));
-        let may_be_ahead = excuses::TRIM_AHEAD.covers(is_in_pool && self.options.may_lack_space());
         ensure(
-            !(self.options.cursors || is_in_pool)
-                || has_other_cause
-                || start <= released
-                || may_be_ahead && self.is_ordered_away(shard, start),
+            start <= released
+                || !(self.options.cursors || is_in_pool)
+                || excuses::RETENTION_PASSES_MARKS.covers(has_retention),
             Name::TrimmedEarly,
-            || format!("node {node} starts at {start}; committed cursors allow {released}"),
+            || format!("node {node} starts at {start}; cursors and limits allow {released}"),
         )
+    }
+
+    /// Notes what the newest committed limits of the node's branch allow now.
+    fn apply_limits(&mut self, node: usize, status: &LogStatus) {
+        let (shard, branch) = (self.nodes[node].shard, self.nodes[node].branch);
+        if !self.options.is_in_pool(shard) {
+            return;
+        }
+        let now_us = self.now_us + self.chaos.leaps_us;
+        self.growth.note(status.log_end.0, now_us);
+        let model = self.cursors.entry((shard, branch)).or_default();
+        let tag = model.tag.unwrap_or_default();
+        let limits = tag.label.map(|it| it.retention).unwrap_or_default();
+        let uncommitted = status.log_end.0.saturating_sub(model.end);
+        let too_old = model.segments.too_old(limits, &self.growth, now_us);
+        let too_many =
+            model
+                .segments
+                .too_many(limits, self.options.disk.segment_bytes, uncommitted);
+        model.released = model.released.max(too_old).max(too_many);
+        let is_full = status.is_full || status.links.iter().any(|it| it.cause.contains("full"));
+        let is_urgent =
+            status.role == Role::Leader && self.tenants.has_urgent_order(is_full, tag.stamp);
+        if excuses::TRIM_AHEAD.covers(is_urgent) {
+            model.released = model.released.max(status.committed_offset.0);
+        }
     }
 
     /// The cursors in the committed blocks of a node. Call it after `observe`.

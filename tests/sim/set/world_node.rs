@@ -73,6 +73,9 @@ impl World {
     pub fn pump(&mut self, node: usize) -> Checked {
         let time = self.nodes[node].time(self.now_us);
         for _ in 0..ACTIONS_MAX {
+            if self.pauses_before_call(node) {
+                return self.observe(node).map(drop);
+            }
             let Some(process) = &mut self.nodes[node].process else {
                 return Ok(());
             };
@@ -333,6 +336,12 @@ impl World {
             let image = &self.nodes[node].image;
             let last = image.end().checked_sub(1).and_then(|it| image.chained(it));
             let last_epoch = last.map_or(0, |facts| facts.epoch);
+            if let (DiskOp::Keep { kept, .. }, Ok(1)) = (op, result) {
+                self.note_kept(node, kept);
+            }
+            if matches!(op, DiskOp::Write { file, .. } if file == CHECKPOINT_FILE) {
+                self.check_skip(node)?;
+            }
             let found = self.nodes[node].disk_changed(&op);
             if matches!(op, DiskOp::Write { file, .. } if file == CHECKPOINT_FILE) {
                 self.check_checkpoint(node, last_epoch)?;
@@ -485,6 +494,7 @@ impl World {
         if std::mem::replace(&mut self.process(node).has_recovered, true) {
             return Ok(());
         }
+        self.nodes[node].harm.recovered();
         let at = &self.nodes[node];
         let (kept, sound) = (status.log_end.0, at.harm.sound_end);
         let must_keep = at.harm.is_harmed() && !at.harm.may_close && status.role != Role::Idle;
@@ -651,6 +661,8 @@ impl World {
         self.note(format_args!("n{node} goes on"));
         self.process(node).paused_until_us = None;
         self.net.set_paused(self.now_us, node, false);
+        // The pause may have come between an event and its actions.
+        self.pump(node)?;
         let came = std::mem::take(&mut self.process(node).inbox);
         for arrival in came {
             if self.runs(node, run) {

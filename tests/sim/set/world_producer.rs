@@ -6,6 +6,7 @@
 use super::client::{ClientRequest, Waiting};
 use super::producer::ProducerSide;
 use super::world::World;
+use crate::checks::defects;
 use crate::checks::excuses;
 use crate::checks::facts::BatchFacts;
 use crate::checks::verdict::{Checked, Name, ensure};
@@ -22,6 +23,9 @@ impl World {
         let Some(producer) = &mut at.producer else {
             return true;
         };
+        if excuses::FIRST_BATCH.forbids(self.options.is_in_pool(at.shard)) {
+            producer.give_up_first_batch();
+        }
         let mut again = Vec::new();
         let restless = self.clients_active && at.rng.below(3) == 0;
         for one in producer.unacked.iter_mut().filter(|one| one.on.is_none()) {
@@ -83,8 +87,9 @@ impl World {
             .batches()
             .last()
             .is_some_and(|it| !current.is_committed(it));
-        if excuses::LAST_BATCH_TRIMMED.covers(is_at_start && is_abandoned)
-            && copy.goes_on(asked, last_epoch)
+        let is_told = matches!(body, Body::Error(it) if it.code == Code::Truncated.number());
+        if defects::LAST_BATCH_TRIMMED
+            .covers(is_at_start && is_abandoned && !is_told && copy.goes_on(asked, last_epoch))
         {
             copy.begin_at(asked);
         }
@@ -138,7 +143,7 @@ impl World {
                 .batches()
                 .last()
                 .is_some_and(|it| !current.is_committed(it));
-            if excuses::READER_OF_THE_LOSER
+            if defects::READER_OF_THE_LOSER
                 .covers(is_abandoned && copy.last_epoch() > epochs[client.shard])
             {
                 copy.begin_at(0);

@@ -8,5 +8,6 @@ pub mod changes;
 pub mod operator;
 pub mod restore;
 
+mod rejoin;
 mod resizing;
 mod scenarios;

@@ -1,8 +1,10 @@
 //! The operator of a simulated world: gives orders, waits for their effect, and ends the run.
 //!
-//! It makes the command line's checks before an order. It replaces a log only after checking that
-//! the log has really diverged, has a gap, or holds up a mirror with damage that nobody can repair.
+//! It makes the command line's checks before an order. It touches a log only after checking that
+//! the log has really diverged, is a former primary's with a gap, or has damage that nobody can
+//! repair.
 
+use crate::checks::defects;
 use crate::checks::excuses;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::runs::report::Report;
@@ -111,7 +113,8 @@ impl Operator {
     }
 
     /// Whether a shard of the primary has no leader, one damaged replica, and another that the
-    /// promotion left behind: with a gap, or after a skip beyond the promotion.
+    /// promotion left behind: a former primary's with a gap, or one that skipped beyond the
+    /// promotion.
     fn has_lost_two_ways(&self) -> bool {
         self.world.shards().any(|shard| {
             let set = self.world.set(self.world.primary(), shard);
@@ -119,7 +122,8 @@ impl Operator {
             // The node's own word is not enough: the disks must show it too.
             let is_left = |it: &Node| match it.state() {
                 Some(MirrorState::Gap(..)) => {
-                    logs().any(|other| other.image.start() > it.image.end())
+                    self.is_former_primary(it)
+                        && logs().any(|other| other.image.start() > it.image.end())
                 }
                 Some(MirrorState::Diverged(at)) => it.image.start() > at.0,
                 _ => false,
@@ -130,9 +134,8 @@ impl Operator {
         })
     }
 
-    /// Whether a mirror waits for a block that is damaged in this secondary's log, and that no
-    /// other disk holds because the primary has trimmed it.
-    fn holds_up_a_mirror(&self, at: &Node) -> bool {
+    /// Whether a block is damaged in this secondary's log, and trimmed on all other disks.
+    fn has_only_copy_damaged(&self, at: &Node) -> bool {
         let damage = at.live().and_then(|it| it.damage.ranges.first());
         let Some(block) = damage.map(|(first, ..)| first.0) else {
             return false;
@@ -143,8 +146,18 @@ impl Operator {
             && self
                 .leader(at.shard)
                 .is_some_and(|it| it.log_start.0 > block)
-            && others().any(|it| it.end() == block)
             && !others().any(|it| (it.start()..it.end()).contains(&block))
+    }
+
+    /// Whether its own cluster wrote the log's last block, before the last forced promotion.
+    fn is_former_primary(&self, at: &Node) -> bool {
+        let last = self.world.last_block(at.index);
+        let (primary, version) = match last.and_then(|it| self.world.checker.topology_at(it)) {
+            Some(logged) => (logged.primary, logged.version),
+            None => (self.world.sites[0].cluster, Version(0)),
+        };
+        primary == self.world.sites[at.site].cluster
+            && version.branch() != self.world.version().branch()
     }
 
     fn describe(&self) -> String {
@@ -197,7 +210,7 @@ impl Operator {
         while !attempt(self)? {
             let waited_us = self.world.now_us - since_us;
             let is_excused =
-                waited_us >= STUCK_US && excuses::LEFT_BEHIND.covers(self.has_lost_two_ways());
+                waited_us >= STUCK_US && defects::LEFT_BEHIND.covers(self.has_lost_two_ways());
             let name = if is_excused {
                 Name::LeftBehind
             } else {
@@ -271,9 +284,14 @@ impl Operator {
     /// Makes the star consist of these sites.
     pub fn apply(&mut self, sites: &[usize]) -> Checked {
         self.retry("the plan", |it| {
+            let members = it.members();
+            let skips = |site: &usize| it.world.sites[*site].from_now && !members.contains(site);
+            it.world.adds_from_now |= sites.iter().any(skips);
             it.order(it.world.primary(), &Order::Apply(it.plan(sites)))?;
             Ok(it.members() == sites && it.world.shards().all(|shard| it.leader(shard).is_some()))
-        })
+        })?;
+        self.world.adds_from_now = false;
+        Ok(())
     }
 
     /// Returns as soon as shard 0 has committed the switch.
@@ -315,10 +333,10 @@ impl Operator {
         Ok(())
     }
 
-    /// Replaces a log that has diverged, has a gap or holds up a mirror, once the primary works.
+    /// Follows the runbook for a log that cannot heal by itself, once the primary works.
     fn repair(&mut self, log: usize) -> Checked {
         let at = &self.world.nodes[log];
-        if excuses::LAST_COPY_DAMAGED.covers(self.holds_up_a_mirror(at)) {
+        if excuses::LAST_COPY_DAMAGED.covers(self.has_only_copy_damaged(at)) {
             return self.rebuild(log);
         }
         let Some(state @ (MirrorState::Diverged(_) | MirrorState::Gap(..))) = at.state() else {
@@ -342,7 +360,9 @@ impl Operator {
                 Name::FalselyDiverged,
                 || format!("log {log}:{}", self.describe()),
             )?;
-        } else if !excuses::GAP.covers(!is_clean || leader.log_start.0 > at.image.end()) {
+        } else if !excuses::GAP.covers(
+            self.is_former_primary(at) && (!is_clean || leader.log_start.0 > at.image.end()),
+        ) {
             return Ok(());
         } else if at.site == self.world.primary() {
             // A node without a copy has nothing to regain.
@@ -357,16 +377,21 @@ impl Operator {
                 return Ok(());
             }
         }
-        // In the pool, a mere delete makes a gap. That must not cost a node its other logs.
         let mirror = at.live().and_then(|it| it.star.mirror.as_ref());
         let names_rejoin = mirror.is_some_and(|it| it.cause.contains("star rejoin"));
-        ensure(
-            names_rejoin || !self.world.options.is_in_pool(shard),
-            Name::Stuck,
-            || format!("log {log} does not point to `star rejoin`: {mirror:?}"),
-        )?;
+        ensure(names_rejoin, Name::Stuck, || {
+            format!("log {log} does not point to `star rejoin`: {mirror:?}")
+        })?;
+        let (is_damaged, primary_start) = (at.harm.is_harmed(), leader.log_start);
         self.world.report.count(state.name(), 1);
-        self.rebuild(log)
+        if is_damaged {
+            // The command refuses a damaged log.
+            return self.rebuild(log);
+        }
+        self.world.crash_node(log, true);
+        self.world.rejoin(log, primary_start);
+        self.world.nodes[log].joins = true;
+        self.world.start_node(log)
     }
 
     fn rebuild(&mut self, log: usize) -> Checked {

@@ -2,6 +2,8 @@
 //!
 //! `scripts/mutants` runs these against the star's deliberate faults.
 
+mod defects;
+mod gaps;
 mod pool;
 mod replacements;
 mod resizes;

@@ -5,9 +5,11 @@ use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::rng::Rng;
 use crate::runs::runs;
 use crate::scenarios::Traced;
+use crate::set::tenants::{label, limited};
 use crate::star::operator::Operator;
 use millrace::shard::Role;
 use millrace::star::MirrorState;
+use millrace::wire::node_facts::TrimLimits;
 use millrace::wire::topology::Version;
 
 fn with_pool(sizes: &[usize], seed: u64, trace: Traced) -> Operator {
@@ -169,7 +171,7 @@ fn a_mirror_that_was_one_block_ahead_keeps_that_block() {
     runs(script, "one_block_ahead", 8);
 }
 
-/// One node has dropped its blocks to skip a gap, so it is ahead but has nothing to give.
+/// One node has dropped its blocks to skip a gap, and has only the first block after it.
 #[test]
 fn a_promotion_in_the_middle_of_a_skip_finds_a_leader() {
     let script = |seed, trace| {
@@ -188,7 +190,6 @@ fn a_promotion_in_the_middle_of_a_skip_finds_a_leader() {
         it.world.start_machines(1..4)?;
         it.force(B)?;
         it.await_acks(B)?;
-        assert!(!it.world.tenants.promoted_empty.is_empty());
         it.finish()
     };
     runs(script, "middle_of_a_skip", 8);
@@ -255,4 +256,46 @@ fn a_copy_of_a_secondary_takes_no_feed_of_a_free_log() {
         it.finish()
     };
     runs(script, "copy_beside_free_log", 4);
+}
+
+/// The world's checker follows each trim.
+#[test]
+fn a_mirror_that_is_cut_off_does_not_trim_by_an_old_limit() {
+    let script = |seed, trace| {
+        let mut it = with_pool(&[1, 1], seed, trace);
+        it.world.options.leaves_pool_free = true;
+        let mut it = found(it)?;
+        let keeps_3_s = TrimLimits {
+            bytes: None,
+            age_s: Some(3),
+        };
+        it.world.order_tag(1, limited(1, keeps_3_s))?;
+        it.pass(2 * SECOND)?;
+        it.world.isolate_site(B, true);
+        it.world.order_tag(2, label(1, None))?;
+        it.pass(4 * SECOND)?;
+        it.world.isolate_site(B, false);
+        let start = it.world.nodes[3].image.start();
+        it.world.order_tag(3, limited(1, keeps_3_s))?;
+        it.wait("a trim", |it| it.world.nodes[3].image.start() > start)?;
+        it.finish()
+    };
+    runs(script, "mirror_with_old_limit", 4);
+}
+
+#[test]
+fn a_delete_frees_the_full_disk_of_a_mirror() {
+    let script = |seed, trace| {
+        let mut it = found(with_pool(&[1, 1], seed, trace))?;
+        it.world.crash_machines(1..2, true);
+        leave_behind(&mut it, 3)?;
+        it.world.nodes[3].disk.options_mut().full = true;
+        it.world.start_machines(1..2)?;
+        it.wait("free space", |it| {
+            it.world.nodes[3].disk.segments().count() == 0
+        })?;
+        assert!(it.world.nodes[3].salvaged.is_empty());
+        it.finish()
+    };
+    runs(script, "delete_on_full_mirror", 4);
 }

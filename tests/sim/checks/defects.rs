@@ -1,0 +1,25 @@
+//! The known defects that the simulator lets pass: a better design would not have them.
+//!
+//! This list may only shrink. The manual calls each a known defect, and a pinned run must still
+//! reach it, so that a fixed defect leaves the list (`star/scenarios/defects.rs`).
+
+use super::rule::rules;
+
+rules! {
+    /// A log that refuses to open after such damage is emptied.
+    REBUILD = "concepts/guarantees.md":
+        "A log whose segment file is missing or too short may close";
+    /// Such a reader forgets what it has read.
+    LAST_BATCH_TRIMMED = "concepts/guarantees.md":
+        "A reader that stands exactly at the log's start is not told that its last batch was \
+         truncated.";
+    /// At rest, such a reader starts again.
+    READER_OF_THE_LOSER = "concepts/guarantees.md":
+        "a reader of the loser's own records may get a timeout instead of `Truncated`";
+    /// With damage to a second node, the run ends and is counted.
+    LEFT_BEHIND = "concepts/guarantees.md":
+        "A node of a promoted cluster that needs `star rejoin` does not vote";
+    /// Such a node is emptied again.
+    JOINED_FOREIGN = "concepts/guarantees.md":
+        "An empty node joins another cluster with the same `cluster.id`";
+}

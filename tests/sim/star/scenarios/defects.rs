@@ -1,0 +1,110 @@
+//! One pinned run for each known defect. If a run no longer reaches its defect, the defect is fixed
+//! and leaves `checks/defects.rs`, or the run needs another seed.
+
+use super::gaps::{overtake, trimming};
+use super::{A, B, C, SECOND, found, sites};
+use crate::checks::defects;
+use crate::checks::rule::Rule;
+use crate::checks::verdict::Verdict;
+use crate::runs::report::Report;
+use crate::runs::{Script, run};
+use crate::scenarios::Traced;
+use crate::set::rot::Damage;
+
+type Ran = Result<Report, Verdict>;
+
+/// This list may only shrink.
+const PINNED: [(Rule, Script, u64); 5] = [
+    (defects::REBUILD, missing_segment, 0),
+    (defects::LAST_BATCH_TRIMMED, reader_at_the_log_start, 0),
+    (defects::READER_OF_THE_LOSER, reader_of_the_loser, 0),
+    (defects::LEFT_BEHIND, left_behind_and_a_lost_disk, 0),
+    (defects::JOINED_FOREIGN, blank_node_meets_a_stranger, 0),
+];
+
+#[test]
+#[ignore = "scripts/check runs it"]
+fn each_known_defect_is_still_reached() {
+    assert!(
+        PINNED
+            .iter()
+            .map(|it| it.0.name)
+            .eq(defects::ALL.iter().map(|it| it.name))
+    );
+    let miss = |(rule, script, seed): (Rule, Script, u64)| match run(script, seed, 0).0 {
+        Ok(report) if report.rules.contains_key(rule.name) => None,
+        ended => Some((rule.name, ended.err())),
+    };
+    assert_eq!(Vec::from_iter(PINNED.into_iter().filter_map(miss)), []);
+}
+
+fn missing_segment(seed: u64, trace: Traced) -> Ran {
+    let mut it = trimming(&[3, 1], &[], seed, trace)?;
+    it.world.crash_machines(2..3, false);
+    it.world.damage_block(4, Damage::Missing, 0, 0);
+    it.finish()
+}
+
+/// The reader's last batch ends at the log's start, and is of an epoch that the log never had.
+fn reader_at_the_log_start(seed: u64, trace: Traced) -> Ran {
+    let mut it = trimming(&[1, 1], &[A], seed, trace)?;
+    it.wait("a trim", |it| it.logs(A)[0].image.start() > 0)?;
+    it.world.clients_active = false;
+    it.pass(SECOND)?;
+    let image = &it.logs(A)[0].image;
+    let blocks = (0..image.start()).filter_map(|block| it.world.checker.committed_block(block));
+    let last = blocks
+        .flat_map(|it| &it.batches)
+        .rfind(|it| it.record_count > 0);
+    let mut dropped = last.expect("records were trimmed").clone();
+    dropped.epoch += 1;
+    let copy = &mut it.world.clients[0].copy;
+    copy.begin_at(dropped.base_offset);
+    copy.take_in(&[dropped]);
+    it.world.connect_to_leaders()?;
+    it.world.read_on(0);
+    it.pass(SECOND / 10)?;
+    it.finish()
+}
+
+/// A's epochs lie above those of C, which wins.
+fn reader_of_the_loser(seed: u64, trace: Traced) -> Ran {
+    let mut it = found(sites(&[1, 1, 1], seed, trace))?;
+    it.switch(B)?;
+    it.wait("the mirrors", |it| it.is_complete(A) && it.is_complete(C))?;
+    it.world.crash_machines(1..3, false);
+    it.force(A)?;
+    it.pass(3 * SECOND)?;
+    it.world.isolate_site(A, true);
+    it.world.start_machines(2..3)?;
+    it.force(C)?;
+    it.await_acks(C)?;
+    it.finish()
+}
+
+/// The node that is far ahead misses the promotion.
+fn left_behind_and_a_lost_disk(seed: u64, trace: Traced) -> Ran {
+    let mut it = trimming(&[1, 3], &[A, B], seed, trace)?;
+    it.world.crash_machines(1..3, false);
+    overtake(&mut it, 1)?;
+    it.pass(3 * SECOND)?;
+    it.world.crash_machines(0..4, false);
+    it.world.start_machines(1..3)?;
+    it.force(B)?;
+    it.await_acks(B)?;
+    it.world.replace(2, false);
+    it.pass(SECOND)?;
+    it.world.start_machines(2..4)?;
+    it.await_acks(B)?;
+    it.finish()
+}
+
+fn blank_node_meets_a_stranger(seed: u64, trace: Traced) -> Ran {
+    let mut it = trimming(&[5, 1], &[], seed, trace)?;
+    it.world.isolate(&[6, 7, 8, 9], true);
+    it.world.replace(4, false);
+    it.world.exchange_disk(6)?;
+    it.world.start_machines(4..5)?;
+    it.pass(SECOND)?;
+    it.finish()
+}

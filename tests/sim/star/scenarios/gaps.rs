@@ -1,0 +1,202 @@
+//! Mirrors that fall behind their source's retention, or wait at a source's damaged block.
+
+use super::{A, B, SECOND, await_progress, found, logs_of, sites};
+use crate::checks::verdict::{Checked, Name, Verdict, ensure};
+use crate::parts::rng::Rng;
+use crate::runs::{runs, runs_exactly, scaled};
+use crate::scenarios::Traced;
+use crate::set::node::Node;
+use crate::star::operator::Operator;
+use millrace::star::MirrorState;
+use millrace::star::change::Order;
+use millrace::wal::op::DiskOp;
+
+/// A star in which these sites keep only four segments.
+pub fn trimming(
+    sizes: &[usize],
+    trim: &[usize],
+    seed: u64,
+    trace: Traced,
+) -> Result<Operator, Verdict> {
+    let mut it = sites(sizes, seed, trace);
+    for site in trim {
+        it.world.tune(*site).retention.trim_bytes = Some(256 << 10);
+    }
+    let mut it = found(it)?;
+    it.pass(SECOND / 2)?;
+    Ok(it)
+}
+
+/// Waits until the primary has trimmed far more than this machine holds.
+pub fn overtake(it: &mut Operator, machine: usize) -> Checked {
+    it.wait("trims", |it| {
+        it.world.nodes[logs_of(machine..machine + 1)]
+            .iter()
+            .all(|log| {
+                it.leader(log.shard)
+                    .is_some_and(|it| it.log_start.0 > log.image.end() + 20)
+            })
+    })
+}
+
+/// The emptied node copies the gap from its neighbour, before it hears the primary.
+#[test]
+fn an_emptied_mirror_passes_the_gap_of_its_neighbour() {
+    let script = |seed, trace| {
+        let mut it = trimming(&[1, 2], &[A], seed, trace)?;
+        it.world.isolate_site(A, true);
+        overtake(&mut it, 1)?;
+        it.world.replace(2, false);
+        it.world.start_machines(2..3)?;
+        it.pass(SECOND)?;
+        it.world.net.heal(it.world.now_us);
+        await_progress(&mut it, &Vec::from_iter(logs_of(1..3)))?;
+        it.finish()
+    };
+    runs(script, "emptied_mirror", 4);
+}
+
+/// The damaged node is a member already, and gets no repair until its set has a leader.
+#[test]
+fn a_switch_ends_although_the_nearest_source_is_damaged() {
+    let script = |seed, trace| {
+        let mut it = trimming(&[1, 3], &[], seed, trace)?;
+        it.world.crash_machines(2..4, false);
+        it.pass(2 * SECOND)?;
+        it.order(A, &Order::Switch(it.world.sites[B].cluster))?;
+        it.wait("a member", |it| it.logs(B)[0].state().is_none())?;
+        it.pass(2 * SECOND)?;
+        it.world.crash_machines(1..2, false);
+        let block = it.logs(B)[2].image.end() + 5;
+        it.world.flip_in_block(2, block);
+        it.world.isolate_site(A, true);
+        it.world.start_machines(1..4)?;
+        it.wait("the damaged node's name", |it| {
+            let mirror = it.logs(B)[2].live().and_then(|it| it.star.mirror.as_ref());
+            mirror.is_some_and(|it| it.cause.contains("damaged on node 1 of cluster 8"))
+        })?;
+        it.world.net.heal(it.world.now_us);
+        it.await_acks(B)?;
+        it.finish()
+    };
+    runs(script, "damaged_source", 4);
+}
+
+fn has_gap(log: &Node) -> bool {
+    matches!(log.state(), Some(MirrorState::Gap(..)))
+}
+
+/// A second node is down, so no leader exists until the sleeper votes.
+#[test]
+fn a_node_that_slept_through_a_promotion_and_a_trim_votes_again() {
+    let script = |seed, trace| {
+        let mut it = trimming(&[1, 3], &[A, B], seed, trace)?;
+        it.world.crash_machines(3..4, false);
+        it.pass(SECOND / 5)?;
+        it.world.crash_machines(0..1, false);
+        it.force(B)?;
+        overtake(&mut it, 3)?;
+        it.world.crash_machines(2..3, false);
+        it.pass(SECOND)?;
+        it.world.start_machines(3..4)?;
+        it.await_acks(B)?;
+        it.finish()
+    };
+    runs(script, "slept_through", 8);
+}
+
+/// The mirror crashes so many disk operations after it began to link, and is then promoted.
+#[test]
+fn a_skip_survives_a_crash_at_each_step() {
+    let script = |seed, trace| {
+        let mut it = trimming(&[1, 1], &[A], 0, trace)?;
+        it.world.crash_machines(1..2, false);
+        overtake(&mut it, 1)?;
+        it.world.start_machines(1..2)?;
+        let until_us = it.world.now_us + 5 * SECOND;
+        let links = |op: &DiskOp| matches!(op, DiskOp::Keep { .. });
+        while !it.logs(B)[0].disk.in_flight().any(links) {
+            ensure(it.world.step(until_us)?, Name::Stuck, || {
+                "no links".to_owned()
+            })?;
+        }
+        for _ in 0..seed % 12 {
+            let before = it.logs(B)[0].disk.counts();
+            while it.logs(B)[0].disk.counts() == before && it.world.step(until_us)? {}
+        }
+        it.world.chaos.rng = Rng::new(seed);
+        it.world.crash_machines(0..2, (seed / 12).is_multiple_of(2));
+        it.world.start_machines(1..2)?;
+        it.pass(SECOND / 10)?;
+        let image = &it.logs(B)[0].image;
+        ensure(image.start() < image.end(), Name::AckedLost, || {
+            "the mirror has no block, and so no producer or cursor".to_owned()
+        })?;
+        it.force(B)?;
+        it.await_acks(B)?;
+        it.finish()
+    };
+    runs_exactly(script, "crash_in_a_skip", scaled(8, 96));
+}
+
+#[test]
+fn a_mirror_without_room_skips_only_once_it_has_room() {
+    let script = |seed, trace| {
+        let mut it = trimming(&[1, 1], &[A], seed, trace)?;
+        it.world.crash_machines(1..2, false);
+        overtake(&mut it, 1)?;
+        it.world.nodes[2].disk.options_mut().may_keep = false;
+        it.world.start_machines(1..2)?;
+        it.pass(5 * SECOND)?;
+        let mirror = it.logs(B)[0]
+            .live()
+            .and_then(|it| it.star.mirror.clone())
+            .expect("it runs");
+        let is_steady = has_gap(&it.logs(B)[0]) && mirror.since_us > 4 * SECOND;
+        assert!(
+            is_steady && mirror.cause.contains("fix: free space"),
+            "{mirror:?}"
+        );
+        it.world.nodes[2].disk.options_mut().may_keep = true;
+        await_progress(&mut it, &[2])?;
+        it.finish()
+    };
+    runs(script, "no_room_to_skip", 4);
+}
+
+/// Its neighbour keeps more than the primary.
+#[test]
+fn a_mirror_prefers_a_source_that_can_continue_its_log() {
+    let script = |seed, trace| {
+        let mut it = trimming(&[1, 2], &[A], seed, trace)?;
+        it.world.crash_machines(1..2, false);
+        overtake(&mut it, 1)?;
+        it.world.pause_machines(2..3, SECOND / 5);
+        it.world.start_machines(1..2)?;
+        await_progress(&mut it, &[2, 3])?;
+        assert!(it.logs(B).iter().all(|log| log.image.start() == 0));
+        it.finish()
+    };
+    runs(script, "source_that_continues", 4);
+}
+
+#[test]
+fn a_former_primary_with_a_gap_waits_for_its_operator() {
+    let script = |seed, trace| {
+        let mut it = trimming(&[1, 1], &[B], seed, trace)?;
+        it.world.clients_active = false;
+        it.pass(SECOND)?;
+        it.world.crash_machines(0..1, false);
+        it.world.clients_active = true;
+        it.force(B)?;
+        overtake(&mut it, 0)?;
+        it.world.net.heal(it.world.now_us);
+        it.world.start_machines(0..1)?;
+        it.pass(3 * SECOND)?;
+        ensure(it.logs(A).iter().all(has_gap), Name::WrongRole, || {
+            "it went on by itself".to_owned()
+        })?;
+        it.finish()
+    };
+    runs(script, "former_primary_with_gap", 4);
+}
