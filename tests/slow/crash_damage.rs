@@ -10,12 +10,13 @@ mod damage;
 mod trial;
 
 use crate::support::counts::{repeats, seed, setting};
+use crate::support::{Cluster, finish, text, wait_until};
 use damage::{Damage, File, Harm, Spot};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Mutex;
 use std::thread;
-use trial::{End, Outcome, Plan};
+use trial::{End, Outcome, Plan, Power};
 
 /// Trials that run at a time. A trial mostly waits for timeouts.
 const AT_ONCE: usize = 5;
@@ -52,24 +53,34 @@ fn random_plan(seed: u64) -> Plan {
         Spot::Written,
         Spot::Written,
         Spot::LastBlock,
+        Spot::LastHeader,
         Spot::Anywhere,
     ];
     let (flip, zero, cut) = (Harm::FlippedBit, Harm::ZeroedSector, Harm::Shortened);
+    let is_reused = dice.pick(&[false, true]);
+    // Retention must not reach the records of a trial.
+    let largest = if is_reused { 9000 } else { 40_000 };
     Plan {
         name: format!("SEED={seed}"),
         behind,
         damaged,
         blocks_of_all: dice.pick(&[0, 1, 10]),
         blocks_of_two: dice.pick(&[1, 2, 5, 20, 60]),
-        record_bytes: dice.pick(&[100, 100, 3500, 9000, 40_000]),
+        record_bytes: dice.pick(&[100, 100, 3500, 9000, largest]),
         rests: dice.number().is_multiple_of(8),
         ends: [0; 3].map(|_| dice.pick(&[End::Crash, End::Crash, End::Stop])),
+        power: dice.pick(&[Power::Stays, Power::Fails]),
+        is_reused,
         damage: Damage {
             harm: dice.pick(&[
                 flip,
                 flip,
                 zero(512),
                 zero(4096),
+                Harm::NoisySector(512),
+                Harm::NoisySector(4096),
+                Harm::ZeroedTail,
+                Harm::NoisyTail,
                 cut(1),
                 cut(4096),
                 Harm::Missing,
@@ -94,7 +105,8 @@ fn run_all(plans: Vec<Plan>) -> Vec<Outcome> {
     let next = || left.lock().expect("nobody panics in here").next();
     let work = || {
         while let Some(plan) = next() {
-            let outcome = catch_unwind(AssertUnwindSafe(|| trial::run(plan))).ok();
+            let outcome = catch_unwind(AssertUnwindSafe(|| trial::run(plan)));
+            let outcome = outcome.map_err(|why| why.downcast_ref::<String>().cloned());
             println!("{}: {outcome:?}", plan.name);
             let mut ended = ended.lock().expect("nobody panics in here");
             ended.push((plan, outcome));
@@ -104,15 +116,15 @@ fn run_all(plans: Vec<Plan>) -> Vec<Outcome> {
     let ended = ended.into_inner().expect("nobody panics in here");
     let mut counts = BTreeMap::<_, usize>::new();
     for (plan, outcome) in &ended {
-        let words = outcome.map_or("FAILED", Outcome::words);
+        let words = outcome.as_ref().map_or("FAILED", |it| it.words());
         *counts.entry(words).or_default() += 1;
-        if *outcome != Some(Outcome::Healed) {
+        if *outcome != Ok(Outcome::Healed) {
             println!("{words}: {plan:?}");
         }
     }
     println!("{} trials: {counts:?}", ended.len());
     let outcomes = ended.into_iter().map(|(_, outcome)| outcome);
-    outcomes.collect::<Option<_>>().expect("no trial fails")
+    outcomes.collect::<Result<_, _>>().expect("no trial fails")
 }
 
 #[test]
@@ -132,6 +144,8 @@ fn a_flipped_bit_on_either_crashed_node_loses_nothing_in_any_start_order() {
         record_bytes: 100,
         rests: false,
         ends: [End::Crash; 3],
+        power: Power::Stays,
+        is_reused: false,
         damage: Damage {
             harm: Harm::FlippedBit,
             file: File::Segment,
@@ -144,4 +158,79 @@ fn a_flipped_bit_on_either_crashed_node_loses_nothing_in_any_start_order() {
     let plans = [1, 2].map(|damaged| ORDERS.map(|order| plan(damaged, order)));
     let outcomes = run_all(plans.into_iter().flatten().collect());
     assert_eq!(outcomes, [Outcome::Healed; 12]);
+}
+
+/// Node 3 lacks the last batch, node 2 loses it, and node 1 is late.
+fn destroyed_last_batch(harm: Harm, is_reused: bool, power: Power) -> Plan {
+    Plan {
+        name: format!("{harm:?}, reused: {is_reused}, {power:?}"),
+        behind: 3,
+        damaged: 2,
+        blocks_of_all: 1,
+        blocks_of_two: 1,
+        record_bytes: 9000,
+        rests: false,
+        ends: [End::Crash; 3],
+        power,
+        is_reused,
+        damage: Damage {
+            harm,
+            file: File::Segment,
+            spot: Spot::LastHeader,
+            number: 1,
+        },
+        order: [2, 3, 1],
+        is_last_late: true,
+    }
+}
+
+#[test]
+fn a_last_block_that_a_power_loss_destroyed_is_not_lost() {
+    let harms = [
+        Harm::NoisySector(512),
+        Harm::ZeroedTail,
+        Harm::NoisySector(4096),
+        Harm::NoisyTail,
+        Harm::ZeroedSector(512),
+        Harm::ZeroedSector(4096),
+    ];
+    let plans = harms.map(|harm| {
+        [true, false].map(|is_reused| destroyed_last_batch(harm, is_reused, Power::Fails))
+    });
+    let plans = plans.into_iter().flatten().take(repeats(1, 12) as usize);
+    assert!(
+        run_all(plans.collect())
+            .iter()
+            .all(|it| *it == Outcome::Healed)
+    );
+}
+
+/// The trial judges each outcome. If a checkpoint recorded the block in time, nothing is lost.
+#[test]
+fn a_loss_after_a_kill_or_an_expired_wait_is_never_silent() {
+    let plan = |power| destroyed_last_batch(Harm::ZeroedTail, false, power);
+    run_all([Power::Stays, Power::FailsWithShortWait].map(plan).into());
+}
+
+#[test]
+fn status_names_the_node_that_a_majority_waits_for_and_a_new_disk_ends_the_wait() {
+    let mut set = Cluster::new(3)
+        .shards(1)
+        .with("cluster.crash_wait_s = 3600")
+        .started();
+    set.append(0..10);
+    trial::wait_until_all_vote(&set);
+    set.kill_all();
+    for node in [1, 2] {
+        damage::reboot(&set.data(node));
+        set.start_node(node);
+    }
+    wait_until("`status` explains the wait", || {
+        let said = text(&finish(set.command("status")).stdout);
+        said.contains("start node 3") && said.contains("stops waiting in 3")
+    });
+    set.erase(3);
+    set.start_node(3);
+    set.append(10..20);
+    set.assert_holds(0..20);
 }

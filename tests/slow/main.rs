@@ -31,6 +31,7 @@ mod names;
 mod node_list;
 mod ordinary_user;
 mod package;
+mod paused_leader;
 mod pki;
 mod procedures;
 mod queues;

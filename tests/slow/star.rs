@@ -6,8 +6,8 @@
 mod replacements;
 
 use crate::need_strace;
-use crate::support::star::{mirror, record, star, value};
-use crate::support::{Cluster, copies, finish, succeeds, text, wait_until};
+use crate::support::star::{mirror, plain_star, record, star, value};
+use crate::support::{Cluster, copies, fails, finish, succeeds, text, wait_until};
 use millrace::client::driver::ReaderConfig;
 use millrace::client::driver::blocking::Reader;
 use millrace::types::{Epoch, Offset};
@@ -213,23 +213,44 @@ fn report_a_gap() -> Duration {
     trimmed(&a, 11);
     let began = Instant::now();
     b.start_all();
-    b.wait("a gap with its offsets", |shard| {
-        let range = format!("records 10 up to {} ", trimmed(&a, 11));
-        mirror(shard)["state"] == "gap" && mirror(shard)["cause"].to_string().contains(&range)
-    });
+    b.wait_until_logged(1, "offsets 0 up to 10 leave this log");
     let took = began.elapsed();
-    b.assert_holds(0..10);
-    // The fix that the status names.
-    b.kill_all();
-    b.erase(1);
-    b.start_all();
-    b.assert_holds(trimmed(&a, 11)..4000);
+    b.wait_level_with(&a);
+    b.assert_holds(trimmed(&b, 11)..4000);
+    assert_eq!(
+        b.dump_kept("1-0"),
+        (0..10).map(|it| (it, value(0, it))).collect()
+    );
+    std::fs::remove_dir_all(b.data(1).join("salvaged")).unwrap();
+    wait_until("the warning ends", || {
+        !b.status(1).to_string().contains("records_kept")
+    });
     took
 }
 
 #[test]
 fn kafka_22451_22819_a_gap_is_reported_with_its_offsets() {
     report_a_gap();
+}
+
+#[test]
+fn no_mirror_skips_to_a_primary_that_was_founded_again() {
+    let [mut a, b] = plain_star(1);
+    a.append(0..10);
+    b.assert_holds(0..10);
+    a.kill_all();
+    a.erase(1);
+    a = a.with(TWO_SEGMENTS).founded();
+    a.append(0..4000);
+    trimmed(&a, 11);
+    fails(a.apply_command(&[&b]), &["started new logs"]);
+    b.wait("the cause", |shard| {
+        mirror(shard)["cause"]
+            .to_string()
+            .contains("started new logs")
+    });
+    b.assert_holds(0..10);
+    assert!(!b.data(1).join("salvaged").exists());
 }
 
 #[test]

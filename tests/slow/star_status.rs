@@ -40,17 +40,35 @@ fn all_name(primary: &Cluster, cause: &str) {
 fn the_primary_names_a_secondary_that_is_dead_or_has_a_gap() {
     let retention = "log.retention = \"fifo\"\nlog.retention_bytes = 2097152";
     let a = Cluster::of_star(1, 1, 1).with(retention).founded();
-    let mut b = a.secondary(2, 1).started();
+    let disk = Mount::ext4(512 << 20);
+    let mut b = a.secondary(2, 1);
+    fs::create_dir(disk.directory.join("data")).unwrap();
+    symlink(disk.directory.join("data"), b.data(1)).unwrap();
+    b.start_all();
     a.apply(&[&b]);
+    a.append(0..10);
+    b.assert_holds(0..10);
     says(&a, "star show", 0, "all is well");
     says(&a, "status", 0, "all is well");
     b.kill_all();
     all_name(&a, "fix: check that the node runs");
-    a.append(0..4000);
+    a.append(10..4000);
     wait_until("a trim", || a.shard()["log_start_offset"] != 0);
+    // Half of the disk is free, which is less than `salvaged/` and a tenth.
+    let old = b.data(1).join("salvaged/old");
+    fs::create_dir(b.data(1).join("salvaged")).unwrap();
+    let mut fill = std::process::Command::new("fallocate");
+    fill.args(["-l", "240M"]).arg(&old);
+    succeeds(fill);
     b.start_all();
-    all_name(&a, "are trimmed on every reachable node; fix: ");
+    all_name(
+        &a,
+        "lacks the room to keep the older ones in salvaged/; fix: free space",
+    );
     fails(b.command("read --follow"), &["its log has a gap"]);
+    assert_eq!(fs::read_dir(b.data(1).join("salvaged")).unwrap().count(), 1);
+    fs::remove_file(old).unwrap();
+    b.wait_level_with(&a);
 }
 
 #[test]

@@ -4,7 +4,7 @@
 //! read reveals lost, doubled and misplaced records.
 
 use super::wire::{Answer, Wire};
-use super::{Cluster, finish, succeeds, text, wait_until};
+use super::{Cluster, finish, millrace, succeeds, text, wait_until};
 use millrace::client::NewRecord;
 use millrace::client::driver::blocking::{Producer, Reader};
 use millrace::client::driver::{Message, ProducerConfig, ReaderConfig};
@@ -12,6 +12,7 @@ use millrace::types::{Level, LogId, OriginId, ShardId};
 use millrace::wire::body::{Append, Body};
 use millrace::wire::record::{BatchBuilder, Record};
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Range;
 use std::process::Command;
@@ -183,6 +184,38 @@ impl Cluster {
             timeout_ms: 10_000,
         };
         self.ask(append, &batch.finish()).name()
+    }
+
+    /// Waits until `status` warns of records that have left this log, and runs the commands that it
+    /// prints. Returns the values by offset.
+    #[track_caller]
+    pub fn dump_kept(&self, log: &str) -> BTreeMap<u64, String> {
+        let mut commands = Vec::new();
+        wait_until("`status` names a folder", || {
+            let said = text(&finish(self.command("status")).stdout);
+            let printed = said
+                .split('`')
+                .filter_map(|it| it.strip_prefix("millrace dump "));
+            commands = Vec::from_iter(
+                printed
+                    .filter(|it| it.contains(&format!("/{log}-kept")))
+                    .map(str::to_owned),
+            );
+            !commands.is_empty()
+        });
+        let mut records = BTreeMap::new();
+        for folder in commands {
+            let mut command = millrace();
+            command.args(["dump", folder.trim_matches('\'')]);
+            for line in succeeds(command).lines() {
+                let record: Value = serde_json::from_str(line).unwrap();
+                records.insert(
+                    record["offset"].as_u64().unwrap(),
+                    record["value"].as_str().unwrap().to_owned(),
+                );
+            }
+        }
+        records
     }
 
     /// All records of a shard on one node.

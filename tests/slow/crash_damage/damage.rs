@@ -1,7 +1,8 @@
 //! Damages one file of a stopped node's log, and says whether that leaves a trace.
 
-use millrace::limits::SEGMENT_HEADER;
-use millrace::wire::{block, segment};
+use super::Dice;
+use millrace::limits::{BLOCK_HEADER, CHECKPOINT_COPY, SEGMENT_HEADER};
+use millrace::wire::{block, checkpoint, segment};
 use std::fs;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -12,6 +13,10 @@ pub enum Harm {
     FlippedBit,
     /// With the sector's bytes.
     ZeroedSector(usize),
+    NoisySector(usize),
+    /// From a page to the end of the last block.
+    ZeroedTail,
+    NoisyTail,
     /// To a multiple of so many bytes.
     Shortened(usize),
     Missing,
@@ -32,6 +37,8 @@ pub enum Spot {
     LastBlock,
     /// Also after the last block.
     Anywhere,
+    /// The first byte of the last block.
+    LastHeader,
     /// The first byte of a record's value.
     Record,
 }
@@ -52,8 +59,9 @@ pub fn stamp(record: usize) -> String {
 
 impl Damage {
     /// Does the damage. Returns the first offset of the blocks that vanish without a trace, if any
-    /// do: no byte of them is left, nor of a later block.
-    pub fn inflict(&self, log: &Path) -> Option<u64> {
+    /// do: no byte of them is left, nor of a later block. Among the old bytes of a reused file,
+    /// only a header is a trace.
+    pub fn inflict(&self, log: &Path, is_reused: bool) -> Option<u64> {
         let path = match self.file {
             File::Segment => newest_segment(log),
             File::Checkpoint => log.join("checkpoint"),
@@ -62,9 +70,20 @@ impl Damage {
         let blocks = blocks(&before);
         let at = self.position(&before, &blocks);
         let file = fs::File::options().write(true).open(&path);
+        let mut dice = Dice(self.number as u64);
+        let mut noise = |len| Vec::from_iter((0..len).map(|_| dice.number() as u8));
+        let page = at - at % 4096;
+        let tail = blocks
+            .last()
+            .map_or(0, |(last, _)| last.end)
+            .max(page + 4096)
+            - page;
         let done = file.and_then(|file| match self.harm {
             Harm::FlippedBit => file.write_all_at(&[before[at] ^ 1 << (at % 8)], at as u64),
             Harm::ZeroedSector(len) => file.write_all_at(&vec![0; len], (at - at % len) as u64),
+            Harm::NoisySector(len) => file.write_all_at(&noise(len), (at - at % len) as u64),
+            Harm::ZeroedTail => file.write_all_at(&vec![0; tail], page as u64),
+            Harm::NoisyTail => file.write_all_at(&noise(tail), page as u64),
             Harm::Shortened(unit) => file.set_len((at - at % unit) as u64),
             Harm::Missing => fs::remove_file(&path),
         });
@@ -74,15 +93,20 @@ impl Damage {
         let is_gone = |from: usize| after.iter().skip(from).all(|byte| *byte == 0);
         let is_changed =
             |bytes: &Range<usize>| after.get(bytes.clone()) != before.get(bytes.clone());
-        let first_harmed = blocks.into_iter().find(|(bytes, _)| is_changed(bytes));
-        let (bytes, offset) = first_harmed?;
-        is_gone(bytes.start).then_some(offset)
+        let first = blocks.iter().position(|(bytes, _)| is_changed(bytes))?;
+        let mut headers = blocks[first..]
+            .iter()
+            .map(|(it, _)| it.start..it.start + BLOCK_HEADER);
+        let is_garbled = self.harm != Harm::FlippedBit && headers.all(|it| is_changed(&it));
+        let (bytes, offset) = &blocks[first];
+        (is_gone(bytes.start) || is_reused && is_garbled).then_some(*offset)
     }
 
     fn position(&self, bytes: &[u8], blocks: &[(Range<usize>, u64)]) -> usize {
         let range = match (self.spot, blocks.last()) {
             (Spot::Written, Some((last, _))) => 0..last.end,
             (Spot::LastBlock, Some((last, _))) => last.clone(),
+            (Spot::LastHeader, Some((last, _))) => return last.start,
             (Spot::Record, _) => {
                 let stamp = stamp(self.number);
                 let mut places = bytes.windows(stamp.len());
@@ -92,6 +116,30 @@ impl Damage {
             _ => 0..bytes.len(),
         };
         range.start + self.number % range.len()
+    }
+}
+
+/// Whether old bytes follow the blocks of an idle log's newest segment.
+pub fn is_in_reused_file(log: &Path) -> bool {
+    let bytes = fs::read(newest_segment(log)).expect("the file is there");
+    let end = blocks(&bytes).last().map_or(0, |(last, _)| last.end);
+    bytes[end..].iter().any(|byte| *byte != 0)
+}
+
+/// Gives all checkpoints of a stopped node the boot id of an earlier boot.
+pub fn reboot(data: &Path) {
+    let entries = fs::read_dir(data).expect("the data directory");
+    for path in entries.map(|it| it.expect("an entry").path().join("checkpoint")) {
+        let Ok(mut bytes) = fs::read(&path) else {
+            continue;
+        };
+        for copy in bytes.chunks_mut(CHECKPOINT_COPY) {
+            if let Some(mut saved) = checkpoint::read(copy) {
+                saved.boot_id[0] ^= 1;
+                checkpoint::write(copy, &saved);
+            }
+        }
+        fs::write(path, bytes).expect("the file is ours");
     }
 }
 
@@ -107,7 +155,10 @@ fn newest_segment(log: &Path) -> PathBuf {
 /// The bytes of each block of a segment, without padding, and the block's first offset.
 fn blocks(bytes: &[u8]) -> Vec<(Range<usize>, u64)> {
     let (mut blocks, mut at) = (Vec::new(), SEGMENT_HEADER);
-    while let Some(Ok(header)) = bytes.get(at..).map(block::read_header) {
+    let mut crc = segment::read(bytes).map(|it| it.prev_crc);
+    while let Some(Ok(header)) = bytes.get(at..).map(block::read_header)
+        && crc.replace(header.header_crc) == Some(header.prev_header_crc)
+    {
         blocks.push((at..at + header.used_len as usize, header.base_offset.0));
         at += header.padded_len();
     }

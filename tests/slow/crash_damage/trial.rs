@@ -3,8 +3,8 @@
 //! The trial keeps its own account of the acks, the damage and the times. It asks the nodes only
 //! for their records, and whether an operator must act.
 
-use super::damage::{Damage, Harm, stamp};
-use crate::support::{Cluster, PATIENCE, wait_until, wait_up_to};
+use super::damage::{Damage, Harm, is_in_reused_file, reboot, stamp};
+use crate::support::{Cluster, PATIENCE, finish, text, wait_until, wait_up_to};
 use millrace::blocking::{Producer, Reader};
 use millrace::limits::GATHER_MS;
 use millrace::wire::checkpoint::{self, History};
@@ -25,6 +25,15 @@ pub enum End {
     Stop,
 }
 
+/// What happens to the machines of the nodes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Power {
+    Stays,
+    Fails,
+    /// The same, with a `cluster.crash_wait_s` that a late node misses.
+    FailsWithShortWait,
+}
+
 #[derive(Debug)]
 pub struct Plan {
     pub name: String,
@@ -40,6 +49,9 @@ pub struct Plan {
     pub rests: bool,
     /// By node.
     pub ends: [End; 3],
+    pub power: Power,
+    /// Whether retention has brought an old file back for the records.
+    pub is_reused: bool,
     pub damage: Damage,
     pub order: [usize; 3],
     /// Whether the first two nodes get the time to elect a leader and take appends.
@@ -50,7 +62,8 @@ pub struct Plan {
 pub enum Outcome {
     Healed,
     Rebuilt,
-    Undecidable,
+    Kept,
+    Diverged,
 }
 
 impl Outcome {
@@ -58,7 +71,8 @@ impl Outcome {
         match self {
             Outcome::Healed => "all records on all nodes",
             Outcome::Rebuilt => "all records on all nodes, after a closed log was rebuilt",
-            Outcome::Undecidable => "undecidable: recent writes left no trace, and a node was late",
+            Outcome::Kept => "writes left no trace, and the late holder has them in salvaged/",
+            Outcome::Diverged => "writes left no trace, and the late holder shows as diverged",
         }
     }
 }
@@ -84,32 +98,55 @@ pub fn run(plan: &Plan) -> Outcome {
          log.max_block_bytes = 65536",
         ELECTION_TIMEOUT.as_millis()
     );
-    let set = Cluster::new(3).shards(1).with(&settings).started();
+    let mut set = Cluster::new(3).shards(1).with(&settings);
+    if plan.is_reused {
+        set.set("log = { retention = \"fifo\", retention_bytes = 3145728 }");
+    }
+    if plan.power == Power::FailsWithShortWait {
+        set.set("cluster.crash_wait_s = 1");
+    }
+    set.start_all();
+    let log = set.data(plan.damaged).join("7-0");
+    if plan.is_reused {
+        wait_until("a reused file", || {
+            set.fill_mib("default", 1);
+            set.wait_until_equal();
+            is_in_reused_file(&log)
+        });
+    }
     let acked = Vec::new();
     let mut trial = Trial { plan, set, acked };
     let ended = trial.write_and_end();
-    let log = trial.set.data(plan.damaged).join("7-0");
-    let traceless_from = plan.damage.inflict(&log);
-    let was_late = trial.start_again();
+    if plan.power != Power::Stays {
+        trial
+            .set
+            .ids()
+            .for_each(|node| reboot(&trial.set.data(node)));
+    }
+    let traceless_from = plan.damage.inflict(&log, plan.is_reused);
+    trial.start_again();
     trial.append(1);
 
     // Case 2 of "What no node can decide" in docs/concepts/guarantees.md: "The last writes vanish
-    // from a disk without a trace, and the other holder is late."
+    // from a disk without a trace, and the other holder is late." On a busy machine, any node may
+    // miss a wait of one second.
+    let may_be_late = plan.power != Power::Fails;
     let has_crashed = plan.ends[plan.damaged - 1] == End::Crash;
     let is_excused = |record: &Acked| {
         let is_traceless = traceless_from.is_some_and(|from| record.offset >= from);
         let is_recent = record.at < ended && ended - record.at < HINTS_SAVED;
-        is_traceless && has_crashed && is_recent && was_late
+        is_traceless && has_crashed && is_recent && may_be_late
     };
-    let lost = trial.lost(&ReaderConfig::new(0));
+    // Any other read may be stale: on a busy machine, the leader can change at any time.
+    let lost = trial.lost(&ReaderConfig::new(0).confirmed());
     let (count, first) = (lost.len(), lost.first().map(|record| record.offset));
     assert!(
-        lost.into_iter().all(is_excused),
-        "{}: LOST {count} from {first:?}; no trace from {traceless_from:?}; late: {was_late}",
+        lost.iter().copied().all(is_excused),
+        "{}: LOST {count} from {first:?}; no trace from {traceless_from:?}",
         plan.name
     );
     if count > 0 {
-        return Outcome::Undecidable;
+        return trial.await_report(&lost);
     }
     trial.heal()
 }
@@ -151,11 +188,7 @@ impl Trial<'_> {
     /// Returns when the last two nodes were told to end.
     fn write_and_end(&mut self) -> Instant {
         self.append(self.plan.blocks_of_all);
-        // Each node must have joined. One that has not would count as a second damaged disk.
-        self.set.wait_until_equal();
-        wait_until("all nodes have saved that they vote", || {
-            self.set.ids().all(|node| has_joined(&self.set, node))
-        });
+        wait_until_all_vote(&self.set);
         self.end(&[self.plan.behind]);
         self.append(self.plan.blocks_of_two);
         if self.plan.rests {
@@ -166,24 +199,33 @@ impl Trial<'_> {
         ended
     }
 
-    /// Returns whether the node with the sound copy was late.
-    fn start_again(&mut self) -> bool {
-        let Plan { order, damaged, .. } = *self.plan;
-        let (mut damaged_since, mut was_late) = (None::<Instant>, false);
-        for node in order {
-            if node == order[2] && self.plan.is_last_late {
+    fn start_again(&mut self) {
+        for node in self.plan.order {
+            if node == self.plan.order[2] && self.plan.is_last_late {
                 self.append_if_led();
             }
-            if node == damaged {
-                damaged_since = Some(Instant::now());
-            }
             self.set.start_node(node);
-            if node == order[2] && node != damaged && node != self.plan.behind {
-                // The node still needs time to recover and to connect.
-                was_late = damaged_since.is_some_and(|since| since.elapsed() > GATHER / 2);
-            }
         }
-        was_late
+    }
+
+    /// No loss is silent: `status` leads the operator to these records.
+    fn await_report(&self, lost: &[&Acked]) -> Outcome {
+        let mut said = String::new();
+        wait_until(
+            &format!("{}: `status` reports the loss", self.plan.name),
+            || {
+                said = text(&finish(self.set.command("status")).stdout);
+                said.contains("hold different records") || said.contains("millrace dump")
+            },
+        );
+        if said.contains("hold different records") {
+            return Outcome::Diverged;
+        }
+        let kept = self.set.dump_kept("7-0");
+        for record in lost {
+            assert_eq!(kept.get(&record.offset), Some(&text(&record.value)));
+        }
+        Outcome::Kept
     }
 
     /// Gives two nodes the time for an election. If they elect a leader, it gets new records.
@@ -252,6 +294,14 @@ impl Trial<'_> {
             Outcome::Healed
         }
     }
+}
+
+/// A node that has not joined would count as a second damaged disk.
+pub fn wait_until_all_vote(set: &Cluster) {
+    set.wait_until_equal();
+    wait_until("all nodes have saved that they vote", || {
+        set.ids().all(|node| has_joined(set, node))
+    });
 }
 
 /// Whether both copies of the node's checkpoint say that it has its whole history.

@@ -201,6 +201,7 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
         | Body::Rest(_)
         | Body::Roster(_)
         | Body::Doubt(_)
+        | Body::Marked(_)
         | Body::CursorOk(_)
         | Body::TagOk(_)
         | Body::ClaimOk(_)

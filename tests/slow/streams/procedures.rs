@@ -220,18 +220,17 @@ fn a_node_that_missed_a_promotion_and_a_delete_regains_its_vote() {
     old.stop(1);
     new.promote();
     delete_and_trim(&new, "gone");
-    new.start_node(3);
-    wait_for_advice(&new, 3, 4, "gap");
-    new.stop(3);
-    rejoin(&new, 3, &new);
+    // No log has a leader until node 3 votes.
+    new.wait_until_equal();
+    new.kill(1);
     new.start_node(3);
     wait_until("its vote", || {
         let votes =
             |it: &serde_json::Value| it["role"] != "mirror" && it["star"]["can_vote"] == true;
         new.logs(3).into_iter().filter(votes).count() == 5
     });
-    new.kill(1);
     use_stream(&new, &new.create("orders", 1), 0);
+    assert_eq!(new.dump_kept("1-4").len(), 3);
 }
 
 #[track_caller]
