@@ -99,7 +99,11 @@ fn row_of_waits(seed: u64, trace: Traced) -> Ran {
     ends.iter()
         .for_each(|node| world.crash_node(*node, loses_power));
     world.run_for(2_000_000)?;
-    world.start_all(ends)?;
+    for node in ends {
+        // The candidate's own wait ends first.
+        world.start_node(*node)?;
+        world.run_for(150_000)?;
+    }
     ensure(world.elects()? != waits, Name::Stuck, || {
         format!("it must wait: {waits}")
     })?;
@@ -110,7 +114,7 @@ fn row_of_waits(seed: u64, trace: Traced) -> Ran {
             .expect("it has rebooted")
             .fix();
         assert!(
-            fix.contains("start node 3") && fix.contains("stops waiting in 4 s"),
+            fix.contains("start node 3") && fix.contains("stops waiting in 3 s"),
             "{fix}"
         );
         world.must_elect()?;

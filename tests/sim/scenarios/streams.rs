@@ -160,11 +160,12 @@ fn an_order_trims_only_once_it_is_committed() {
             set.append_value(1, &vec![0; 600_000], None);
             set.settle();
         }
-        set.cut_off(1);
+        // The followers still confirm their leader.
+        (2..=3).for_each(|it| set.node(it).is_disk_stalled = true);
         set.order(2, change);
         set.run_for(200_000);
         judge(set.status(1).log_start_offset.0 == 0, "records are gone");
-        set.held.clear();
+        (2..=3).for_each(|it| set.node(it).is_disk_stalled = false);
         set.run_until("the trim", |set| set.status(1).log_start_offset.0 > 0);
     }
 }

@@ -250,7 +250,8 @@ impl Options {
                 heartbeat_us: 30_000,
                 first_election_us: 0,
                 gather_us: 300_000,
-                crash_wait_us: 4_000_000,
+                // A wait would let the writes finish that a directed run keeps in flight.
+                crash_wait_us: 0,
                 election_timeout_us: 300_000,
                 handover_us: 400_000,
                 handover_most_us: 1_600_000,
