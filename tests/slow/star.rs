@@ -7,7 +7,7 @@ mod replacements;
 
 use crate::need_strace;
 use crate::support::star::{mirror, plain_star, record, star, value};
-use crate::support::{Cluster, copies, fails, finish, succeeds, text, wait_until};
+use crate::support::{Cluster, copies, fails, finish, millrace, succeeds, text, wait_until};
 use millrace::client::driver::ReaderConfig;
 use millrace::client::driver::blocking::Reader;
 use millrace::types::{Epoch, Offset};
@@ -17,6 +17,7 @@ use serde_json::Value;
 use std::fs;
 use std::ops::Range;
 use std::os::unix::process::ExitStatusExt;
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -221,7 +222,9 @@ fn report_a_gap() -> Duration {
         b.dump_kept("1-0"),
         (0..10).map(|it| (it, value(0, it))).collect()
     );
-    std::fs::remove_dir_all(b.data(1).join("salvaged")).unwrap();
+    let salvaged = b.data(1).join("salvaged");
+    assert_dump_names_bad_folders(&salvaged);
+    fs::remove_dir_all(salvaged).unwrap();
     wait_until("the warning ends", || {
         !b.status(1).to_string().contains("records_kept")
     });
@@ -231,6 +234,62 @@ fn report_a_gap() -> Duration {
 #[test]
 fn kafka_22451_22819_a_gap_is_reported_with_its_offsets() {
     report_a_gap();
+}
+
+fn assert_dump_names_bad_folders(salvaged: &Path) {
+    let dump = |folder: &Path| {
+        let mut command = millrace();
+        command.arg("dump").arg(folder);
+        command
+    };
+    let mut files = copies::files(salvaged).into_iter();
+    let (segment, bytes) = files
+        .find(|it| it.0.extension() == Some("seg".as_ref()))
+        .unwrap();
+    for wrong in [salvaged, &salvaged.join("absent"), &segment] {
+        fails(dump(wrong), &["is no folder of salvaged/"]);
+    }
+    for kept in [0, 100, 5000] {
+        fs::write(&segment, &bytes[..kept]).unwrap();
+        fails(dump(segment.parent().unwrap()), &["left out"]);
+    }
+}
+
+#[test]
+fn a_log_without_a_leader_does_not_hold_up_the_rejoin_of_the_others() {
+    let [mut old, mut new] = plain_star(2);
+    old.append(0..10);
+    new.assert_holds(0..10);
+    new.stop_all();
+    old.append(10..20);
+    old.kill_all();
+    new.start_all();
+    new.promote();
+    new.stop_all();
+    let is_second = |path: &Path| path.parent().unwrap().ends_with("1-1");
+    let mut files = Vec::from_iter(copies::files(&new.data(1)));
+    files.retain(|it| is_second(&it.0));
+    for (path, _) in files
+        .iter()
+        .filter(|it| it.0.extension() == Some("seg".as_ref()))
+    {
+        fs::remove_file(path).unwrap();
+    }
+    new.start_node(1);
+    let before = old.segments(1, "1-1");
+    fails(old.rejoin_command(&new), &["shard 1"]);
+    assert_dumped(&old, 10..20);
+    assert!(old.segments(1, "1-1") == before);
+    new.kill_all();
+    files
+        .iter()
+        .for_each(|(path, bytes)| fs::write(path, bytes).unwrap());
+    new.start_all();
+    fs::remove_file(old.file("dump")).unwrap();
+    succeeds(old.rejoin_command(&new));
+    old.start_all();
+    new.append(10..12);
+    old.assert_holds(0..12);
 }
 
 #[test]
