@@ -67,6 +67,8 @@ pub(crate) struct Scrub {
     pass: Option<(ScrubReport, BlockNo)>,
     last: Option<ScrubReport>,
     rest_until: Option<Time>,
+    /// The node's budget was charged for the next read of the pass.
+    has_paid: bool,
     next_pass_at: Option<Time>,
     /// The last save before the pass began to read the checkpoint.
     read_after: Option<SaveId>,
@@ -116,12 +118,25 @@ impl Scrub {
     pub(crate) fn on_read(&mut self, now: Time, bytes: u64, config: &Config) {
         if let Some((report, _)) = &mut self.pass {
             report.bytes += bytes;
-            let rest_us = (bytes * 1_000_000).checked_div(config.scrub_bytes_per_s);
-            self.rest_until = rest_us.map(|rest_us| match &config.scrub_budget {
-                // Reads for a repair run at full speed, and must not delay the other logs.
-                Some(budget) if self.may_wait() => budget.charge(now, rest_us),
-                _ => now.plus_us(rest_us),
-            });
+            if config.scrub_budget.is_none() {
+                self.rest_until = cost_us(bytes, config).map(|us| now.plus_us(us));
+            } else if self.may_wait() {
+                self.has_paid = false;
+            }
+        }
+    }
+
+    /// Puts off a read of the pass until the node's budget has paid for it. Reads for a repair run
+    /// at full speed, and must not delay the other logs.
+    fn pay_for_read(&mut self, files: &mut Files) {
+        let is_due = self.may_wait() && !self.has_paid && files.config.scrub_bytes_per_s > 0;
+        if is_due
+            && let Some(budget) = &files.config.scrub_budget
+            && let Some(bytes) = files.reader.put_off()
+        {
+            let cost_us = cost_us(bytes as u64, &files.config);
+            self.rest_until = cost_us.map(|us| budget.charge(files.disk.clock(), us));
+            self.has_paid = true;
         }
     }
 
@@ -165,7 +180,10 @@ impl Scrub {
             }
             let mut no_pass = Default::default();
             let (report, next) = self.pass.as_mut().unwrap_or(&mut no_pass);
-            inspection.run(&mut report.found, files, buffers)?;
+            if inspection.run(&mut report.found, files, buffers).is_none() {
+                self.pay_for_read(files);
+                return None;
+            }
             if inspection.is_paced {
                 *next = inspection.end;
             }
@@ -239,6 +257,11 @@ impl Scrub {
         self.inspection = Some(inspection);
         Ok(())
     }
+}
+
+/// How long a read takes at the scrub's rate; none without a limit.
+fn cost_us(bytes: u64, config: &Config) -> Option<u64> {
+    (bytes * 1_000_000).checked_div(config.scrub_bytes_per_s)
 }
 
 impl Inspection {

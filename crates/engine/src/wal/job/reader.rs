@@ -59,6 +59,11 @@ impl Reader {
         self.get(place, 0, place.len as usize, pool)
     }
 
+    /// Cancels the read that the last `get` needs, and returns its size.
+    pub(crate) fn put_off(&mut self) -> Option<usize> {
+        self.wish.take().map(|(.., len)| len)
+    }
+
     /// Starts the read that the last `get` needs, if the pool has a buffer. Work that `may_wait`
     /// takes turns with that of other logs.
     pub(crate) fn poll(

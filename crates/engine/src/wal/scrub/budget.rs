@@ -1,6 +1,6 @@
 //! The scrub's read rate as one budget for all logs of a node.
 //!
-//! After each read, a log rests until the budget has paid for that read and for all earlier reads
+//! Before each read, a log rests until the budget has paid for that read and for all earlier reads
 //! of any log. So the logs that scrub now take turns, and a single log gets the whole rate.
 
 use millrace_wire::types::Time;
@@ -14,7 +14,7 @@ pub struct ScrubBudget {
 }
 
 impl ScrubBudget {
-    /// Charges a read that takes `cost_us` at the node's rate. Returns when the log may read again.
+    /// Charges a read that takes `cost_us` at the node's rate. Returns when the read may start.
     pub(super) fn charge(&self, now: Time, cost_us: u64) -> Time {
         // Time in which no log scrubbed earns nothing.
         self.paid_at_us.fetch_max(now.0, Relaxed);
