@@ -1,15 +1,46 @@
 //! The rates of the scrub and of a catch-up are budgets of the node, shared across its cores.
+//! The submodules test the budgets that clients share.
+
+mod http;
+mod native;
 
 use crate::support::http::{led_by_node_1, order};
-use crate::support::{Cluster, append, assert_appended, wait_until};
+use crate::support::{Cluster, PATIENCE, append, assert_appended, wait_until};
 use serde_json::Value;
-use std::time::Instant;
+use std::io::Write;
+use std::net::TcpStream;
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
 
 const MIB: u64 = 1 << 20;
 
 fn set() -> Cluster {
     let set = led_by_node_1(3).shards(8);
     set.with("cores.count = 2")
+}
+
+/// Opens a connection, and sends the start of a request.
+fn begin(address: &str, start: &[u8]) -> TcpStream {
+    let mut stream = TcpStream::connect(address).unwrap();
+    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.write_all(start).unwrap();
+    stream
+}
+
+/// Sends so many bytes a second on each connection, until the result is dropped.
+fn trickle(mut streams: Vec<TcpStream>, bytes_per_s: usize) -> mpsc::Sender<()> {
+    let (guard, dropped) = mpsc::channel();
+    let piece = vec![b'x'; bytes_per_s / 10];
+    streams
+        .iter()
+        .for_each(|it| it.set_nonblocking(true).unwrap());
+    std::thread::spawn(move || {
+        while dropped.recv_timeout(Duration::from_millis(100)) == Err(RecvTimeoutError::Timeout) {
+            // The server may have closed the connection, or stopped reading it.
+            streams.iter_mut().for_each(|it| drop(it.write(&piece)));
+        }
+    });
+    guard
 }
 
 fn fill(set: &Cluster, shard: usize, mib: usize) {
@@ -31,12 +62,16 @@ fn all_logs_together_scrub_at_the_nodes_rate() {
         let of = |log: &Value| log["counters"][name].as_u64().unwrap();
         set.default_shards(1).iter().map(of).sum()
     };
-    wait_until("every log is scrubbed", || total("scrubs") == 8);
-    let (took, bytes) = (began.elapsed(), total("scrub_bytes"));
-    println!("scrubbed {bytes} bytes in {took:?}");
-    assert!(bytes >= 8 * MIB);
-    // The reads of the checkpoints are free.
-    assert!((bytes - MIB) as f64 <= RATE as f64 * took.as_secs_f64());
+    // The rate holds from the first read on. A slow machine only lowers it.
+    wait_until("every log is scrubbed", || {
+        let is_done = total("scrubs") == 8;
+        let (bytes, took) = (total("scrub_bytes"), began.elapsed());
+        // The reads of the checkpoints are free.
+        let most = MIB + (RATE as f64 * took.as_secs_f64()) as u64;
+        assert!(bytes <= most, "{bytes} bytes in {took:?}");
+        is_done
+    });
+    assert!(total("scrub_bytes") >= 8 * MIB);
 }
 
 #[test]

@@ -16,6 +16,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::Command;
+use std::sync::mpsc::{self, TryRecvError};
 use std::time::Duration;
 
 const RECORD_BYTES: usize = 1_000_000;
@@ -194,6 +195,33 @@ fn all_finish(bits_per_s: u64, most_percent: u64) {
 #[test]
 fn a_megabyte_crosses_256_kbit_once_on_every_kind_of_connection() {
     all_finish(256_000, 110);
+}
+
+/// Records are small and sent one by one, so no follower lags by seconds.
+#[test]
+fn status_names_a_leader_behind_a_slow_line() {
+    let mut set = Cluster::by_hand(3)
+        .shards(1)
+        .with("cluster.election = false");
+    let lines = [(1, 2), (1, 3), (2, 1), (3, 1)].map(|(from, to)| {
+        let line = Line::to(&set.address(to));
+        set.route(from, to, &line.address);
+        line
+    });
+    set.start_all();
+    set.wait_until_equal();
+    lines.iter().for_each(|line| line.throttle(500_000));
+    let producer = set.producer();
+    let (guard, dropped) = mpsc::channel::<()>();
+    let load = std::thread::spawn(move || {
+        while dropped.try_recv() == Err(TryRecvError::Empty) {
+            let record = millrace::NewRecord::new(vec![7; 50_000]);
+            producer.send(record).unwrap().wait().unwrap();
+        }
+    });
+    set.wait_until_status_says("warning: node 2: the line from node 1 to node 2 is full at");
+    drop(guard);
+    load.join().unwrap();
 }
 
 /// Heartbeats take four times the share of this line.

@@ -1,6 +1,7 @@
 //! Streams under load and kills, with a pool of 32. `--nocapture` shows the measured times.
 
 mod procedures;
+mod room;
 mod workers;
 
 use crate::mount::Mount;

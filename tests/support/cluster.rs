@@ -553,6 +553,14 @@ impl Cluster {
         });
     }
 
+    /// Waits until `millrace status` prints these words.
+    #[track_caller]
+    pub fn wait_until_status_says(&self, words: &str) {
+        wait_until(&format!("status says `{words}`"), || {
+            super::text(&super::finish(self.command("status")).stdout).contains(words)
+        });
+    }
+
     #[track_caller]
     pub fn wait_until_logged(&self, node: usize, words: &str) {
         wait_until(&format!("node {node} logs `{words}`"), || {

@@ -18,6 +18,7 @@ mod reader;
 mod setup;
 mod socket;
 mod stream;
+mod stream_room;
 mod streams;
 pub mod tokio;
 mod worker;

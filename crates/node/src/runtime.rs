@@ -9,6 +9,7 @@
 //! and `disk.rs`.
 
 mod access;
+mod arrivals;
 mod catch_up;
 mod client;
 mod connection;
@@ -25,6 +26,7 @@ mod hello;
 mod housekeeping;
 mod joining;
 mod kernel;
+mod line_watch;
 mod logs;
 mod meeting;
 mod members;
@@ -48,6 +50,7 @@ mod signals;
 mod snapshots;
 mod star;
 mod status;
+mod stream_room;
 mod streams;
 mod summaries;
 mod throttle;

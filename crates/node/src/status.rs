@@ -97,6 +97,8 @@ pub struct Snapshot {
     pub lost_member_list: Option<String>,
     /// When a program last copied blocks without knowing that this cluster has streams.
     pub old_backup_at: Option<Instant>,
+    /// See [`BucketDesk::shortage`].
+    pub bucket_shortage: Option<(Instant, &'static str)>,
 }
 
 impl Snapshot {
@@ -165,10 +167,26 @@ pub struct CoreReport {
     pub plain_nodes: usize,
     /// Those of clients that have no TLS.
     pub plain_clients: usize,
+    /// The number of its seated clients, if a new client would find no seat.
+    pub full_seats: Option<usize>,
+    /// Batches of clients that have waited for memory for seconds.
+    pub waiting_batches: usize,
+    /// What it has lately received from each other node.
+    pub lines: BTreeMap<NodeId, LineUsage>,
     /// Bytes of its buffers.
     pub buffer_bytes: usize,
     /// Resource usage of its shards and their links.
     pub usage: BTreeMap<LogId, ShardUsage>,
+}
+
+/// The line from another node, over the last few seconds.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct LineUsage {
+    /// The mean rate of arriving bytes.
+    pub bytes_per_s: u64,
+    /// Whether frames often waited for the line.
+    pub is_full: bool,
 }
 
 /// A shard's resource usage since the start.
@@ -180,6 +198,8 @@ pub struct ShardUsage {
     pub behind: Behind,
     /// From handing a write to the disk to its completion.
     pub disk_writes: Buckets,
+    /// When it last answered a client `Overloaded`.
+    pub overloaded_at: Option<Instant>,
     /// Usage by peer, for the links to followers and the link to the leader.
     pub links: BTreeMap<NodeId, LinkUsage>,
 }

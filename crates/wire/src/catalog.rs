@@ -15,9 +15,27 @@ use super::field::{Field, struct_fields, versioned, with_version};
 use super::node_facts::TrimLimits;
 use super::streams::StreamKey;
 use crate::limits::{MAX_SHARDS, POSITION_MAX};
-use crate::types::{Epoch, NodeId};
+use crate::types::{Epoch, LogId, NodeId, OriginId, ShardId};
 
 const MAGIC: [u8; 4] = *b"MRST";
+
+/// No log has a shard with this bit.
+const ROOM_QUESTION: u16 = 0x8000;
+
+/// The log to name in a `Metadata` request, to ask whether a new stream fits the node's disk. If it
+/// does not, the answer is `StreamTooLarge`. Older nodes ignore the log of that request.
+pub fn room_question(shards: u16) -> LogId {
+    LogId {
+        origin: OriginId(0),
+        shard: ShardId(ROOM_QUESTION | shards),
+    }
+}
+
+/// The number of shards, if `log` is a [`room_question`].
+pub fn shards_in_question(log: LogId) -> Option<u16> {
+    let shards = log.shard.0.checked_sub(ROOM_QUESTION)?;
+    (log.origin.0 == 0 && usize::from(shards) <= MAX_SHARDS).then_some(shards)
+}
 
 /// One stream in the table.
 #[derive(Clone, Debug, PartialEq, Eq)]

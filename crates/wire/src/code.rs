@@ -309,6 +309,8 @@ codes! {
          set, upgrade the nodes";
     NoMajority 106 Later "the leader cannot reach a majority to confirm the read",
         "start the other nodes, or read with level committed";
+    StreamTooLarge 110 Final "a node's disk has no room for the segment files of the new stream",
+        "create it with fewer shards, delete a stream, or free space on that node";
 }
 
 impl Code {
@@ -335,6 +337,7 @@ impl Code {
             Code::Overloaded | Code::TooManyConnections | Code::TooManyCursors => ["at most", ""],
             Code::WrongOffset => ["log end", "expected"],
             Code::PoolFull => ["needed", "free"],
+            Code::StreamTooLarge => ["node", "shards that fit"],
             Code::StreamExists => ["its shards", ""],
             Code::UnknownLevel => ["level", ""],
             Code::WrongCore | Code::PortUnreachable => ["port", ""],

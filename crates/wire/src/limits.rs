@@ -303,6 +303,28 @@ pub const MAX_BUFFER_BYTES: usize = WRITE_WINDOW as usize;
 /// yet. This is enough for four connections, each at its own limit.
 pub const CORE_APPEND_BYTES: usize = 4 * CONNECTION_APPEND_BYTES;
 
+/// A batch of up to this size fits its connection's read buffer, so it needs no shared memory until
+/// it has arrived.
+pub const SMALL_BATCH_BYTES: usize = 2 * FRAME_BODY;
+
+/// A larger batch counts as slow if its first `SMALL_BATCH_BYTES` take this long: about 1 Mbit/s.
+pub const SLOW_BATCH_START_MS: u64 = 250;
+
+/// How long a batch may hold memory that is kept for fast producers, while other batches wait.
+/// The producers that wait give up their connections after 7 s.
+pub const FAST_BATCH_MS: u64 = 3_000;
+
+/// An HTTP body counts as slow once it has held memory for this long without arriving. That is half
+/// the time for which a request to the bucket's API waits for memory.
+pub const SLOW_BODY_MS: u64 = 5_000;
+
+/// `status` shows a refusal for lack of a shared budget for this long. Clients retry more often.
+pub const SHORTAGE_SHOWN_MS: u64 = 10_000;
+
+/// `status` names a line between two nodes that is full below this rate: 10 Mbit/s, at which a full
+/// block takes nearly a second.
+pub const SLOW_LINE_BYTES_PER_S: u64 = 1_250_000;
+
 /// Unanswered requests on one client connection. At this limit the node stops reading from it.
 /// A reader of all shards waits on each of them, and must still be heard.
 pub const CONNECTION_REQUESTS: usize = MAX_SHARDS + CLIENT_IN_FLIGHT;
@@ -495,6 +517,10 @@ pub const BUCKET_BODY_BYTES: u64 = 64 << 20;
 /// Bytes of values that the bucket's API may be receiving or sending, over all connections: four
 /// records of the largest size. Further requests wait.
 pub const BUCKET_ROOM_BYTES: usize = 4 * MAX_BUFFER_BYTES;
+
+/// A written value of up to this size never waits behind larger ones. Each connection receives one
+/// value at a time, so such values take at most 16 MiB.
+pub const BUCKET_SMALL_BYTES: u64 = 64 << 10;
 
 /// Requests to the bucket's API that read the log at once. Each keeps a connection to the node for
 /// each shard that it has read.

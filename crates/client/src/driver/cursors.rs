@@ -213,6 +213,10 @@ impl Cursors {
         Ok(Cursors(Arc::new(Closer(engine.await?))))
     }
 
+    pub(super) fn credentials(&self) -> Credentials {
+        self.0.0.credentials.clone()
+    }
+
     pub(super) fn default_shards(&self) -> u16 {
         self.0.0.lock().session.default_shards() as u16
     }

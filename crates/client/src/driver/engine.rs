@@ -64,7 +64,7 @@ pub(super) struct Engine<S> {
     pub(super) clock: Clock,
     /// The addresses that the application gave.
     pub(super) seeds: String,
-    credentials: Credentials,
+    pub(super) credentials: Credentials,
     /// Where tasks run. The blocking client calls from threads outside this runtime.
     runtime: Handle,
     /// See `Reader::take_turns`.

@@ -124,7 +124,7 @@ impl ErrorKind {
             | NoMirrorRight | NoCursorRight | NoTrimRight | NoStreamRight | OrdersOff => {
                 ErrorKind::PermissionDenied
             }
-            RetentionFull | NoSpace | PoolFull => ErrorKind::LogFull,
+            RetentionFull | NoSpace | PoolFull | StreamTooLarge => ErrorKind::LogFull,
             OutOfRange => ErrorKind::OutOfRange,
             Truncated => ErrorKind::Truncated,
             Unsupported | WrongVersion | NotFinalized | CannotConfirm | NoPool => {

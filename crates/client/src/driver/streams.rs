@@ -244,6 +244,8 @@ impl Streams {
         }
         retention.check()?;
         let limits = retention.applied_to(TrimLimits::default());
+        let room = super::stream_room::check(&self.0, &self.0.logs, checked_name(name)?, shards);
+        named(name, room.await)?;
         let created = commands::create(&self.0, checked_name(name)?, shards, limits).await;
         named(name, created).map(Into::into)
     }

@@ -303,10 +303,6 @@ impl Shards {
         WaitingBody(self, shard)
     }
 
-    pub(super) fn is_memory_wanted(&self) -> bool {
-        !self.lock().waiting_bodies.is_empty()
-    }
-
     /// A place for a read until its first answer, so that a silent shard cannot take all places.
     pub(super) async fn open_read(&self, shard: u16) -> Result<SemaphorePermit<'_>, HttpError> {
         let place = timeout(self.patience, self.opening[usize::from(shard)].acquire()).await;

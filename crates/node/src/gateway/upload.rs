@@ -7,8 +7,12 @@ use crate::admin::room;
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE, EXPECT, TRANSFER_ENCODING};
 use axum::http::{HeaderMap, HeaderName};
+use flate2::bufread::MultiGzDecoder;
 use futures_lite::StreamExt;
+use futures_lite::future::poll_once;
 use millrace_wire::limits::{GATEWAY_BODY_BYTES, GATEWAY_SMALL_BYTES};
+use std::io::Read;
+use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::{Instant, timeout};
@@ -106,21 +110,31 @@ impl Upload {
             start.extend_from_slice(&piece.unwrap_or_default());
         }
         let (announced, most) = (announced.exact(), GATEWAY_BODY_BYTES as u64);
+        if is_gzip
+            && has_ended
+            && let Some(bytes) = unpack_if_small(&start)
+        {
+            return Ok(Received {
+                bytes,
+                _memory: None,
+            });
+        }
+        // The length of a compressed body does not tell how much memory it will take.
+        let bytes = if is_gzip {
+            most
+        } else {
+            announced.unwrap_or(most)
+        };
         let mut memory = None;
         if is_gzip || !has_ended {
             let _hold = self.activity.hold();
-            // The length of a compressed body does not tell how much memory it will take.
-            let bytes = if is_gzip {
-                most
-            } else {
-                announced.unwrap_or(most)
-            };
             memory = Some(reserve(gateway, clients, shard, bytes).await?);
         }
         let (mut collector, mut received) = (Collector::new(is_gzip), start.len());
         collector.push(&start)?;
         drop(start);
         let began = Instant::now();
+        let mut displaced = pin!(gateway.bodies.displaces(bytes));
         while !has_ended {
             if let Ok(piece) = timeout(LAG / 4, self.next()).await {
                 let piece = piece?;
@@ -129,9 +143,13 @@ impl Upload {
                 collector.push(&piece.unwrap_or_default())?;
             }
             let due = UPLOAD.mul_f64(received as f64 / announced.unwrap_or(most).max(1) as f64);
-            let gives_way = began.elapsed() > due + LAG && clients.shards.is_memory_wanted();
+            let gives_way = began.elapsed() > due + LAG && gateway.bodies.is_wanted();
             if !has_ended && (gives_way || began.elapsed() > UPLOAD) {
                 return Err(too_slow());
+            }
+            if !has_ended && poll_once(&mut displaced).await.is_some() {
+                let text = "too many bodies arrive slowly; fix: try again, or send smaller ones";
+                return Err(HttpError::unavailable(text));
             }
         }
         let bytes = collector.finish()?;
@@ -159,6 +177,13 @@ impl Upload {
             tokio::spawn(timeout(DISCARD, all));
         }
     }
+}
+
+/// A whole gzip body unpacked, if it is sound and still small.
+fn unpack_if_small(packed: &[u8]) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    let mut unpacked = MultiGzDecoder::new(packed).take(GATEWAY_SMALL_BYTES as u64 + 1);
+    (unpacked.read_to_end(&mut bytes).ok()? <= GATEWAY_SMALL_BYTES).then_some(bytes)
 }
 
 async fn reserve(

@@ -99,9 +99,19 @@ impl Pool {
 
     /// Takes a buffer for a client's append, within the appends' own bound.
     pub(crate) fn take_for_append(&mut self, len: usize) -> Option<BufferId> {
-        let most = limits::CORE_APPEND_BYTES.min(self.budget / 4);
-        let has_room = self.has_room(Use::Append, len, most);
+        let has_room = self.has_room(Use::Append, len, self.append_bytes());
         has_room.then(|| self.take_leaving_room(len, Use::Append))?
+    }
+
+    /// The same with a reserve of an eighth beyond that bound.
+    pub(crate) fn take_for_small_append(&mut self, len: usize) -> Option<BufferId> {
+        let has_room = self.has_room(Use::Append, len, self.append_bytes() / 8 * 9);
+        has_room.then(|| self.take_leaving_room(len, Use::Append))?
+    }
+
+    /// The appends' own bound.
+    pub(crate) fn append_bytes(&self) -> usize {
+        limits::CORE_APPEND_BYTES.min(self.budget / 4)
     }
 
     /// Takes a buffer for a peer's blocks.
@@ -229,6 +239,11 @@ impl Pool {
         self.waiters.push_back(waker.clone());
     }
 
+    /// Whether a task waits for memory.
+    pub(crate) fn has_waiters(&self) -> bool {
+        !self.waiters.is_empty()
+    }
+
     /// Bytes allocated, free ones included.
     pub(crate) fn allocated(&self) -> usize {
         self.allocated
@@ -293,6 +308,11 @@ impl Buffers for Pool {
         buffer[at..at + source.len()].copy_from_slice(source);
         self.slot_mut(to).buffer = Some(buffer);
     }
+}
+
+/// The size of the buffer that `len` bytes get.
+pub(crate) fn size_for(len: usize) -> usize {
+    LEAST << class_of(len)
 }
 
 fn class_of(len: usize) -> usize {

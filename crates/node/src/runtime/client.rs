@@ -10,7 +10,7 @@ use super::connection::{Connection, Kind};
 use super::driver::{Core, Visit};
 use super::handoff;
 use super::reader::{Incoming, ReadError, Reader};
-use super::{connections, metadata, seats, server, snapshots, status};
+use super::{arrivals, connections, metadata, seats, server, snapshots, status, stream_room};
 use crate::reactor::tasks::yield_if_needed;
 use crate::security::Need;
 use millrace_engine::shard::CursorOrder;
@@ -120,8 +120,10 @@ async fn handle(
     if !is_allowed(core, connection, &incoming) {
         return reader.skip(header.payload_len).await.map(|()| true);
     }
-    let needs_seat = matches!(&incoming.body, Some(Ok(it)) if access::is_for_log(it));
-    if needs_seat && !seats::take(core, connection) {
+    if let Some(Ok(body)) = &incoming.body
+        && access::is_for_log(body)
+        && !seats::admit(core, connection, body)
+    {
         return turn_away(core, connection, reader, &header).await;
     }
     if let Some(frame) = append_frame(&incoming) {
@@ -145,7 +147,10 @@ async fn handle(
             let versions = [u64::from(PROTOCOL), u64::from(body.protocol)];
             connection.refuse(Code::WrongVersion, versions, correlation, log);
         }
-        Some(Ok(Body::Metadata(_))) => metadata::answer(core, connection, correlation, log),
+        Some(Ok(Body::Metadata(_))) => match stream_room::refusal(core, log).await {
+            Some((code, details)) => connection.refuse(code, details, correlation, log),
+            None => metadata::answer(core, connection, correlation, log),
+        },
         Some(Ok(Body::Star(_))) => connection.send_body(metadata::star(core), correlation, log),
         Some(Ok(Body::Status(_))) => connection.send(status_frame(core, query)),
         Some(Ok(body)) if access::is_for_log(&body) => {
@@ -402,16 +407,7 @@ async fn append(
     // A large batch is received where its block will have it.
     let is_large = frame.is_large(core);
     let start = limits::BLOCK_HEADER * usize::from(is_large && matches!(home, Home::Here(_)));
-    let Some(buffer) = reader.append_buffer(start + payload).await else {
-        return Ok(false);
-    };
-    // Set a deadline: a client that stalls mid-batch holds a buffer that other clients may need.
-    connection.traffic.begin_payload(core.clock.now());
-    if let Err(error) = reader.read_to(buffer, start..start + payload).await {
-        core.pool.borrow_mut().release(buffer);
-        return Err(error);
-    }
-    connection.traffic.end_payload();
+    let buffer = arrivals::receive(core, connection, reader, start..start + payload).await?;
     if !track_request(core, connection, log, correlation, payload) {
         core.pool.borrow_mut().release(buffer);
         return Ok(false);

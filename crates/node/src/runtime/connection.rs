@@ -6,6 +6,7 @@
 //! a connection shuts the socket down, which wakes and ends both tasks. Read `reader.rs` for the
 //! reading task.
 
+use super::arrivals::Arrival;
 use super::driver::Core;
 use super::meeting::Agreed;
 use super::memory::Share;
@@ -75,6 +76,7 @@ pub(super) struct Connection {
     /// close.
     pub(super) deadline: Cell<Option<Time>>,
     pub(super) traffic: Traffic,
+    pub(super) arrival: Cell<Arrival>,
     /// The client has sent a `Progress` frame, so it can read them too.
     pub(super) knows_progress: Cell<bool>,
     /// Whether it counts against `node.max_clients`.
@@ -162,6 +164,7 @@ impl Connection {
             kind: Cell::new(Kind::New),
             deadline: Cell::new(Some(deadline)),
             traffic: Traffic::default(),
+            arrival: Cell::default(),
             knows_progress: Cell::new(false),
             is_seated: Cell::new(false),
             heard_at: Cell::new(Time(0)),
@@ -231,6 +234,11 @@ impl Connection {
             .into_iter()
             .filter(|(_, bytes)| **bytes == 0);
         reads.map(|(correlation, _)| correlation).collect()
+    }
+
+    /// Whether an append or a cursor request waits for its answer.
+    pub(super) fn has_unanswered_writes(&self) -> bool {
+        self.unanswered_bytes.get() > 0
     }
 
     /// Whether the client must read responses before it may send more requests.
@@ -440,8 +448,9 @@ impl Connection {
     ) -> Poll<io::Result<usize>> {
         let receive = |to: &mut [u8]| {
             let received = self.socket.poll_read(context, to);
-            if let Poll::Ready(Ok(bytes)) = received {
-                self.traffic.note_received(bytes);
+            match received {
+                Poll::Ready(Ok(bytes)) => self.traffic.note_received(bytes),
+                _ => self.traffic.note_drained(),
             }
             received
         };

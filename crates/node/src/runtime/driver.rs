@@ -5,6 +5,7 @@
 //! once per turn of the event loop, so that disk operations and frames go out in batches. No
 //! `RefCell` is borrowed across an await. An append goes on to `shard.rs`.
 
+use super::arrivals::Places;
 use super::connection::Recipient;
 use super::connections::{self, ConnectionTable};
 use super::deadlines::Deadlines;
@@ -12,6 +13,7 @@ use super::dial::{Dials, Target};
 use super::disk::{Disk, Outcome};
 use super::duplicate_ids::DuplicateIds;
 use super::handoff::{self, Handoffs};
+use super::line_watch::LineWatch;
 use super::logs::Logs;
 use super::memory::{self, LogBuffers, Memory};
 use super::node::Node;
@@ -28,6 +30,7 @@ use crate::reactor::local::{Clock, Signal};
 use millrace_engine::shard::status::Refused;
 use millrace_engine::shard::{Action, Event, Notice, Part, Request};
 use millrace_wire::body::Body;
+use millrace_wire::code::Code;
 use millrace_wire::limits;
 use millrace_wire::message::Severity;
 use millrace_wire::types::{ConnectionId, LogId, NodeId, Time};
@@ -56,6 +59,7 @@ pub(super) struct Core {
     // Clients, other cores and other nodes.
     pub(super) connections: ConnectionTable,
     pub(super) seats: Seats,
+    pub(super) places: Places,
     pub(super) handoffs: Handoffs,
     pub(super) dials: Dials,
     pub(super) pulses: CorePulses,
@@ -66,6 +70,7 @@ pub(super) struct Core {
 
     // What operators see.
     pub(super) usage: Usage,
+    pub(super) lines: RefCell<LineWatch>,
     pub(super) throttle: Throttle,
     pub(super) duplicate_ids: DuplicateIds,
 
@@ -96,6 +101,7 @@ impl Core {
             memory: Memory::new(node.core_bytes, nodes, logs.count()),
             connections: ConnectionTable::default(),
             seats: Seats::default(),
+            places: Places::default(),
             handoffs: Handoffs::default(),
             dials: Dials::default(),
             pulses: CorePulses::new(),
@@ -103,6 +109,7 @@ impl Core {
             started: Instant::now(),
             followed: resize::Followed::default(),
             usage: Usage::new(logs.count()),
+            lines: RefCell::default(),
             throttle: Throttle::default(),
             duplicate_ids: DuplicateIds::default(),
             work: Signal::default(),
@@ -265,6 +272,9 @@ impl Core {
     }
 
     fn reply(&self, log: usize, request: Request, body: Body, part: Option<Part>) {
+        if matches!(&body, Body::Error(error) if error.code == Code::Overloaded.number()) {
+            self.usage.note_overload(log);
+        }
         let home = connections::home_of(request.connection);
         if home != self.index {
             return handoff::answer(self, home, log, request, body, part);

@@ -7,7 +7,7 @@
 use super::connection::{Connection, Kind};
 use super::connections::user_timeout;
 use super::driver::Core;
-use super::{access, catch_up, meeting, memory, orders, pulses, resize, snapshots, star};
+use super::{access, arrivals, catch_up, meeting, memory, orders, pulses, resize, snapshots, star};
 use crate::reactor::timer::sleep;
 use futures_lite::future::or;
 use millrace_engine::shard::Event;
@@ -70,6 +70,7 @@ fn check_connections(core: &Core, now: Time) {
     for connection in connections.values().filter(|one| !one.is_ending()) {
         follow_traffic(core, connection, now);
     }
+    core.lines.borrow_mut().end_round(now);
 }
 
 /// Reports a frame that arrives slowly to the logs or to the client, and ends a stalled payload.
@@ -82,8 +83,11 @@ fn follow_traffic(core: &Core, connection: &Connection, now: Time) {
     let timeout = user_timeout(core);
     let stale_us = timeout.as_micros() as u64;
     let seen = connection.traffic.sample(now, stale_us, is_of_log);
-    if seen.is_overdue {
+    if seen.is_overdue || arrivals::is_in_the_way(core, connection, now) {
         return connection.kill();
+    }
+    if let Some(peer) = connection.member() {
+        core.lines.borrow_mut().note(peer, &seen);
     }
     if let Some(reports) = seen.reports {
         // The kernel also applies the timeout to a closed window. A proxy in front of a slow line

@@ -8,6 +8,7 @@
 //! | answers that wait for readers; for slow readers half of that | a quarter | here |
 //! | blocks that wait for other nodes, in equal parts | a quarter | here |
 //! | appends that no block has taken yet | a quarter | `reactor/buffers.rs` |
+//! | of those, batches that may arrive slowly | three quarters | `arrivals.rs` |
 //! | reads of recovery and the scrub | an eighth | `reactor/buffers.rs` |
 //!
 //! A log that is refused waits in a queue, and gets a timer event when its turn has come. Read

@@ -119,7 +119,7 @@ impl Reader {
     }
 
     /// Buffers `count` bytes. Returns false if the stream ended before the first byte.
-    async fn fill(&mut self, count: usize) -> Result<bool, ReadError> {
+    pub(super) async fn fill(&mut self, count: usize) -> Result<bool, ReadError> {
         if self.filled.len() >= count {
             return Ok(true);
         }
@@ -247,19 +247,14 @@ impl Reader {
         self.core.pool.borrow_mut().bytes_mut(buffer)[range].fill(0);
     }
 
-    /// Waits until this core has a buffer for a client's append; none once the connection is dead.
-    pub(super) async fn append_buffer(&self, len: usize) -> Option<BufferId> {
-        self.wait_for(|| self.core.pool.borrow_mut().take_for_append(len))
-            .await
-    }
-
     /// Waits until this core has a buffer for a peer's blocks; none once the connection is dead.
     pub(super) async fn run_buffer(&self, len: usize) -> Option<BufferId> {
         self.wait_for(|| self.core.pool.borrow_mut().take_for_peer(len))
             .await
     }
 
-    async fn wait_for(&self, take: impl Fn() -> Option<BufferId>) -> Option<BufferId> {
+    /// Waits until `take` gets a buffer; none once the connection is dead.
+    pub(super) async fn wait_for(&self, take: impl Fn() -> Option<BufferId>) -> Option<BufferId> {
         poll_fn(|context| {
             if self.connection.is_dead() {
                 return Poll::Ready(None);

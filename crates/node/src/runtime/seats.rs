@@ -4,13 +4,17 @@
 //! that has been idle longest gives up its seat. Every other accepted connection is a *guest*: it
 //! has not identified itself yet, or it only asks about the cluster, as an operator's commands do.
 //! A new guest evicts the oldest one if need be, so operators always get in. Nodes are neither.
-//! Read `server.rs` first.
+//!
+//! A client that finds no seat may *stand*: it stays a guest, and may do anything but read a log
+//! through. So clients that keep their seats busy stop no append. Read `server.rs` first.
 
 use super::connection::Connection;
 use super::driver::Core;
+use super::server;
 use crate::reactor::timer::sleep;
+use millrace_wire::body::Body;
 use millrace_wire::limits;
-use millrace_wire::types::ConnectionId;
+use millrace_wire::types::{ConnectionId, Time};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -18,6 +22,8 @@ use std::time::Duration;
 /// Interval and number of waits for evicted connections to close.
 const CLOSE_WAIT: Duration = Duration::from_millis(1);
 const CLOSE_WAITS_MAX: usize = 100;
+/// Pause after a failed search for an idle client, which visits every connection.
+const SEARCH_PAUSE_US: u64 = 100_000;
 
 /// The clients and guests of one core.
 #[derive(Debug, Default)]
@@ -25,6 +31,10 @@ pub(super) struct Seats {
     taken: Cell<usize>,
     /// The oldest first.
     guests: RefCell<BTreeSet<ConnectionId>>,
+    /// The guests that stand.
+    standing: RefCell<BTreeSet<ConnectionId>>,
+    /// When a search for an idle client last failed.
+    lacked_at: Cell<Option<Time>>,
 }
 
 impl Seats {
@@ -39,15 +49,36 @@ impl Seats {
             self.taken.update(|taken| taken - 1);
         }
         self.guests.borrow_mut().remove(&connection.id);
+        self.standing.borrow_mut().remove(&connection.id);
+    }
+
+    fn has_lacked_within(&self, us: u64, now: Time) -> bool {
+        self.lacked_at.get().is_some_and(|at| now.since_us(at) < us)
     }
 }
 
-/// Seats a client if a seat is free. The connections of a large star may leave fewer files than
-/// there are seats.
-pub(super) fn take_free(core: &Core, connection: &Connection) -> bool {
+/// The connections of a large star may leave fewer files than there are seats.
+fn has_free(core: &Core) -> bool {
     let (seats, most) = (&core.seats, core.node.connections);
     let lasting = core.connections.count() - seats.guests.borrow().len();
-    let is_free = seats.taken.get() < most.clients && lasting + most.guests < most.files;
+    seats.taken.get() < most.clients && lasting + most.guests < most.files
+}
+
+/// The number of seated clients, if a new client would find no seat.
+pub(super) fn taken_if_full(core: &Core) -> Option<usize> {
+    if has_free(core) {
+        return None;
+    }
+    let (seats, connections) = (&core.seats, core.connections.all());
+    let mut seated = connections.values().filter(|one| one.is_seated.get());
+    // A client that polls is idle most of the time, but never long enough to lose its seat.
+    let has_lacked = seats.has_lacked_within(limits::SHORTAGE_SHOWN_MS * 1000, core.clock.now());
+    (has_lacked || seated.all(|one| !one.is_idle())).then(|| seats.taken.get())
+}
+
+/// Seats a client if a seat is free.
+pub(super) fn take_free(core: &Core, connection: &Connection) -> bool {
+    let (seats, is_free) = (&core.seats, has_free(core));
     if is_free {
         seats.leave(connection);
         seats.taken.update(|taken| taken + 1);
@@ -56,12 +87,45 @@ pub(super) fn take_free(core: &Core, connection: &Connection) -> bool {
     is_free
 }
 
+/// Whether a client may make this request of a log: with a seat, or standing.
+pub(super) fn admit(core: &Core, connection: &Connection, request: &Body) -> bool {
+    if take(core, connection) {
+        return true;
+    }
+    let may_stand = match request {
+        // A producer looks up its stream and a log's ends in this way.
+        Body::Read(read) => read.wait_ms == 0 && read.max_bytes <= 1,
+        Body::Blocks(_) | Body::Find(_) => false,
+        _ => true,
+    };
+    if may_stand {
+        stand(core, connection);
+    }
+    may_stand
+}
+
+/// At most half of the guests stand, so that the others have the time to identify themselves.
+fn stand(core: &Core, connection: &Connection) {
+    let mut standing = core.seats.standing.borrow_mut();
+    if !standing.contains(&connection.id)
+        && standing.len() >= core.node.connections.guests / 2
+        && let Some(oldest) = standing.pop_first()
+    {
+        core.connections.all()[&oldest].kill();
+        server::note_full(core);
+    }
+    standing.insert(connection.id);
+}
+
 /// Seats a client unless it has a seat, at the cost of an idle one if need be.
-pub(super) fn take(core: &Core, connection: &Connection) -> bool {
+fn take(core: &Core, connection: &Connection) -> bool {
     if connection.is_seated.get() || take_free(core, connection) {
         return true;
     }
     let now = core.clock.now();
+    if core.seats.has_lacked_within(SEARCH_PAUSE_US, now) {
+        return false;
+    }
     let idlest = {
         let connections = core.connections.all();
         let idle = connections.values().filter(|one| {
@@ -73,6 +137,8 @@ pub(super) fn take(core: &Core, connection: &Connection) -> bool {
     if let Some(idlest) = idlest {
         core.seats.add_guest(&idlest);
         idlest.kill();
+    } else {
+        core.seats.lacked_at.set(Some(now));
     }
     take_free(core, connection)
 }

@@ -3,12 +3,14 @@
 //! No thread asks a core for its state, so none can stall it. `housekeeping.rs` decides when a core
 //! publishes, and `status.rs` builds the node's status from all snapshots.
 
+use super::arrivals::Arrival;
 use super::connection::Kind;
 use super::driver::Core;
-use super::resources;
+use super::{resources, seats};
 use crate::machine::threads;
 use crate::reactor::cpu_time::thread_cpu_ns;
 use crate::status::{CoreReport, ShardUsage};
+use millrace_wire::limits::FAST_BATCH_MS;
 use millrace_wire::types::{Epoch, LogId, NodeId};
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -34,6 +36,10 @@ pub(super) fn publish(core: &Core) {
         let plain = connections.values().filter(|one| one.session().is_none());
         plain.map(|one| one.kind.get())
     };
+    let waiting = connections.values().filter(|one| match one.arrival.get() {
+        Arrival::Waiting { since } => core.clock.at(now).since_us(since) >= FAST_BATCH_MS * 1000,
+        _ => false,
+    });
     let report = CoreReport {
         at: Some(now),
         stopping: core.is_stopping(),
@@ -42,6 +48,9 @@ pub(super) fn publish(core: &Core) {
         connections_open: connections.len(),
         plain_nodes: plain().filter(|it| matches!(it, Kind::Peer { .. })).count(),
         plain_clients: plain().filter(|it| *it == Kind::Client).count(),
+        full_seats: seats::taken_if_full(core),
+        waiting_batches: waiting.count(),
+        lines: core.lines.borrow().last(),
         buffer_bytes: core.pool.borrow().allocated(),
         usage: logs.map(|(index, log)| (*log, of(index))).collect(),
     };

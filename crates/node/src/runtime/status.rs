@@ -40,6 +40,7 @@ pub(super) fn snapshot(node: &Node) -> Snapshot {
         resources,
         bucket,
         old_backup_at: *node.old_backup_at.read(),
+        bucket_shortage: *node.bucket.shortage.read(),
         lost_member_list: is_lost.then(|| identity::lost_list(&node.config)),
     };
     snapshot.status.bucket = (*snapshot.bucket).as_ref().map(|bucket| bucket.status());

@@ -16,6 +16,8 @@ pub(super) struct Traffic {
     received: Cell<u64>,
     /// The last bytes received belong to a frame that is not complete yet.
     is_within_frame: Cell<bool>,
+    /// The socket had no bytes when it was last asked.
+    is_drained: Cell<bool>,
     /// When the payload that holds a buffer is overdue. Every byte postpones this.
     payload_deadline: Cell<Option<Time>>,
     /// The remote end has reported progress since the last sample.
@@ -29,6 +31,10 @@ pub(super) struct Traffic {
 pub(super) struct Sample {
     /// A part of a frame has arrived, and the rest has not.
     pub is_receiving: bool,
+    /// The same, and the node has taken all that arrived: it waits for the line.
+    pub waits_for_line: bool,
+    /// Bytes since the last sample.
+    pub bytes: u64,
     /// A payload has stalled, or trickles so slowly that it only holds its buffer.
     pub is_overdue: bool,
     /// The remote end has begun (true) or ceased (false) to report progress.
@@ -40,6 +46,12 @@ impl Traffic {
     pub fn note_received(&self, bytes: usize) {
         self.received.set(self.received.get() + bytes as u64);
         self.is_within_frame.set(true);
+        self.is_drained.set(false);
+    }
+
+    /// The socket has no more bytes for now.
+    pub fn note_drained(&self) {
+        self.is_drained.set(true);
     }
 
     /// Every frame received so far is complete.
@@ -82,8 +94,11 @@ impl Traffic {
         let fresh = before.filter(|at| now.since_us(*at) < stale_us);
         let after = has_reported.then_some(now).or(fresh);
         self.reported_at.set(after);
+        let is_receiving = received > 0 && self.is_within_frame.get();
         Sample {
-            is_receiving: received > 0 && self.is_within_frame.get(),
+            is_receiving,
+            waits_for_line: is_receiving && self.is_drained.get(),
+            bytes: received,
             is_overdue: deadline.is_some_and(|by| by < now),
             reports: (before.is_some() != after.is_some()).then_some(after.is_some()),
         }

@@ -34,6 +34,11 @@ impl Usage {
         behind.sample(now, shard.committed_there_and_here());
     }
 
+    /// A log has answered a client `Overloaded`.
+    pub(super) fn note_overload(&self, log: usize) {
+        self.logs.borrow_mut()[log].overloaded_at = Some(Instant::now());
+    }
+
     /// Counts a frame received from a peer, and the time spent on it since `began`.
     pub(super) fn note_received(
         &self,

@@ -14,7 +14,7 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::mpsc::Sender;
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
 
 /// Name prefix of the bucket's threads. A panic in one does not stop the node: these threads parse
@@ -252,6 +252,8 @@ pub struct BucketOrder {
 pub struct BucketDesk {
     /// The last report; none without a bucket.
     pub report: Slot<Option<BucketReport>>,
+    /// When the API last refused a request because other clients held a budget, and that budget.
+    pub shortage: Slot<Option<(Instant, &'static str)>>,
     orders: OnceLock<Sender<BucketOrder>>,
 }
 

@@ -6,11 +6,13 @@
 //! | file | judges | shown by |
 //! |---|---|---|
 //! | `problems/node.rs` | a node itself | the probes, the page, the metric |
+//! | `problems/budgets.rs` | what clients share | the probes, the page, the metric |
 //! | `problems/peers.rs` | the others, as one node sees them | the page, the metric |
 //! | `problems/redundancy.rs` | the copies of each shard | the page, the metric, `status` |
 //! | `problems/cluster.rs` | the status of all nodes of a cluster | `millrace status` |
 //! | `problems/star.rs` | the status of all nodes of a star | `millrace star show` |
 
+mod budgets;
 pub mod cluster;
 mod facts;
 pub mod node;
@@ -101,6 +103,28 @@ problems! {
             text("{why}");
         SecurityWarning { why: String } => Warning,
             text("{why}");
+
+        // What clients share.
+        SeatsTaken { core: usize, clients: usize } => Unhealthy,
+            text("core {core} has reached its limit of {clients} clients, and refuses new readers"),
+            fix("stop some clients, or raise node.max_clients and the limit of open files");
+        AppendsWait { core: usize, producers: u64 } => Unhealthy,
+            text("core {core} has no memory left for the batches of {}",
+                 counted(*producers, "producer")),
+            fix("let producers on slow lines send smaller batches; if the disk is the limit, \
+                 append less");
+        LogOverloaded { log: LogId } => Warning about log,
+            text("log {log} answers clients `Overloaded`: too many requests wait, or readers do \
+                  not take their answers"),
+            fix("use fewer readers and producers on this shard, or raise node.memory_bytes");
+        BucketBusy { budget: &'static str } => Warning about Subject::Bucket,
+            text("the HTTP API refuses requests, because other clients hold all {budget}"),
+            fix("let its clients make fewer requests at once");
+        SlowLine { from: NodeId, to: u32, kbit_per_s: u64 } => Warning,
+            text("the line from node {from} to node {to} is full at {kbit_per_s} kbit/s, so the \
+                  shards that node {from} leads replicate slowly"),
+            fix("repair the network of the node that all such lines name, or stop that node if \
+                 the others are a majority");
 
         // A log's role.
         LogClosed { log: LogId, why: String } => Unready about log,
@@ -429,6 +453,7 @@ impl fmt::Display for Problem {
 /// Everything that a node finds at `now`: first about itself, then about the others.
 pub fn of_node(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     let mut found = node::find(snapshot, now);
+    found.extend(budgets::find(snapshot, now));
     found.extend(peers::find(&snapshot.status));
     found
 }

@@ -23,6 +23,7 @@ pub(crate) fn document(kind: &str, node: u32, members: &[(u32, &str)]) -> Status
 pub(crate) fn node(report: CoreReport) -> Snapshot {
     Snapshot {
         old_backup_at: None,
+        bucket_shortage: None,
         resources: None,
         lost_member_list: None,
         bucket: Arc::default(),

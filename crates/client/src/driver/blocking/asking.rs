@@ -13,6 +13,7 @@ use bytes::Bytes;
 use millrace_wire::body::{
     Blocks, BlocksOk, Body, Metadata, MetadataOk, PROTOCOL, Progress, Star, Status, Use,
 };
+use millrace_wire::catalog::room_question;
 use millrace_wire::cluster_number::{UNASKED, WATCH};
 use millrace_wire::code::Code;
 use millrace_wire::limits::CLIENT_PROGRESS_MS;
@@ -81,6 +82,12 @@ impl Client {
             sent.map_err(|error| Error::Io(self.line.address.clone(), error))?;
         }
         Ok(shards as u16)
+    }
+
+    /// Fails with `StreamTooLarge` if a new stream does not fit the node's disk.
+    pub(crate) fn check_room(&mut self, shards: u16) -> Result<(), Error> {
+        let question = Metadata { protocol: PROTOCOL };
+        self.line.ask(room_question(shards), question).map(drop)
     }
 
     /// The status of the node, as JSON.

@@ -6,10 +6,13 @@
 use super::answer::ApiError;
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use futures_lite::StreamExt;
+use futures_lite::future::or;
 use millrace_node::admin::room;
 pub(super) use millrace_node::admin::room::outgoing;
-use millrace_wire::limits::{BUCKET_BODY_BYTES, BUCKET_ROOM_BYTES};
-use std::time::Duration;
+use millrace_node::status::Board;
+use millrace_wire::limits::{BUCKET_BODY_BYTES, BUCKET_ROOM_BYTES, BUCKET_SMALL_BYTES};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
@@ -58,7 +61,7 @@ impl Incoming {
     }
 
     /// Fails unless the body ends here. A chunked body may be longer than its headers say.
-    pub(super) async fn end(&mut self) -> Result<(), ApiError> {
+    async fn end(&mut self) -> Result<(), ApiError> {
         while let Some(piece) = self.next().await? {
             if !piece.is_empty() {
                 let text = "the body is longer than its headers say; fix: give the size in bytes";
@@ -121,21 +124,67 @@ fn broken(error: impl std::fmt::Display) -> ApiError {
 }
 
 /// The memory for values on their way in or out.
-pub(super) struct Room(room::Room);
+pub(super) struct Room {
+    memory: room::Room,
+    /// What `status` calls this memory when it runs out.
+    name: &'static str,
+    board: Arc<dyn Board>,
+}
 
 impl Room {
-    pub(super) fn new() -> Room {
-        Room(room::Room::new(BUCKET_ROOM_BYTES))
+    pub(super) fn new(name: &'static str, board: Arc<dyn Board>) -> Room {
+        let memory = room::Room::new(BUCKET_ROOM_BYTES);
+        Room {
+            memory,
+            name,
+            board,
+        }
+    }
+
+    /// Receives the next value of a body. Returns it with the memory that it has reserved.
+    pub(super) async fn receive(
+        &self,
+        body: &mut Incoming,
+        length: u64,
+        is_last: bool,
+    ) -> Result<(Vec<u8>, Option<OwnedSemaphorePermit>), ApiError> {
+        let value = async {
+            let mut value = Vec::with_capacity(length as usize);
+            body.take(length, |piece| value.extend_from_slice(piece))
+                .await?;
+            if is_last {
+                body.end().await?;
+            }
+            Ok::<_, ApiError>(value)
+        };
+        if length <= BUCKET_SMALL_BYTES {
+            return Ok((value.await?, None));
+        }
+        let memory = self.take(length).await?;
+        let displaced = async {
+            self.memory.displaces(length).await;
+            Err(self.refuse())
+        };
+        Ok((or(value, displaced).await?, Some(memory)))
     }
 
     /// Waits until `bytes` of memory are free, and reserves them.
     pub(super) async fn take(&self, bytes: u64) -> Result<OwnedSemaphorePermit, ApiError> {
-        timeout(WAIT, self.0.take(bytes)).await.map_err(|_| {
-            let text = format!(
-                "other requests are using all {BUCKET_ROOM_BYTES} bytes for values; \
-                 fix: try again or use fewer connections"
-            );
-            ApiError::new(503, text)
-        })
+        let taken = timeout(WAIT, self.memory.take(bytes)).await;
+        taken.map_err(|_| self.refuse())
     }
+
+    fn refuse(&self) -> ApiError {
+        note_shortage(&*self.board, self.name);
+        let text = format!(
+            "other requests are using all {BUCKET_ROOM_BYTES} bytes for values; \
+             fix: try again or use fewer connections"
+        );
+        ApiError::new(503, text)
+    }
+}
+
+/// Lets `status` show that a request was refused because other clients hold this budget.
+pub(super) fn note_shortage(board: &dyn Board, budget: &'static str) {
+    board.bucket().shortage.put(Some((Instant::now(), budget)));
 }

@@ -5,7 +5,7 @@
 //! delivered the last page. `wanted.rs` parses a query, and `scan.rs` finds its records.
 
 use super::answer::{ApiError, as_json, respond};
-use super::incoming::outgoing;
+use super::incoming::{note_shortage, outgoing};
 use super::page::{Format, Page};
 use super::scan::Scan;
 use super::source::Source;
@@ -137,7 +137,8 @@ pub(super) async fn open(
         Ok(scan)
     });
     let scan = scan.await?;
-    let id = lock(queries).open(scan, Instant::now())?;
+    let opened = lock(queries).open(scan, Instant::now());
+    let id = opened.inspect_err(|_| note_shortage(&*source.base().board, "places for queries"))?;
     Ok(as_json(&json!({ "id": id })))
 }
 

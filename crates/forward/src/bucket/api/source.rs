@@ -40,10 +40,10 @@ pub(super) struct Source {
 impl Source {
     pub(super) fn new(bucket: Arc<Bucket>, max_batch_bytes: usize) -> Source {
         Source {
+            room: Room::new("memory for reads", bucket.base.board.clone()),
             bucket,
             readers: Mutex::default(),
             starts: Mutex::default(),
-            room: Room::new(),
             response_bytes: BUCKET_PAGE_BYTES.max(max_batch_bytes) as u64,
         }
     }

@@ -52,10 +52,10 @@ pub(super) struct Writer {
 impl Writer {
     pub(super) fn new(source: Arc<Source>, max_batch_bytes: usize) -> Writer {
         Writer {
+            room: Room::new("memory for writes", source.base().board.clone()),
             source,
             max_batch_bytes,
             producer: OnceCell::new(),
-            room: Room::new(),
             late: Mutex::default(),
         }
     }
@@ -155,13 +155,8 @@ impl Writer {
             }
             let producer = self.producer().await?;
             body.take(std::mem::take(&mut skipped), |_| {}).await?;
-            let _room = self.room.take(head.length).await?;
-            let mut value = Vec::with_capacity(head.length as usize);
-            body.take(head.length, |piece| value.extend_from_slice(piece))
-                .await?;
-            if place + 1 == count {
-                body.end().await?;
-            }
+            let is_last = place + 1 == count;
+            let (value, _room) = self.room.receive(body, head.length, is_last).await?;
             let mut record = record(entry, head, Attempt::Write, value);
             record
                 .labels

@@ -5,7 +5,7 @@
 
 use super::{NodeFlag, Problem, Remedy, Tally, redundancy};
 use crate::status::cluster::{Cluster, LogKey, Member, is_behind};
-use crate::status_json::{CauseCode, LinkState, Log, MirrorState, Role, Status, Subject};
+use crate::status_json::{CauseCode, LinkState, Log, MirrorState, Role, Severity, Status, Subject};
 use millrace_wire::limits::NEAR_LIMIT_PERCENT;
 use millrace_wire::types::{LogId, OriginId, ShardId};
 use std::collections::BTreeMap;
@@ -128,7 +128,7 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
                 found.push(Problem::DoubtEnding { node, shard, doubt });
             }
         }
-        let warnings = status.security.iter().flat_map(|it| it.warnings.clone());
+        let warnings = own_warnings(status).into_iter();
         found.extend(warnings.map(|why| Problem::NodeWarns { node, why }));
     }
     for log in cluster.logs() {
@@ -162,6 +162,18 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
         });
     }
     found
+}
+
+/// The warnings that a node reports. An older node has only those about security.
+fn own_warnings(status: &Status) -> Vec<String> {
+    let Some(problems) = &status.problems else {
+        let security = status.security.iter();
+        return security.flat_map(|it| it.warnings.clone()).collect();
+    };
+    let warnings = problems
+        .iter()
+        .filter(|it| it.severity == Severity::Warning);
+    warnings.map(ToString::to_string).collect()
 }
 
 fn log_id(key: LogKey) -> LogId {

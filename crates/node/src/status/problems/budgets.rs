@@ -1,0 +1,56 @@
+//! Finds the budgets that a node's clients share and that have run out.
+//!
+//! A shortage that keeps a client out makes the node unhealthy. A shortage that only makes clients
+//! retry or slows them is a warning. `node.rs` judges the disk.
+
+use super::Problem;
+use crate::status::{LineUsage, Snapshot};
+use millrace_wire::limits::{SHORTAGE_SHOWN_MS, SLOW_LINE_BYTES_PER_S};
+use millrace_wire::types::NodeId;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
+    let is_recent = |at: Instant| now - at < Duration::from_millis(SHORTAGE_SHOWN_MS);
+    let mut found = Vec::new();
+    for (core, report) in snapshot.cores.iter().enumerate() {
+        if let Some(clients) = report.full_seats {
+            found.push(Problem::SeatsTaken { core, clients });
+        }
+        if report.waiting_batches > 0 {
+            let producers = report.waiting_batches as u64;
+            found.push(Problem::AppendsWait { core, producers });
+        }
+        for (&log, usage) in &report.usage {
+            if usage.overloaded_at.is_some_and(is_recent) {
+                found.push(Problem::LogOverloaded { log });
+            }
+        }
+    }
+    if let Some((at, budget)) = snapshot.bucket_shortage
+        && is_recent(at)
+    {
+        found.push(Problem::BucketBusy { budget });
+    }
+    slow_lines(&mut found, snapshot);
+    found
+}
+
+/// All cores share the line from a node.
+fn slow_lines(found: &mut Vec<Problem>, snapshot: &Snapshot) {
+    let mut lines = BTreeMap::<NodeId, LineUsage>::new();
+    for (from, part) in snapshot.cores.iter().flat_map(|core| &core.lines) {
+        let line = lines.entry(*from).or_default();
+        line.bytes_per_s += part.bytes_per_s;
+        line.is_full |= part.is_full;
+    }
+    for (from, line) in lines {
+        if line.is_full && line.bytes_per_s < SLOW_LINE_BYTES_PER_S {
+            found.push(Problem::SlowLine {
+                from,
+                to: snapshot.status.node,
+                kbit_per_s: line.bytes_per_s * 8 / 1000,
+            });
+        }
+    }
+}
