@@ -3,16 +3,18 @@
 //! Each node judges its own disk. A node that cannot be asked does not object, because a create
 //! must work while a minority is down. `streams.rs` then creates the stream.
 
+use super::Credentials;
 use super::blocking::Client;
 use super::cursors::Cursors;
 use crate::Failure;
 use crate::streams::Logs;
+use millrace_wire::body::MetadataOk;
 use millrace_wire::code::Code;
 use millrace_wire::cursors::Name;
+use std::sync::mpsc;
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, timeout_at};
 
 /// How long to wait for the nodes that lead no log. Such a node may be gone.
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -24,35 +26,45 @@ pub(super) async fn check(
     name: Name,
     shards: u16,
 ) -> Result<(), Failure> {
-    match first_refusal(session, shards).await {
+    let (cluster, credentials) = (session.cluster(), session.credentials());
+    let (sender, answer) = oneshot::channel();
+    let ask = move || {
+        sender
+            .send(first_refusal(cluster, &credentials, shards))
+            .ok()
+    };
+    // The blocking client polls this outside a runtime. Without a thread, no node can be asked.
+    let _ = thread::Builder::new().spawn(ask);
+    match answer.await.ok().flatten() {
         // A repeated create needs no further space, and must finish the first one.
         Some(refusal) if catalog.table().await?.0.get(name).is_none() => Err(refusal),
         _ => Ok(()),
     }
 }
 
-async fn first_refusal(session: &Cursors, shards: u16) -> Option<Failure> {
-    let cluster = session.cluster();
+/// Asks all nodes at once, and blocks.
+fn first_refusal(cluster: MetadataOk, credentials: &Credentials, shards: u16) -> Option<Failure> {
     let mut answers = Vec::new();
     for node in cluster.nodes {
-        let (sender, answer) = oneshot::channel();
+        let (sender, answer) = mpsc::channel();
         answers.push((cluster.leaders.contains(&node.node), answer));
-        let credentials = session.credentials();
+        let credentials = credentials.clone();
         let ask = move || {
             let client = Client::connect_with(&node.address, &credentials).ok();
             let mut client = client.filter(|it| it.cluster().cluster == cluster.cluster)?;
             let error = client.check_room(shards).err()?;
             sender.send(error.failure()?.clone()).ok()
         };
-        // Not tokio's blocking threads: its runtime would wait for a silent node when it ends.
         thread::Builder::new().spawn(ask).ok()?;
     }
     let deadline = Instant::now() + PATIENCE;
     for (leads, answer) in answers {
         let failure = if leads {
-            answer.await.ok()
+            answer.recv().ok()
         } else {
-            timeout_at(deadline, answer).await.ok().and_then(Result::ok)
+            answer
+                .recv_timeout(deadline.saturating_duration_since(Instant::now()))
+                .ok()
         };
         if let Some(Failure::Refused { code, .. }) = failure
             && code == Some(Code::StreamTooLarge)
