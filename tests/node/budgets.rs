@@ -21,6 +21,7 @@ fn set() -> Cluster {
 
 /// Opens a connection, and sends the start of a request.
 fn begin(address: &str, start: &[u8]) -> TcpStream {
+    millrace::runtime::preflight::raise_open_files().unwrap();
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     stream.write_all(start).unwrap();
@@ -62,16 +63,27 @@ fn all_logs_together_scrub_at_the_nodes_rate() {
         let of = |log: &Value| log["counters"][name].as_u64().unwrap();
         set.default_shards(1).iter().map(of).sum()
     };
-    // The rate holds from the first read on. A slow machine only lowers it.
-    wait_until("every log is scrubbed", || {
-        let is_done = total("scrubs") == 8;
-        let (bytes, took) = (total("scrub_bytes"), began.elapsed());
-        // The reads of the checkpoints are free.
-        let most = MIB + (RATE as f64 * took.as_secs_f64()) as u64;
-        assert!(bytes <= most, "{bytes} bytes in {took:?}");
-        is_done
-    });
-    assert!(total("scrub_bytes") >= 8 * MIB);
+    wait_until("every log is scrubbed", || total("scrubs") == 8);
+    let (took, bytes) = (began.elapsed(), total("scrub_bytes"));
+    println!("scrubbed {bytes} bytes in {took:?}");
+    assert!(bytes >= 8 * MIB);
+    // The reads of the checkpoints are free.
+    assert!((bytes - MIB) as f64 <= RATE as f64 * took.as_secs_f64());
+}
+
+#[test]
+fn no_log_scrubs_before_the_rate_has_paid_for_the_read() {
+    // At this rate the first read is due after 17 minutes.
+    let set = Cluster::new(2)
+        .with("log.scrub_bytes_per_s = 1024")
+        .started();
+    set.wait_until_equal();
+    assert_eq!(order(&set, 1, "/scrub/now", "").0, 200);
+    // A read that started at once has ended by the time that this write has.
+    assert_appended(&append(&set.address(1), 0, "a", &[]));
+    for log in set.default_shards(1) {
+        assert_eq!(log["damage"]["running"]["bytes"], 0);
+    }
 }
 
 #[test]

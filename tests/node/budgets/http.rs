@@ -28,7 +28,6 @@ fn post(address: &str, path: &str, body: &str) -> u16 {
 
 /// Connections whose requests never end.
 fn hold(address: &str, count: usize) -> Vec<TcpStream> {
-    millrace::runtime::preflight::raise_open_files().unwrap();
     (0..count).map(|_| begin(address, b"GET /")).collect()
 }
 

@@ -46,7 +46,7 @@ fn slow_producers(node: &Cluster, count: usize, bytes: usize, fast_bytes: usize)
     let mut start = append_head(bytes);
     start.resize(start.len() + fast_bytes, 0);
     let streams = (0..count).map(|_| begin(&node.address(1), &start));
-    trickle(streams.collect(), (bytes / 125).max(500))
+    trickle(streams.collect(), 500)
 }
 
 /// `count` reads of offset 0, each of which waits until that record exists.
