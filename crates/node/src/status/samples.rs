@@ -24,6 +24,7 @@ pub(crate) fn node(report: CoreReport) -> Snapshot {
     Snapshot {
         old_backup_at: None,
         kept: Vec::new(),
+        bucket_shortage: None,
         resources: None,
         lost_member_list: None,
         bucket: Arc::default(),
