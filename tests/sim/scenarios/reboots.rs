@@ -132,6 +132,23 @@ fn a_bare_majority_waits_only_after_a_reboot_and_not_for_ever() {
     runs_exactly(row_of_waits, "row_of_waits", scaled(10, 40));
 }
 
+/// The second doubt is of an epoch that nobody has led, so the fixed leader cannot settle it.
+#[test]
+fn a_fixed_leader_hears_that_a_voter_has_stopped_waiting() {
+    let script = |seed, trace| {
+        let mut world = set(seed, false, trace)?;
+        world.lose_power_of(&[LEADER, FIRST, SECOND]);
+        world.start_all(&[LEADER, FIRST])?;
+        world.run_for(3_000_000)?;
+        world.lose_power_of(&[FIRST]);
+        world.start_node(FIRST)?;
+        world.run_for(WAIT_US)?;
+        world.must_elect()?;
+        world.rests()
+    };
+    runs(script, "second_reboot", 4);
+}
+
 #[test]
 fn a_set_of_five_waits_until_its_last_voter_returns_or_is_replaced() {
     let script = |seed, trace| {
