@@ -80,29 +80,53 @@ pub fn data<'a>(name: &str, value: &'a Any<'_>) -> PyResult<Cow<'a, [u8]>> {
 
 /// The stable interface of Python 3.10 reaches a buffer only through a memoryview.
 fn buffer(name: &str, value: &Any<'_>) -> PyResult<Vec<u8>> {
-    if value.is_instance_of::<PyMemoryView>() {
-        return bytes(name, &value.call_method0("tobytes")?);
-    }
     let wrong = || wrong_type(name, value, "bytes, a str, or a buffer such as an array");
     let view = PyMemoryView::from(value).map_err(|_| wrong())?;
-    // NumPy's numbers are buffers too, and its arrays of objects are buffers of addresses.
-    let is_number = view.getattr("ndim")?.eq(0)? && value.hasattr("__float__")?;
-    if is_number || view.getattr("format")?.to_string().ends_with('O') {
+    // NumPy's numbers and times are buffers too.
+    let is_scalar = value
+        .getattr("ndim")
+        .or_else(|_| view.getattr("ndim"))?
+        .eq(0)?;
+    let format = view.getattr("format")?.to_string();
+    if has_addresses(&format) {
+        return Err(PyTypeError::new_err(format!(
+            "{name}: its buffer holds the memory addresses of objects, such as the texts of a \
+             table; fix: encode it first, for example with json.dumps or frame.to_json()"
+        )));
+    }
+    if is_scalar && value.hasattr("__float__")? {
         return Err(wrong());
     }
-    buffer(name, &view)
+    bytes(name, &view.call_method0("tobytes")?)
+}
+
+/// Whether a buffer's format (PEP 3118) has an object or a pointer, at any depth.
+fn has_addresses(format: &str) -> bool {
+    // The names of fields stand between colons.
+    let codes = Vec::from_iter(format.split(':').step_by(2)).join(" ");
+    // Before a float, Z makes a complex number. Alone, it is ctypes' pointer to a wide string.
+    let mut after_z = codes.split('Z').skip(1);
+    codes.contains(['O', 'P', 'z', '&', 'X'])
+        || after_z.any(|it| !it.starts_with(['e', 'f', 'd', 'g']))
 }
 
 pub fn bytes(name: &str, value: &Any<'_>) -> PyResult<Vec<u8>> {
     data(name, value).map(Cow::into_owned)
 }
 
-/// The items of a list or of another iterable. A str or a dict is taken for a mistake.
+/// The items of a list or of another iterable. A str, a mapping or a table is a mistake: it would
+/// give its characters, its keys or its columns.
 pub fn items<'py>(name: &str, all: &Any<'py>) -> PyResult<Bound<'py, PyIterator>> {
     let wrong = || wrong_type(name, all, "a list with one item for each record");
     let is_one = all.is_instance_of::<PyString>() || all.is_instance_of::<PyBytes>();
-    if is_one || all.is_instance_of::<PyDict>() {
+    if is_one || all.cast::<PyMapping>().is_ok() {
         return Err(wrong());
+    }
+    let class = all.get_type();
+    if class.hasattr("columns")? && class.hasattr("shape")? {
+        let rows = "one column, or the encoded rows, such as pandas' \
+                    frame.to_json(orient=\"records\", lines=True).splitlines()";
+        return Err(wrong_type(name, all, rows));
     }
     all.try_iter().map_err(|_| wrong())
 }

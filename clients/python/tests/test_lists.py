@@ -2,7 +2,10 @@
 
 import array
 import ctypes
+import importlib
+import json
 import zlib
+from types import MappingProxyType
 from typing import Any
 
 import millrace
@@ -67,6 +70,31 @@ def test_any_buffer_is_a_value_and_a_bad_list_sends_nothing(nodes: str, shard: i
     with pytest.raises(millrace.Closed):
         producer.send_many(["late"], shard=shard)
     assert values(nodes, shard) == [b"aa", b"b", b"c", b"d"]
+
+
+def test_addresses_and_column_names_are_never_stored(nodes: str, shard: int) -> None:
+    numpy, pandas = map(importlib.import_module, ["numpy", "pandas"])
+    frame = pandas.DataFrame({"item": ["tea", "milk"], "Oz": [1, 2]})
+    rows = frame.to_records()
+    pointers = [ctypes.c_char_p(b"a"), ctypes.c_wchar_p("a"), ctypes.pointer(ctypes.c_int())]
+    numbers = [frame[["Oz"]].to_records(), numpy.array([1j])]
+    lines = frame.to_json(orient="records", lines=True).splitlines()
+    with millrace.Producer(nodes) as producer:
+        for bad in rows, rows[0], memoryview(rows), frame.to_numpy(), *pointers:
+            with pytest.raises(TypeError, match=r"addresses.*fix: "):
+                producer.send(bad, shard=shard)
+            with pytest.raises(TypeError, match=r"addresses.*fix: "):
+                producer.send("a", key=bad, shard=shard)
+        for bad in frame, rows, MappingProxyType({"a": "b"}), [numpy.datetime64("2026-12-24")]:
+            with pytest.raises(TypeError, match="fix: "):
+                producer.send_many(bad, shard=shard)
+        with pytest.raises(TypeError, match="keys: got DataFrame"):
+            producer.send_many(lines, keys=frame)
+        for good in frame["item"], numbers, lines:
+            producer.send_many(good, shard=shard)
+    stored = values(nodes, shard)
+    assert stored[:4] == [b"tea", b"milk", *(it.tobytes() for it in numbers)]
+    assert [json.loads(it) for it in stored[4:]] == frame.to_dict("records")
 
 
 def test_failed_lists_are_reported_with_their_records(node: Node) -> None:
