@@ -21,11 +21,11 @@ use millrace::types::{Epoch, Level, ShardId, whole};
 use millrace::wire::streams::DEFAULT;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
-use std::collections::VecDeque;
-use std::io::{self, Write};
+use std::collections::{BTreeMap, VecDeque};
+use std::io::{self, Read, Write};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock};
+use std::sync::{Arc, LazyLock, Once};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -45,12 +45,16 @@ const REST: Duration = Duration::from_secs(1);
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: Nodes,
-    /// The stream.
-    #[arg(long, value_name = "NAME", default_value = DEFAULT, value_parser = super::stream::name)]
-    stream: String,
+    /// The stream; default: the stream that a line of JSON names, or else `default`.
+    #[arg(long, value_name = "NAME", value_parser = super::stream::name)]
+    stream: Option<String>,
     /// The shard of all records; default: the shard of a record's key, or 0 without a key.
     #[arg(long, value_parser = whole(0, u16::MAX))]
     shard: Option<u16>,
+    /// Let the key choose the shard, even if a line of JSON names one. Use it to copy records into
+    /// a stream with another number of shards.
+    #[arg(long, conflicts_with = "shard")]
+    by_key: bool,
     /// What a line holds.
     #[arg(long, value_enum, ignore_case = true, default_value_t = Format::Raw)]
     format: Format,
@@ -92,6 +96,10 @@ pub(super) struct Arguments {
 }
 
 impl Arguments {
+    fn stream(&self) -> &str {
+        self.stream.as_deref().unwrap_or(DEFAULT)
+    }
+
     /// Whether lines keep every byte.
     fn is_raw(&self) -> bool {
         self.format == Format::Raw && !self.text
@@ -110,22 +118,11 @@ impl Arguments {
         let line = self.cleaned(line)?;
         let record = match self.format {
             Format::Raw => Some(NewRecord::new(line)),
-            Format::Json => json::parse(line).map_err(|error| error.to_string())?,
+            Format::Json => {
+                json::parse_for(line, self.stream()).map_err(|error| error.to_string())?
+            }
         };
         Ok(record.map(|record| self.completed(record)))
-    }
-
-    /// Passes the record of a line to `send`. A raw line becomes the value of `template` uncopied.
-    fn with_record<V>(
-        &self,
-        line: &[u8],
-        template: &NewRecord,
-        send: impl FnOnce(RecordRef<'_>) -> V,
-    ) -> Result<Option<V>, String> {
-        Ok(match self.format {
-            Format::Raw => Some(send(RecordRef::from(template).value(self.cleaned(line)?))),
-            Format::Json => self.record(line)?.map(|record| send((&record).into())),
-        })
     }
 
     /// Adds the key, the labels and the shard that the flags give.
@@ -144,12 +141,153 @@ impl Arguments {
     }
 }
 
+/// Sends each line to its stream and shard.
+struct Router<'a> {
+    arguments: &'a Arguments,
+    /// A raw line becomes its value uncopied.
+    template: NewRecord,
+    /// The stream of the flags, and the other streams that lines have named.
+    own: Target,
+    others: BTreeMap<String, Target>,
+    has_warned: bool,
+}
+
+struct Target {
+    producer: Producer,
+    shards: usize,
+}
+
+impl Target {
+    fn connect(arguments: &Arguments, stream: &str) -> Result<Target, Failure> {
+        let config = config(arguments)?.stream(stream);
+        let producer = Producer::connect(arguments.nodes.addresses.clone(), &config)?;
+        let shards = producer.cluster().leaders.len();
+        Ok(Target { producer, shards })
+    }
+}
+
+/// What the producer said to a line. A blank line of JSON is not sent.
+type Sent = Option<Result<Pending, ClientError>>;
+
+impl Router<'_> {
+    fn new(arguments: &Arguments, own: Target) -> Router<'_> {
+        Router {
+            arguments,
+            template: arguments.completed(NewRecord::default()),
+            own,
+            others: BTreeMap::new(),
+            has_warned: false,
+        }
+    }
+
+    fn send(&mut self, number: u64, line: &[u8]) -> Result<Sent, String> {
+        let arguments = self.arguments;
+        let line = arguments.cleaned(line)?;
+        if arguments.format == Format::Raw {
+            let record = RecordRef::from(&self.template).value(line);
+            return Ok(Some(self.own.producer.send_ref(record)));
+        }
+        let parsed = match &arguments.stream {
+            Some(stream) => json::parse_for(line, stream).map(|it| Some((it?, None))),
+            None => json::parse_with_stream(line),
+        };
+        let Some((record, stream)) = parsed.map_err(|error| error.to_string())? else {
+            return Ok(None);
+        };
+        let mut record = arguments.completed(record);
+        let shards = self.target(stream.as_deref())?.shards;
+        if arguments.by_key {
+            json::route_by_key(&mut record, shards);
+        } else if arguments.shard.is_none() {
+            self.check_shard(number, &record, shards)?;
+        }
+        let producer = &self.target(stream.as_deref())?.producer;
+        Ok(Some(producer.send_ref(&record)))
+    }
+
+    /// Notices lines that come from a stream with another number of shards.
+    fn check_shard(
+        &mut self,
+        number: u64,
+        record: &NewRecord,
+        shards: usize,
+    ) -> Result<(), String> {
+        if let Some(shard) = record.shard.filter(|it| usize::from(it.0) >= shards) {
+            return Err(format!(
+                "shard {shard} is not below {shards}, the stream's number of shards; fix: pass \
+                 --by-key"
+            ));
+        }
+        if !self.has_warned && json::splits_key(record, shards) {
+            self.has_warned = true;
+            eprintln!(
+                "millrace: warning: line {number} goes to the shard that it names, but producers \
+                 send its key to another of the {shards} shards; fix: to keep each key in one \
+                 shard, pass --by-key"
+            );
+        }
+        Ok(())
+    }
+
+    fn target(&mut self, stream: Option<&str>) -> Result<&Target, String> {
+        let Some(stream) = stream.filter(|it| *it != self.arguments.stream()) else {
+            return Ok(&self.own);
+        };
+        if !self.others.contains_key(stream) {
+            let target = Target::connect(self.arguments, stream)
+                .map_err(|(Failure::Failed(why) | Failure::Input(why))| why)?;
+            self.others.insert(stream.to_owned(), target);
+        }
+        Ok(&self.others[stream])
+    }
+
+    /// Closes the producers, which resolves all pending appends.
+    fn close(self) -> thread::JoinHandle<()> {
+        let all = self.others.into_values().chain([self.own]);
+        thread::spawn(move || all.for_each(|it| it.producer.close()))
+    }
+}
+
+/// Standard input, with a look at its first piece: single lines do not show what it is.
+struct Input {
+    is_raw: bool,
+    has_begun: bool,
+}
+
+impl Read for Input {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = io::stdin().read(buffer)?;
+        let start = &buffer[..count];
+        if std::mem::replace(&mut self.has_begun, true) {
+            return Ok(count);
+        }
+        if let Some(name) = text::unmarked_utf16(start) {
+            let why = format!("looks like {name}; fix: convert it with `iconv -f {name} -t UTF-8`");
+            if !self.is_raw {
+                return Err(io::Error::other(format!("it {why}")));
+            }
+            warn_once(format_args!(
+                "the records keep every byte, but the input {why}"
+            ));
+        } else if self.is_raw && !text::is_utf16(start) && text::is_binary(start) {
+            warn_once(format_args!(
+                "the input looks binary, and each line feed in it ends a record; fix: to store it \
+                 whole, pass it as value_base64 with --format json"
+            ));
+        } else if self.is_raw && !start.contains(&b'\n') {
+            // Lines that end in CR are one line here, which may be too long to be looked at later.
+            warn_of_windows(1, start);
+        }
+        Ok(count)
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Format {
     /// The value of a record.
     Raw,
-    /// An object as `read --format json` prints it: value, and optionally key, labels, timestamp
-    /// and shard.
+    /// An object as `read --format json` prints it: value, and optionally key, labels, timestamp,
+    /// shard and stream.
     Json,
 }
 
@@ -257,8 +395,16 @@ impl Counts {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    let producer = Producer::connect(arguments.nodes.addresses.clone(), &config(arguments)?)?;
-    let shards = producer.cluster().leaders.len();
+    for (name, value) in &arguments.labels {
+        if text::has_more_labels(value.as_bytes()) {
+            eprintln!(
+                "millrace: warning: the one label {name} gets the value {value:?}; fix: for \
+                 several labels, repeat the option: --label a=1 --label b=2"
+            );
+        }
+    }
+    let target = Target::connect(arguments, arguments.stream())?;
+    let (producer, shards) = (&target.producer, target.shards);
     if let Some(shard) = arguments.shard
         && usize::from(shard) >= shards
     {
@@ -271,16 +417,20 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         Format::Raw => batch_bytes,
         Format::Json => json::max_line_bytes(batch_bytes),
     };
-    let lines = || Lines::new(io::stdin(), most, arguments.text);
+    let input = Input {
+        is_raw: arguments.is_raw(),
+        has_begun: false,
+    };
+    let lines = || Lines::new(input, most, arguments.text);
     if let Some(offset) = arguments.if_offset {
-        return append_if(arguments, &producer, &mut lines(), offset);
+        return append_if(arguments, producer, &mut lines(), offset);
     }
     catch_signals();
     let mut lines = lines();
     let mut counts = Counts::default();
-    let waiting = send_lines(arguments, &producer, &mut lines, &mut counts);
-    // Closing the producer resolves all pending appends.
-    let closing = thread::spawn(move || producer.close());
+    let mut router = Router::new(arguments, target);
+    let waiting = send_lines(&mut router, &mut lines, &mut counts);
+    let closing = router.close();
     wait_for_rest(waiting, &mut counts);
     if is_interrupted() {
         counts.why.get_or_insert("interrupted".to_owned());
@@ -338,7 +488,6 @@ fn wait_for_rest(mut waiting: VecDeque<Pending>, counts: &mut Counts) {
 fn config(arguments: &Arguments) -> Result<ProducerConfig, Failure> {
     let timeout = Duration::from_millis(arguments.timeout_ms);
     let config = ProducerConfig::new()
-        .stream(&arguments.stream)
         .credentials(credentials())
         .timeout(timeout)
         .connect_timeout(timeout)
@@ -384,11 +533,8 @@ fn append_if(
             }
         };
         number += 1;
-        if number == 1
-            && arguments.is_raw()
-            && let Some(cause) = text::oddity(line, true)
-        {
-            warn_of_windows(number, cause);
+        if arguments.is_raw() {
+            warn_of_windows(number, line);
         }
         let record = arguments.record(line);
         if let Some(record) = record.map_err(|why| refuse(format!("line {number}: {why}")))? {
@@ -401,24 +547,29 @@ fn append_if(
     )))
 }
 
-fn warn_of_windows(number: u64, cause: &str) {
-    eprintln!(
-        "millrace: warning: line {number} {cause}; the records keep every byte; fix: for text from \
-         Windows, pass --text"
-    );
+/// Warns of the input's form, unless that has been done.
+fn warn_once(text: std::fmt::Arguments<'_>) {
+    static WARNED: Once = Once::new();
+    WARNED.call_once(|| eprintln!("millrace: warning: {text}"));
+}
+
+fn warn_of_windows(number: u64, line: &[u8]) {
+    if let Some(cause) = text::oddity(line, number == 1) {
+        warn_once(format_args!(
+            "line {number} {cause}; the records keep every byte; fix: for text from Windows, pass \
+             --text"
+        ));
+    }
 }
 
 /// Sends lines until the input ends or something fails. Returns the pending appends.
 fn send_lines(
-    arguments: &Arguments,
-    producer: &Producer,
+    router: &mut Router<'_>,
     lines: &mut Lines,
     counts: &mut Counts,
 ) -> VecDeque<Pending> {
     let mut waiting: VecDeque<Pending> = VecDeque::new();
     let mut number = 0_u64;
-    let mut may_warn = arguments.is_raw();
-    let template = arguments.completed(NewRecord::default());
     loop {
         // Outcomes are reported in the order of the lines.
         while let Some(outcome) = waiting.front().and_then(Pending::poll) {
@@ -450,12 +601,11 @@ fn send_lines(
             Next::End => return waiting,
         };
         number += 1;
-        if may_warn && let Some(cause) = text::oddity(line, number == 1) {
-            may_warn = false;
-            warn_of_windows(number, cause);
+        if router.arguments.is_raw() {
+            warn_of_windows(number, line);
         }
         let len = line.len();
-        let sent = match arguments.with_record(line, &template, |it| producer.send_ref(it)) {
+        let sent = match router.send(number, line) {
             Ok(Some(sent)) => sent,
             Ok(None) => continue,
             Err(error) => {

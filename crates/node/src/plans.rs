@@ -10,6 +10,15 @@ pub const FILE_BYTES: usize = 1 << 20;
 
 /// A node's address as a flag or a file gives it: host and port.
 pub fn node_address(text: &str) -> Result<String, String> {
+    // A list may have a space after each comma, and a variable from Windows a carriage return.
+    let text = text.trim();
+    if let Some((_, rest)) = text.split_once("://") {
+        let bare = node_address(rest.split(['/', '?']).next().unwrap_or_default());
+        let bare = bare.unwrap_or("127.0.0.1:7200".to_owned());
+        return Err(format!(
+            "must be a node's host:port, not a URL; fix: write it like {bare}"
+        ));
+    }
     let port = text.rsplit_once(':').map(|(_, port)| port.parse::<u16>());
     match port {
         Some(Ok(port)) if port > 0 => Ok(text.to_owned()),

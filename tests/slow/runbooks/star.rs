@@ -141,15 +141,9 @@ fn a_secondary_is_promoted_and_the_old_primary_returns() {
     let rejoin = "millrace star rejoin --node b1.example:7200 --dump lost.jsonl --yes";
     succeeds(book.typed(&a, rejoin));
     a.start();
-    let of_stream = "jq -c 'select(.stream == \"orders\") | del(.stream)' lost.jsonl | \
-                     millrace append --stream orders --format json --node b1.example:7200";
-    succeeds(book.typed(&a, of_stream));
-    assert_eq!(succeeds(b.command("read --stream orders")), "coffee\ntea\n");
-    let dump = fs::read_to_string(a.file("lost.jsonl")).unwrap();
-    let of_default = dump.lines().filter(|it| !it.contains("\"stream\""));
-    fs::write(a.file("lost.jsonl"), String::from_iter(of_default)).unwrap();
     let again = "millrace append --format json --node b1.example:7200 < lost.jsonl";
     succeeds(book.typed(&a, again));
+    assert_eq!(succeeds(b.command("read --stream orders")), "coffee\ntea\n");
     wait_until_holds(&a, "one\nunmirrored\n");
     wait_until_well(&a);
 }

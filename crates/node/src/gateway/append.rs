@@ -4,18 +4,22 @@
 //! its part of them as a transaction. A shard gets no more after its first failure, so its
 //! acknowledged records are a prefix of its records in the body.
 
-use super::body::{Format, Records};
+use super::body::{Format, Item, Records};
 use super::error::json_answer;
 use super::query::Query;
 use super::shards::silent;
 use super::upload::Upload;
 use super::{Clients, Gateway, HttpError, media};
+use crate::lines::json::splits_key;
+use crate::lines::text::has_more_labels;
+use axum::http::HeaderValue;
 use axum::response::Response;
 use futures_lite::future::or;
 use millrace_client::driver::tokio::Pending;
 use millrace_client::driver::{ClientError, Expect};
-use millrace_client::{Bulk, NewRecord, RecordRef, shard_of_key};
+use millrace_client::{Bulk, NewRecord, RecordRef, Scope, shard_of_key};
 use millrace_wire::limits::{BATCH_HEADER, EPOCH_MAX};
+use millrace_wire::streams::DEFAULT;
 use millrace_wire::types::{Epoch, ShardId};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -24,10 +28,17 @@ use tokio::task::{JoinHandle, yield_now};
 /// Bytes of records that are checked before other requests get a turn.
 const TURN_BYTES: usize = 256 << 10;
 
+/// The header for input that was stored, but may have been meant otherwise.
+const WARNING: &str = "millrace-warning";
+const JOINED_LABELS: &str =
+    "a label's value seems to hold more labels; fix: write label=a=1&label=b=2";
+const SPLIT_KEY: &str = "a line names another shard than its key has here; fix: add by_key=true";
+
 /// What the parameters ask for.
 struct Order {
     format: Option<Format>,
     template: NewRecord,
+    by_key: bool,
     condition: Option<(u64, Epoch)>,
 }
 
@@ -53,6 +64,7 @@ impl Order {
         Ok(Order {
             format,
             template,
+            by_key: query.flag("by_key")?.unwrap_or(false),
             condition: offset.map(|offset| (offset, epoch)),
         })
     }
@@ -83,6 +95,11 @@ pub(super) async fn run(
         &order.template,
         clients.max_batch_bytes,
     )?;
+    let stream = match &gateway.scope {
+        Scope::Stream(entry) => entry.key.name.as_str(),
+        _ => DEFAULT,
+    };
+    let records = records.bound_for(stream, order.by_key.then(|| clients.shards.count()));
     let needs_exact_size = order.condition.is_some();
     let check = Append::check(gateway, clients, of_path, records.clone(), needs_exact_size);
     let mut append = check.await?;
@@ -100,7 +117,22 @@ pub(super) async fn run(
     }
     append.send(records).await;
     drop(body);
-    append.finish().await
+    let joins_labels = order
+        .template
+        .labels
+        .iter()
+        .any(|(_, value)| has_more_labels(value));
+    let warnings = [
+        joins_labels.then_some(JOINED_LABELS),
+        append.splits_keys.then_some(SPLIT_KEY),
+    ];
+    let mut answer = append.finish().await?;
+    for text in warnings.into_iter().flatten() {
+        answer
+            .headers_mut()
+            .append(WARNING, HeaderValue::from_static(text));
+    }
+    Ok(answer)
 }
 
 /// The records of a body that go to one shard.
@@ -128,6 +160,8 @@ struct Append<'a> {
     /// The shard of the records that choose none.
     of_others: u16,
     expect: Option<Expect>,
+    /// Whether a line names another shard than that of its key.
+    splits_keys: bool,
     /// The size of all records, or a little more.
     bytes: usize,
     unsent: usize,
@@ -152,7 +186,11 @@ impl<'a> Append<'a> {
     ) -> Result<Append<'a>, HttpError> {
         let (mut parts, mut of_others) = (BTreeMap::<u16, Part>::new(), of_path);
         let (mut count, mut others, mut bytes) = (0, 0, 0);
+        let mut splits_keys = false;
         while let Some(item) = records.next().transpose()? {
+            if let (Item::Parsed(record), None) = (&item, of_path) {
+                splits_keys |= splits_key(record, clients.shards.count());
+            }
             let record = item.record();
             // Lines that are skipped go where this one goes.
             let skipped = (!needs_exact_size).then(|| records.skip_short_lines());
@@ -195,6 +233,7 @@ impl<'a> Append<'a> {
             of_path,
             of_others,
             expect: None,
+            splits_keys,
             bytes,
             unsent: count,
             parts,

@@ -11,12 +11,13 @@ use flate2::write::MultiGzDecoder;
 use memchr::{memchr, memchr_iter};
 use millrace_client::{NewRecord, RecordRef};
 use millrace_wire::limits::{EPOCH_MAX, GATEWAY_BODY_BYTES, GATEWAY_SMALL_BYTES};
+use millrace_wire::streams::DEFAULT;
 use millrace_wire::types::Epoch;
 use serde_json::Value;
 use std::io::{self, Write};
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-const GZIP: &[u8] = b"\x1f\x8b\x08";
+pub(super) const GZIP: &[u8] = b"\x1f\x8b\x08";
 
 /// What a body holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,6 +148,9 @@ pub struct Records<'a> {
     /// The key and the labels that the parameters give to all records.
     template: &'a NewRecord,
     max_batch_bytes: usize,
+    stream: &'a str,
+    /// The stream's shards, if keys overrule the shards that the lines name.
+    by_key: Option<usize>,
 }
 
 impl<'a> Records<'a> {
@@ -164,6 +168,12 @@ impl<'a> Records<'a> {
                  store it whole with format=value",
             ));
         }
+        if has_lines && let Some(name) = text::unmarked_utf16(body) {
+            return Err(HttpError::bad(format!(
+                "the body looks like {name}; fix: convert it with `iconv -f {name} -t UTF-8`, or \
+                 store it whole with format=value"
+            )));
+        }
         if has_lines && text::is_utf16(body) {
             return Err(HttpError::bad(
                 "the body looks like UTF-16; fix: convert it with `iconv -f UTF-16 -t UTF-8`, or \
@@ -180,7 +190,18 @@ impl<'a> Records<'a> {
             line: 0,
             template,
             max_batch_bytes,
+            stream: DEFAULT,
+            by_key: None,
         })
+    }
+
+    /// The same records for this stream. With its number of shards in `by_key`, keys choose them.
+    pub(super) fn bound_for(self, stream: &'a str, by_key: Option<usize>) -> Records<'a> {
+        Records {
+            stream,
+            by_key,
+            ..self
+        }
     }
 
     /// The number of the line that gave the last record.
@@ -235,11 +256,14 @@ impl<'a> Records<'a> {
             return Err(HttpError::too_large(text));
         }
         let bad = |error| HttpError::bad(format!("{}: {error}", self.place()));
-        let Some(mut record) = json::parse(line).map_err(bad)? else {
+        let Some(mut record) = json::parse_for(line, self.stream).map_err(bad)? else {
             return Ok(None);
         };
         if record.key.is_empty() {
             record.key.clone_from(&self.template.key);
+        }
+        if let Some(shards) = self.by_key {
+            json::route_by_key(&mut record, shards);
         }
         record.labels.extend_from_slice(&self.template.labels);
         self.check((&record).into())?;

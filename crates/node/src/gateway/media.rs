@@ -4,8 +4,8 @@
 //! A document is never cut at its line feeds: it becomes one record, or it is refused.
 
 use super::HttpError;
-use super::body::{Format, without_mark};
-use crate::lines::json;
+use super::body::{Format, GZIP, without_mark};
+use crate::lines::{json, text};
 use serde::de::IgnoredAny;
 
 /// How common binary files begin: PNG, JPEG, GIF, PDF, zip, zstd, xz, ELF and Python's pickles.
@@ -35,13 +35,21 @@ pub fn format_of(content_type: &str, body: &[u8]) -> Result<Format, HttpError> {
     };
     match (kind, name.trim_start_matches("x-")) {
         _ if body.is_empty() => Ok(Format::Lines),
+        (_, "csv") if lines(body).any(ends_in_quotes) => {
+            unclear("has a line end inside a quoted field")
+        }
         (_, "ndjson" | "jsonl" | "jsonlines" | "json-lines" | "json-seq" | "csv" | "log")
         | (_, "tab-separated-values") => Ok(Format::Lines),
         (_, "octet-stream") if is_binary(body) => Ok(Format::Value),
+        (_, "octet-stream") if matches!(body[0], b'\n' | b'\r') => {
+            unclear("begins with a line end, so it may be binary")
+        }
         // Clients send these by default.
         (_, "" | "plain" | "www-form-urlencoded" | "octet-stream") => {
             if BINARY_STARTS.iter().any(|start| body.starts_with(start)) {
                 unclear("is a binary file")
+            } else if kind != "text" && would_cut_data(body) {
+                unclear("is binary, and has the bytes of a line end")
             } else if is_indented_json(body) || is_run_of_indented_json(body) {
                 unclear("has a JSON document on several lines")
             } else if is_indented_xml(body) {
@@ -62,6 +70,25 @@ pub fn format_of(content_type: &str, body: &[u8]) -> Result<Format, HttpError> {
         _ if is_binary(body) || !has_lines(body) => Ok(Format::Value),
         _ => unclear("has several lines, but its Content-Type names a document"),
     }
+}
+
+/// Whether lines would take binary data apart. `body.rs` refuses gzip and UTF-16 by their names.
+fn would_cut_data(body: &[u8]) -> bool {
+    let is_named =
+        body.starts_with(GZIP) || text::is_utf16(body) || text::unmarked_utf16(body).is_some();
+    !is_named && memchr::memchr2(b'\n', b'\r', body).is_some() && text::is_binary(body)
+}
+
+/// Whether a line of CSV opens a quoted field, and does not close it.
+fn ends_in_quotes(line: &[u8]) -> bool {
+    // A quote counts at the start of a field, and after a closing quote, which it escapes.
+    let (mut is_open, mut may_open) = (false, true);
+    for byte in without_mark(line) {
+        let counts = *byte == b'"' && (is_open || may_open);
+        is_open ^= counts;
+        may_open = counts || b",;\t".contains(byte);
+    }
+    is_open
 }
 
 /// The lines that are not blank.
@@ -100,8 +127,7 @@ fn is_indented_xml(body: &[u8]) -> bool {
 
 /// Whether the body is not UTF-8, or has control characters that no log has.
 fn is_binary(body: &[u8]) -> bool {
-    let is_control = |byte: &u8| *byte < b' ' && !b"\t\n\r\x1b".contains(byte);
-    body.iter().any(is_control) || str::from_utf8(body).is_err()
+    body.iter().copied().any(text::is_control) || str::from_utf8(body).is_err()
 }
 
 #[cfg(test)]
@@ -115,9 +141,29 @@ mod tests {
 
     #[test]
     fn a_document_is_one_record_or_is_refused_and_lines_stay_lines() {
-        let cases: [(&str, &[u8], Option<Format>); 24] = [
+        let cases: [(&str, &[u8], Option<Format>); 40] = [
             ("", b"a\nb", Some(Lines)),
-            (FORM, b"caf\xe9\n\0b", Some(Lines)),
+            ("text/plain", b"caf\xe9\n\0b", Some(Lines)),
+            (FORM, b"\xdcbung\ncaf\xe9", Some(Lines)),
+            (FORM, b"\n\x1b[1mbold\x1b[0m\n", Some(Lines)),
+            (FORM, b"8=FIX\x0135=A\x01\n8=FIX\x0135=0\x01\n", Some(Lines)),
+            (
+                FORM,
+                b"a log that was being written\n\0when the power failed\n",
+                Some(Lines),
+            ),
+            ("", b"\x08\x01", Some(Lines)),
+            ("", b"\x08\n", None),
+            (FORM, b"\x08\r", None),
+            (FORM, b"\n\x03abc\x10\n", None),
+            (FORM, b"\n\tsensor-17", None),
+(FORM, b"\n2an order whose name is long enough to hide a field\x10\n", None),
+            (FORM, b"\x81\xa1a\n", None),
+            ("application/octet-stream", b"\x08\n", Some(Value)),
+            ("application/octet-stream", b"\n\tsensor-17", None),
+            ("text/csv", b"1,\"two\nlines\"\n", None),
+            ("text/csv", b"1,\"a \"\"b\"\"\",\"\"\n", Some(Lines)),
+            ("text/csv", b"1,5\" disk\n", Some(Lines)),
             ("text/plain; charset=utf-8", b"1\n2\n", Some(Lines)),
             ("text/csv", b"a,b\n1,2\n", Some(Lines)),
             ("application/x-ndjson", b"{}\n{}", Some(Lines)),

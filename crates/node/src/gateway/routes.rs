@@ -67,12 +67,13 @@ const OF_READ: &[&str] = &[
     "level",
 ];
 const OF_READ_ALL: &[&str] = &["format", "from", "from_time", "count", "follow", "level"];
+const OF_APPEND_BY_KEY: &[&str] = &["format", "key", "label", "by_key"];
 const OF_APPEND: &[&str] = &["format", "key", "label", "if_offset", "if_epoch"];
 
 #[rustfmt::skip]
 const ROUTES: &[Route] = &[
     route("append", "POST", SHARD, OF_APPEND, Action::Append),
-    route("append_by_key", "POST", "/v1/records", &["format", "key", "label"], Action::Append),
+    route("append_by_key", "POST", "/v1/records", OF_APPEND_BY_KEY, Action::Append),
     route("read", "GET", SHARD, OF_READ, Action::Read),
     route("read_all", "GET", "/v1/records", OF_READ_ALL, Action::ReadAll),
     route("list_shards", "GET", "/v1/shards", &["level"], Action::Shards),

@@ -10,8 +10,9 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_PAD_INDIFFERENT};
-use millrace_client::{NewRecord, time};
+use millrace_client::{NewRecord, shard_of_key, time};
 use millrace_wire::record::Record;
+use millrace_wire::streams::{DEFAULT, stream_name};
 use millrace_wire::types::ShardId;
 use serde::de::{self, Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
@@ -119,12 +120,46 @@ fn without_mark(line: &[u8]) -> &[u8] {
     line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)
 }
 
-/// Parses a line. A blank line has no record.
+/// Parses a line for the stream `default`. A blank line has no record.
 ///
 /// Only `value` or `value_base64` is required, and `null` counts as absent. `offset` and `epoch`
 /// are ignored, because the log assigns them. A label update is refused. A value, key or label that
 /// is not a string is stored as the line spells it.
 pub fn parse(line: &[u8]) -> Result<Option<NewRecord>, BadLine> {
+    parse_for(line, DEFAULT)
+}
+
+/// As [`parse`], for this stream. A line that names another stream is refused.
+pub fn parse_for(line: &[u8], stream: &str) -> Result<Option<NewRecord>, BadLine> {
+    match parse_with_stream(line)? {
+        Some((_, Some(own))) if own != stream => Err(bad(
+            format!("it belongs to stream {own}, not to {stream}"),
+            "`millrace append --format json` without --stream sends each line to its own stream; \
+             to move lines to another stream, pass them through `jq -c 'del(.stream)'`",
+        )),
+        parsed => Ok(parsed.map(|(record, _)| record)),
+    }
+}
+
+/// Whether a record names another shard than its key has, in a stream of so many shards. Producers
+/// would send the key's later records elsewhere.
+pub fn splits_key(record: &NewRecord, shards: usize) -> bool {
+    !record.key.is_empty()
+        && record
+            .shard
+            .is_some_and(|it| it != shard_of_key(&record.key, shards))
+}
+
+/// Lets the key choose the shard. The records without a key of one shard stay together.
+pub fn route_by_key(record: &mut NewRecord, shards: usize) {
+    record.shard = match record.shard {
+        Some(shard) if record.key.is_empty() => Some(ShardId(shard.0 % shards as u16)),
+        _ => None,
+    };
+}
+
+/// As [`parse`], for any stream. Also returns the stream that the line names.
+pub fn parse_with_stream(line: &[u8]) -> Result<Option<(NewRecord, Option<String>)>, BadLine> {
     if is_blank(line) {
         return Ok(None);
     }
@@ -133,9 +168,22 @@ pub fn parse(line: &[u8]) -> Result<Option<NewRecord>, BadLine> {
     let mut fields = Fields::default();
     let parsed = parser.deserialize_map(&mut fields);
     match parsed.and_then(|()| parser.end()) {
-        Ok(()) => fields.into_record().map(Some),
+        Ok(()) => {
+            let stream = fields.stream.take();
+            if stream.as_ref().is_some_and(|it| stream_name(it).is_none()) {
+                return Err(bad(
+                    "`stream` is no name of a stream",
+                    "correct it, or leave it out",
+                ));
+            }
+            Ok(Some((fields.into_record()?, stream)))
+        }
         Err(error) => Err(match fields.problem {
             Some(problem) if error.is_data() => problem,
+            _ if object.contains("}\r{") => bad(
+                "its objects are separated by carriage returns",
+                "convert them to line feeds with `tr '\\r' '\\n'`",
+            ),
             _ => not_json(&error),
         }),
     }
@@ -177,6 +225,7 @@ struct Fields {
     labels: Option<Labels>,
     labels_base64: Option<Labels>,
     shard: Option<u16>,
+    stream: Option<String>,
     timestamp: Option<String>,
     update: Option<bool>,
     value: Option<String>,
@@ -235,6 +284,7 @@ impl Fields {
                 next_text::<_, false>(map).map(|it| self.timestamp = it),
                 scalar,
             ),
+            "stream" => (map.next_value().map(|it| self.stream = it), string),
             "update" => (map.next_value().map(|it| self.update = it), flag),
             "value" => (next_text::<_, true>(map).map(|it| self.value = it), any),
             "value_base64" => (map.next_value().map(|it| self.value_base64 = it), string),

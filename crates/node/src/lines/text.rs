@@ -2,6 +2,12 @@
 //!
 //! `millrace append` stores bytes unchanged, and uses [`oddity`] to warn of such input. With
 //! `--text` it passes the input through a [`Decoder`], and each line through [`clean_line`].
+//! The command and the gateway both use [`is_binary`] to tell data from lines.
+
+use memchr::{memchr, memmem};
+
+/// How much of an input shows what it is.
+const SAMPLE_BYTES: usize = 4096;
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// Stands for broken UTF-16. No UTF-8 has this byte, so [`finish_line`] refuses its line.
@@ -30,15 +36,104 @@ pub fn is_utf16(start: &[u8]) -> bool {
     Encoding::of(start) != Encoding::Utf8
 }
 
+/// The name for `iconv` of UTF-16 that only its line ends reveal, because it begins with neither a
+/// mark nor a Latin character. That is enough to refuse the input, but not to convert it.
+pub fn unmarked_utf16(start: &[u8]) -> Option<&'static str> {
+    let sample = &start[..start.len().min(SAMPLE_BYTES)];
+    if !sample.len().is_multiple_of(2) || matches!(sample, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
+        return None;
+    }
+    let ends = |end: &[u8]| {
+        memmem::find_iter(sample, end)
+            .filter(|at| at % 2 == 0)
+            .count()
+    };
+    let (little, big) = (ends(b"\n\0"), ends(b"\0\n"));
+    let (encoding, name) = if little >= big {
+        (Encoding::LittleEndian, "UTF-16LE")
+    } else {
+        (Encoding::BigEndian, "UTF-16BE")
+    };
+    // Other characters seldom have the byte of a line feed.
+    let are_most = 2 * little.max(big) > memchr::memchr_iter(b'\n', sample).count();
+    // A C program may write the zero that ends each of its strings.
+    let is_ascii = sample
+        .iter()
+        .all(|it| matches!(it, 0 | b'\t' | b'\n' | b'\r' | b' '..=b'~'));
+    (are_most && !is_ascii && encoding != Encoding::of(sample)).then_some(name)
+}
+
+/// Whether a byte is a control character that text does not have.
+pub fn is_control(byte: u8) -> bool {
+    byte < b' ' && !b"\t\n\r\x1b".contains(&byte)
+}
+
+/// Whether an input is data rather than lines of text.
+///
+/// Logs come in any encoding. They may have a stray control character, or use one between their
+/// fields. So the more an input has the shape of a log, the more it takes to count as binary.
+pub fn is_binary(input: &[u8]) -> bool {
+    let sample = &input[..input.len().min(SAMPLE_BYTES)];
+    let ends_line = input.ends_with(b"\n");
+    let first_end = memchr(b'\n', input).unwrap_or(input.len());
+    let is_like_log = (ends_line || input.len() > SAMPLE_BYTES) && first_end + 1 < input.len();
+    let controls = Vec::from_iter(sample.iter().copied().filter(|it| is_control(*it)));
+    if let Some(&first) = controls.first() {
+        let has_header = sample.iter().take(2).any(|it| is_control(*it));
+        let are_stray = 50 * controls.len() < sample.len() && !has_header;
+        let are_separators = is_like_log
+            && sample[0] >= b' '
+            && controls.iter().all(|it| *it == first)
+            && controls.len() > 1
+            && 2 * controls.len() < sample.len();
+        if !are_stray && !are_separators { return true; }
+    }
+    match sample.first() {
+        // So begin the maps and lists of MessagePack and CBOR, but no word in UTF-8 or Latin-1.
+        Some(0x80..0xc0 | 0xff) => !is_like_log,
+        Some(b'\n') => (!ends_line || !controls.is_empty()) && is_protobuf(input),
+        _ => false,
+    }
+}
+
+/// Whether the bytes are exactly a run of numbers and strings, as Protocol Buffers encode them.
+/// Such a message begins with a line feed if its first field is a string.
+fn is_protobuf(mut bytes: &[u8]) -> bool {
+    fn varint(bytes: &mut &[u8]) -> Option<u64> {
+        let last = bytes.iter().take(10).position(|it| *it < 0x80)?;
+        let digits = bytes.split_off(..=last)?.iter().rev();
+        Some(digits.fold(0, |sum, it| sum << 7 | u64::from(it & 0x7f)))
+    }
+    while !bytes.is_empty() {
+let rest = match varint(&mut bytes).map(|key| key & 7) {
+Some(0) => varint(&mut bytes).map(|_| bytes),
+Some(1) => bytes.get(8..),
+Some(2) => varint(&mut bytes).and_then(|len| bytes.get(len as usize..)),
+Some(5) => bytes.get(4..),
+            _ => None,
+        };
+        let Some(rest) = rest else { return false };
+        bytes = rest;
+    }
+    true
+}
+
+/// Whether a label's value seems to go on with more labels, as in `a=1,b=2`.
+pub fn has_more_labels(value: &[u8]) -> bool {
+    let mut later = value.split(|it| b",;& ".contains(it)).skip(1);
+    later.any(|it| memchr(b'=', it).is_some_and(|at| at > 0))
+}
+
 /// What shows that a line is text from Windows, as the rest of a sentence about the line.
 pub fn oddity(line: &[u8], is_first: bool) -> Option<&'static str> {
     if is_first && is_utf16(line) {
         Some("looks like UTF-16, which is not split into lines correctly")
     } else if line.starts_with(BYTE_ORDER_MARK) {
         Some("begins with a byte order mark")
+    } else if line.ends_with(b"\r") {
+        Some("ends with a carriage return")
     } else {
-        line.ends_with(b"\r")
-            .then_some("ends with a carriage return")
+        memchr(b'\r', line).map(|_| "has a carriage return, which does not end a record")
     }
 }
 

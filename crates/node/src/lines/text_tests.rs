@@ -20,6 +20,28 @@ fn what_is_no_text_is_refused() {
     }
 }
 
+#[test]
+fn utf16_without_a_mark_is_decoded_or_named() {
+    for text in [
+        "tea\n",
+        "Привет\r\nмир\r\n",
+        "一二三\n上海\n",
+        "€ 5\n€ 6",
+        "🌡\n",
+    ] {
+        let little = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+        let big = Vec::from_iter(text.encode_utf16().flat_map(u16::to_be_bytes));
+        for (bytes, name) in [(little, "UTF-16LE"), (big, "UTF-16BE")] {
+            match unmarked_utf16(&bytes) {
+                Some(found) => assert_eq!(found, name, "{text}"),
+                None => assert_eq!(decoded(&bytes, 1), text.replace('\r', "").as_bytes()),
+            }
+        }
+        assert_eq!(unmarked_utf16(text.as_bytes()), None);
+    }
+    assert_eq!(unmarked_utf16(b"ab\0\ncd\0\n"), None);
+}
+
 proptest! {
     #![proptest_config(ProptestConfig {
         rng_seed: RngSeed::Fixed(1),
@@ -41,6 +63,15 @@ proptest! {
             prop_assert_eq!(finish_line(&mut found), Ok(()));
             prop_assert_eq!(found, lines.join("\n").into_bytes());
         }
+    }
+
+    #[test]
+    fn random_bytes_are_binary_and_lines_are_not(
+        bytes in prop::collection::vec(any::<u8>(), 200..400),
+        lines in "(\\PC{0,40}\r?\n){1,9}",
+    ) {
+        prop_assert!(is_binary(&bytes));
+        prop_assert!(!is_binary(lines.as_bytes()));
     }
 
     #[test]
