@@ -1,21 +1,25 @@
-//! The real stream commands, interleaved at every request, over logs that are plain registers.
+//! The real stream commands, interleaved at every request, over logs that trim by their tags.
 //!
 //! A command may be killed at any step, and each order may arrive again at any later time. A *cut*
-//! is a forced promotion or a restore: every log goes back to any earlier state of its own, while
-//! commands and orders live on. `set/tenants.rs` tests the logs behind the registers.
+//! is a forced promotion or a restore. A mirror or a backup lags by log, so every log goes back to
+//! any earlier state of its own, while commands and orders live on.
+//!
+//! Only the newest retention that an operator chose may remove a record. The checker knows that
+//! retention from what the operators typed. `set/tenants.rs` tests the real logs.
 
 use crate::parts::rng::Rng;
 use crate::runs::{number, scaled};
 use millrace::client::Failure;
 use millrace::client::streams::{self, Logs, Position};
-use millrace::types::{BlockNo, Epoch, NodeId, Offset};
+use millrace::types::{BlockNo, Epoch, NodeId, Offset, OriginId};
 use millrace::wire::body::TagOk;
 use millrace::wire::catalog::{Entry, Table};
 use millrace::wire::cursors::Name;
 use millrace::wire::node_facts::TrimLimits;
-use millrace::wire::streams::{Tag, TagOrder};
+use millrace::wire::streams::{LogKind, Tag, TagChange, TagOrder};
+use millrace::wire::topology::{self, Topology};
 use std::cell::{Cell, RefCell, RefMut};
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
@@ -24,6 +28,55 @@ use std::task::{Context, Poll, Waker};
 const LOGS: u16 = 5;
 const STEPS_MOST: usize = 20_000;
 
+/// A limit on bytes, then one on the age. Each record has one byte, and each step takes a second.
+type Limits = [Option<u64>; 2];
+
+fn limits(retention: TrimLimits) -> Limits {
+    [retention.bytes, retention.age_s]
+}
+
+/// The limits that a command names.
+type Typed = [Option<Option<u64>>; 2];
+
+fn applied(typed: Typed, old: TrimLimits) -> TrimLimits {
+    TrimLimits {
+        bytes: typed[0].unwrap_or(old.bytes),
+        age_s: typed[1].unwrap_or(old.age_s),
+    }
+}
+
+/// What an operator chose for the stream with this id.
+#[derive(Clone, Copy)]
+struct Choice {
+    id: u64,
+    typed: Typed,
+}
+
+impl Choice {
+    fn is_in(&self, id: u64, retention: TrimLimits) -> bool {
+        self.id == id && applied(self.typed, retention) == retention
+    }
+}
+
+#[derive(Clone, Default)]
+struct Log {
+    tag: Tag,
+    /// When each record was appended.
+    records: VecDeque<u64>,
+    /// For each limit, the number of the last choice that reached the log. Earlier ones are void.
+    chosen: [usize; 2],
+}
+
+#[derive(Clone, Copy)]
+struct Sent {
+    log: u16,
+    order: TagOrder,
+    /// The number of its command's choice.
+    choice: Option<usize>,
+    /// The cuts before its command began.
+    cuts: u32,
+}
+
 #[derive(Default)]
 struct Cluster {
     seed: u64,
@@ -31,8 +84,13 @@ struct Cluster {
     ids: u64,
     /// The records of the catalog, and the history of each log.
     tables: Vec<(Table, Epoch)>,
-    tags: [Vec<Tag>; LOGS as usize],
-    sent: Vec<(u16, TagOrder)>,
+    logs: [Vec<Log>; LOGS as usize],
+    sent: Vec<Sent>,
+    /// How many records the catalog lacks at its start.
+    skipped: u64,
+    now_s: u64,
+    /// In the order in which the catalog took them. No cut undoes what an operator wants.
+    choices: Vec<Choice>,
     /// The streams that a delete has found under its name, and those that it has reported as gone.
     condemned: BTreeSet<u64>,
     deleted: BTreeSet<u64>,
@@ -56,10 +114,8 @@ impl Cluster {
     }
 
     fn tag(&self, log: u16) -> Tag {
-        self.tags[usize::from(log)]
-            .last()
-            .copied()
-            .unwrap_or_default()
+        let newest = self.logs[usize::from(log)].last();
+        newest.map(|it| it.tag).unwrap_or_default()
     }
 
     fn table(&self) -> (Table, Position) {
@@ -71,7 +127,8 @@ impl Cluster {
         self.tables.last().into_iter().flat_map(|it| &it.0.entries)
     }
 
-    fn deliver(&mut self, (log, order): (u16, TagOrder)) -> TagOk {
+    fn deliver(&mut self, sent: Sent) -> TagOk {
+        let Sent { log, order, .. } = sent;
         let (before, epoch) = (self.tag(log), Epoch(self.cuts + 1));
         let after = before.after(&order, BlockNo(0), Offset(0), epoch);
         let tag = after.unwrap_or(before);
@@ -80,7 +137,12 @@ impl Cluster {
             self.survivors.remove(&log);
         }
         if tag != before {
-            self.tags[usize::from(log)].push(tag);
+            let history = &self.logs[usize::from(log)];
+            let same_stream = history.last().filter(|_| tag.id() == before.id());
+            let mut next = same_stream.cloned().unwrap_or_default();
+            next.tag = tag;
+            self.note_choice(&mut next, sent);
+            self.logs[usize::from(log)].push(next);
         }
         TagOk {
             is_accepted: after.is_some(),
@@ -89,10 +151,62 @@ impl Cluster {
         }
     }
 
+    fn note_choice(&self, log: &mut Log, sent: Sent) {
+        let TagChange::Label(label) = sent.order.change else {
+            return;
+        };
+        if sent.cuts < self.cuts {
+            // Nothing orders a command that outlives a cut with the commands after the cut.
+            log.chosen = [0; 2];
+        } else if let Some(number) = sent.choice
+            && self.choices[number].is_in(label.id, label.retention)
+        {
+            for limit in (0..2).filter(|it| self.choices[number].typed[*it].is_some()) {
+                log.chosen[limit] = number;
+            }
+        }
+    }
+
+    /// Lets a second pass: each stream's log gets a record, and trims as its tag says.
+    fn append_and_trim(&mut self) {
+        self.now_s += 1;
+        let mut is_allowed = true;
+        for log in self.logs.iter_mut().filter_map(|it| it.last_mut()) {
+            let Some(label) = log.tag.label else { continue };
+            log.records.push_back(self.now_s);
+            loop {
+                let held = [log.records.len() as u64, self.now_s - log.records[0]];
+                let exceeds =
+                    |limit: usize, most: Option<u64>| most.is_some_and(|it| held[limit] > it);
+                if !(0..2).any(|it| exceeds(it, limits(label.retention)[it])) {
+                    break;
+                }
+                log.records.pop_front();
+                is_allowed &= (0..2).any(|limit| {
+                    let mut newest = self.choices[log.chosen[limit]..].iter();
+                    newest.any(|it| it.id == label.id && exceeds(limit, it.typed[limit].flatten()))
+                });
+            }
+        }
+        self.ensure(is_allowed, "trimmed_by_old_limit");
+    }
+
+    /// After a repair, a choice that has survived in one shard binds all shards of its stream.
+    fn spread_choices(&mut self) {
+        let all = Vec::from_iter(self.logs.iter().filter_map(|it| it.last().cloned()));
+        let stream = |log: &Log| log.tag.label.map(|it| (it.id, it.name));
+        for log in self.logs.iter_mut().filter_map(|it| it.last_mut()) {
+            let own = stream(log);
+            for other in all.iter().filter(|it| stream(it) == own) {
+                log.chosen = [0, 1].map(|it| log.chosen[it].max(other.chosen[it]));
+            }
+        }
+    }
+
     fn cut(&mut self, rng: &mut Rng) {
         let mut kept = |len: usize| if rng.flip() { len } else { rng.index(len + 1) };
         self.tables.truncate(kept(self.tables.len()));
-        self.tags
+        self.logs
             .iter_mut()
             .for_each(|it| it.truncate(kept(it.len())));
         self.cuts += 1;
@@ -135,7 +249,27 @@ impl Cluster {
         }
     }
 
+    fn reported(&self) -> Vec<u16> {
+        let tags = (0..LOGS).map(|log| (log, self.tag(log).label.map(|it| (it.id, it.retention))));
+        let found = streams::differences(&self.table().0, &tags.collect());
+        found.iter().map(|it| it.log).collect()
+    }
+
+    /// An operator can trust the list for each used log that is not reported.
+    fn check_reported(&self) {
+        let reported = self.reported();
+        for log in self.used().filter(|it| !reported.contains(it)) {
+            let kept = self.tag(log).label.map(|it| it.retention);
+            let mut listed = self.entries().filter(|it| it.logs.contains(&Some(log)));
+            self.ensure(
+                listed.any(|it| it.is_deleting || Some(it.retention) == kept),
+                "difference_hidden",
+            );
+        }
+    }
+
     fn check_agreement(&self) {
+        self.ensure(self.reported().is_empty(), "tags_differ");
         self.used().for_each(|log| self.check_listed(log));
         for entry in self.entries() {
             for (shard, log) in (0..)
@@ -158,6 +292,11 @@ struct Caller<'a> {
     cluster: &'a RefCell<Cluster>,
     /// The name that it deletes, until it has seen a table.
     deletes: Cell<Option<Name>>,
+    name: Name,
+    typed: Typed,
+    /// The number of its choice, once the catalog has taken it.
+    choice: Cell<Option<usize>>,
+    cuts: u32,
 }
 
 impl Caller<'_> {
@@ -183,9 +322,17 @@ impl Logs for Caller<'_> {
         self.cluster.borrow().ids
     }
 
+    async fn mirrored(&self) -> Result<u16, Failure> {
+        Ok(LOGS)
+    }
+
     async fn table(&self) -> Result<(Table, Position), Failure> {
         let mut cluster = self.turn().await;
         let (table, at) = cluster.table();
+        let (start, end) = (cluster.skipped, at.0.0);
+        if let Some(offset) = end.checked_sub(1).filter(|it| *it < start) {
+            return Err(Failure::OutOfRange { offset, start, end });
+        }
         let meant = self.deletes.take().and_then(|name| table.get(name));
         cluster.condemned.extend(meant.map(|it| it.key.id));
         Ok((table, at))
@@ -193,17 +340,34 @@ impl Logs for Caller<'_> {
 
     async fn append(&self, table: &Table, at: Position) -> Result<bool, Failure> {
         let mut cluster = self.turn().await;
-        if cluster.table().1 != at {
+        let end = cluster.table().1;
+        if at != end && at != (end.0, Epoch(0)) {
             return Ok(false);
         }
         let stored = Table::decode(&table.encode()).expect("a command writes sound tables");
         let epoch = Epoch(cluster.cuts + 1);
         cluster.tables.push((stored, epoch));
+        if let Some(entry) = table.get(self.name) {
+            let choice = Choice {
+                id: entry.key.id,
+                typed: self.typed,
+            };
+            if choice.is_in(entry.key.id, entry.retention) {
+                self.choice.set(Some(cluster.choices.len()));
+                cluster.choices.push(choice);
+            }
+        }
         // Now and then the answer is lost, and the retry fails its condition.
         Ok(!(cluster.seed + at.0.0).is_multiple_of(11))
     }
 
     async fn tag(&self, orders: Vec<(u16, TagOrder)>) -> Result<Vec<TagOk>, Failure> {
+        let orders = Vec::from_iter(orders.into_iter().map(|(log, order)| Sent {
+            log,
+            order,
+            choice: self.choice.get(),
+            cuts: self.cuts,
+        }));
         self.cluster.borrow_mut().sent.extend(&orders);
         let mut answers = Vec::new();
         for order in orders {
@@ -221,13 +385,21 @@ enum Verb {
     Repair,
 }
 
-async fn command(cluster: &RefCell<Cluster>, verb: Verb, name: &str) {
+async fn command(cluster: &RefCell<Cluster>, verb: Verb, name: &str, typed: Typed) {
     let (name, cuts) = (Name::new(name).unwrap(), cluster.borrow().cuts);
     let deletes = Cell::new(matches!(verb, Verb::Delete).then_some(name));
-    let logs = &Caller { cluster, deletes };
+    let logs = &Caller {
+        cluster,
+        deletes,
+        name,
+        typed,
+        choice: Cell::new(None),
+        cuts,
+    };
     match verb {
         Verb::Create(shards) => {
-            let made = streams::create(logs, name, shards, TrimLimits::default()).await;
+            let made =
+                streams::create(logs, name, shards, applied(typed, TrimLimits::default())).await;
             if let Ok(made) = made
                 && cluster.borrow().cuts == cuts
                 && !made.logs.contains(&None)
@@ -235,13 +407,7 @@ async fn command(cluster: &RefCell<Cluster>, verb: Verb, name: &str) {
                 cluster.borrow_mut().created.push(made);
             }
         }
-        Verb::Set => {
-            _ = streams::set(logs, name, |it| TrimLimits {
-                bytes: Some(7),
-                ..it
-            })
-            .await
-        }
+        Verb::Set => _ = streams::set(logs, name, |old| applied(typed, old)).await,
         Verb::Delete => {
             let id = streams::delete(logs, name).await;
             cluster.borrow_mut().deleted.extend(id);
@@ -264,8 +430,28 @@ fn has_ended(command: &mut Pin<Box<impl Future>>) -> bool {
         .is_ready()
 }
 
-fn run(seed: u64, mut cuts: u64) {
+/// Draws a command: its verb, its stream and its limits.
+type Operator = fn(&mut Rng) -> (Verb, &'static str, Typed);
+
+fn creates_and_deletes(rng: &mut Rng) -> (Verb, &'static str, Typed) {
     use Verb::{Create, Delete, Repair, Set};
+    let verb = *rng.pick(&[Create(1), Create(2), Create(2), Set, Delete, Delete, Repair]);
+    let bytes = matches!(verb, Set).then_some(Some(7));
+    (verb, *rng.pick(&["a", "a", "b"]), [bytes, None])
+}
+
+fn changes_limits(rng: &mut Rng) -> (Verb, &'static str, Typed) {
+    let [bytes, age] = [(); 2].map(|()| Some(*rng.pick(&[None, Some(2), Some(5), Some(12)])));
+    let typed = *rng.pick(&[[bytes, None], [None, age], [bytes, age]]);
+    match rng.below(8) {
+        0..3 => (Verb::Create(2), "a", [bytes, age]),
+        3..6 => (Verb::Set, "a", typed),
+        6 => (Verb::Set, "default", typed),
+        _ => (Verb::Repair, "a", [None; 2]),
+    }
+}
+
+fn run(seed: u64, mut cuts: u64, operator: Operator) -> RefCell<Cluster> {
     let (cluster, mut rng) = (
         RefCell::new(Cluster {
             seed,
@@ -274,8 +460,8 @@ fn run(seed: u64, mut cuts: u64) {
         Rng::new(seed),
     );
     let draw = |_| {
-        let verb = *rng.pick(&[Create(1), Create(2), Create(2), Set, Delete, Delete, Repair]);
-        Box::pin(command(&cluster, verb, rng.pick::<&str>(&["a", "a", "b"])))
+        let (verb, name, typed) = operator(&mut rng);
+        Box::pin(command(&cluster, verb, name, typed))
     };
     let mut running = Vec::from_iter((0..8).map(draw));
     let (kills, stays, mut at) = (rng.flip(), rng.between(1, 8), 0);
@@ -293,6 +479,7 @@ fn run(seed: u64, mut cuts: u64) {
         if rng.below(4) == 0 && !cluster.sent.is_empty() {
             cluster.deliver(*rng.pick(&cluster.sent));
         }
+        cluster.append_and_trim();
         if cuts > 0 && rng.below(20) == 0 {
             cuts -= 1;
             cluster.cut(&mut rng);
@@ -300,12 +487,21 @@ fn run(seed: u64, mut cuts: u64) {
             cluster.check_uncut();
         }
     }
-    let mut repair = Box::pin(command(&cluster, Repair, "a"));
+    cluster.borrow().ensure(running.is_empty(), "stuck");
+    drop(running);
+    cluster.borrow().check_reported();
+    cluster
+}
+
+fn repair_and_check(cluster: &RefCell<Cluster>) {
+    let mut repair = Box::pin(command(cluster, Verb::Repair, "a", [None; 2]));
     let is_repaired = (0..STEPS_MOST).any(|_| has_ended(&mut repair));
-    let cluster = cluster.borrow();
-    cluster.ensure(running.is_empty() && is_repaired, "stuck");
+    let mut cluster = cluster.borrow_mut();
+    cluster.ensure(is_repaired, "stuck");
     cluster.check_agreement();
     cluster.check_created();
+    cluster.spread_choices();
+    (0..15).for_each(|_| cluster.append_and_trim());
 }
 
 fn seeds() -> std::ops::Range<u64> {
@@ -314,10 +510,45 @@ fn seeds() -> std::ops::Range<u64> {
 
 #[test]
 fn concurrent_commands_keep_table_and_tags_together() {
-    seeds().for_each(|seed| run(seed, 0));
+    seeds().for_each(|seed| repair_and_check(&run(seed, 0, creates_and_deletes)));
 }
 
 #[test]
 fn no_forced_promotion_lets_a_command_drop_another_stream() {
-    seeds().for_each(|seed| run(seed, 1 + seed % 2));
+    seeds().for_each(|seed| repair_and_check(&run(seed, 1 + seed % 2, creates_and_deletes)));
+}
+
+#[test]
+fn only_the_newest_retention_removes_a_record() {
+    seeds().for_each(|seed| repair_and_check(&run(seed, seed % 3, changes_limits)));
+}
+
+#[test]
+fn a_repair_without_the_table_keeps_streams_and_limits() {
+    for seed in seeds().step_by(5) {
+        let mut cluster = run(seed, seed % 2, changes_limits);
+        let state = cluster.get_mut();
+        state.skipped = state.tables.len() as u64;
+        state.survivors = state.used().collect();
+        repair_and_check(&cluster);
+    }
+}
+
+#[test]
+fn a_secondary_from_now_knows_the_earlier_streams() {
+    let cluster = run(0, 0, changes_limits).into_inner();
+    let secondary = topology::Cluster {
+        id: OriginId(2),
+        from_now: true,
+        ..Default::default()
+    };
+    let star = Topology {
+        clusters: vec![secondary],
+        ..Default::default()
+    };
+    // Each table takes one block.
+    let placed = star.placed(None, BlockNo(cluster.tables.len() as u64), Epoch(1));
+    let first = placed.for_kind(LogKind::Catalog).clusters[0].first;
+    let mirrored = &cluster.tables[first.0 as usize..];
+    cluster.ensure(!mirrored.is_empty(), "stream_unlisted");
 }

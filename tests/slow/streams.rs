@@ -159,7 +159,8 @@ fn end_full_disks(nodes: usize, command: &str, kept_bytes: u64) {
         std::os::unix::fs::symlink(data, set.data(node)).unwrap();
     }
     let set = set.started();
-    set.create("large", 1);
+    // `set` asks the logs for a limit that it does not name, and full disks cannot answer.
+    succeeds(set.command("stream create large --retention-age 7d"));
     let config = ProducerConfig::new()
         .stream("large")
         .timeout(Duration::from_secs(3));

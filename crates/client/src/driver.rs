@@ -13,6 +13,7 @@ mod failures;
 mod frames;
 mod many;
 mod pending;
+mod pools;
 mod producer;
 mod reader;
 mod setup;

@@ -196,7 +196,10 @@ impl<T> Requests<T> {
                 code,
                 Some(Code::Timeout | Code::NoMajority | Code::LeaseExpired)
             );
-        if refusal.retry == Retry::Final || ends_read {
+        // A probe that fences nothing must not hold up the order that frees the space.
+        let ends_probe = code == Some(Code::NoSpace)
+            && matches!(&self.open[place].body, Body::Tag(it) if it.order.stamp == 0);
+        if refusal.retry == Retry::Final || ends_read || ends_probe {
             return self.end(place, Err(Failure::Refused { code, details }));
         }
         let open = &mut self.open[place];

@@ -5,11 +5,14 @@
 //! well. So a command that was killed is finished by repeating it.
 //!
 //! The functions are async only to wait for [`Logs`]. They have no clock and no I/O, so the
-//! simulator runs them as they are. `streams/repair.rs` rebuilds the table from the tags.
+//! simulator runs them as they are. `streams/repair.rs` rebuilds the table from the tags, and
+//! `streams/differences.rs` compares the two.
 
+mod differences;
 mod repair;
 
-pub use repair::repair;
+pub use differences::{Difference, InForce, differences};
+pub use repair::{Raised, repair};
 
 use crate::Failure;
 use millrace_wire::body::TagOk;
@@ -34,7 +37,10 @@ pub trait Logs {
     fn leaders(&self) -> Vec<Option<(NodeId, u16)>>;
     /// A random number that is not 0.
     fn random_id(&self) -> u64;
-    /// The newest table, and where the catalog ends.
+    /// How many logs, counted from 0, the other clusters of a star have too.
+    async fn mirrored(&self) -> Result<u16, Failure>;
+    /// The newest table, and where the catalog ends. Fails with [`Failure::OutOfRange`] only if the
+    /// catalog begins after that table.
     async fn table(&self) -> Result<(Table, Position), Failure>;
     /// Appends a table if the catalog still ends there. After `false`, a retry may have done so.
     async fn append(&self, table: &Table, at: Position) -> Result<bool, Failure>;
@@ -55,6 +61,7 @@ pub async fn create(
     retention: TrimLimits,
 ) -> Result<Entry, Failure> {
     let mut own_id = None;
+    let mut mirrored = None;
     loop {
         let (table, at) = logs.table().await?;
         let entry = match table.get(name) {
@@ -64,11 +71,16 @@ pub async fn create(
             }
             Some(it) => return refused(Code::StreamExists, [it.logs.len() as u64, 0]),
             None => {
+                let Some(mirrored) = mirrored else {
+                    mirrored = Some(logs.mirrored().await?);
+                    // Other sites may take seconds to answer.
+                    continue;
+                };
                 let (id, stamp) = (*own_id.insert(logs.random_id()), table.stamp);
                 let entry = Entry {
                     key: StreamKey { name, id, stamp },
                     retention,
-                    logs: choose_logs(logs, &table, shards)?,
+                    logs: choose_logs(logs, &table, shards, mirrored)?,
                     is_deleting: false,
                 };
                 put(logs, &table, at, entry).await?
@@ -99,13 +111,54 @@ pub async fn set(
             None if name.as_str() == DEFAULT => default_entry(logs.catalog()),
             _ => return refused(Code::NoSuchStream, [0; 2]),
         };
-        entry.retention = change(entry.retention);
+        entry.retention = changed(logs, &entry, &change).await?;
         if let Some(entry) = put(logs, &table, at, entry).await?
             && carry_out(logs, &table, &entry).await?
         {
             return Ok(entry);
         }
     }
+}
+
+/// A stream's retention after `change`. After a restore, a tag may be newer than the table. A limit
+/// that the change leaves alone must not fall back to the table's then.
+async fn changed(
+    logs: &impl Logs,
+    entry: &Entry,
+    change: &impl Fn(TrimLimits) -> TrimLimits,
+) -> Result<TrimLimits, Failure> {
+    let by_table = change(entry.retention);
+    if by_table == change(TrimLimits::default()) || active(Fault::SetLowersOtherLimit) {
+        return Ok(by_table);
+    }
+    let numbers = Vec::from_iter(entry.logs.iter().flatten().copied());
+    let answers = match probe(logs, numbers, 0).await {
+        // A probe needs space, and this change may be what frees it.
+        Err(Failure::Refused {
+            code: Some(Code::NoSpace),
+            ..
+        }) => return Ok(by_table),
+        answers => answers?,
+    };
+    let tags = answers.iter().map(|it| it.tag);
+    let current = tags.filter(|it| it.id() == entry.key.id && it.stamp >= entry.key.stamp);
+    let limits = current.filter_map(|it| Some(it.label?.retention));
+    Ok(change(limits.fold(entry.retention, TrimLimits::widest)))
+}
+
+/// Asks logs for their tags. They refuse orders below `stamp` from now on.
+async fn probe(
+    logs: &impl Logs,
+    numbers: impl IntoIterator<Item = u16>,
+    stamp: u64,
+) -> Result<Vec<TagOk>, Failure> {
+    let order = TagOrder {
+        stamp,
+        epoch_floor: Default::default(),
+        change: TagChange::Probe,
+    };
+    let orders = numbers.into_iter().map(|log| (log, order)).collect();
+    logs.tag(orders).await
 }
 
 /// Deletes the stream that has this name now, and never a later one. Returns its id.
@@ -157,12 +210,17 @@ pub fn default_entry(shards: u16) -> Entry {
     }
 }
 
-/// Picks free logs that have a leader, and that even out the load of nodes and cores.
-fn choose_logs(logs: &impl Logs, table: &Table, shards: u16) -> Result<Vec<Option<u16>>, Failure> {
+/// Picks free logs below `mirrored` that have a leader, and even out the load of nodes and cores.
+fn choose_logs(
+    logs: &impl Logs,
+    table: &Table,
+    shards: u16,
+    mirrored: u16,
+) -> Result<Vec<Option<u16>>, Failure> {
     let (leaders, catalog) = (logs.leaders(), logs.catalog());
     let used = BTreeSet::from_iter(table.logs().chain(0..catalog));
-    let mut free =
-        Vec::from_iter((catalog + 1..leaders.len() as u16).filter(|it| !used.contains(it)));
+    let pool = catalog + 1..mirrored.min(leaders.len() as u16);
+    let mut free = Vec::from_iter(pool.filter(|it| !used.contains(it)));
     if free.len() < usize::from(shards) {
         return refused(Code::PoolFull, [shards.into(), free.len() as u64]);
     }
@@ -186,6 +244,10 @@ fn choose_logs(logs: &impl Logs, table: &Table, shards: u16) -> Result<Vec<Optio
         }
         chosen.push(Some(log));
     }
+    assert!(
+        table.logs().all(|it| !chosen.contains(&Some(it))),
+        "a log belongs to one stream"
+    );
     Ok(chosen)
 }
 
@@ -211,7 +273,27 @@ async fn put(
     if active(Fault::AppendWithoutCondition) {
         at = logs.table().await?.1;
     }
-    Ok(logs.append(&next, at).await?.then_some(entry))
+    Ok(replace(logs, table, &next, at).await?.then_some(entry))
+}
+
+/// Appends the successor of `table`, if the catalog still ends at `at`.
+async fn replace(
+    logs: &impl Logs,
+    table: &Table,
+    next: &Table,
+    at: Position,
+) -> Result<bool, Failure> {
+    assert!(next.stamp > table.stamp, "each table has a higher stamp");
+    assert!(
+        next.epoch_floor >= table.epoch_floor,
+        "the epochs of deleted streams stay used"
+    );
+    assert!(
+        next.entries
+            .is_sorted_by(|one, two| one.key.name < two.key.name),
+        "a name belongs to one stream"
+    );
+    logs.append(next, at).await
 }
 
 /// Tags or frees an entry's logs. Returns false if the command must begin again.
@@ -270,7 +352,7 @@ async fn remove(logs: &impl Logs, key: StreamKey, epoch_floor: Epoch) -> Result<
         // After a forced promotion, another command may have given the entry the same stamp.
         let is_marked =
             |it: &Entry| it.key == key && (it.is_deleting || active(Fault::DeleteWithoutMark));
-        if !table.get(key.name).is_some_and(is_marked) || logs.append(&next, at).await? {
+        if !table.get(key.name).is_some_and(is_marked) || replace(logs, &table, &next, at).await? {
             return Ok(());
         }
     }

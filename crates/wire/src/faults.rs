@@ -203,6 +203,14 @@ pub enum Fault {
     RepairFreesUnlisted,
     /// End a repair although a forced promotion came during it.
     RepairSpansCut,
+    /// Take the table's retention for what is in force, whatever the tags say.
+    ListTrustsTable,
+    /// Give the table's retention to the logs in a repair, even if theirs is larger.
+    RepairLowersLimit,
+    /// Take a limit that `stream set` does not name from the table alone.
+    SetLowersOtherLimit,
+    /// Skip the catalog's records for a secondary with `from = "now"`.
+    FromNowSkipsCatalog,
     /// Start a segment without the tag.
     NoTagAtRoll,
     /// Check an append's stream only when it arrives.
@@ -332,6 +340,10 @@ impl Fault {
         (Fault::AnswerWithoutCommit, "answer_without_commit"),
         (Fault::RepairFreesUnlisted, "repair_frees_unlisted"),
         (Fault::RepairSpansCut, "repair_spans_cut"),
+        (Fault::ListTrustsTable, "list_trusts_table"),
+        (Fault::RepairLowersLimit, "repair_lowers_limit"),
+        (Fault::SetLowersOtherLimit, "set_lowers_other_limit"),
+        (Fault::FromNowSkipsCatalog, "from_now_skips_catalog"),
         (Fault::NoTagAtRoll, "no_tag_at_roll"),
         (Fault::TagCheckedBeforeQueue, "tag_checked_before_queue"),
         (Fault::ReadCrossesTag, "read_crosses_tag"),

@@ -541,6 +541,10 @@ pub const WATCH_MS: u64 = 200;
 /// The same for the catalog and a free log. They are many, and take no records.
 pub const FREE_WATCH_MS: u64 = 1_000;
 
+/// A stream command begins no further step after this many of its timeouts. It repeats its steps
+/// when another command overtakes it, and a few of them may each wait for an election.
+pub const STREAM_COMMAND_TIMEOUTS: u32 = 4;
+
 /// Time between two signs of life of a group's worker.
 pub const ATTEND_MS: u64 = 1_000;
 

@@ -15,6 +15,17 @@ pub struct TrimLimits {
     pub age_s: Option<u64>,
 }
 
+impl TrimLimits {
+    /// The larger of each limit. The result keeps every record that either side keeps.
+    pub fn widest(self, other: TrimLimits) -> TrimLimits {
+        let larger = |one: Option<u64>, two: Option<u64>| Some(one?.max(two?));
+        TrimLimits {
+            bytes: larger(self.bytes, other.bytes),
+            age_s: larger(self.age_s, other.age_s),
+        }
+    }
+}
+
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeFacts {

@@ -226,6 +226,17 @@ impl Tag {
                 epoch_shift,
             };
         }
+        assert!(
+            next.start.epoch_floor >= self.start.epoch_floor,
+            "a log never shows the epochs of an earlier stream again"
+        );
+        assert!(
+            next.start == self.start
+                || self.label.is_none()
+                || next.label.is_none()
+                || active(Fault::LabelIgnoresId),
+            "only a delete ends the records of a stream"
+        );
         Some(next)
     }
 

@@ -16,7 +16,9 @@
 //! retention.
 
 use super::body::BodyError;
+use super::faults::{Fault, active};
 use super::field::Field;
+use super::streams::LogKind;
 use crate::limits::{MAX_CLUSTERS, MAX_NODES, TOPOLOGY_BYTES};
 use crate::types::{BlockNo, Epoch, NodeId, OriginId};
 use core::fmt;
@@ -136,6 +138,17 @@ impl Topology {
             };
         }
         placed
+    }
+
+    /// A placed topology for a log of this kind. Every cluster gets the whole catalog, because its
+    /// last record names the streams, however old it is.
+    pub fn for_kind(mut self, kind: LogKind) -> Topology {
+        if kind == LogKind::Catalog && !active(Fault::FromNowSkipsCatalog) {
+            for cluster in &mut self.clusters {
+                cluster.first = BlockNo(0);
+            }
+        }
+        self
     }
 
     /// The bytes that a config batch, a checkpoint and a `Report` hold.

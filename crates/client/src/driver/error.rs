@@ -192,7 +192,7 @@ impl Error {
         self.placed_in(format!("stream {name}"), None)
     }
 
-    fn placed_in(self, place: String, shard: Option<ShardId>) -> Error {
+    pub(super) fn placed_in(self, place: String, shard: Option<ShardId>) -> Error {
         match self {
             Error::Failed(failure) => Error::Io(place, io::Error::other(Placed { shard, failure })),
             other => other,

@@ -5,22 +5,26 @@
 use super::addresses::{Addresses, seeds};
 use super::cursors::{Cursors, refused};
 use super::error::{Error, ErrorKind};
+use super::pools::{self, Pool};
 use super::setup::{random_id, wall_clock_us};
 use super::{Credentials, ReaderConfig};
-use crate::streams::{self as commands, Logs, Position};
+use crate::streams::{self as commands, Logs, Position, Raised};
 use crate::{Failure, Requests, Scope};
 use bytes::Bytes;
 use millrace_wire::batch;
-use millrace_wire::body::{AppendIf, Body, Tag, TagOk};
+use millrace_wire::body::{AppendIf, Body, Star, Tag, TagOk};
 use millrace_wire::catalog::{Entry, Table};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::Name;
-use millrace_wire::limits::MAX_SHARDS;
+use millrace_wire::limits::{MAX_SHARDS, STREAM_COMMAND_TIMEOUTS};
 use millrace_wire::node_facts::TrimLimits;
 use millrace_wire::record::{self, BatchBuilder, Record};
 use millrace_wire::streams::{DEFAULT, DEFAULT_ID, NAME_RULE, TagOrder, stream_name};
 use millrace_wire::types::{Level, NodeId, Offset};
-use std::time::Duration;
+use std::io;
+use std::ops::Range;
+use std::sync::OnceLock;
+use std::time::{Duration, Instant};
 
 /// Limits on what each shard of a stream keeps. Whole segments are trimmed, the oldest first.
 ///
@@ -143,7 +147,8 @@ impl StreamsConfig {
         }
     }
 
-    /// How long each request of a command is retried. Default: 30 s.
+    /// How long each request of a command is retried. Default: 30 s. A command that others keep
+    /// overtaking gives up after four times as long.
     pub fn timeout(mut self, timeout: Duration) -> StreamsConfig {
         self.connection = self.connection.timeout(timeout);
         self
@@ -175,13 +180,21 @@ impl StreamsConfig {
 /// rules. A change that failed or was cancelled may be half done: repeat it.
 #[derive(Clone, Debug)]
 #[doc(alias("Topics", "Admin"))]
-pub struct Streams(Catalog);
-
-#[derive(Clone, Debug)]
-struct Catalog {
+pub struct Streams {
     /// Its shards are all logs of the cluster.
     logs: Cursors,
     only_lists: bool,
+    timeout: Duration,
+    credentials: Credentials,
+}
+
+/// The catalog and the logs, for one command.
+struct Catalog<'a> {
+    streams: &'a Streams,
+    logs: &'a Cursors,
+    began: Instant,
+    /// A node of a secondary that was found to lack some logs.
+    smaller_pool: OnceLock<Pool>,
 }
 
 impl Streams {
@@ -198,22 +211,42 @@ impl Streams {
             Requests::new(seeds.clone(), None, timeout_us)
         };
         let logs = Cursors::run(session.within(Scope::Stored), &seeds, &config.connection).await?;
-        Ok(Streams(Catalog { logs, only_lists }))
+        Ok(Streams {
+            logs,
+            only_lists,
+            timeout: Duration::from_micros(timeout_us),
+            credentials: config.connection.credentials.clone(),
+        })
+    }
+
+    fn begin(&self) -> Catalog<'_> {
+        Catalog {
+            streams: self,
+            logs: &self.logs,
+            began: Instant::now(),
+            smaller_pool: OnceLock::new(),
+        }
     }
 
     /// How many shards all streams except `default` can have together.
     pub fn pool_size(&self) -> u16 {
-        self.0.pool_size()
+        (self.logs.cluster().leaders.len() as u16).saturating_sub(self.logs.default_shards() + 1)
+    }
+
+    /// The newest table. Without a pool it is empty.
+    #[doc(hidden)]
+    pub async fn table(&self) -> Result<Table, Error> {
+        if self.pool_size() == 0 {
+            return Ok(Table::default());
+        }
+        Ok(self.begin().table().await.map_err(explained)?.0)
     }
 
     /// All streams: `default`, then the others by name.
     pub async fn list(&self) -> Result<Vec<StreamInfo>, Error> {
-        let mut entries = Vec::new();
-        if self.pool_size() > 0 {
-            entries = self.0.table().await?.0.entries;
-        }
+        let mut entries = self.table().await?.entries;
         if entries.iter().all(|it| it.key.id != DEFAULT_ID) {
-            entries.push(commands::default_entry(self.0.catalog()));
+            entries.push(commands::default_entry(self.logs.default_shards()));
         }
         entries.sort_by_key(|it| it.key.id != DEFAULT_ID);
         Ok(entries.into_iter().map(StreamInfo::from).collect())
@@ -244,7 +277,23 @@ impl Streams {
         }
         retention.check()?;
         let limits = retention.applied_to(TrimLimits::default());
-        let created = commands::create(&self.0, checked_name(name)?, shards, limits).await;
+        let catalog = self.begin();
+        let created = commands::create(&catalog, checked_name(name)?, shards, limits).await;
+        if let Err(full @ Failure::Refused { code, .. }) = &created
+            && *code == Some(Code::PoolFull)
+            && let Some(Pool {
+                cluster,
+                node,
+                logs,
+            }) = catalog.smaller_pool.get()
+        {
+            let (there, here) = (logs.saturating_sub(catalog.catalog() + 1), self.pool_size());
+            let place = format!(
+                "stream {name} would have no mirror, because node {node} of cluster {cluster} has \
+                 cluster.stream_shards = {there}, not {here}"
+            );
+            return Err(Error::from(full.clone()).placed_in(place, None));
+        }
         named(name, created).map(Into::into)
     }
 
@@ -266,7 +315,7 @@ impl Streams {
         let change = move |old| retention.applied_to(old);
         named(
             name,
-            commands::set(&self.0, checked_name(name)?, change).await,
+            commands::set(&self.begin(), checked_name(name)?, change).await,
         )
         .map(Into::into)
     }
@@ -278,16 +327,27 @@ impl Streams {
             let fix = "limit its retention instead";
             return Err(Error::Setting("stream", "`default` cannot be deleted", fix));
         }
-        named(name, commands::delete(&self.0, checked_name(name)?).await).map(drop)
+        named(
+            name,
+            commands::delete(&self.begin(), checked_name(name)?).await,
+        )
+        .map(drop)
     }
 
     /// Lists every stream again that has records, after a forced promotion or a restore. It needs
-    /// the leaders of all logs, and deletes only what a delete has named.
+    /// the leaders of all logs, and deletes only what a delete has named. Where the list and the
+    /// shards differ in a limit, the largest counts.
     pub async fn repair(&self) -> Result<(), Error> {
+        self.repair_and_report().await.map(drop)
+    }
+
+    /// As `repair`. Returns the limits that it has raised.
+    #[doc(hidden)]
+    pub async fn repair_and_report(&self) -> Result<Vec<Raised>, Error> {
         if self.pool_size() == 0 {
-            return Ok(());
+            return Ok(Vec::new());
         }
-        Ok(commands::repair(&self.0).await?)
+        commands::repair(&self.begin()).await.map_err(explained)
     }
 
     /// The logs of a stream.
@@ -297,7 +357,7 @@ impl Streams {
             return Ok(Scope::Default);
         }
         let checked = checked_name(name)?;
-        match named(name, self.0.table().await)?.0.get(checked) {
+        match named(name, self.begin().table().await)?.0.get(checked) {
             Some(entry) if !entry.is_deleting => Ok(Scope::Stream(entry.clone())),
             _ => Err(refused(Code::NoSuchStream).in_stream(name)),
         }
@@ -309,7 +369,24 @@ fn checked_name(name: &str) -> Result<Name, Error> {
 }
 
 fn named<T>(name: &str, result: Result<T, Failure>) -> Result<T, Error> {
-    result.map_err(|failure| Error::from(failure).in_stream(name))
+    result.map_err(|failure| explained(failure).in_stream(name))
+}
+
+fn explained(failure: Failure) -> Error {
+    if !matches!(failure, Failure::OutOfRange { .. }) {
+        return failure.into();
+    }
+    let why = "it was written before this cluster joined its star, and was not mirrored; fix: run \
+               `millrace stream repair`";
+    Error::Io("the list of streams".to_owned(), io::Error::other(why))
+}
+
+fn timed_out(problem: &str) -> Failure {
+    Failure::NotTaken {
+        code: None,
+        details: [0; 2],
+        problem: problem.to_owned(),
+    }
 }
 
 /// The stream that a client's settings name.
@@ -347,34 +424,43 @@ impl Wanted {
     }
 }
 
-impl Catalog {
-    fn pool_size(&self) -> u16 {
-        (self.logs.cluster().leaders.len() as u16).saturating_sub(self.catalog() + 1)
-    }
-
-    async fn end(&self) -> Result<u64, Error> {
+impl Catalog<'_> {
+    async fn offsets(&self) -> Result<Range<u64>, Error> {
         let log = self.catalog();
         // A secondary cluster has no epochs, and can confirm nothing.
-        if self.only_lists && self.logs.cluster().epochs[usize::from(log)].0 == 0 {
-            return Ok(self.logs.unconfirmed_offsets(log).await?.end);
+        if self.streams.only_lists && self.logs.cluster().epochs[usize::from(log)].0 == 0 {
+            return self.logs.unconfirmed_offsets(log).await;
         }
-        Ok(self.logs.offsets(log).await?.end)
+        self.logs.offsets(log).await
     }
 
     async fn read(&self) -> Result<(Table, Position), Error> {
-        if self.pool_size() == 0 {
+        if self.streams.pool_size() == 0 {
             return Err(refused(Code::NoPool));
         }
+        let began = Instant::now();
         loop {
-            let Some(last) = self.end().await?.checked_sub(1) else {
+            let Range { start, end } = self.offsets().await?;
+            let Some(last) = end.checked_sub(1) else {
                 return Ok(Default::default());
             };
+            if last < start {
+                return Err(Failure::OutOfRange {
+                    offset: last,
+                    start,
+                    end,
+                }
+                .into());
+            }
             match self.logs.batch_of(self.catalog(), Offset(last)).await {
                 Ok(Some((epoch, bytes))) => {
                     let table = table_in(&bytes).ok_or(unreadable(last))?;
                     return Ok((table, (Offset(last + 1), epoch)));
                 }
                 Err(error) if error.kind() != ErrorKind::OutOfRange => return Err(error),
+                _ if began.elapsed() >= self.streams.timeout => {
+                    return Err(timed_out("no node serves the list of streams").into());
+                }
                 // The leader has changed between the two requests.
                 _ => {}
             }
@@ -382,7 +468,7 @@ impl Catalog {
     }
 }
 
-impl Logs for Catalog {
+impl Logs for Catalog<'_> {
     fn catalog(&self) -> u16 {
         self.logs.default_shards()
     }
@@ -400,7 +486,29 @@ impl Logs for Catalog {
         random_id()
     }
 
+    async fn mirrored(&self) -> Result<u16, Failure> {
+        let own = self.logs.cluster().leaders.len() as u16;
+        let Body::StarOk(ok) = self.logs.ask(self.catalog(), Star {}.into()).await.0? else {
+            return Err(Failure::Unknown);
+        };
+        let Some(star) = ok.topology else {
+            return Ok(own);
+        };
+        // A site that is cut off must leave the command most of its time.
+        let patience = self.streams.timeout / 4;
+        match pools::smallest(star, self.streams.credentials.clone(), patience).await {
+            Some(pool) if pool.logs < own => Ok(self.smaller_pool.get_or_init(|| pool).logs),
+            _ => Ok(own),
+        }
+    }
+
     async fn table(&self) -> Result<(Table, Position), Failure> {
+        // Every loop of every command comes through here.
+        if self.began.elapsed() / STREAM_COMMAND_TIMEOUTS > self.streams.timeout {
+            return Err(timed_out(
+                "the list of streams, or its leader, keeps changing",
+            ));
+        }
         let read = self.read().await;
         read.map_err(|error| error.failure().cloned().unwrap_or(unreadable(0)))
     }

@@ -2,32 +2,54 @@
 //!
 //! Each log may then have lost its last blocks, so the table and the tags may disagree in any way.
 //! The tags win: **absence from the table never deletes a record.**
+//!
+//! Probes raise every stamp, so no stamp tells which retention is the newest. A stream gets the
+//! largest limits of its entry and its tags: **a repair never lowers a limit.**
 
-use super::{Logs, default_entry, epoch_floor, tag_logs};
+use super::{Logs, default_entry, epoch_floor, probe, replace, tag_logs};
 use crate::Failure;
 use millrace_wire::body::TagOk;
 use millrace_wire::catalog::{Entry, Table};
 use millrace_wire::cursors::Name;
 use millrace_wire::faults::{Fault, active};
-use millrace_wire::streams::{Label, StreamKey, TagChange, TagOrder};
-use millrace_wire::types::Epoch;
+use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::streams::{Label, StreamKey};
+use millrace_wire::types::{Epoch, Offset};
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
+
+/// A stream whose entry or tags had a lower limit before a repair.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Raised {
+    /// The stream's name.
+    pub name: Name,
+    /// The retention that was replaced.
+    pub from: TrimLimits,
+    /// What all its shards keep now.
+    pub to: TrimLimits,
+}
 
 /// Makes the table and the tags agree, and finishes the deletes that have begun.
-pub async fn repair(logs: &impl Logs) -> Result<(), Failure> {
+pub async fn repair(logs: &impl Logs) -> Result<Vec<Raised>, Failure> {
+    let mut raised = Vec::new();
     let catalog = logs.catalog();
     loop {
         let epoch = catalog_epoch(logs).await?;
-        let (table, at) = logs.table().await?;
+        let (table, at) = match logs.table().await {
+            Err(Failure::OutOfRange { end, .. }) => (Table::default(), (Offset(end), Epoch(0))),
+            found => found?,
+        };
         // The logs keep this stamp, which fences the orders that are still on their way.
         let count = table
             .logs()
             .map(|it| it + 1)
             .fold(logs.leaders().len() as u16, u16::max);
         let answers = probe(logs, 0..count, table.stamp + 1).await?;
-        let next = rebuilt(&table, &answers, catalog);
-        if !is_current(logs, epoch).await? || !logs.append(&next, at).await? {
+        let mut next = rebuilt(&table, &answers, catalog);
+        for entry in &mut next.entries {
+            widen(entry, &answers, &mut raised);
+        }
+        if !is_current(logs, epoch).await? || !replace(logs, &table, &next, at).await? {
             continue;
         }
         let mut agrees = true;
@@ -36,7 +58,9 @@ pub async fn repair(logs: &impl Logs) -> Result<(), Failure> {
                 || !logs.table().await?.0.entries.contains(entry);
         }
         if agrees && is_current(logs, epoch).await? {
-            return Ok(());
+            // Another command may have overtaken an earlier round.
+            raised.retain(|it| next.get(it.name).is_some_and(|now| now.retention == it.to));
+            return Ok(raised);
         }
     }
 }
@@ -52,13 +76,23 @@ async fn catalog_epoch(logs: &impl Logs) -> Result<Epoch, Failure> {
     Ok(probe(logs, catalog..catalog + 1, 0).await?[0].epoch)
 }
 
-async fn probe(logs: &impl Logs, numbers: Range<u16>, stamp: u64) -> Result<Vec<TagOk>, Failure> {
-    let order = TagOrder {
-        stamp,
-        epoch_floor: Default::default(),
-        change: TagChange::Probe,
-    };
-    logs.tag(numbers.map(|log| (log, order)).collect()).await
+/// Gives an entry the largest limits among its own and those of its logs.
+fn widen(entry: &mut Entry, answers: &[TagOk], raised: &mut Vec<Raised>) {
+    if entry.is_deleting || active(Fault::RepairLowersLimit) {
+        return;
+    }
+    let logs = entry.logs.iter().flatten();
+    let in_force = logs.filter_map(|log| Some(answers[usize::from(*log)].tag.label?.retention));
+    let name = entry.key.name;
+    let to = in_force.clone().fold(entry.retention, TrimLimits::widest);
+    for from in in_force.chain([entry.retention]) {
+        assert_eq!(to.widest(from), to, "a repair never lowers a limit");
+        let change = Raised { name, from, to };
+        if from != to && !raised.contains(&change) {
+            raised.push(change);
+        }
+    }
+    entry.retention = to;
 }
 
 /// The table that lists every tag. `answers` has one for each log of the cluster.

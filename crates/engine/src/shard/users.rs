@@ -136,7 +136,13 @@ pub(super) fn admit(
     let Some((user, tag)) = cx.users.0.get_mut(&connection).zip(cx.log.tag()) else {
         return Ok(());
     };
-    let start = *user.start.insert(tag.start);
+    assert_eq!(
+        tag.id(),
+        user.key.id,
+        "a client reaches only its own stream"
+    );
+    let start = *user.start.get_or_insert(tag.start);
+    assert_eq!(start, tag.start, "a client's offsets never shift");
     let (offset, epoch) = match event {
         Event::Append {
             condition: Some((offset, epoch)),

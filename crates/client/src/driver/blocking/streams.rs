@@ -4,6 +4,8 @@ use super::background::{Background, wait};
 use crate::driver::addresses::{Addresses, seeds};
 use crate::driver::error::Error;
 use crate::driver::{self, Retention, StreamInfo, StreamsConfig};
+use crate::streams::Raised;
+use millrace_wire::catalog::Table;
 use std::fmt;
 
 /// Creates, lists, changes and deletes streams. [`driver::Streams`] has the details.
@@ -62,6 +64,18 @@ impl Streams {
     /// Lists every stream again that has records, after a forced promotion or a restore.
     pub fn repair(&self) -> Result<(), Error> {
         wait(self.inner.repair())
+    }
+
+    /// As `repair`. Returns the limits that it has raised.
+    #[doc(hidden)]
+    pub fn repair_and_report(&self) -> Result<Vec<Raised>, Error> {
+        wait(self.inner.repair_and_report())
+    }
+
+    /// The newest table. Without a pool it is empty.
+    #[doc(hidden)]
+    pub fn table(&self) -> Result<Table, Error> {
+        wait(self.inner.table())
     }
 }
 
