@@ -12,11 +12,13 @@ mod overview;
 use super::cluster;
 use super::nodes::{Nodes, status, status_text};
 use super::star::problems::of_other_clusters;
+use super::stream::in_force;
 use super::times::seconds;
 use super::{Failure, say};
 use clap::Args;
 use lines::lines;
 use millrace::status::cluster::Cluster;
+use millrace::status::problems::Problem;
 use millrace::status::problems::cluster::{problems, warnings};
 use std::io::IsTerminal;
 use std::process::ExitCode;
@@ -61,9 +63,14 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     loop {
         let cluster = cluster::ask(nodes);
         let is_well = |cluster: &Cluster| problems(cluster).is_empty();
-        if cluster.as_ref().is_ok_and(is_well) || Instant::now() >= until {
-            let is_well = show(&cluster?)?;
-            return Ok(ExitCode::from(u8::from(!is_well)));
+        let is_late = Instant::now() >= until;
+        if cluster.as_ref().is_ok_and(is_well) || is_late {
+            let cluster = cluster?;
+            let of_streams = in_force::of_cluster(&cluster);
+            if is_late || !of_streams.iter().any(is_grave) {
+                let is_well = show(&cluster, of_streams)?;
+                return Ok(ExitCode::from(u8::from(!is_well)));
+            }
         }
         std::thread::sleep(POLL_INTERVAL.min(until.saturating_duration_since(Instant::now())));
     }
@@ -77,7 +84,7 @@ fn watch(nodes: &Nodes) -> Result<ExitCode, Failure> {
             say(format_args!("{CLEAR}"))?;
         }
         match cluster {
-            Ok(cluster) => drop(show(&cluster)?),
+            Ok(cluster) => drop(show(&cluster, in_force::of_cluster(&cluster))?),
             Err(Failure::Failed(why) | Failure::Input(why)) => say(format_args!("! {why}"))?,
         }
         say(format_args!(""))?;
@@ -85,12 +92,17 @@ fn watch(nodes: &Nodes) -> Result<ExitCode, Failure> {
     }
 }
 
+fn is_grave(problem: &Problem) -> bool {
+    problem.report().severity.fails_health()
+}
+
 /// Prints the cluster and its problems. Returns true if there are none.
-fn show(cluster: &Cluster) -> Result<bool, Failure> {
+fn show(cluster: &Cluster, of_streams: Vec<Problem>) -> Result<bool, Failure> {
     overview::print(cluster)?;
     say(format_args!(""))?;
-    let problems = lines(cluster, &problems(cluster));
-    let mut warnings = lines(cluster, &warnings(cluster));
+    let (grave, mild) = of_streams.into_iter().partition(is_grave);
+    let problems = lines(cluster, &[problems(cluster), grave].concat());
+    let mut warnings = lines(cluster, &[warnings(cluster), mild].concat());
     let mut in_star = cluster.answering().filter(|(_, it)| it.star.is_some());
     if let Some((member, _)) = in_star.next() {
         warnings.extend(of_other_clusters(std::slice::from_ref(&member.address)));

@@ -2,6 +2,8 @@
 //!
 //! The library does the work. A change that can delete records needs `--yes`.
 
+pub(super) mod in_force;
+
 use super::credentials::credentials;
 use super::nodes::Nodes;
 use super::star::end_preview;
@@ -10,8 +12,10 @@ use super::times::{self, milliseconds};
 use super::{Failure, MS_MOST, say};
 use clap::{Args, Subcommand};
 use millrace::blocking::Streams;
+use millrace::client::streams::Raised;
 use millrace::limits::MAX_SHARDS;
 use millrace::types::whole;
+use millrace::wire::node_facts::TrimLimits;
 use millrace::wire::streams::{DEFAULT, NAME_RULE, stream_name};
 use millrace::{Error, Retention, StreamInfo, StreamsConfig};
 use std::process::ExitCode;
@@ -42,7 +46,7 @@ pub(super) struct Arguments {
 enum Action {
     /// Create a stream. Repeating the command is safe.
     Create(Create),
-    /// Show all streams, and how many more shards fit.
+    /// Show all streams, the shards whose limits differ, and how many more shards fit.
     List(Place),
     /// Change what a stream keeps. For `default`, this overrules the nodes' files from now on.
     Set(Set),
@@ -168,22 +172,40 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
                 keeps(&made)
             ))?;
         }
-        Action::List(place) => list(&place.connect(StreamsConfig::new().only_lists())?)?,
+        Action::List(place) => {
+            let streams = place.connect(StreamsConfig::new().only_lists())?;
+            list(&streams)?;
+            let patience = Duration::from_millis(place.timeout_ms);
+            for problem in in_force::of_nodes(&streams, &place.nodes.addresses, patience) {
+                say(format_args!("{problem}"))?;
+            }
+        }
         Action::Set(it) => set(&it.stream, &it.limits)?,
         Action::Delete(it) => delete(it)?,
         Action::Repair(place) => {
             let streams = place.connect(StreamsConfig::new())?;
-            streams.repair().map_err(unfinished)?;
+            tell_raised(&streams.repair_and_report().map_err(unfinished)?)?;
             list(&streams)?;
         }
     }
     Ok(ExitCode::SUCCESS)
 }
 
+/// Prints what a repair has raised.
+pub(super) fn tell_raised(raised: &[Raised]) -> Result<(), Failure> {
+    for it in raised {
+        let (name, from, to) = (it.name, limits_text(it.from), limits_text(it.to));
+        say(format_args!(
+            "raised what stream {name} keeps from {from} to {to}"
+        ))?;
+    }
+    Ok(())
+}
+
 fn unfinished(error: Error) -> Failure {
     match error.failure() {
-        None => Failure::Input(error.to_string()),
-        Some(millrace::Failure::Refused { .. }) => error.into(),
+        None if matches!(error, Error::Setting(..)) => Failure::Input(error.to_string()),
+        None | Some(millrace::Failure::Refused { .. }) => error.into(),
         Some(_) => Failure::Failed(format!(
             "{error}; then repeat this command, which may be half done"
         )),
@@ -272,14 +294,18 @@ fn shards(stream: &StreamInfo) -> String {
 }
 
 fn keeps(stream: &StreamInfo) -> String {
-    let bytes = stream.retention_bytes.map(|it| in_units(it, BYTES));
-    match (
-        stream
-            .retention_age
-            .map(|it| in_units(it.as_secs(), SECONDS)),
-        bytes,
-    ) {
-        _ if !stream.has_own_retention => "what the nodes' files say".to_owned(),
+    if !stream.has_own_retention {
+        return "what the nodes' files say".to_owned();
+    }
+    limits_text(TrimLimits {
+        bytes: stream.retention_bytes,
+        age_s: stream.retention_age.map(|it| it.as_secs()),
+    })
+}
+
+fn limits_text(limits: TrimLimits) -> String {
+    let bytes = limits.bytes.map(|it| in_units(it, BYTES));
+    match (limits.age_s.map(|it| in_units(it, SECONDS)), bytes) {
         (None, None) => "everything".to_owned(),
         (Some(age), None) => age,
         (None, Some(bytes)) => format!("{bytes} a shard"),

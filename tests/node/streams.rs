@@ -1,6 +1,8 @@
 //! Streams on real nodes. Tests that name a thread repeat what went wrong in another log.
 
 mod fronts;
+mod inputs;
+mod tags;
 mod workers;
 
 use crate::support::streams::{pooled, rest_of};

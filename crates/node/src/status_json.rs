@@ -20,7 +20,7 @@ pub use bucket::{Bucket, Task};
 pub use link::{CauseCode, Credit, Lag, LagPercentiles, Link, LinkState, Network, Units};
 pub use log::{
     Behind, CatchUp, Cursor, Damage, DamagedRange, Doubt, Following, Granted, Log, LogCounters,
-    Role, ScrubPass, Size, StreamShard,
+    Role, ScrubPass, Size, StreamShard, Tag,
 };
 pub use problem::{ReportedProblem, Severity, Subject};
 pub use resize::{Resize, Roster};

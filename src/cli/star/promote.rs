@@ -8,6 +8,7 @@ use super::watch::{GRACE, PATIENCE, Seen, Watch};
 use super::{end_preview, order};
 use crate::cli::credentials::credentials;
 use crate::cli::nodes::Nodes;
+use crate::cli::stream::tell_raised;
 use crate::cli::table::aligned;
 use crate::cli::{Failure, say};
 use clap::Args;
@@ -83,20 +84,21 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
 }
 
 /// A promotion may have lost a part of a create or a delete.
-fn repair_streams(watch: &Watch, here: OriginId) -> Result<(), Failure> {
+pub(super) fn repair_streams(watch: &Watch, here: OriginId) -> Result<(), Failure> {
     if watch.first().status.stream_shards() == 0 {
         return Ok(());
     }
     let nodes = Vec::from_iter(watch.nodes(here).map(|it| it.address.clone()));
     let config = StreamsConfig::new().credentials(credentials());
-    Streams::connect(nodes, &config)
-        .and_then(|it| it.repair())
+    let raised = Streams::connect(nodes, &config)
+        .and_then(|it| it.repair_and_report())
         .map_err(|error| {
             Failure::Failed(format!(
                 "cluster {here} takes appends, but its streams are not repaired: {error}; then run \
              `millrace stream repair`"
             ))
         })?;
+    tell_raised(&raised)?;
     Ok(say(format_args!(
         "the streams are repaired: see `millrace stream list`"
     ))?)

@@ -38,6 +38,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
             say(format_args!("cluster {to} is already the primary"))?;
             if arguments.yes {
                 order::await_appends(&mut watch, to, current.reign)?;
+                supply_table(&watch, to)?;
             }
             return Ok(());
         }
@@ -75,7 +76,17 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         return end_preview();
     }
     order::commit(&mut watch, &order, current.version)?;
-    order::await_appends(&mut watch, to, next.version)
+    order::await_appends(&mut watch, to, next.version)?;
+    supply_table(&watch, to)
+}
+
+/// An older primary sent a cluster with `from = "now"` no earlier table of streams.
+fn supply_table(watch: &Watch, to: OriginId) -> Result<(), Failure> {
+    let mut logs = watch.nodes(to).flat_map(|it| &it.status.shards);
+    if logs.any(|it| it.lacks_table()) {
+        super::promote::repair_streams(watch, to)?;
+    }
+    Ok(())
 }
 
 /// Checks that cluster `to` has nearly caught up. Within `SWITCH_LAG_MS`, a majority of its nodes

@@ -157,7 +157,11 @@ mod tests {
             (FORM, b"\x08\r", None),
             (FORM, b"\n\x03abc\x10\n", None),
             (FORM, b"\n\tsensor-17", None),
-(FORM, b"\n2an order whose name is long enough to hide a field\x10\n", None),
+            (
+                FORM,
+                b"\n2an order whose name is long enough to hide a field\x10\n",
+                None,
+            ),
             (FORM, b"\x81\xa1a\n", None),
             ("application/octet-stream", b"\x08\n", Some(Value)),
             ("application/octet-stream", b"\n\tsensor-17", None),

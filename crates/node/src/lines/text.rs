@@ -86,7 +86,9 @@ pub fn is_binary(input: &[u8]) -> bool {
             && controls.iter().all(|it| *it == first)
             && controls.len() > 1
             && 2 * controls.len() < sample.len();
-        if !are_stray && !are_separators { return true; }
+        if !are_stray && !are_separators {
+            return true;
+        }
     }
     match sample.first() {
         // So begin the maps and lists of MessagePack and CBOR, but no word in UTF-8 or Latin-1.
@@ -105,11 +107,11 @@ fn is_protobuf(mut bytes: &[u8]) -> bool {
         Some(digits.fold(0, |sum, it| sum << 7 | u64::from(it & 0x7f)))
     }
     while !bytes.is_empty() {
-let rest = match varint(&mut bytes).map(|key| key & 7) {
-Some(0) => varint(&mut bytes).map(|_| bytes),
-Some(1) => bytes.get(8..),
-Some(2) => varint(&mut bytes).and_then(|len| bytes.get(len as usize..)),
-Some(5) => bytes.get(4..),
+        let rest = match varint(&mut bytes).map(|key| key & 7) {
+            Some(0) => varint(&mut bytes).map(|_| bytes),
+            Some(1) => bytes.get(8..),
+            Some(2) => varint(&mut bytes).and_then(|len| bytes.get(len as usize..)),
+            Some(5) => bytes.get(4..),
             _ => None,
         };
         let Some(rest) = rest else { return false };

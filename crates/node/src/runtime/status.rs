@@ -165,6 +165,7 @@ fn log(status: &LogStatus, kind: LogKind, usage: Option<&ShardUsage>) -> json::L
         shard: status.log.shard.0,
         kind: kind_name(kind).map(str::to_owned),
         stream: stream_shard(status),
+        tag: tag(status),
         workers: workers(status),
         role: role(status.role),
         leader,
@@ -244,6 +245,18 @@ fn stream_shard(status: &LogStatus) -> Option<json::StreamShard> {
         name: label.name.to_string(),
         shard: label.shard,
         first_offset: status.tag.map(|it| it.start.offset.0),
+    })
+}
+
+fn tag(status: &LogStatus) -> Option<json::Tag> {
+    if matches!(status.role, Role::Recovering | Role::Idle | Role::Failed) {
+        return None;
+    }
+    let label = status.tag.and_then(|it| it.label);
+    Some(json::Tag {
+        stream_id: label.map(|it| it.id),
+        retention_bytes: label.and_then(|it| it.retention.bytes),
+        retention_age_s: label.and_then(|it| it.retention.age_s),
     })
 }
 

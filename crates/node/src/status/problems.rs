@@ -386,6 +386,24 @@ problems! {
                   node once"),
             fix("start all nodes, with the same cluster.stream_shards; in a star, also those of \
                  the primary");
+        StreamListMissing {} => Unhealthy,
+            text("this cluster lacks the list of streams, so clients can open only `default`"),
+            fix("run `millrace stream repair`");
+        StreamTrimsEarly { shards: String, kept: String, listed: String } => Unhealthy,
+            text("{shards}: the limit in force is {kept}, but the list of streams says {listed}"),
+            fix("run `millrace stream repair`, which keeps the larger limits");
+        StreamKeepsMore { shards: String, kept: String, listed: String } => Warning,
+            text("{shards}: {kept} is kept, but the list of streams says {listed}"),
+            fix("run `millrace stream repair`, which keeps the larger limits, or repeat the \
+                 command that lowered them");
+        StreamHalfDone { shards: String } => Warning,
+            text("{shards}: the list of streams has a create or a change that the log lacks"),
+            fix("run `millrace stream repair`");
+        StreamUnlisted { shards: String } => Warning,
+            text("{shards}: the log has a stream or a retention that the list of streams lacks"),
+            fix("run `millrace stream repair`");
+        StreamsNotCompared { why: String } => Warning,
+            text("the limits in force may differ from the list of streams: {why}");
         ShardCursorMissed { cursor: String, shard: String, records: u64, flags: String }
             => Warning,
             text("cursor {cursor} of shard {shard} has missed {records} records, which retention \
@@ -400,6 +418,10 @@ problems! {
             text("{node} runs, but cannot be asked: {why}");
         StarNodeReports { node: StarNode, problem: ReportedProblem } => Unhealthy,
             text("{node}: {problem}");
+        StarPoolSmaller { node: StarNode, logs: u16 } => Unhealthy,
+            text("{node} lacks {logs} of the logs for streams, so it has no copy of them"),
+            fix("give all nodes of the star the largest cluster.stream_shards, and restart them \
+                 one at a time");
         StarLogStarting { node: StarNode, shard: u16 } => Unhealthy,
             text("{node}, shard {shard}: it has not reported yet");
         StarLogOutside { node: StarNode, shard: u16 } => Unhealthy,

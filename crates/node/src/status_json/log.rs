@@ -22,6 +22,10 @@ pub struct Log {
     /// log is free, or other nodes hold it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stream: Option<StreamShard>,
+    /// What is in force in this copy. None during recovery, if other nodes hold the log, and
+    /// from an older node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub tag: Option<Tag>,
     /// The live workers of each group. Only the leader of a stream's shard 0 knows them.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub workers: BTreeMap<String, u32>,
@@ -283,6 +287,21 @@ macro_rules! log_counters {
 
 millrace_engine::with_log_counters!(log_counters);
 
+/// The stream that a log's tag names, and the limits by which the log is trimmed.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct Tag {
+    /// The stream's id. None if the log is free, or follows the node's configuration.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stream_id: Option<u64>,
+    /// None is no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retention_bytes: Option<u64>,
+    /// None is no limit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub retention_age_s: Option<u64>,
+}
+
 /// One shard of a stream.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[non_exhaustive]
@@ -300,6 +319,18 @@ impl Log {
     /// Whether this copy belongs to no stream: the log is the catalog, is free, or is elsewhere.
     pub fn is_light(&self) -> bool {
         self.kind.is_some() && self.stream.is_none()
+    }
+
+    /// Whether this is the log that holds the table of streams.
+    pub fn is_catalog(&self) -> bool {
+        self.kind.as_deref() == Some("catalog")
+    }
+
+    /// Whether this is the catalog, and it begins after its last table.
+    pub fn lacks_table(&self) -> bool {
+        self.is_catalog()
+            && self.log_start_offset > 0
+            && self.log_start_offset == self.durable_offset
     }
 
     /// Whether the log was added to the pool, and waits for the nodes that lack it.

@@ -40,6 +40,9 @@ pub fn problems(cluster: &Cluster) -> Vec<Problem> {
                 replica(&mut found, member, copy);
             }
         }
+        if cluster.best_copy(log).is_some_and(Log::lacks_table) {
+            found.push(Problem::StreamListMissing {});
+        }
         match cluster.leader(log) {
             Some(leader) => replication(&mut found, cluster, log, leader),
             None => found.extend(no_leader(cluster, log)),

@@ -20,7 +20,14 @@ pub fn of_absent_node(node: StarNode, error: NoStatus) -> Problem {
 /// The problems of a node that should have these shards.
 pub fn of_node(node: StarNode, status: &Status, shards: Range<u16>) -> Vec<Problem> {
     let (mut found, mut explained) = (Vec::new(), Vec::new());
-    for shard in shards {
+    let end = status
+        .settings
+        .map_or(shards.end, |it| it.logs().min(shards.end));
+    if end < shards.end {
+        let logs = shards.end - end;
+        found.push(Problem::StarPoolSmaller { node, logs });
+    }
+    for shard in shards.start..end {
         let Some(log) = status.shard(shard) else {
             found.push(Problem::StarLogStarting { node, shard });
             continue;
