@@ -5,7 +5,6 @@
 
 use super::Credentials;
 use super::blocking::Client;
-use super::cursors::Cursors;
 use crate::Failure;
 use crate::streams::Logs;
 use millrace_wire::body::MetadataOk;
@@ -22,11 +21,11 @@ const PATIENCE: Duration = Duration::from_secs(1);
 /// Fails if the stream is new, and a node has no room for it.
 pub(super) async fn check(
     catalog: &impl Logs,
-    session: &Cursors,
+    cluster: MetadataOk,
+    credentials: Credentials,
     name: Name,
     shards: u16,
 ) -> Result<(), Failure> {
-    let (cluster, credentials) = (session.cluster(), session.credentials());
     let (sender, answer) = oneshot::channel();
     let ask = move || {
         sender

@@ -74,11 +74,6 @@ pub(crate) fn install((layout, mut found, producers): Scanned, files: &mut Files
     let missing = found.missing.as_ref().map(|one| ((one.from, one.end), now));
     files.damage.set_missing(missing);
     queue_steps(&layout, &found, files);
-    let rebuilt = kept.iter().filter(|(one, _)| one.is_rebuilt);
-    let headers = rebuilt.map(|(_, one)| format!("the header of {}", file_name(one.base_block)));
-    let copy = layout.past.rotten_copy.map(|at| {
-        format!("both copies of the checkpoint: the one at {at} was damaged, or cut off by a crash")
-    });
     let (from, blocks) = (tail.next, found.torn.len() as u64);
     let config = &files.config;
     let votes = history == ReplicaHistory::Whole && config.repairs && !config.is_mesh;
@@ -97,8 +92,20 @@ pub(crate) fn install((layout, mut found, producers): Scanned, files: &mut Files
         vote: saved.vote,
         high_watermark: files.committed_end(),
         damage: found.missing.into_iter().collect(),
-        rewritten: headers.chain(copy).collect(),
+        rewritten: rewritten(&layout, found.kept),
     }
+}
+
+/// Names the damaged headers that recovery writes again.
+fn rewritten(layout: &Layout, kept: usize) -> Vec<String> {
+    let rebuilt = layout.chain[..kept]
+        .iter()
+        .filter(|(one, _)| one.is_rebuilt);
+    let headers = rebuilt.map(|(_, one)| format!("the header of {}", file_name(one.base_block)));
+    let copy = layout.past.rotten_copy.map(|at| {
+        format!("both copies of the checkpoint: the one at {at} was damaged, or cut off by a crash")
+    });
+    headers.chain(copy).collect()
 }
 
 fn queue_steps(layout: &Layout, found: &Findings, files: &mut Files) {
