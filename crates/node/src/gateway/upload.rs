@@ -21,6 +21,8 @@ use tokio::time::{Instant, timeout};
 const UPLOAD: Duration = Duration::from_secs(120);
 /// How far a body may lag behind that pace while others wait for its memory.
 const LAG: Duration = Duration::from_secs(2);
+/// About half of what a connection receives at once.
+const FULL_PIECE_BYTES: usize = 32 << 10;
 /// How long the rest of a refused body is read.
 const DISCARD: Duration = Duration::from_secs(10);
 
@@ -136,6 +138,7 @@ impl Upload {
         let began = Instant::now();
         let mut displaced = pin!(gateway.bodies.displaces(bytes));
         while !has_ended {
+            let before = received;
             if let Ok(piece) = timeout(LAG / 4, self.next()).await {
                 let piece = piece?;
                 has_ended = piece.is_none();
@@ -147,7 +150,10 @@ impl Upload {
             if !has_ended && (gives_way || began.elapsed() > UPLOAD) {
                 return Err(too_slow());
             }
-            if !has_ended && poll_once(&mut displaced).await.is_some() {
+            // A large piece has waited in the socket: the gateway is slow, and not its client.
+            let waits_for_client = received - before < FULL_PIECE_BYTES;
+            let is_whole = has_ended || announced == Some(received as u64);
+            if waits_for_client && !is_whole && poll_once(&mut displaced).await.is_some() {
                 let text = "too many bodies arrive slowly; fix: try again, or send smaller ones";
                 return Err(HttpError::unavailable(text));
             }
