@@ -7,7 +7,7 @@ use crate::support::{Cluster, assert_appended, feed, wait_until};
 use millrace::blocking::Cursors;
 use millrace::limits::{CORE_CONNECTIONS_MORE, CURSORS, WAITING_READS, WAITING_READS_EACH};
 use millrace::types::{Epoch, Level, LogId, Offset, OriginId, ReadLevel, ShardId};
-use millrace::wire::body::{Append, Body, Read};
+use millrace::wire::body::{Append, Body, Find, Read};
 use millrace::wire::code::Code;
 use millrace::wire::record::{BatchBuilder, Record};
 use millrace::{CursorSetting, CursorsConfig};
@@ -176,6 +176,9 @@ fn a_full_queue_of_reads_stops_no_append() {
             .contains("log_overloaded")
     });
     assert_appends(&node, 0, 10);
+    let mut wire = Wire::open(&node.address(1));
+    wire.send_body(Find { timestamp: 0 }, 1, LOG);
+    assert!(matches!(wire.next().unwrap().body, Body::FindOk(_)));
 }
 
 #[test]

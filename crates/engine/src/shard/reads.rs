@@ -396,7 +396,7 @@ impl Reads {
             let (code, detail) = cx.redirect();
             return cx.refuse(request, code, detail);
         }
-        if self.waiting.len() + cx.loads.len() >= WAITING_READS {
+        if cx.loads.len() >= WAITING_READS {
             return cx.refuse(request, Code::Overloaded, [WAITING_READS as u64, 0]);
         }
         let id = cx.loads.next_id();
