@@ -396,8 +396,6 @@ problems! {
         // Warnings about a cluster.
         NodeWarns { node: u32, why: String } => Warning,
             text("{why}");
-        NodeKeepsRecords { node: u32, problem: ReportedProblem } => Warning,
-            text("node {node}: {problem}");
         NodeWithOtherSettings { node: u32, differences: String } => Warning,
             text("node {node} differs from other nodes: {differences}"),
             fix("give all nodes the same values; until then, the larger limits decide what is \

@@ -131,17 +131,7 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
                 found.push(Problem::DoubtEnding { node, shard, doubt });
             }
         }
-        let warnings = own_warnings(status).into_iter();
-        found.extend(warnings.map(|why| Problem::NodeWarns { node, why }));
-        let kept = status
-            .problems
-            .iter()
-            .flatten()
-            .filter(|it| it.kind == "records_kept");
-        found.extend(
-            kept.cloned()
-                .map(|problem| Problem::NodeKeepsRecords { node, problem }),
-        );
+        found.extend(own_warnings(node, status));
     }
     for log in cluster.logs() {
         let leader = cluster.leader(log).and_then(|it| cluster.replica(it, log));
@@ -177,15 +167,19 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
 }
 
 /// The warnings that a node reports. An older node has only those about security.
-fn own_warnings(status: &Status) -> Vec<String> {
+fn own_warnings(node: u32, status: &Status) -> Vec<Problem> {
+    let warns = |why| Problem::NodeWarns { node, why };
     let Some(problems) = &status.problems else {
         let security = status.security.iter();
-        return security.flat_map(|it| it.warnings.clone()).collect();
+        return security
+            .flat_map(|it| it.warnings.clone())
+            .map(warns)
+            .collect();
     };
     let warnings = problems
         .iter()
         .filter(|it| it.severity == Severity::Warning);
-    warnings.map(ToString::to_string).collect()
+    warnings.map(|it| warns(it.to_string())).collect()
 }
 
 fn log_id(key: LogKey) -> LogId {
