@@ -101,7 +101,7 @@ fn a_line_that_no_record_can_hold_fails_and_names_itself() {
 #[test]
 fn lines_behind_a_refused_one_are_counted() {
     let case = Case::new();
-    let lines = "echo one; head -c 20000000 /dev/zero | tr '\\0' a; echo; seq 1 10000";
+    let lines = "echo one; head -c 3000000 /dev/zero | tr '\\0' a; echo; seq 1 10000";
     let output = case.append(lines, Stdio::piped());
     let words = [
         "1 records appended, 10001 failed,",
@@ -109,7 +109,7 @@ fn lines_behind_a_refused_one_are_counted() {
     ];
     ends(&output, 1, &words);
     // An input that does not end is not waited for.
-    let endless = "head -c 20000000 /dev/zero | tr '\\0' a; echo; echo two; exec sleep 8";
+    let endless = "head -c 3000000 /dev/zero | tr '\\0' a; echo; echo two; exec sleep 8";
     let output = case.append(endless, Stdio::piped());
     let words = ["0 records appended, 2 failed (plus any further input)"];
     ends(&output, 1, &words);

@@ -115,6 +115,7 @@ impl Rig {
             | Output::Saved(_)
             | Output::Truncating { .. }
             | Output::Truncated
+            | Output::Kept { .. }
             | Output::Found { .. }
             | Output::Stopped => {}
         }

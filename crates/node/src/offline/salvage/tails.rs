@@ -362,7 +362,7 @@ mod tests {
             (0..20, 1, Fork::Unknown),
         ] {
             let mut primary = |BlockNo(end)| {
-                Ok(match end {
+                io::Result::Ok(match end {
                     _ if end < kept.start => Chain::Trimmed,
                     _ if end > kept.end => Chain::NotCommitted,
                     _ => Chain::Crc((end > from).into()),
