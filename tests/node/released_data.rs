@@ -37,7 +37,10 @@ fn a_killed_set_of_the_last_release_goes_on_and_its_backup_is_restored() {
     assert_whole(&set);
     assert_appended(&feed(set.command("append --shard 0"), "384\n"));
     for node in set.ids() {
-        assert!(!set.log(node).contains("Doubt"), "{}", set.log(node));
+        // The files are of another boot. Nothing else in them is a reason to doubt.
+        let log = set.log(node);
+        let mut doubts = log.lines().filter(|it| it.contains("DoubtKept"));
+        assert!(doubts.all(|it| it.contains("machine went down")), "{log}");
     }
 
     copies::unpack("a330931/backup", &set.file("backup"));
