@@ -147,3 +147,36 @@ fn a_secondary_is_promoted_and_the_old_primary_returns() {
     wait_until_holds(&a, "one\nunmirrored\n");
     wait_until_well(&a);
 }
+
+#[test]
+fn the_records_before_a_gap_are_dumped_and_removed() {
+    let ([mut a], mut b) = star();
+    b.stop();
+    a.stop();
+    a.start_with(a.command("serve --set log.retention=fifo --set log.retention_bytes=8388608"));
+    append(&a, &("x".repeat(500_000) + "\n").repeat(32));
+    wait_until("the trim", || {
+        finish(a.command("read --shard 0")).stdout.starts_with(b"x")
+    });
+    b.start();
+    let status = || text(&finish(b.command("status")).stdout);
+    wait_until("the warning", || status().contains("millrace dump"));
+    let said = status();
+    let mut printed = said.split('`');
+    let folder = printed
+        .find_map(|it| it.strip_prefix("millrace dump "))
+        .unwrap();
+
+    let mut book = Runbook::of("operations.md", "Look at records in salvaged");
+    book.set("FOLDER", folder);
+    succeeds(book.typed(&b, "millrace dump FOLDER > kept.jsonl"));
+    let kept = fs::read_to_string(b.file("kept.jsonl")).unwrap();
+    assert_appended(&feed(a.command("append --format json"), kept));
+    wait_until("the record is back", || {
+        finish(b.command("read --shard 0"))
+            .stdout
+            .ends_with(b"x\none\n")
+    });
+    fs::remove_dir_all(b.file(folder.trim_matches('\''))).unwrap();
+    wait_until("the warning ends", || !status().contains("millrace dump"));
+}
