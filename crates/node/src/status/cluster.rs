@@ -52,9 +52,9 @@ pub struct NoStatus {
 }
 
 impl Member {
-    /// Whether the node answers here, or is connected to one that does.
+    /// Whether the node answers or refuses here, or is connected to one that answers.
     pub fn is_alive(&self) -> bool {
-        self.status.is_ok() || self.is_connected
+        self.status.as_ref().err().is_none_or(|it| it.is_refusal) || self.is_connected
     }
 }
 
