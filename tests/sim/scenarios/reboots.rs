@@ -132,21 +132,33 @@ fn a_bare_majority_waits_only_after_a_reboot_and_not_for_ever() {
     runs_exactly(row_of_waits, "row_of_waits", scaled(10, 40));
 }
 
-/// The second doubt is of an epoch that nobody has led, so the fixed leader cannot settle it.
+/// Power fails while an epoch opens. Nobody has led it, so the fixed leader settles no doubt.
 #[test]
 fn a_fixed_leader_hears_that_a_voter_has_stopped_waiting() {
-    let script = |seed, trace| {
+    let script = |seed: u64, trace| {
         let mut world = set(seed, false, trace)?;
-        world.lose_power_of(&[LEADER, FIRST, SECOND]);
-        world.start_all(&[LEADER, FIRST])?;
+        let epoch = world.observe(FIRST)?.epoch;
+        world.crash(&[LEADER, SECOND]);
+        world.slow_disk(LEADER, 200_000);
+        world.start_node(LEADER)?;
+        for _ in 0..2000 {
+            if world.observe(FIRST)?.epoch == epoch {
+                world.run_for(10_000)?;
+            }
+        }
+        assert!(world.observe(FIRST)?.epoch > epoch);
+        world.run_for(20_000 + seed * 100_000)?;
+        world.lose_power_of(&[LEADER, FIRST]);
+        world.sound_disk(LEADER);
+        world.start_node(LEADER)?;
         world.run_for(3_000_000)?;
-        world.lose_power_of(&[FIRST]);
+
         world.start_node(FIRST)?;
         world.run_for(WAIT_US)?;
         world.must_elect()?;
         world.rests()
     };
-    runs(script, "second_reboot", 4);
+    runs_exactly(script, "reboot_in_an_opening", 8);
 }
 
 #[test]
