@@ -153,7 +153,11 @@ pub fn run(plan: &Plan) -> Outcome {
 
 impl Trial<'_> {
     fn append(&mut self, records: usize) {
-        let config = ProducerConfig::new().level(Level::Quorum).timeout(PATIENCE);
+        // A closed log cannot vote, so after a loss of power the others wait as for an absent node.
+        let may_close = matches!(self.plan.damage.harm, Harm::Missing | Harm::Shortened(_));
+        let waits = may_close && self.plan.power == Power::Fails;
+        let patience = PATIENCE + Duration::from_secs(if waits { 120 } else { 0 });
+        let config = ProducerConfig::new().level(Level::Quorum).timeout(patience);
         let running = self.set.running().into_iter();
         let addresses: Vec<String> = running.map(|node| self.set.address(node)).collect();
         let producer = Producer::connect(addresses, &config).expect("a node answers");
