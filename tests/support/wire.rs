@@ -182,3 +182,14 @@ impl Wire {
         before
     }
 }
+
+/// The bytes with which a client begins a TLS handshake.
+pub fn client_hello() -> Vec<u8> {
+    use millrace::transport::{dialing, host_of};
+    let config = dialing().with_root_certificates(rustls::RootCertStore::empty());
+    let host = host_of("127.0.0.1:1").expect("a host");
+    let tls = rustls::ClientConnection::new(config.with_no_client_auth().into(), host);
+    let mut bytes = Vec::new();
+    tls.expect("a client").write_tls(&mut bytes).expect("room");
+    bytes
+}

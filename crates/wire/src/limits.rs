@@ -214,6 +214,9 @@ pub const NEAR_LIMIT_PERCENT: u64 = 80;
 /// Appends of one log that are accepted and not yet answered.
 pub const PENDING_APPENDS: usize = 65_536;
 
+/// So many of those places are reserved: each connection may take only one of them.
+pub const RESERVED_APPENDS: usize = 8_192;
+
 /// Nodes of one cluster.
 pub const MAX_NODES: usize = 16;
 

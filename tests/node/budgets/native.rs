@@ -2,15 +2,19 @@
 
 use super::{begin, trickle};
 use crate::support::gateway::Gateway;
-use crate::support::wire::Wire;
-use crate::support::{Cluster, assert_appended, feed, wait_until};
+use crate::support::wire::{Wire, client_hello};
+use crate::support::{Cluster, append, assert_appended, feed, wait_until};
 use millrace::blocking::Cursors;
-use millrace::limits::{CORE_CONNECTIONS_MORE, CURSORS, WAITING_READS, WAITING_READS_EACH};
+use millrace::limits::{
+    CORE_CONNECTIONS_MORE, CURSORS, PENDING_APPENDS, PRODUCERS, WAITING_READS, WAITING_READS_EACH,
+    WORKERS,
+};
 use millrace::types::{Epoch, Level, LogId, Offset, OriginId, ReadLevel, ShardId};
-use millrace::wire::body::{Append, Body, Find, Read};
+use millrace::wire::body::{Append, Body, Claim, Cursor, Find, Read};
 use millrace::wire::code::Code;
+use millrace::wire::cursors::{ClaimKind, Marking, Name, Operation, Position};
 use millrace::wire::record::{BatchBuilder, Record};
-use millrace::{CursorSetting, CursorsConfig};
+use millrace::{CursorSetting, CursorsConfig, NewRecord, Retention};
 use std::sync::mpsc::Sender;
 
 const LOG: LogId = LogId {
@@ -33,17 +37,17 @@ fn assert_appends(node: &Cluster, shard: u16, bytes: usize) {
     assert_appended(&feed(command, "x".repeat(bytes)));
 }
 
-fn append_head(bytes: usize) -> Vec<u8> {
+fn append_head(number: u64, bytes: usize) -> Vec<u8> {
     let append = Append {
         level: Level::Quorum.number(),
         timeout_ms: 600_000,
     };
-    Body::from(append).encode(1, LOG, bytes)
+    Body::from(append).encode(number, LOG, bytes)
 }
 
 /// Producers that each send `fast_bytes` of a batch at once, and the rest slowly.
 fn slow_producers(node: &Cluster, count: usize, bytes: usize, fast_bytes: usize) -> Sender<()> {
-    let mut start = append_head(bytes);
+    let mut start = append_head(1, bytes);
     start.resize(start.len() + fast_bytes, 0);
     let streams = (0..count).map(|_| begin(&node.address(1), &start));
     trickle(streams.collect(), 500)
@@ -96,7 +100,7 @@ fn a_slow_batch_that_had_to_wait_is_acknowledged() {
     let mut batch = BatchBuilder::new();
     batch.push(&Record::new(1, &[7; 50_000]));
     let (batch, mut wire) = (batch.finish(), Wire::open(&node.address(1)));
-    wire.send(&append_head(batch.len()));
+    wire.send(&append_head(1, batch.len()));
     let mut rest = &batch[..];
     wait_until("the batch waits", || {
         wire.send(rest.split_off(..100).unwrap());
@@ -205,4 +209,132 @@ fn a_full_table_of_cursors_stops_no_append() {
             .contains("no room for another cursor")
     );
     assert_appends(&node, 0, 10);
+}
+
+/// An append of one small record. Producer 0 is none.
+fn small_append(number: u64, producer: u64) -> Vec<u8> {
+    let mut batch = BatchBuilder::new();
+    batch.producer(producer, 0, 0);
+    batch.push(&Record::new(1, b"a"));
+    let batch = batch.finish();
+    [append_head(number, batch.len()), batch].concat()
+}
+
+/// Sends the requests, and returns the names of their answers.
+fn answers(node: &Cluster, requests: impl Iterator<Item = Vec<u8>>) -> Vec<&'static str> {
+    let mut wire = Wire::open(&node.address(1));
+    let mut names = Vec::new();
+    for some in Vec::from_iter(requests).chunks(64) {
+        wire.send(&some.concat());
+        names.extend(some.iter().map(|_| wire.next().unwrap().name()));
+    }
+    names
+}
+
+#[test]
+fn unanswered_appends_of_one_client_leave_places_for_others() {
+    let set = Cluster::by_hand(2).shards(1);
+    let mut set = set.with("cluster.election = false").started();
+    set.wait_until_equal();
+    // Without its follower, the leader answers no append at `quorum`.
+    set.stop(2);
+    let appends = Vec::from_iter((1..=1_000).flat_map(|number| small_append(number, 0)));
+    let flood = |_| {
+        let mut wire = Wire::open(&set.address(1));
+        wire.send(&appends);
+        wire.ask_still_there();
+        (wire.until_still_there().0, wire)
+    };
+    let greedy = Vec::from_iter((0..PENDING_APPENDS / 1_000 + 2).map(flood));
+    assert_eq!(greedy.last().unwrap().0[0].name(), Code::Overloaded.name());
+    assert!(
+        set.status(1)["problems"]
+            .to_string()
+            .contains("log_overloaded")
+    );
+    assert_appended(&append(&set.address(1), 0, "a", &["--level", "leader"]));
+}
+
+#[test]
+fn a_full_table_of_producers_stops_neither_old_nor_new_ones() {
+    let node = node("");
+    let old = node.producer_of("default");
+    let send = || {
+        old.send(NewRecord::new("a").shard(0))
+            .unwrap()
+            .wait()
+            .unwrap()
+    };
+    send();
+    let names = answers(
+        &node,
+        (1..=PRODUCERS as u64 + 1).map(|it| small_append(it, it)),
+    );
+    assert!(names.iter().all(|it| *it == "AppendOk"));
+    assert_appends(&node, 0, 10);
+    send();
+}
+
+#[test]
+fn a_full_table_of_workers_stops_no_append() {
+    let node = node("");
+    let attend = |worker| {
+        let request = Cursor {
+            operation: Operation::Open,
+            name: Name::new("billing"),
+            position: Position::Start,
+            offset: Offset(0),
+            epoch: Epoch(0),
+            holder: worker,
+            marking: Marking::Keep,
+            trim_after_s: None,
+            timeout_ms: 10_000,
+        };
+        let kind = ClaimKind::Attend;
+        Body::from(Claim {
+            kind,
+            worker,
+            request,
+        })
+        .encode(worker, LOG, 0)
+    };
+    wait_until("the table is full", || {
+        answers(&node, (1..=WORKERS as u64 + 1).map(attend)).contains(&Code::TooManyWorkers.name())
+    });
+    assert_appends(&node, 0, 10);
+}
+
+#[test]
+fn a_full_pool_stops_no_append() {
+    let node = node("cluster.stream_shards = 2");
+    let stream = node.create("orders", 1);
+    node.create("greedy", 1);
+    let refused = node.streams().create("more", 1, Retention::new());
+    assert!(
+        refused
+            .unwrap_err()
+            .to_string()
+            .contains("too few free logs")
+    );
+    node.fill(&stream, 0..1);
+    assert_appends(&node, 0, 10);
+}
+
+#[test]
+fn a_flood_of_handshakes_stops_no_append() {
+    let node = node("");
+    let (address, hello) = (node.address(1), client_hello());
+    // The node's first byte comes after its key exchange and its signature.
+    let shake = || {
+        [(); 8]
+            .map(|()| begin(&address, &hello))
+            .map(|it| it.peek(&mut [0]).unwrap())
+    };
+    (0..20).for_each(|_| assert_eq!(shake(), [1; 8]));
+    std::thread::scope(|scope| {
+        let other = scope.spawn(|| assert_appends(&node, 0, 10));
+        for _ in (0..2_000).take_while(|_| !other.is_finished()) {
+            shake();
+        }
+    });
 }

@@ -1,9 +1,10 @@
 //! TLS handshakes that are damaged, too large, or never finished, and sessions without frames.
 
 use crate::hostile::nodes::Witness;
+use crate::support::wire::client_hello;
 use crate::support::{Cluster, PATIENCE};
 use millrace::transport::{dialing, host_of, pem};
-use rustls::{ClientConnection, RootCertStore};
+use rustls::ClientConnection;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
@@ -11,15 +12,6 @@ use std::time::Duration;
 /// Unfinished handshakes at one time, and the memory that each may cost.
 const STALLED: usize = 400;
 const BYTES_EACH: usize = 256 << 10;
-
-fn client_hello() -> Vec<u8> {
-    let config = dialing().with_root_certificates(RootCertStore::empty());
-    let host = host_of("127.0.0.1:1").expect("a host");
-    let tls = ClientConnection::new(config.with_no_client_auth().into(), host);
-    let mut bytes = Vec::new();
-    tls.expect("a client").write_tls(&mut bytes).expect("room");
-    bytes
-}
 
 /// The start of a handshake message that claims `claimed` bytes, in `records` full records.
 fn huge(claimed: u32, records: usize) -> Vec<u8> {

@@ -20,12 +20,12 @@ use millrace_wire::batch::{self, BatchError, ClientHalf};
 use millrace_wire::body::{AppendOk, Body, CursorOk, Progress, Tag, TagOk};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::{ClaimKind, Entry, Position};
-use millrace_wire::limits::PENDING_APPENDS;
+use millrace_wire::limits::{PENDING_APPENDS, RESERVED_APPENDS};
 use millrace_wire::streams::TagOrder;
 use millrace_wire::types::{
     BlockNo, Buckets, BufferId, ConnectionId, Epoch, Level, NodeId, Offset, Time,
 };
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 
 /// The unanswered appends, cursor requests and tags of one log.
 #[derive(Debug, Default)]
@@ -34,6 +34,8 @@ pub(super) struct Appends {
     waiting: VecDeque<Waiting>,
     /// Requests in the log that wait for their ack level.
     pending: Pending<Accepted>,
+    /// The connections that have taken a reserved place, and have had no answer since.
+    in_reserve: BTreeSet<ConnectionId>,
     latency: Buckets,
     stopped: bool,
     /// Whether the log was last seen to wait for space.
@@ -174,7 +176,7 @@ impl Appends {
             unreachable!("only appends are dispatched here");
         };
         let bytes = &buffers.bytes(buffer)[start..start + len];
-        let half = match self.check(cx, bytes) {
+        let half = match self.check(cx, request.connection, bytes) {
             Ok(half) => half,
             Err((code, detail)) => {
                 cx.counters.crc_failures += u64::from(code == Code::BadCrc);
@@ -246,26 +248,46 @@ impl Appends {
         one: Waiting,
         buffers: &mut dyn Buffers,
     ) {
-        match self.refusal_of(cx, &one.what).or(self.overload()) {
+        let overload = self.overload(one.asked.request.connection);
+        match self.refusal_of(cx, &one.what).or(overload) {
             Some(refusal) => one.refuse(cx, refusal),
             None => self.queue(cx, now, one, buffers),
         }
     }
 
     fn queue(&mut self, cx: &mut Context, now: Time, one: Waiting, buffers: &mut dyn Buffers) {
+        if self.needs_reserve() {
+            self.in_reserve.insert(one.asked.request.connection);
+        } else if !self.in_reserve.is_empty() {
+            self.in_reserve.clear();
+        }
         if !self.waiting.is_empty() || !self.try_to_add(cx, now, &one, buffers) {
             self.waiting.push_back(one);
         }
     }
 
-    fn overload(&self) -> Option<Refused> {
-        let is_full = self.pending.len() + self.waiting.len() >= PENDING_APPENDS;
+    fn unanswered(&self) -> usize {
+        self.pending.len() + self.waiting.len()
+    }
+
+    fn needs_reserve(&self) -> bool {
+        self.unanswered() >= PENDING_APPENDS - RESERVED_APPENDS
+    }
+
+    fn overload(&self, connection: ConnectionId) -> Option<Refused> {
+        let is_full = self.needs_reserve()
+            && (self.unanswered() >= PENDING_APPENDS || self.in_reserve.contains(&connection));
         is_full.then_some((Code::Overloaded, [PENDING_APPENDS as u64, 0]))
     }
 
     /// Checks a batch before it is accepted, cheapest check first.
-    fn check(&self, cx: &Context, bytes: &[u8]) -> Result<ClientHalf, Refused> {
-        if let Some(refusal) = self.refusal(cx).or(self.overload()) {
+    fn check(
+        &self,
+        cx: &Context,
+        connection: ConnectionId,
+        bytes: &[u8],
+    ) -> Result<ClientHalf, Refused> {
+        if let Some(refusal) = self.refusal(cx).or(self.overload(connection)) {
             return Err(refusal);
         }
         let max = cx.config.wal.max_batch_bytes;
@@ -580,6 +602,7 @@ impl Appends {
     /// Answers the appends that reached their level, timed out or were abandoned.
     pub fn answer(&mut self, cx: &mut Context, now: Time) {
         while let Some((accepted, result)) = self.pending.poll() {
+            self.in_reserve.remove(&accepted.request.connection);
             match (result, accepted.answer) {
                 (Ok(()), Answer::Appended(ok)) => {
                     self.latency.record(now.since_us(accepted.arrived));
@@ -619,6 +642,7 @@ impl Appends {
     /// Drops the appends of a closed connection.
     pub fn forget(&mut self, cx: &mut Context, connection: ConnectionId) {
         self.pending.drop_connection(connection);
+        self.in_reserve.remove(&connection);
         self.waiting.retain(|one| {
             let gone = one.asked.request.connection == connection;
             if gone {
