@@ -116,9 +116,10 @@ rules! {
         "`switch` and `promote` refuse until a majority can vote.";
     /// No blocks of 4 KiB in a star with cursors, where the table would hold one producer.
     TABLE_FITS_A_BLOCK = "concepts/guarantees.md": "That table must fit into one block";
-    /// No retry of a producer's first batch in the pool, where a delete may come in between.
-    FIRST_BATCH = "concepts/guarantees.md":
-        "If the log forgets it before the retry arrives, it is appended twice.";
+    /// In the pool, only clients that name their stream retry a producer's first batch. The others
+    /// outlive a delete, as no real client does, and the next stream would take the retry as new.
+    NAMES_ITS_STREAM = "clients/streams.md":
+        "It never reads or writes a later stream, even of the same name.";
     /// No pool in a mesh, or with small blocks.
     POOL_NEEDS = "reference/configuration.md":
         "Needs a set, and `log.max_block_bytes` of at least 16,384";

@@ -24,7 +24,7 @@ impl World {
         };
         let is_in_pool = self.options.is_in_pool(self.clients[client].shard);
         let may_repeat = match waiting {
-            _ if excuses::FIRST_BATCH.forbids(is_first && is_in_pool) => false,
+            _ if excuses::NAMES_ITS_STREAM.forbids(is_first && is_in_pool) => false,
             Waiting::Append { .. } => self.clients[client].producer.is_some(),
             _ => matches!(request, ClientRequest::Cursor(..)),
         };

@@ -145,7 +145,7 @@ impl ProducerSide {
 
     /// Starts a new epoch because the log lost earlier batches. The unacknowledged batches were
     /// never appended, so new ones replace them.
-    fn begin_anew(&mut self) {
+    pub fn begin_anew(&mut self) {
         let levels = self.unacked.drain(..).map(|one| one.level);
         self.owed.extend(levels);
         self.epoch += 1;

@@ -5,6 +5,7 @@
 
 use super::client::Client;
 use super::options::{Fault, Options};
+use super::producer::ProducerSide;
 use super::world::{Task, World};
 use super::world_client::batches_of;
 use crate::checks::checker::{Checker, SentAppend};
@@ -28,6 +29,8 @@ const LEASE_US: u64 = 10_000_000;
 pub struct Tenants {
     /// Makes the batches, and draws.
     client: Client,
+    /// The last batch and its stream. It is the first of its producer's epoch, and may be retried.
+    last_batch: Option<(u64, BatchId, Vec<u8>)>,
     orders: Vec<TagOrder>,
     /// The log's stream in the last answer to an order.
     seen: Option<u64>,
@@ -117,8 +120,11 @@ pub fn claim_event(request: Request, kind: Option<ClaimKind>, holder: u64, offse
 
 impl Tenants {
     pub fn new(options: &Options) -> Tenants {
+        let mut client = Client::new(1_000, Rng::new(options.election_seed), options);
+        client.producer = (options.producers > 0).then(|| ProducerSide::new(client.id));
         Tenants {
-            client: Client::new(1_000, Rng::new(options.election_seed), options),
+            client,
+            last_batch: None,
             orders: Vec::new(),
             seen: None,
             streams: Vec::new(),
@@ -250,7 +256,7 @@ impl World {
         let (asked, event) = match (id, draw) {
             (_, 0) | (None, 1..6) => (Asked::Order, tag_event(request, self.tenants.draw_order())),
             (None, _) => return Ok(()),
-            (Some(_), 1..8) => self.draw_append(node, request),
+            (Some(id), 1..8) => self.draw_append(node, id, request),
             (Some(_), 8..13) => self.draw_read(request),
             (Some(id), _) => self.draw_claim(node, id, request),
         };
@@ -262,15 +268,33 @@ impl World {
         self.deliver(node, event)
     }
 
-    fn draw_append(&mut self, node: usize, request: Request) -> (Asked, Event) {
-        let (id, batch) = self.tenants.client.batch(self.now_us, &self.options);
+    fn draw_batch(&mut self, node: usize, stream: u64, request: Request) -> (BatchId, Vec<u8>) {
+        let Tenants {
+            client, last_batch, ..
+        } = &mut self.tenants;
+        if let Some(producer) = &mut client.producer {
+            if let Some((of, id, batch)) = last_batch
+                && *of == stream
+                && client.rng.below(3) == 0
+            {
+                return (*id, batch.clone());
+            }
+            producer.begin_anew();
+        }
+        let (id, batch) = client.batch(self.now_us, &self.options);
+        *last_batch = Some((stream, id, batch.clone()));
         let sent = SentAppend {
             session: request.connection.0,
             digest: Client::digest_of(&batch),
             record_count: millrace::wire::batch::client_half(&batch).record_count,
-            retried: false,
+            retried: client.producer.is_some(),
         };
         self.checker.append_sent(self.nodes[node].shard, id, sent);
+        (id, batch)
+    }
+
+    fn draw_append(&mut self, node: usize, stream: u64, request: Request) -> (Asked, Event) {
+        let (id, batch) = self.draw_batch(node, stream, request);
         let buffer = self
             .process(node)
             .buffers
@@ -403,7 +427,9 @@ impl World {
                 })
             }
             (_, Body::Error(error)) if error.code == Code::NoSuchStream.number() => {
-                if let Asked::Append(batch) = asked {
+                if let Asked::Append(batch) = asked
+                    && !self.checker_of(node).is_retried(batch)
+                {
                     self.checker.append_refused(self.nodes[node].shard, batch);
                 }
                 // After a fork, a later order may have brought a lost stream back.

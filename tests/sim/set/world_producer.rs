@@ -23,7 +23,7 @@ impl World {
         let Some(producer) = &mut at.producer else {
             return true;
         };
-        if excuses::FIRST_BATCH.forbids(self.options.is_in_pool(at.shard)) {
+        if excuses::NAMES_ITS_STREAM.forbids(self.options.is_in_pool(at.shard)) {
             producer.give_up_first_batch();
         }
         let mut again = Vec::new();
