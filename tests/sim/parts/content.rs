@@ -76,9 +76,8 @@ impl Pages {
     fn set_pages(&mut self, position: u64, bytes: &[u8]) {
         let first = position as usize / DISK_ALIGNMENT;
         for (index, page) in bytes.chunks_exact(DISK_ALIGNMENT).enumerate() {
-            let zero = is_zero(page);
-            let page: [u8; DISK_ALIGNMENT] = page.try_into().expect("a whole page");
-            self.0[first + index] = (!zero).then(|| Rc::new(page));
+            let copy = || Rc::<[u8]>::from(page).try_into().expect("a whole page");
+            self.0[first + index] = (!is_zero(page)).then(copy);
         }
     }
 
@@ -129,7 +128,9 @@ impl Content {
             && bytes.len().is_multiple_of(DISK_ALIGNMENT);
         if whole && self.dirty.is_empty() {
             self.current.set_pages(position, bytes);
-            self.durable.set_pages(position, bytes);
+            let first = position as usize / DISK_ALIGNMENT;
+            let pages = first..first + bytes.len() / DISK_ALIGNMENT;
+            self.durable.0[pages.clone()].clone_from_slice(&self.current.0[pages]);
             return;
         }
         for (sector, part) in sectors(position, bytes) {

@@ -11,7 +11,8 @@ use crate::parts::disk::Disk;
 use millrace::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT};
 use millrace::types::BlockNo;
 use millrace::wal::op::FileName;
-use millrace::wire::{checkpoint, segment};
+use millrace::wire::{block, checkpoint, segment};
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
@@ -114,11 +115,19 @@ impl Image {
         end: u64,
     ) -> Vec<Written> {
         let mut found = Vec::new();
-        let bytes = pages.read(position, (end - position) as usize);
-        let mut rest = &bytes[..];
-        while !rest.is_empty() {
+        let end = end.min(pages.len());
+        while position + DISK_ALIGNMENT as u64 <= end {
             self.forget(base, position);
             let mut step = DISK_ALIGNMENT;
+            let mut rest = Cow::Borrowed(&pages.page(position as usize / step)[..]);
+            if let Ok(header) = block::read_header(&rest)
+                && header.padded_len() > step
+            {
+                rest = pages
+                    .read(position, header.padded_len().min((end - position) as usize))
+                    .into();
+            }
+            let rest = &rest[..];
             // A leftover of a reused file may claim the place of a block that is already written.
             if let Some(facts) = block_facts(rest).filter(|facts| facts.block >= base) {
                 step = facts.padded_len;
@@ -130,7 +139,6 @@ impl Image {
             } else if !is_zero(&rest[..DISK_ALIGNMENT]) {
                 found.push(Written::Foreign { position });
             }
-            rest = &rest[step..];
             position += step as u64;
         }
         found
@@ -223,10 +231,21 @@ impl Image {
     }
 }
 
-fn newest_checkpoint(disk: &Disk) -> Option<checkpoint::Checkpoint> {
-    let pages = disk.durable_content(FileName::Checkpoint);
-    let bytes = pages.expect("always there").read(0, 2 * CHECKPOINT_COPY);
-    let (one, two) = bytes.split_at(CHECKPOINT_COPY);
-    let sound = [checkpoint::read(one), checkpoint::read(two)];
-    sound.into_iter().flatten().max_by_key(|copy| copy.sequence)
+pub fn checkpoints(disk: &Disk) -> [Option<checkpoint::Checkpoint>; 2] {
+    const _: () = assert!(CHECKPOINT_COPY == DISK_ALIGNMENT);
+    let pages = disk
+        .durable_content(FileName::Checkpoint)
+        .expect("always there");
+    let first = checkpoint::read(pages.page(0));
+    if pages.page(0) == pages.page(1) {
+        return [first.clone(), first];
+    }
+    [first, checkpoint::read(pages.page(1))]
+}
+
+pub fn newest_checkpoint(disk: &Disk) -> Option<checkpoint::Checkpoint> {
+    checkpoints(disk)
+        .into_iter()
+        .flatten()
+        .max_by_key(|copy| copy.sequence)
 }

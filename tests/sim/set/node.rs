@@ -17,12 +17,11 @@ use crate::parts::buffers::SimBuffers;
 use crate::parts::disk::Disk;
 use crate::parts::disk_crash::Outcome;
 use crate::parts::rng::Rng;
-use millrace::limits::CHECKPOINT_COPY;
 use millrace::shard::{Event, LogSettings, LogStatus, Pulses, ReplicatedLog};
 use millrace::star::{self, NodeView, Peer};
 use millrace::types::{ConnectionId, FileId, LogId, NodeId, OriginId, ShardId, Time};
 use millrace::wal::op::{CHECKPOINT_FILE, DiskOp, FileName};
-use millrace::wire::checkpoint::{self, Checkpoint, History};
+use millrace::wire::checkpoint::{Checkpoint, History};
 use millrace::wire::disks::Standing;
 use millrace::wire::roster::Roster;
 use millrace::wire::streams::LogKind;
@@ -328,21 +327,13 @@ impl Node {
 
     /// Whether both copies of its checkpoint say the same.
     pub fn has_two_checkpoints(&self) -> bool {
-        let [one, two] = self.checkpoints();
+        let [one, two] = super::image::checkpoints(&self.disk);
         one.is_some() && one.map(|copy| copy.sequence) == two.map(|copy| copy.sequence)
     }
 
     /// The newer copy of its checkpoint.
     pub fn checkpoint(&self) -> Option<Checkpoint> {
-        let sound = self.checkpoints().into_iter().flatten();
-        sound.max_by_key(|copy| copy.sequence)
-    }
-
-    fn checkpoints(&self) -> [Option<Checkpoint>; 2] {
-        let pages = self.disk.durable_content(FileName::Checkpoint);
-        let bytes = pages.expect("always there").read(0, 2 * CHECKPOINT_COPY);
-        let (one, two) = bytes.split_at(CHECKPOINT_COPY);
-        [checkpoint::read(one), checkpoint::read(two)]
+        super::image::newest_checkpoint(&self.disk)
     }
 
     /// Starts a process on what the disk holds.

@@ -5,19 +5,20 @@
 use millrace_wire::types::Buckets;
 
 const PER_POWER: u64 = 16;
-const BUCKETS: usize = 61 * PER_POWER as usize;
+const POWERS: usize = 61;
 
 /// Counts of values by size.
 #[derive(Clone, Debug)]
 pub struct Histogram {
-    counts: Vec<u32>,
+    /// For each power of two: the sum of its counts, and the counts.
+    counts: Vec<(u64, [u32; PER_POWER as usize])>,
     buckets: Buckets,
 }
 
 impl Default for Histogram {
     fn default() -> Histogram {
         Histogram {
-            counts: vec![0; BUCKETS],
+            counts: vec![Default::default(); POWERS],
             buckets: Buckets::default(),
         }
     }
@@ -26,8 +27,10 @@ impl Default for Histogram {
 impl Histogram {
     /// Counts one value.
     pub fn record(&mut self, value_us: u64) {
-        let count = &mut self.counts[bucket(value_us)];
-        *count = count.saturating_add(1);
+        let (index, each) = (bucket(value_us), PER_POWER as usize);
+        let (sum, counts) = &mut self.counts[index / each];
+        *sum += 1;
+        counts[index % each] = counts[index % each].saturating_add(1);
         self.buckets.record(value_us);
     }
 
@@ -44,11 +47,15 @@ impl Histogram {
             return 0;
         }
         let mut seen = 0;
-        for (index, count) in self.counts.iter().enumerate() {
-            seen += u64::from(*count);
-            if seen >= wanted {
-                return upper_end(index);
+        for (power, (sum, counts)) in self.counts.iter().enumerate() {
+            if seen + sum >= wanted {
+                let within = counts.iter().position(|count| {
+                    seen += u64::from(*count);
+                    seen >= wanted
+                });
+                return upper_end(power * counts.len() + within.unwrap_or(counts.len() - 1));
             }
+            seen += sum;
         }
         0
     }
