@@ -152,6 +152,7 @@ impl World {
                 && !harm.has_held(last)
                 && node.image.holds(last)
                 && node.rot.is_empty()
+                && (!harm.may_close || node.process.as_ref().is_some_and(|it| it.has_recovered))
             {
                 let harm = &mut node.harm;
                 (harm.since_block, harm.vanished) = (None, Vec::new());

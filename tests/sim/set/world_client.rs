@@ -560,7 +560,9 @@ impl World {
                 let start = status.log_start_offset.0;
                 let there = asked < node_committed && asked >= start;
                 // The event that brought the answer may have trimmed more after it.
-                let named = error.detail == start || (asked + 1..start).contains(&error.detail);
+                let named = error.detail <= start
+                    && !(error.detail..=error.detail_two).contains(&asked)
+                    || error.detail == start;
                 ensure(!out || (!there && named), Name::ReadWrong, || {
                     format!(
                         "node {node} says that offset {asked} is out of range: {error:?}; it holds \

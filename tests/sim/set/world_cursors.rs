@@ -32,6 +32,8 @@ pub struct Model {
     /// The furthest that marks and tags have ever allowed a trim.
     released: u64,
     tag: Option<Tag>,
+    /// Each tag by its block.
+    tags: BTreeMap<u64, Tag>,
     segments: Segments,
 }
 
@@ -60,6 +62,7 @@ impl Model {
             self.released = self.released.max(block.base_offset);
         }
         self.tag = block.tag.or(self.tag);
+        self.tags.extend(block.tag.map(|it| (block.block, it)));
         self.segments.take_in(block);
         Ok(())
     }
@@ -223,8 +226,23 @@ impl World {
         }
         let now_us = self.now_us + self.chaos.leaps_us;
         self.growth.note(status.log_end.0, now_us);
+        // A link shows only one cause, so it may hide that its follower is full.
+        let is_full = self
+            .set_of(node)
+            .into_iter()
+            .any(|it| self.nodes[it].live().is_some_and(|it| it.is_full))
+            || status.is_full
+            || status.links.iter().any(|it| it.cause.contains("full"));
+        // Until a branch has a block of its own, it has the limits of the blocks that it inherits.
+        let has_begun = self.checker.branch(shard, branch).committed_end() > 0;
+        let branch = if has_begun {
+            branch
+        } else {
+            self.branch_held(node)
+        };
         let model = self.cursors.entry((shard, branch)).or_default();
-        let tag = model.tag.unwrap_or_default();
+        let inherited = || Some(*model.tags.range(..status.high_watermark.0).next_back()?.1);
+        let tag = if has_begun { model.tag } else { inherited() }.unwrap_or_default();
         let limits = tag.label.map(|it| it.retention).unwrap_or_default();
         let uncommitted = status.log_end.0.saturating_sub(model.end);
         let too_old = model.segments.too_old(limits, &self.growth, now_us);
@@ -233,11 +251,12 @@ impl World {
                 .segments
                 .too_many(limits, self.options.disk.segment_bytes, uncommitted);
         model.released = model.released.max(too_old).max(too_many);
-        let is_full = status.is_full || status.links.iter().any(|it| it.cause.contains("full"));
         let is_urgent =
             status.role == Role::Leader && self.tenants.has_urgent_order(is_full, tag.stamp);
         if excuses::TRIM_AHEAD.covers(is_urgent) {
-            model.released = model.released.max(status.committed_offset.0);
+            model.released = model
+                .released
+                .max(self.checker.branch(shard, branch).committed_offset());
         }
     }
 

@@ -264,7 +264,7 @@ impl World {
         let own = &self.nodes[node].image;
         // The leader's disk keeps a dropped, damaged end until the blocks of its epoch replace it.
         let epoch = own.chained(last.block).map(|facts| facts.epoch);
-        let holds = own.holds(last) || epoch == Some(ok.epoch.0) && last.epoch < ok.epoch.0;
+        let holds = own.holds(last) || epoch == Some(ok.epoch.0) && last.epoch != ok.epoch.0;
         self.checker.matched(node, last, holds)
     }
 

@@ -6,6 +6,7 @@
 
 use crate::checks::defects;
 use crate::checks::excuses;
+use crate::checks::ledger::Key;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::runs::report::Report;
 use crate::set::node::Node;
@@ -26,6 +27,14 @@ pub struct Operator {
     pub world: World,
     /// Whether it replaces diverged logs and logs with a gap while it waits.
     pub repairs: bool,
+}
+
+/// The end of a log's blocks. Its image still has a damaged end that recovery has dropped.
+fn kept_end(at: &Node) -> u64 {
+    match at.live() {
+        Some(status) if at.harm.is_harmed() => at.image.end().min(status.log_end.0),
+        _ => at.image.end(),
+    }
 }
 
 // What the operator sees.
@@ -151,7 +160,12 @@ impl Operator {
 
     /// Whether its own cluster wrote the log's last block, before the last forced promotion.
     fn is_former_primary(&self, at: &Node) -> bool {
-        let last = self.world.last_block(at.index);
+        let last = kept_end(at)
+            .checked_sub(1)
+            .and_then(|it| at.image.chained(it));
+        let last = last
+            .map(|it| Key::of(at.shard, it))
+            .or(self.world.last_block(at.index));
         let (primary, version) = match last.and_then(|it| self.world.checker.topology_at(it)) {
             Some(logged) => (logged.primary, logged.version),
             None => (self.world.sites[0].cluster, Version(0)),
@@ -360,9 +374,9 @@ impl Operator {
                 Name::FalselyDiverged,
                 || format!("log {log}:{}", self.describe()),
             )?;
-        } else if !excuses::GAP.covers(
-            self.is_former_primary(at) && (!is_clean || leader.log_start.0 > at.image.end()),
-        ) {
+        } else if !excuses::GAP
+            .covers(self.is_former_primary(at) && (!is_clean || leader.log_start.0 > kept_end(at)))
+        {
             return Ok(());
         } else if at.site == self.world.primary() {
             // A node without a copy has nothing to regain.
