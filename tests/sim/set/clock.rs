@@ -41,6 +41,13 @@ impl Ages {
         (self.retention, self.last) = (retention, None);
     }
 
+    /// The log has reached this end by now.
+    pub fn reached(&mut self, now_us: u64, end: u64) {
+        if self.reached_us.range(end..).next().is_none() {
+            self.reached_us.insert(end, now_us);
+        }
+    }
+
     /// Checks the node's status after an event.
     pub fn check(&mut self, now_us: u64, status: &LogStatus) -> Checked {
         let decides = matches!(status.role, Role::Opening | Role::Leader | Role::Mirror);
@@ -56,9 +63,7 @@ impl Ages {
 
     fn check_ends(&mut self, now_us: u64, decides: bool, ends: [u64; 3]) -> Checked {
         let [start, committed, end] = ends;
-        if self.reached_us.range(end..).next().is_none() {
-            self.reached_us.insert(end, now_us);
-        }
+        self.reached(now_us, end);
         let last = std::mem::replace(&mut self.last, decides.then_some((start, committed)));
         // A start at or beyond the committed blocks may come from a reset.
         let trims = last.is_some_and(|(before, committed)| before < start && start < committed);

@@ -19,7 +19,7 @@ use crate::parts::disk_crash::Outcome;
 use crate::parts::rng::Rng;
 use millrace::shard::{Event, LogSettings, LogStatus, Pulses, ReplicatedLog};
 use millrace::star::{self, NodeView, Peer};
-use millrace::types::{ConnectionId, FileId, LogId, NodeId, OriginId, ShardId, Time};
+use millrace::types::{BlockNo, ConnectionId, FileId, LogId, NodeId, OriginId, ShardId, Time};
 use millrace::wal::op::{CHECKPOINT_FILE, DiskOp, FileName};
 use millrace::wire::checkpoint::{Checkpoint, History};
 use millrace::wire::disks::Standing;
@@ -347,6 +347,8 @@ impl Node {
         config.star = star;
         self.wall_clock.at_start_us = self.wall_clock.error_us;
         self.ages.started(config.wal.retention);
+        self.ages
+            .reached(now_us + self.clock_ahead_us, self.image.end());
         let mut shard = ReplicatedLog::new(config, self.disk.files(), self.time(now_us));
         shard.set_summary(self.summary.clone());
         self.process = Some(Process {
@@ -376,19 +378,41 @@ impl Node {
 
     /// Notes what a recovery that is under way can find on the disk.
     pub fn note_recovery(&mut self, now_us: u64) {
-        let (sound, start) = (Image::scan(&self.disk, &Rot::default()), self.image.start());
-        let sound_end = if sound.start() > start {
-            start
+        let sound_end = if self.harm.is_harmed() {
+            self.undamaged_end()
         } else {
-            // A misdirected write may have left a copy of a block in another place.
-            let is_stray = |it: &u64| {
-                self.image
-                    .place_of(*it)
-                    .is_some_and(|own| sound.place_of(*it) != Some(own))
-            };
-            (start..sound.end()).find(is_stray).unwrap_or(sound.end())
+            self.image.end()
         };
         self.harm.started(now_us, self.clock_ahead_us, sound_end);
+    }
+
+    fn undamaged_end(&self) -> u64 {
+        let (sound, start) = (Image::scan(&self.disk, &Rot::default()), self.image.start());
+        // A crash may have lost the write of a file's first block, and kept the next.
+        if let Some((base, _)) = sound.place_of(start).filter(|(base, _)| *base < start) {
+            return base;
+        }
+        if sound.start() > start {
+            return start;
+        }
+        let is_unusable = |block: &u64| {
+            let Some(((base, at), facts)) = sound.place_of(*block).zip(sound.chained(*block))
+            else {
+                return true;
+            };
+            let name = FileName::Segment(BlockNo(base));
+            let [seen, durable] = [self.disk.content(name), self.disk.durable_content(name)]
+                .map(|file| file.map(|it| it.read(at, facts.padded_len)));
+            // A misdirected write may have left a copy of a block in another place. And a truncation
+            // that failed may be visible, although it is not durable.
+            self.image
+                .place_of(*block)
+                .is_some_and(|own| own != (base, at))
+                || seen != durable
+        };
+        (start..sound.end())
+            .find(is_unusable)
+            .unwrap_or(sound.end())
     }
 
     fn config(&self, options: &Options) -> LogSettings {

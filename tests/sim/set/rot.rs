@@ -158,7 +158,11 @@ impl Rot {
             let now = pages.page(*page as usize).chunks(SECTOR);
             damaged.as_ref().is_none_or(|damaged| {
                 let mut sectors = sound.chunks(SECTOR).zip(damaged.chunks(SECTOR)).zip(now);
-                sectors.any(|((sound, damaged), now)| sound != damaged && damaged == now)
+                let has_new_bytes = sectors
+                    .clone()
+                    .any(|((sound, damaged), now)| now != sound && now != damaged);
+                !has_new_bytes
+                    && sectors.any(|((sound, damaged), now)| sound != damaged && damaged == now)
             })
         });
     }
