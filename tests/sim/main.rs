@@ -33,6 +33,7 @@ mod crash;
 mod membership;
 mod mutants;
 mod parts;
+mod pinned;
 mod placement;
 mod runs;
 mod scenarios;

@@ -1032,7 +1032,12 @@ impl Star {
     }
 
     /// The highest log start of the primary's nodes, and of the nodes that pass its blocks on here.
-    pub fn trimmed_elsewhere(&self) -> Option<BlockNo> {
+    /// It says nothing about the blocks that a forced promotion has left only on this side.
+    pub fn trimmed_elsewhere(&self, log: &dyn LogView) -> Option<BlockNo> {
+        let fork = self.standing.fork_below(log.log_end(), log);
+        if self.mirror.diverged_at().or(fork).is_some() && !active(Fault::DivergedMirrorTrims) {
+            return None;
+        }
         let branch = self.standing.version().branch();
         let reports = self.sources.seen().map(|it| it.report);
         let near = reports.filter(|it| it.member || it.cluster == self.config.cluster);

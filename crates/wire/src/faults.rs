@@ -255,6 +255,14 @@ pub enum Fault {
     FormerPrimarySkips,
     /// Skip a gap although the old segments found no room.
     SkipWithoutRoom,
+    /// Let a promoted mirror wait for a source that has no committed block.
+    BehindWithoutBlock,
+    /// Keep the start of a log that `star rejoin` cuts there.
+    RejoinKeepsStart,
+    /// Let a diverged mirror trim to the primary's log start.
+    DivergedMirrorTrims,
+    /// Hint at an epoch's first undamaged block, even if that is past the refused one.
+    HintPastBlock,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -392,6 +400,10 @@ impl Fault {
         (Fault::SkipNeedsLeader, "skip_needs_leader"),
         (Fault::FormerPrimarySkips, "former_primary_skips"),
         (Fault::SkipWithoutRoom, "skip_without_room"),
+        (Fault::BehindWithoutBlock, "behind_without_block"),
+        (Fault::RejoinKeepsStart, "rejoin_keeps_start"),
+        (Fault::DivergedMirrorTrims, "diverged_mirror_trims"),
+        (Fault::HintPastBlock, "hint_past_block"),
     ];
 }
 

@@ -62,11 +62,14 @@ fn flags() -> String {
     std::env::var("SIMULATE_FLAGS").unwrap_or_default()
 }
 
+/// What a seed of `scripts/simulate` may draw without flags.
+pub const WANTED: Wanted = Wanted {
+    least_acked: LEAST_ACKED,
+    ..Wanted::ANY
+};
+
 fn seed_with_flags(seed: u64, trace: Traced) -> Result<Report, Verdict> {
-    let mut wanted = Wanted {
-        least_acked: LEAST_ACKED,
-        ..Wanted::ANY
-    };
+    let mut wanted = WANTED;
     for flag in flags().split_whitespace() {
         match flag {
             "--star" => wanted.shape = Some(Shape::Star),

@@ -47,7 +47,7 @@ impl World {
             Fork::Unknown => known.log_start.block,
         };
         let mut known = rejoined::checkpoint_after_cut(known, from, true);
-        if fork == Fork::Unknown {
+        if fork.takes_whole_log(from, known.log_start.block) {
             rejoined::forget_start(&mut known);
         }
         self.keep_disk_aside(node);

@@ -338,11 +338,12 @@ pub fn place_at_start(
 /// Describes the block before `next` in `log`.
 pub fn hints_at(log: &dyn LogView, next: BlockNo) -> Hints {
     let epoch = log.epoch_before(next);
-    Hints {
-        next,
-        epoch,
-        first: log.first_of_epoch(epoch).unwrap_or(log.log_start()),
+    let mut first = log.first_of_epoch(epoch).unwrap_or(log.log_start());
+    if next > log.log_start() && !active(Fault::HintPastBlock) {
+        // Damage may hide where the epoch began. The sender must still step back.
+        first = first.min(BlockNo(next.0 - 1));
     }
+    Hints { next, epoch, first }
 }
 
 /// One past the last block that `log` can have in common with the peer that sent `hints`. Epochs

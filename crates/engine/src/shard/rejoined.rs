@@ -3,6 +3,7 @@
 //!
 //! The command moves the files (`offline/salvage/tails.rs`), and the simulator moves its own.
 
+use crate::faults::{Fault, active};
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
 use millrace_wire::types::BlockNo;
 
@@ -47,6 +48,14 @@ pub enum Fork {
     Unknown,
 }
 
+impl Fork {
+    /// Whether a log that is cut at `from` needs [`forget_start`].
+    pub fn takes_whole_log(self, from: BlockNo, log_start: BlockNo) -> bool {
+        let is_at_start = from == log_start && from.0 > 0;
+        self == Fork::Unknown || is_at_start && !active(Fault::RejoinKeepsStart)
+    }
+}
+
 /// Finds the fork, given the boundaries between consecutive blocks.
 pub fn fork<E>(
     boundaries: &[LogStart],
@@ -84,8 +93,9 @@ pub fn checkpoint_after_cut(known: Checkpoint, from: BlockNo, lost: bool) -> Che
     }
 }
 
-/// Resets the log start in an emptied log's checkpoint, so that the log can restart at any block.
-/// The old log start may refer to a block that the primary never had.
+/// Resets the log start in the checkpoint of a log that was cut there, so that the log can restart
+/// at any block. The primary may never have had the block before it. Or no segment begins there, so
+/// the log would lack the producers, cursors and tag of a segment's first block.
 pub fn forget_start(known: &mut Checkpoint) {
     (known.log_start, known.scan_from, known.high_watermark) = Default::default();
     known.faulty.clear();

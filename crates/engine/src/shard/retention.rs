@@ -15,7 +15,7 @@
 //! A cursor counts once its entry is committed. While disks are too full for that, the leader's
 //! answer to the reader is enough (`held.rs`): a trim needs no space.
 
-use super::{Context, Retention, Role, WalConfig};
+use super::{Context, Retention, Role, View, WalConfig};
 use crate::faults::{self, Fault};
 use crate::replica::{Confirmation, Ticket};
 use crate::wal::Mark;
@@ -198,7 +198,7 @@ impl Trimming {
             Some(tag) if tag.label.is_some() => Some(tag.start.block),
             _ => cx.log.retention_point(now, None, cx.star.needed()),
         };
-        Some(due).min(certain.max(cx.star.trimmed_elsewhere()))
+        Some(due).min(certain.max(cx.star.trimmed_elsewhere(&View(&cx.log))))
     }
 
     /// When the oldest segment is old enough to go. For a mirror, and for a leader that waits for

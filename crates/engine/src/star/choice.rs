@@ -92,10 +92,15 @@ impl<'a> Choice<'a> {
         current.any(|it| it.report.member && it.report.fed || self.is_gateway(&it))
     }
 
-    /// Whether a usable source has committed more than this log.
+    /// Whether a usable source has a committed block that this log lacks. A source that has just
+    /// skipped a gap may have none, although its log starts later.
     pub fn is_behind(&self) -> bool {
+        let committed = self.replica.high_watermark();
+        let has_block = |it: &Seen| {
+            it.report.committed_end > it.report.log_start || active(Fault::BehindWithoutBlock)
+        };
         self.usable()
-            .any(|it| it.report.committed_end > self.replica.high_watermark())
+            .any(|it| it.report.committed_end > committed && has_block(&it))
     }
 
     pub fn state(&self) -> MirrorState {

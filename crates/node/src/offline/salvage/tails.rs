@@ -33,8 +33,7 @@ const JOURNAL: &str = "rejoin.json";
 pub struct Tail {
     /// The offsets of its records.
     pub records: Range<u64>,
-    /// True if retention has trimmed the blocks needed to find the first difference. The whole log
-    /// is then the tail.
+    /// True if retention has left no block in common with the primary. The whole log is the tail.
     pub is_whole_log: bool,
     shard: u16,
     blocks: Range<u64>,
@@ -132,7 +131,7 @@ impl<'a> Tails<'a> {
         };
         let found = first.map(|(first, crc)| Tail {
             records: first.offset.0..stop.end.offset.0,
-            is_whole_log: fork == Fork::Unknown,
+            is_whole_log: fork.takes_whole_log(first.block, starts[0].block),
             shard: log.shard.0,
             blocks: first.block.0..stop.end.block.0,
             crc,
