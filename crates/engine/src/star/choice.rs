@@ -63,9 +63,7 @@ impl<'a> Choice<'a> {
         let mut near = self
             .usable()
             .filter(|it| !waits || it.peer.cluster == self.cluster);
-        let ahead = near
-            .clone()
-            .filter(|it| it.report.committed_end > committed);
+        let ahead = near.clone().filter(|it| self.is_ahead(it));
         let ahead = ahead.max_by_key(|it| {
             let is_local = it.peer.cluster == self.cluster;
             (self.is_current(it), is_local, it.report.committed_end)
@@ -92,15 +90,16 @@ impl<'a> Choice<'a> {
         current.any(|it| it.report.member && it.report.fed || self.is_gateway(&it))
     }
 
-    /// Whether a usable source has a committed block that this log lacks. A source that has just
-    /// skipped a gap may have none, although its log starts later.
+    /// Whether a usable source has a committed block that this log lacks.
     pub fn is_behind(&self) -> bool {
-        let committed = self.replica.high_watermark();
-        let has_block = |it: &Seen| {
-            it.report.committed_end > it.report.log_start || active(Fault::BehindWithoutBlock)
-        };
-        self.usable()
-            .any(|it| it.report.committed_end > committed && has_block(&it))
+        self.usable().any(|it| self.is_ahead(&it))
+    }
+
+    /// After a skip or damage, a source may have no block, although its log starts later.
+    fn is_ahead(&self, source: &Seen) -> bool {
+        let end = source.report.committed_end;
+        let has_block = end > source.report.log_start || active(Fault::BehindWithoutBlock);
+        end > self.replica.high_watermark() && has_block
     }
 
     pub fn state(&self) -> MirrorState {
@@ -210,9 +209,8 @@ impl<'a> Choice<'a> {
 
     /// Whether a source has more blocks that continue this log.
     fn can_catch_up(&self) -> bool {
-        let is_ahead = |it: &Seen| it.report.committed_end > self.replica.high_watermark();
         self.willing()
-            .any(|it| self.continues(&it) && is_ahead(&it) && !self.is_damaged(&it))
+            .any(|it| self.continues(&it) && self.is_ahead(&it) && !self.is_damaged(&it))
     }
 
     /// Whether the mirror would now restart its log at a source's log start.
