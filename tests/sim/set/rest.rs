@@ -94,7 +94,11 @@ impl World {
         what: &str,
         done: impl Fn(&mut World) -> Result<bool, Verdict>,
     ) -> Checked {
-        let until_us = self.now_us + REST_WITHIN_US;
+        // An empty node copies the log no faster than the operator allows.
+        let blocks = (0..).map_while(|it| self.checker.committed_block(it));
+        let bytes: u64 = blocks.map(|it| it.padded_len as u64).sum();
+        let copy_us = (bytes * 1_000_000).checked_div(self.options.link.catch_up_bytes_per_s);
+        let until_us = self.now_us + REST_WITHIN_US + copy_us.unwrap_or(0);
         while self.now_us < until_us {
             if done(self)? {
                 return Ok(());

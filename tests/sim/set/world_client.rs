@@ -284,7 +284,14 @@ impl World {
             return Ok(());
         }
         let now_us = self.now_us.saturating_sub(node.paused_us);
-        let overdue = at.waiting.values().find(|(_, until)| *until < now_us);
+        // A read may need the disk, and has no deadline for that.
+        let may_hang = self.now_us < self.chaos.hung_until_us + GRACE_US;
+        let has_deadline =
+            |it: &Waiting| !may_hang || matches!(it, Waiting::Append { .. } | Waiting::Cursor);
+        let overdue = at
+            .waiting
+            .values()
+            .find(|(it, until)| *until < now_us && has_deadline(it));
         done_in_time(overdue.is_none(), || {
             format!("client {client} waits for an answer to {overdue:?} at {now_us}")
         })
