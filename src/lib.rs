@@ -120,7 +120,7 @@ pub type Result<T, E = Error> = core::result::Result<T, E>;
 pub mod client {
     pub use millrace_client::*;
     #[cfg(feature = "node")]
-    pub use millrace_node::lines::{json, text};
+    pub use millrace_gateway::lines::{json, text};
 }
 
 #[cfg(feature = "client")]
@@ -136,9 +136,12 @@ pub use millrace_engine::{
 pub use millrace_forward::{bucket, rules as forward};
 #[cfg(feature = "node")]
 #[doc(hidden)]
+pub use millrace_gateway as gateway;
+#[cfg(feature = "node")]
+#[doc(hidden)]
 pub use millrace_node::{
-    admin, atomic_file, config, datadir, gateway, init, local, machine, offline, plans, reactor,
-    runtime, security, status, status as snapshot, status_json,
+    admin, atomic_file, config, datadir, init, local, machine, offline, plans, reactor, runtime,
+    security, status, status as snapshot, status_json,
 };
 #[doc(hidden)]
 pub use millrace_wire::{self as wire, limits, types};

@@ -21,20 +21,20 @@
 //! `admin/gate.rs` applies the access rules. Read `admin/http.rs` next.
 
 mod bucket;
-pub(crate) mod caller;
+mod caller;
 pub mod gate;
 mod http;
 pub mod listen;
 mod metrics;
 mod page;
 mod resize;
-pub mod room;
 mod secured;
 mod star;
 
 use crate::config::{Config, ConfigError, open_port};
 use crate::status::Board;
 use caller::Names;
+pub use millrace_http::room;
 use std::net::TcpListener;
 use std::sync::Arc;
 

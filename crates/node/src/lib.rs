@@ -2,7 +2,7 @@
 //!
 //! [`runtime`] starts the cores and drives the engine on each, with the event loop of [`reactor`]
 //! and the files of [`datadir`]. [`admin`] serves the [`status`]. [`offline`] works on a stopped
-//! node's files, and [`gateway`] is a client that speaks HTTP. Read `runtime.rs` first.
+//! node's files. Read `runtime.rs` first.
 
 pub mod admin;
 pub mod atomic_file;
@@ -10,9 +10,7 @@ pub mod background;
 pub mod config;
 pub mod counter;
 pub mod datadir;
-pub mod gateway;
 pub mod init;
-pub mod lines;
 pub mod local;
 pub mod machine;
 pub mod offline;

@@ -1,10 +1,11 @@
 //! Control requests from operators' tools are accepted; requests from other sites are refused.
 
 use super::*;
+use axum::http::HeaderValue;
 
 fn refused(headers: &[(&'static str, &'static str)]) -> Option<String> {
     let names = ["db1.example:7100", "127.0.0.1:7900"];
-    let names = Names(names.into_iter().map(host).collect());
+    let names = Names(caller::Names::new(&names.map(str::to_owned)));
     let headers = headers.iter().map(|(name, value)| {
         let name = axum::http::HeaderName::from_static(name);
         (name, HeaderValue::from_static(value))

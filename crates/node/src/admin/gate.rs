@@ -9,8 +9,7 @@ use crate::security::{Need, Pass, Security};
 use axum::extract::ConnectInfo;
 use axum::http::header::AUTHORIZATION;
 use axum::http::{Extensions, HeaderMap};
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+pub use millrace_http::caller::token;
 
 /// Checks a request that needs a right, or none. Returns whether it came by TLS. An error is the
 /// HTTP status and its text. With `needs_name`, the rule for `anonymous` does not apply.
@@ -43,18 +42,4 @@ pub fn check(
     let checked = pass.check(security, need);
     checked.map_err(|denial| (denial.http_status(), denial.to_string()))?;
     Ok(session.is_some())
-}
-
-/// The token in the value of an `Authorization` header.
-pub fn token(header: &[u8]) -> Option<Vec<u8>> {
-    let (scheme, rest) = header.split_at(header.iter().position(|byte| *byte == b' ')?);
-    if scheme.eq_ignore_ascii_case(b"bearer") {
-        return Some(rest.trim_ascii().to_vec());
-    }
-    if !scheme.eq_ignore_ascii_case(b"basic") {
-        return None;
-    }
-    let both = STANDARD.decode(rest.trim_ascii()).ok()?;
-    let colon = both.iter().position(|byte| *byte == b':')?;
-    Some(both[colon + 1..].to_vec())
 }

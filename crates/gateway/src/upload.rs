@@ -2,14 +2,14 @@
 
 use super::body::{self, Collector};
 use super::{Clients, Gateway, HttpError};
-use crate::admin::listen::Activity;
-use crate::admin::room;
 use axum::body::{Body, BodyDataStream, Bytes, HttpBody};
 use axum::http::header::{CONTENT_ENCODING, CONTENT_TYPE, EXPECT, TRANSFER_ENCODING};
 use axum::http::{HeaderMap, HeaderName};
 use flate2::bufread::MultiGzDecoder;
 use futures_lite::StreamExt;
 use futures_lite::future::poll_once;
+use millrace_http::listen::Activity;
+use millrace_http::room;
 use millrace_wire::limits::{GATEWAY_BODY_BYTES, GATEWAY_SMALL_BYTES};
 use std::io::Read;
 use std::pin::pin;

@@ -11,6 +11,7 @@
 mod append;
 pub mod body;
 mod error;
+pub mod lines;
 mod listing;
 pub mod media;
 mod metrics;
@@ -24,8 +25,6 @@ mod shards;
 pub mod streams;
 mod upload;
 
-use crate::admin::listen::{self, Limits};
-use crate::admin::room::Room;
 use axum::Router;
 pub use error::HttpError;
 /// The released name of [`HttpError`].
@@ -34,6 +33,8 @@ use metrics::Metrics;
 use millrace_client::driver::tokio::Producer;
 use millrace_client::driver::{Credentials, Cursors, CursorsConfig, ProducerConfig, ReaderConfig};
 use millrace_client::{Codec, Scope};
+use millrace_http::listen::{self, Limits};
+use millrace_http::room::Room;
 use millrace_wire::limits;
 use millrace_wire::types::Level;
 use readers::Readers;

@@ -6,21 +6,20 @@ use super::error::json_answer;
 use super::query::Query;
 use super::upload::Upload;
 use super::{Gateway, HttpError, append, body, listing, metrics, read, read_all, streams};
-use crate::admin::caller::{Names, other_page};
-use crate::admin::gate;
-use crate::admin::listen::Activity;
-use crate::security::rules::hash;
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use millrace_client::driver::{Cursor, CursorSetting};
+use millrace_http::caller::{self, Names, other_page};
+use millrace_http::listen::Activity;
 use millrace_wire::streams::DEFAULT;
+use sha2::{Digest, Sha256};
 use std::borrow::Cow;
 use std::sync::Arc;
 
-const OPENAPI: &str = include_str!("../../../../docs/openapi.json");
+const OPENAPI: &str = include_str!("../../../docs/openapi.json");
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -315,9 +314,9 @@ fn admit(gateway: &Gateway, headers: &HeaderMap) -> Result<(), HttpError> {
     };
     let shown = headers
         .get(AUTHORIZATION)
-        .and_then(|it| gate::token(it.as_bytes()));
+        .and_then(|it| caller::token(it.as_bytes()));
     // Comparing hashes takes no time that depends on the token.
-    if shown.is_some_and(|shown| hash(&shown) == hash(token.as_bytes())) {
+    if shown.is_some_and(|shown| Sha256::digest(shown) == Sha256::digest(token)) {
         return Ok(());
     }
     let text = "the token is missing or wrong; fix: send the header `Authorization: Bearer` with \

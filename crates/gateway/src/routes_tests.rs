@@ -28,7 +28,7 @@ fn the_openapi_file_has_exactly_the_routes_and_their_parameters() {
 
 #[test]
 fn the_manual_names_every_path_and_parameter() {
-    let page = include_str!("../../../../docs/clients/http.md");
+    let page = include_str!("../../../docs/clients/http.md");
     for route in ROUTES {
         let path = route.path.replace("{shard}", "N").replace("{name}", "NAME");
         let path = path.replace("{stream}", "NAME");
