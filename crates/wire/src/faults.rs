@@ -263,6 +263,26 @@ pub enum Fault {
     DivergedMirrorTrims,
     /// Hint at an epoch's first undamaged block, even if that is past the refused one.
     HintPastBlock,
+    /// Keep the fetched records of a shard that is no longer read.
+    QueueSurvivesRelease,
+    /// Count a whole batch as given with its first records.
+    BatchCountsAsGiven,
+    /// Count the fetched records as done.
+    DonePassesGiven,
+    /// Let the answer to a cancelled call prove the end.
+    StaleEnd,
+    /// Apply a start time to a cursor that exists.
+    BeginOverrulesCursor,
+    /// Let a worker look at other shards only below its quota.
+    NoCheck,
+    /// Give a dropped shard to any worker that asks.
+    NewestAskerWins,
+    /// Keep handing shards to workers that fail.
+    NoPause,
+    /// Let a worker report the end once it has read its quota of shards.
+    EndByQuota,
+    /// Let a worker return records without a recent renewal.
+    NoLocalLease,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -404,6 +424,16 @@ impl Fault {
         (Fault::RejoinKeepsStart, "rejoin_keeps_start"),
         (Fault::DivergedMirrorTrims, "diverged_mirror_trims"),
         (Fault::HintPastBlock, "hint_past_block"),
+        (Fault::QueueSurvivesRelease, "queue_survives_release"),
+        (Fault::BatchCountsAsGiven, "batch_counts_as_given"),
+        (Fault::DonePassesGiven, "done_passes_given"),
+        (Fault::StaleEnd, "stale_end"),
+        (Fault::BeginOverrulesCursor, "begin_overrules_cursor"),
+        (Fault::NoCheck, "no_check"),
+        (Fault::NewestAskerWins, "newest_asker_wins"),
+        (Fault::NoPause, "no_pause"),
+        (Fault::EndByQuota, "end_by_quota"),
+        (Fault::NoLocalLease, "no_local_lease"),
     ];
 }
 

@@ -584,8 +584,18 @@ pub const ATTEND_MS: u64 = 1_000;
 /// A worker loses its shards after this long a silence. It outlasts an election and a reconnect.
 pub const WORKER_LEASE_MS: u64 = 10_000;
 
+/// A leader forgets a refused worker after this long. A sound worker asks at least every 4 s.
+pub const WORKER_ASKING_MS: u64 = 5_000;
+
+/// Least time between two commits of a shard in the background. Each costs a durable write, and a
+/// crash repeats this much work.
+pub const COMMIT_EVERY_MS: u64 = 100;
+
 /// A worker gives up its shards if its application makes no call for this long.
 pub const WORKER_IDLE_MS: u64 = 300_000;
+
+/// Longest body with a worker's token. Each shard takes at most 120 characters.
+pub const WORKER_TOKEN_BYTES: usize = 128 * MAX_SHARDS;
 
 /// Workers that one leader remembers, over all groups: four groups with one for each shard.
 pub const WORKERS: usize = 4 * MAX_SHARDS;

@@ -80,9 +80,11 @@ pub(super) fn carry_out(
             _ => {}
         }
     }
-    let takes = matches!(order.claim, Some((ClaimKind::Take, _)));
-    if takes && before.is_some_and(|it| it.holder != body.holder && cx.groups.is_leased(now, &it)) {
-        return Outcome::Refused((Code::CursorTaken, [0; 2]));
+    if let (Some((ClaimKind::Take, worker)), Some(entry)) = (order.claim, &before)
+        && entry.holder != body.holder
+        && let Err(refused) = cx.groups.admit_take(now, entry, worker)
+    {
+        return Outcome::Refused(refused);
     }
     let after = decide(cx, now, order, name);
     let change = after.ok().filter(|after| *after != before);
@@ -92,8 +94,13 @@ pub(super) fn carry_out(
         Some(Err(AppendRefusal::NoSpace)) => return Outcome::Refused((Code::NoSpace, [0; 2])),
         Some(Err(_)) => return Outcome::Refused((Code::LogFailed, [0; 2])),
     }
-    if takes && after.is_ok() {
-        cx.groups.renew(now, name);
+    match (order.claim, &after) {
+        (Some((ClaimKind::Take, worker)), Ok(Some(entry))) => cx.groups.taken(now, entry, worker),
+        (Some((ClaimKind::Release, _)), Ok(Some(entry))) if change.is_some() => {
+            cx.groups.released(entry, cx.committed_offset)
+        }
+        (_, Ok(None)) => cx.groups.deleted(name),
+        _ => {}
     }
     // A refusal counts too: a later copy might pass, after its client has given up.
     if !matches!(body.operation, Operation::Commit | Operation::List) {

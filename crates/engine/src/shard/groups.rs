@@ -3,15 +3,19 @@
 //! Nothing here is written, so idle workers cost no disk. A new leader counts every lease from its
 //! election. Leases decide only when a take succeeds. Who may commit is in the cursor's entry
 //! (`cursors.rs`), so no clock can give a shard two holders.
+//!
+//! A shard is *dropped* if its lease ran out, or if its holder released it without a commit while
+//! records waited. It then goes to the worker that has asked longest. So workers that fail and
+//! restart cannot keep it among themselves.
 
 use crate::faults::{self, Fault};
 use crate::link::Refused;
 use millrace_wire::body::ClaimOk;
 use millrace_wire::code::Code;
 use millrace_wire::cursors::{Entry, Name};
-use millrace_wire::limits::{ATTEND_MS, WORKER_LEASE_MS, WORKERS};
-use millrace_wire::types::Time;
-use std::collections::BTreeMap;
+use millrace_wire::limits::{ATTEND_MS, WORKER_ASKING_MS, WORKER_LEASE_MS, WORKERS};
+use millrace_wire::types::{Offset, Time};
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The workers that the leader of one epoch has heard.
 #[derive(Debug, Default)]
@@ -21,12 +25,22 @@ pub(super) struct Groups {
     heard: BTreeMap<(Name, u64), Time>,
     /// When the holder of each cursor was last heard.
     renewed: BTreeMap<Name, Time>,
+    /// When each refused worker first and last asked, by group and worker.
+    asked: BTreeMap<(Name, u64), (Time, Time)>,
+    /// Where each cursor stood when its holder took it.
+    taken_at: BTreeMap<Name, Offset>,
+    /// The cursors that were released where they were taken, while records waited.
+    dropped: BTreeSet<Name>,
     /// When the silent workers were last dropped.
     swept_at: Time,
 }
 
 fn is_recent(at: Time, now: Time) -> bool {
     now.since_us(at) < WORKER_LEASE_MS * 1000
+}
+
+fn still_asks(last: Time, now: Time) -> bool {
+    now.since_us(last) < WORKER_ASKING_MS * 1000
 }
 
 impl Groups {
@@ -42,6 +56,7 @@ impl Groups {
             self.swept_at = now;
             self.heard.retain(|_, at| is_recent(*at, now));
             self.renewed.retain(|_, at| is_recent(*at, now));
+            self.asked.retain(|_, (_, last)| still_asks(*last, now));
         }
     }
 
@@ -57,6 +72,7 @@ impl Groups {
 
     pub fn forget(&mut self, name: Name, worker: u64) {
         self.heard.remove(&(name, worker));
+        self.asked.remove(&(name, worker));
     }
 
     /// Starts the lease of a cursor's holder anew.
@@ -65,8 +81,57 @@ impl Groups {
         self.renewed.insert(name, now);
     }
 
+    /// Decides whether a worker may take a cursor that it does not hold. A refusal's first detail
+    /// is 1 more than the holder's silence in microseconds, and the highest number if none was
+    /// heard.
+    pub fn admit_take(&mut self, now: Time, entry: &Entry, worker: u64) -> Result<(), Refused> {
+        self.sweep(now);
+        let name = entry.name;
+        if self.asked.len() < WORKERS || self.asked.contains_key(&(name, worker)) {
+            self.asked.entry((name, worker)).or_insert((now, now)).1 = now;
+        }
+        if self.is_leased(now, entry) {
+            let silence = self
+                .renewed
+                .get(&name)
+                .map_or(u64::MAX, |at| now.since_us(*at) + 1);
+            return Err((Code::CursorTaken, [silence, 0]));
+        }
+        let is_dropped = entry.holder != 0 || self.dropped.contains(&name);
+        let askers = self.asked.range((name, 0)..=(name, u64::MAX));
+        let askers = askers.filter(|(_, (_, last))| still_asks(*last, now));
+        let longest = askers
+            .min_by_key(|(_, (first, _))| *first)
+            .map(|((_, it), _)| *it);
+        if is_dropped
+            && longest.is_some_and(|it| it != worker)
+            && !faults::active(Fault::NewestAskerWins)
+        {
+            return Err((Code::CursorTaken, [u64::MAX, 0]));
+        }
+        Ok(())
+    }
+
+    pub fn taken(&mut self, now: Time, entry: &Entry, worker: u64) {
+        self.renew(now, entry.name);
+        self.asked.remove(&(entry.name, worker));
+        self.taken_at.insert(entry.name, entry.offset);
+        self.dropped.remove(&entry.name);
+    }
+
+    pub fn released(&mut self, entry: &Entry, committed_end: Offset) {
+        if self.taken_at.remove(&entry.name) == Some(entry.offset) && entry.offset < committed_end {
+            self.dropped.insert(entry.name);
+        }
+    }
+
+    pub fn deleted(&mut self, name: Name) {
+        self.taken_at.remove(&name);
+        self.dropped.remove(&name);
+    }
+
     /// Whether a cursor has a holder whose lease still runs.
-    pub fn is_leased(&self, now: Time, entry: &Entry) -> bool {
+    fn is_leased(&self, now: Time, entry: &Entry) -> bool {
         let since = *self.renewed.get(&entry.name).unwrap_or(&self.elected_at);
         entry.holder != 0 && is_recent(since, now) && !faults::active(Fault::TakeIgnoresLease)
     }
