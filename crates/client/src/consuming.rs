@@ -1,0 +1,802 @@
+//! The one reader: a set of shards, with its cursors and its group. It is pure.
+//!
+//! A read call is `begin_call`, then `poll` after every event, then one of the `give` methods if
+//! records are ready, and always `end_call`. Records leave the reader only through `give`, so a
+//! cancelled call loses none.
+//!
+//! `reading/all.rs` fetches, and `reading/delivery.rs` knows what was given. `holding.rs` opens and
+//! commits the cursors, and `group.rs` divides the shards. `driver/handle.rs` adds the waiting.
+
+mod commits;
+mod group;
+mod holding;
+mod notice;
+mod pace;
+mod plan;
+mod saved;
+
+pub use crate::reading::all::Ready;
+pub use crate::reading::begin::Mark;
+pub use commits::Outcome;
+pub use notice::Notice;
+pub use plan::Plan;
+pub use saved::Saved;
+
+use crate::event::{Action, Event, Failure, Session};
+use crate::hub::scope::Scope;
+use crate::reading::all::{Mode, ReadingAll};
+use crate::reading::begin::{Begin, Bookmark, Place};
+use crate::reading::delivery::Delivery;
+use crate::reading::records::{RecordBatch, Records};
+use crate::reading::{Ends, Start};
+use group::{Calls, Worker};
+use holding::{Ask, Context, CursorRequests, Holding};
+use millrace_wire::body::MetadataOk;
+use millrace_wire::code::Code;
+use millrace_wire::record::Record;
+use millrace_wire::types::{ConnectionId, Epoch, Offset, ShardId, Time};
+use pace::Pace;
+
+/// Marks the connections of the cursors' requests.
+const OF_CURSORS: u64 = 1 << 63;
+/// How long a start waits for further shards, and a close for its releases.
+const GRACE_US: u64 = 2_000_000;
+/// After so many cancelled calls in a row, the next ones count as one, unless reads are confirmed.
+/// Otherwise an application that waits for less than a round trip would never hear of the end.
+const POLLS_AFTER: u64 = 20;
+
+/// A call does not fit what the reader has returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Misuse {
+    /// It needs a cursor.
+    NoCursor,
+    /// The reader has not returned this record.
+    NotGiven,
+    /// The reader does not hold this shard.
+    NotHeld,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// It has no shards.
+    Resting,
+    /// So many shards know where they begin. The others are awaited until this time.
+    Starting(usize, Time),
+    Running,
+    /// It gives up at this time.
+    Closing(Time),
+    Closed,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub struct Consuming {
+    seeds: Vec<String>,
+    plan: Plan,
+    stage: Stage,
+    reading: ReadingAll,
+    requests: Option<CursorRequests>,
+    holding: Option<Holding>,
+    /// All shards that it may read.
+    shards: Vec<ShardId>,
+    calls: Calls,
+    pace: Pace,
+    notices: Vec<Notice>,
+    /// The time of the last step.
+    now: Time,
+}
+
+// Start and end.
+impl Consuming {
+    /// Finds the cluster through any of `seeds`. Call `start` once it is known.
+    pub fn new(seeds: Vec<String>, scope: Scope, plan: Plan) -> Consuming {
+        Consuming {
+            reading: ReadingAll::new(seeds.clone(), plan.options.clone(), plan.is_confirmed)
+                .within(scope),
+            seeds,
+            plan,
+            stage: Stage::Resting,
+            requests: None,
+            holding: None,
+            shards: Vec::new(),
+            calls: Calls::default(),
+            pace: Pace::default(),
+            notices: Vec::new(),
+            now: Time(0),
+        }
+    }
+
+    /// Begins the read. `id` is random, and not 0.
+    pub fn start(&mut self, now: Time, id: u64) -> Result<(), Failure> {
+        assert_eq!(
+            self.stage,
+            Stage::Resting,
+            "a reader does one read at a time"
+        );
+        let count = self.checked_shards()?;
+        let plan = &self.plan;
+        self.reading.mode = Mode {
+            is_single: !plan.is_all,
+            is_sparing: plan.is_sparing,
+            fixes_ends: plan.to_current_end && !plan.options.follow,
+        };
+        self.shards = vec![plan.options.shard];
+        if plan.is_all {
+            self.shards = (0..count as u16).map(ShardId).collect();
+            self.shards.rotate_left(id as usize % count);
+        }
+        self.holding = plan
+            .cursor
+            .map(|name| Holding::new(now, name, id, &self.shards, plan.is_group));
+        if self.holding.is_none() {
+            self.shards
+                .iter()
+                .for_each(|it| self.reading.insert(*it, plan.place_of(*it), 0));
+        }
+        self.calls = Calls {
+            last_call: now,
+            ..Calls::default()
+        };
+        self.pace = Pace::default();
+        if let Some(saved) = self.plan.saved.take() {
+            self.hold(now, |it, cx| it.restore(cx, &saved, cx.plan.only_renews));
+            self.pace = saved.pace;
+            self.pace.adapt(now);
+        }
+        self.stage = Stage::Starting(0, now);
+        self.advance(now);
+        Ok(())
+    }
+
+    fn checked_shards(&self) -> Result<usize, Failure> {
+        let (plan, ShardId(shard)) = (&self.plan, self.plan.last_named());
+        let cluster = self.reading.cluster().expect("the cluster is known");
+        let primary = self
+            .requests
+            .as_ref()
+            .and_then(Session::cluster)
+            .unwrap_or(cluster);
+        let shards = cluster.leaders.len().min(primary.leaders.len());
+        // A plain reader of one shard of `default` has always connected, and failed when it reads.
+        let is_plain =
+            !plan.is_all && plan.cursor.is_none() && *self.reading.scope() == Scope::Default;
+        if usize::from(shard) >= shards
+            && (!is_plain || matches!(plan.begin, Begin::End | Begin::Last(_)))
+        {
+            return Err(Failure::NoSuchShard { shard, shards });
+        }
+        if plan.cursor.is_some()
+            && plan
+                .options
+                .origin
+                .is_some_and(|it| !primary.origins.contains(&it))
+        {
+            return Err(Failure::refused(Code::UnknownLog));
+        }
+        if plan.saved.as_ref().is_some_and(|it| it.shards() != shards) {
+            return Err(Failure::refused(Code::NoSuchStream));
+        }
+        Ok(shards)
+    }
+
+    /// The outcome of the start. It needs one sound shard, and waits a little for the others.
+    pub fn poll_started(&mut self, now: Time) -> Option<Outcome> {
+        let Stage::Starting(before, mut until) = self.stage else {
+            return Some(Ok(()));
+        };
+        let placed = self.shards.iter().filter(|it| self.is_placed(**it)).count();
+        let is_sound = placed > 0 || self.holding.as_ref().is_some_and(Holding::is_admitted);
+        let of_cursors = self.holding.iter().flat_map(|it| &it.troubles.shards);
+        let mut failures = of_cursors.chain(self.reading.failures());
+        if let Some((shard, failure)) = failures.find(|(_, it)| !is_sound || !it.may_pass()) {
+            return Some(Err((*shard, failure.clone())));
+        }
+        if placed > before || !is_sound {
+            until = now.plus_us(GRACE_US);
+        }
+        let is_started = placed == self.shards.len() || now >= until;
+        self.stage = if is_started {
+            Stage::Running
+        } else {
+            Stage::Starting(placed, until)
+        };
+        is_started.then_some(Ok(()))
+    }
+
+    /// Whether records that are appended from now on cannot change where the shard begins.
+    pub fn is_placed(&self, shard: ShardId) -> bool {
+        if let Some(worker) = self.worker() {
+            let is_relative = matches!(self.plan.place_of(shard), Place::Last(_));
+            return self.holding.as_ref().is_some_and(Holding::is_admitted)
+                && (!is_relative || worker.has_seen(shard));
+        }
+        self.reading
+            .delivery
+            .get(shard)
+            .is_some_and(|it| !matches!(it.next(), Place::Last(_)))
+    }
+
+    /// Commits what is done, and releases the shards. Only if `is_patient` does a commit get the
+    /// whole timeout.
+    pub fn close(&mut self, now: Time, is_patient: bool) {
+        if !matches!(self.stage, Stage::Closing(_) | Stage::Closed) {
+            // One commit may be in flight, and another wait behind it.
+            let commits_us = self
+                .plan
+                .options
+                .timeout_us
+                .saturating_mul(2 * u64::from(is_patient));
+            self.stage = Stage::Closing(now.plus_us(commits_us).plus_us(GRACE_US));
+            self.held_shards()
+                .into_iter()
+                .for_each(|it| self.reading.stop(it));
+            self.holding.iter_mut().for_each(Holding::close);
+            self.advance(now);
+        }
+    }
+
+    /// The outcome of `close`. `Ok` means that all that was done is committed.
+    pub fn poll_closed(&self) -> Option<Outcome> {
+        (self.stage == Stage::Closed).then(|| {
+            let failed = self
+                .holding
+                .as_ref()
+                .and_then(|it| it.troubles.commit.clone());
+            let open = self
+                .uncommitted_done()
+                .map(|shard| (shard, Failure::Unknown));
+            failed.or(open).map_or(Ok(()), Err)
+        })
+    }
+
+    fn uncommitted_done(&self) -> Option<ShardId> {
+        self.holding.as_ref()?;
+        self.reading
+            .delivery
+            .iter()
+            .find(|(_, it)| it.done().is_some())
+            .map(|it| it.0)
+    }
+
+    /// Forgets the read without a commit or a release, but keeps the connections.
+    pub fn rest(&mut self, now: Time) {
+        self.reading.clear(now);
+        self.requests.iter_mut().for_each(CursorRequests::clear);
+        self.holding = None;
+        self.notices.clear();
+        self.stage = Stage::Resting;
+    }
+
+    /// Prepares another `start` after `rest`. The plan must use the same nodes and logs.
+    pub fn replan(&mut self, now: Time, plan: Plan) {
+        assert_eq!(
+            plan.cursor.is_some(),
+            self.requests.is_some(),
+            "cursors need their connections"
+        );
+        self.reading.restart(now, plan.options.clone());
+        self.plan = plan;
+    }
+
+    /// All that a later session needs to go on as this worker.
+    pub fn save(&self, now: Time) -> Option<Saved> {
+        Some(Saved {
+            pace: self.pace,
+            ..self.worker()?.save(now, &self.reading)
+        })
+    }
+
+    fn worker(&self) -> Option<&Worker> {
+        self.holding.as_ref()?.worker()
+    }
+
+    fn asks(&self) -> impl Iterator<Item = &Ask> {
+        self.requests
+            .iter()
+            .flat_map(|it| it.tokens())
+            .map(|(_, ask)| ask)
+    }
+
+    fn hold<V>(
+        &mut self,
+        now: Time,
+        act: impl FnOnce(&mut Holding, &mut Context) -> V,
+    ) -> Option<V> {
+        let mut cx = Context {
+            now,
+            plan: &self.plan,
+            calls: &self.calls,
+            reading: &mut self.reading,
+            requests: self.requests.as_mut()?,
+        };
+        Some(act(self.holding.as_mut()?, &mut cx))
+    }
+
+    fn advance(&mut self, now: Time) {
+        self.now = now;
+        self.hold(now, Holding::advance);
+        self.reading.give_turns(now);
+        if let Stage::Closing(mut until) = self.stage {
+            let is_committed = self.uncommitted_done().is_none();
+            if is_committed {
+                until = until.min(now.plus_us(GRACE_US));
+            }
+            let is_check = |it: &Ask| matches!(it, Ask::List | Ask::Attend { .. });
+            let has_left = self
+                .worker()
+                .is_none_or(|it| it.has_left() && self.asks().all(is_check));
+            self.stage = if is_committed && has_left || now >= until {
+                Stage::Closed
+            } else {
+                Stage::Closing(until)
+            };
+        }
+    }
+}
+
+// Read calls.
+impl Consuming {
+    /// Begins a read call. A call that `goes_on` uses the answers to the one before it.
+    pub fn begin_call(&mut self, now: Time, goes_on: bool) {
+        // A pause of the process may have ended a lease, or made the worker idle.
+        self.advance(now);
+        self.calls.waiting += 1;
+        self.pace.adapt(now);
+        self.calls.cancelled = self
+            .calls
+            .asks_since
+            .map_or(0, |_| self.calls.cancelled + u64::from(!goes_on));
+        let polls = self.calls.cancelled >= POLLS_AFTER && !self.plan.is_confirmed;
+        if !goes_on && !polls || self.calls.asks_since.is_none() {
+            self.reading.want(now);
+        }
+        self.calls.asks_since.get_or_insert(now);
+    }
+
+    /// A read call has returned, or was cancelled.
+    pub fn end_call(&mut self, now: Time) {
+        self.calls.waiting -= 1;
+        self.note_read(now);
+    }
+
+    fn note_read(&mut self, now: Time) {
+        self.calls.last_read = now;
+        self.calls.last_call = now;
+    }
+
+    /// How the call can end now. For `receive`, passing trouble becomes a notice.
+    pub fn poll(&mut self, now: Time, is_receive: bool) -> Option<Ready> {
+        self.advance(now);
+        if is_receive && let Err((shard, failure)) = self.take_troubles() {
+            return Some(Ready::Failed(shard, failure));
+        }
+        loop {
+            match self.next_ready(now)? {
+                Ready::Failed(shard, Failure::OutOfRange { offset, start, .. })
+                    if self.plan.skip_missed && offset < start =>
+                {
+                    self.skip(shard, Offset(start));
+                    self.notices.push(Notice::Missed(shard, start - offset));
+                }
+                Ready::Failed(shard, failure)
+                    if is_receive && self.reading.follows() && failure.may_pass() =>
+                {
+                    self.notices.push(Notice::Unavailable(shard, failure));
+                }
+                Ready::Records => return Some(Ready::Records),
+                ready => {
+                    self.calls.asks_since = None;
+                    return Some(ready);
+                }
+            }
+            self.reading.want(now);
+        }
+    }
+
+    fn next_ready(&mut self, now: Time) -> Option<Ready> {
+        let mut expects_more = false;
+        if let Some(holding) = &mut self.holding {
+            if let Some(shard) = holding.troubles.deleted {
+                return Some(Ready::Failed(shard, Failure::refused(Code::NoSuchCursor)));
+            }
+            if let Some((shard, failure)) = holding.troubles.shards.pop_first() {
+                return Some(Ready::Failed(shard, failure));
+            }
+            let is_group = holding.worker().is_some();
+            let may_end = self.reading.has_ended(now)
+                && (is_group || self.reading.delivery.iter().count() == self.shards.len())
+                && self.hold(now, Holding::accounts_for_others)?;
+            expects_more = !may_end;
+        }
+        self.reading.expect_more(expects_more);
+        self.reading.poll(now)
+    }
+
+    /// Goes on at the log's start. The next commit passes the missed records.
+    fn skip(&mut self, shard: ShardId, start: Offset) {
+        if let Some(held) = self.reading.delivery.get_mut(shard) {
+            held.give_to((start, Epoch(0)));
+            self.reading.go_on(shard);
+        }
+    }
+
+    /// Turns lost shards into notices. Fails if the log has refused what was done.
+    fn take_troubles(&mut self) -> Outcome {
+        let Some(Holding { troubles, .. }) = &mut self.holding else {
+            return Ok(());
+        };
+        let lost = std::mem::take(&mut troubles.lost);
+        if let Some(shard) = troubles.deleted {
+            return Err((shard, Failure::refused(Code::NoSuchCursor)));
+        }
+        self.notices.extend(lost.into_iter().map(Notice::Lost));
+        troubles.commit.take().map_or(Ok(()), Err)
+    }
+
+    /// Takes the notices since the last time.
+    pub fn take_notices(&mut self) -> Vec<Notice> {
+        std::mem::take(&mut self.notices)
+    }
+
+    /// Whether there are notices to take.
+    pub fn has_notices(&self) -> bool {
+        !self.notices.is_empty()
+    }
+
+    /// None if no records are ready, or if a failure comes first.
+    fn give<V>(&mut self, now: Time, take: impl FnOnce(&mut Delivery) -> Option<V>) -> Option<V> {
+        self.advance(now);
+        let has_trouble = self
+            .holding
+            .as_ref()
+            .is_some_and(|it| !it.troubles.shards.is_empty());
+        if self.reading.delivery.is_empty() || has_trouble || self.reading.next_failure().is_some()
+        {
+            return None;
+        }
+        self.note_read(now);
+        self.calls.asks_since = None;
+        self.reading.give(now, take)
+    }
+
+    /// Gives the rest of one batch, or its first records.
+    pub fn give_batch(&mut self, now: Time, max_records: u64) -> Option<RecordBatch> {
+        self.give(now, |it| it.give_batch(max_records))
+    }
+
+    /// Gives one record.
+    pub fn give_record<V>(
+        &mut self,
+        now: Time,
+        convert: impl Fn(&RecordBatch, Offset, Record<'_>) -> V,
+    ) -> Option<V> {
+        self.give(now, |it| {
+            it.give_inner_record(&convert)
+                .or_else(|| it.give_batch(1)?.pop(convert))
+        })
+    }
+
+    /// Gives one record if that calls for no action. Only a worker needs the time for that.
+    #[inline]
+    pub fn give_record_quickly<V>(
+        &mut self,
+        clock: impl FnOnce() -> Time,
+        convert: impl FnOnce(&RecordBatch, Offset, Record<'_>) -> V,
+    ) -> Option<V> {
+        if self.calls.asks_since.is_some() {
+            return None;
+        }
+        if self.plan.is_group {
+            let now = clock();
+            if self.holding.as_ref()?.wake_at()? <= now {
+                return None;
+            }
+            self.note_read(now);
+        }
+        self.reading.delivery.give_inner_record(convert)
+    }
+
+    /// Gives what has arrived, as much as suits the application's pace.
+    pub fn give_list(&mut self, now: Time, max_bytes: Option<usize>) -> Option<Records> {
+        let max_records = self.plan.max_records.unwrap_or(self.pace.limit());
+        let max_bytes = max_bytes.unwrap_or(self.plan.options.max_bytes as usize);
+        let list = self.give(now, |it| Some(it.give_list(max_records, max_bytes)))?;
+        self.pace.list = Some((now, list.len() as u64));
+        Some(list)
+    }
+}
+
+// What the application says of its records.
+impl Consuming {
+    /// All given records are handled, or those of one shard up to and including this one.
+    pub fn done(
+        &mut self,
+        now: Time,
+        through: Option<(ShardId, Offset)>,
+    ) -> Result<Outcome, Misuse> {
+        match through {
+            None => self.reading.delivery.note_all_done(),
+            Some((shard, record)) => {
+                if let Some(mark) = self.mark_after(shard, record)? {
+                    self.reading
+                        .delivery
+                        .get_mut(shard)
+                        .expect("it has the mark")
+                        .note_done(mark);
+                }
+            }
+        }
+        self.touch(now);
+        Ok(self.take_troubles())
+    }
+
+    fn touch(&mut self, now: Time) {
+        self.calls.last_call = now;
+        self.holding.iter_mut().for_each(Holding::wake);
+        self.advance(now);
+    }
+
+    /// None if the record was given before its shard was lost.
+    fn mark_after(&self, shard: ShardId, record: Offset) -> Result<Option<Mark>, Misuse> {
+        let mark = self
+            .reading
+            .delivery
+            .get(shard)
+            .and_then(|it| it.mark_after(record));
+        let was_given = self
+            .holding
+            .as_ref()
+            .is_some_and(|it| record < it.former(shard).end);
+        if mark.is_none() && !was_given {
+            return Err(Misuse::NotGiven);
+        }
+        Ok(mark)
+    }
+
+    /// Commits all given records, or those of one shard below a mark. Returns a ticket.
+    pub fn commit(&mut self, now: Time, below: Option<(ShardId, Mark)>) -> Result<u64, Misuse> {
+        let holding = self.holding.as_mut().ok_or(Misuse::NoCursor)?;
+        let (delivery, mut marks, mut lost) = (&self.reading.delivery, Vec::new(), None);
+        if let Some((shard, mark)) = below {
+            let former = holding.former(shard);
+            if delivery
+                .get(shard)
+                .and_then(|it| it.given())
+                .is_some_and(|it| mark.0 <= it.0)
+            {
+                marks.push((shard, mark));
+            } else if mark.0 > former.end {
+                return Err(Misuse::NotGiven);
+            } else if mark.0 > former.start {
+                lost = holding.troubles.lost.take(&shard).or(Some(shard));
+            }
+        } else {
+            lost = std::mem::take(&mut holding.troubles.lost).pop_first();
+            for (shard, held) in delivery.iter() {
+                // A reader of one shard so learns that its cursor was taken.
+                let again = if self.plan.is_all { None } else { held.given() };
+                marks.extend(held.uncommitted().or(again).map(|it| (shard, it)));
+            }
+        }
+        let so_far = match (holding.troubles.deleted, lost) {
+            (Some(shard), _) => Err((shard, Failure::refused(Code::NoSuchCursor))),
+            (_, Some(shard)) => Err((shard, Failure::refused(Code::CursorTaken))),
+            _ => Ok(()),
+        };
+        let ticket = self.hold(now, |it, cx| it.commit(cx, &marks, so_far));
+        self.advance(now);
+        ticket.ok_or(Misuse::NoCursor)
+    }
+
+    /// The outcome of a commit, once all its shards have answered.
+    pub fn poll_commit(&self, ticket: u64) -> Option<Outcome> {
+        self.holding.as_ref()?.commits.outcome(ticket)
+    }
+
+    /// A commit has returned, or was cancelled.
+    pub fn end_commit(&mut self, now: Time, ticket: u64) {
+        self.holding
+            .iter_mut()
+            .for_each(|it| it.commits.close_ticket(ticket));
+        self.calls.last_call = now;
+    }
+
+    /// Takes back all records that are neither done nor committed.
+    pub fn rewind(&mut self, now: Time) {
+        let moved = self
+            .reading
+            .delivery
+            .iter()
+            .filter(|(_, it)| it.next() != it.back());
+        for (shard, back) in Vec::from_iter(moved.map(|(shard, it)| (shard, it.back()))) {
+            self.move_to(shard, back);
+        }
+        self.pace.list = None;
+        self.touch(now);
+    }
+
+    /// Goes on elsewhere in a held shard. Its records that are not done no longer count as given.
+    pub fn seek_shard(&mut self, now: Time, shard: ShardId, begin: &Begin) -> Result<(), Misuse> {
+        self.reading.delivery.get(shard).ok_or(Misuse::NotHeld)?;
+        self.move_to(shard, Place::of(begin, shard));
+        self.touch(now);
+        Ok(())
+    }
+
+    fn move_to(&mut self, shard: ShardId, place: Place) {
+        self.reading
+            .delivery
+            .get_mut(shard)
+            .expect("it is held")
+            .take_back();
+        self.reading.seek(shard, place);
+    }
+
+    /// Goes on elsewhere in the only shard. A commit still covers the last given record.
+    pub fn seek(&mut self, start: Start) {
+        self.reading.seek(self.plan.options.shard, start.into());
+    }
+
+    /// The application has got this shard's records only below `mark`. Ends a cancelled call.
+    pub fn give_back(&mut self, shard: ShardId, mark: Mark) {
+        if let Some(held) = self.reading.delivery.get_mut(shard) {
+            held.give_to(mark);
+            self.reading.seek(shard, Place::Reached(mark));
+        }
+        self.reading.want_nothing();
+        self.calls.asks_since = None;
+    }
+
+    /// From now on, waits for new records at the end of each log.
+    pub fn follow(&mut self, now: Time) {
+        self.reading.follow(now);
+    }
+}
+
+// Questions.
+impl Consuming {
+    fn held_shards(&self) -> Vec<ShardId> {
+        self.reading
+            .delivery
+            .iter()
+            .map(|(shard, _)| shard)
+            .collect()
+    }
+
+    /// The shards that it reads now, in ascending order.
+    pub fn shards(&self) -> Vec<ShardId> {
+        let mut shards = self.shards.clone();
+        shards.retain(|shard| self.worker().is_none_or(|it| it.reads(*shard)));
+        shards.sort_unstable();
+        shards
+    }
+
+    /// The shard of a reader that does not read all.
+    pub fn only_shard(&self) -> Option<ShardId> {
+        (!self.plan.is_all).then_some(self.plan.options.shard)
+    }
+
+    /// After the shard's last given record, or else at its cursor.
+    pub fn given(&self, shard: ShardId) -> Option<Mark> {
+        self.reading.delivery.get(shard)?.given()
+    }
+
+    /// The offset after the last record fetched, or where the log had no more.
+    pub fn fetched(&self, shard: ShardId) -> Option<Offset> {
+        self.reading.position(shard)
+    }
+
+    /// Where the shard ended when the reader last asked.
+    pub fn ends(&self, shard: ShardId) -> Option<Ends> {
+        self.reading.ends(shard)
+    }
+
+    /// Where the application goes on.
+    pub fn bookmark(&self) -> Bookmark {
+        self.reading.delivery.bookmark()
+    }
+
+    /// Whether some shard waits at a node that gets no new records.
+    pub fn is_cut_off(&self) -> bool {
+        self.reading.is_cut_off()
+    }
+
+    /// The unpacked size of the records that wait for the application.
+    pub fn queued_bytes(&self) -> usize {
+        self.reading.delivery.bytes()
+    }
+
+    /// Whether a request for records that may exist already is in flight.
+    pub fn is_fetching(&self) -> bool {
+        self.reading.is_fetching()
+    }
+
+    /// Whether no request about cursors is due or in flight.
+    pub fn is_settled(&self) -> bool {
+        self.asks().next().is_none() && self.uncommitted_done().is_none()
+    }
+
+    /// Whether the worker has taken or given up a shard since the start.
+    pub fn has_changed(&self) -> bool {
+        self.holding.as_ref().is_some_and(Holding::has_changed)
+    }
+}
+
+impl Session for Consuming {
+    fn handle(&mut self, now: Time, mut event: Event) {
+        match (&mut event, &mut self.requests) {
+            (
+                Event::Connected(connection)
+                | Event::Lost(connection, _)
+                | Event::Frame { connection, .. },
+                Some(requests),
+            ) if connection.0 >= OF_CURSORS => {
+                connection.0 -= OF_CURSORS;
+                requests.handle(now, event);
+            }
+            (Event::Tick, Some(requests)) => {
+                requests.handle(now, Event::Tick);
+                self.reading.handle(now, event);
+            }
+            _ => self.reading.handle(now, event),
+        }
+        if let (Some(_), None, Some(cluster)) =
+            (self.plan.cursor, &self.requests, self.reading.cluster())
+        {
+            let options = &self.plan.options;
+            let origin = options.origin.or(Some(cluster.origin));
+            let requests = CursorRequests::new(self.seeds.clone(), origin, options.timeout_us);
+            let requests = requests.within(self.reading.scope().clone());
+            self.requests.insert(requests).handle(now, Event::Tick);
+        }
+        self.advance(now);
+    }
+
+    fn receiving(&mut self, now: Time, connection: ConnectionId) {
+        self.reading.receiving(now, connection);
+    }
+
+    fn poll_action(&mut self) -> Option<Action> {
+        self.reading.poll_action().or_else(|| {
+            let mut action = self.requests.as_mut()?.poll_action()?;
+            let (Action::Connect { connection, .. }
+            | Action::Send { connection, .. }
+            | Action::Close(connection)) = &mut action;
+            connection.0 += OF_CURSORS;
+            Some(action)
+        })
+    }
+
+    fn poll_timeout(&self) -> Option<Time> {
+        let stage = match self.stage {
+            Stage::Starting(_, until) | Stage::Closing(until) if until > self.now => Some(until),
+            _ => None,
+        };
+        let requests = self.requests.as_ref().and_then(Session::poll_timeout);
+        let holding = self.holding.as_ref().and_then(Holding::wake_at);
+        [stage, requests, holding, self.reading.poll_timeout()]
+            .into_iter()
+            .flatten()
+            .min()
+    }
+
+    fn cluster(&self) -> Option<&MetadataOk> {
+        if self.plan.cursor.is_some() && self.stage == Stage::Resting {
+            self.requests.as_ref()?.cluster()?;
+        }
+        self.reading.cluster()
+    }
+
+    fn fatal(&self) -> Option<&Failure> {
+        self.reading
+            .fatal()
+            .or_else(|| self.requests.as_ref()?.fatal())
+    }
+
+    fn problem(&self) -> &str {
+        self.requests
+            .as_ref()
+            .map_or(self.reading.problem(), Session::problem)
+    }
+}
