@@ -1,7 +1,7 @@
 //! The Rust client of millrace, a replicated log for Linux.
 //!
 //! A cluster keeps its records in *shards*. Each shard is an ordered log, and a record's *offset*
-//! is its position there. A [`Producer`] appends records, and a [`Reader`] reads one shard. Both
+//! is its position there. A [`Producer`] appends records, and a [`Reader`] reads them. Both
 //! find the leaders and retry by themselves, and a retry never duplicates a record. They run on
 //! tokio; [`blocking`] has the same client for programs without an async runtime.
 //!
@@ -11,7 +11,6 @@
 //! # Append and read
 //!
 //! ```no_run
-//! use futures_lite::StreamExt; // or the one of futures or tokio-stream
 //! use millrace::{Producer, ProducerConfig, Reader, ReaderConfig, RecordRef};
 //!
 //! async fn example() -> millrace::Result<()> {
@@ -28,12 +27,15 @@
 //!     producer.send_many(records).await?;
 //!     producer.finish().await?; // fails if any record failed
 //!
-//!     let reader = Reader::connect(nodes, &ReaderConfig::at(&ack).follow()).await?;
-//!     let mut messages = reader.into_stream();
-//!     while let Some(message) = messages.next().await {
-//!         println!("{}", String::from_utf8_lossy(&message?.value));
+//!     let config = ReaderConfig::all().group("billing").follow();
+//!     let mut reader = Reader::connect(nodes, &config).await?;
+//!     while let Some(records) = reader.receive().await? {
+//!         for (shard, offset, record) in &records {
+//!             println!("{shard}:{offset} {}", String::from_utf8_lossy(record.value));
+//!         }
+//!         reader.done()?; // commits in the background
 //!     }
-//!     Ok(())
+//!     reader.finish().await
 //! }
 //! ```
 //!
@@ -77,12 +79,13 @@ pub use {
     millrace_client::driver::tokio::{Pending, PendingBulk, Producer, Reader, Transaction},
     millrace_client::driver::{
         Ack, Addresses, ClientError as Error, Cursor, CursorSetting, Cursors, CursorsConfig,
-        ErrorKind, Expect, Message, ProducerConfig, ReaderConfig, ReaderStream, Retention,
+        ErrorKind, Expect, Message, ProducerConfig, ReaderConfig, ReaderStream, Retention, Stopper,
         StreamInfo, Streams, StreamsConfig,
     },
     millrace_client::transport::{Credentials, CredentialsError},
     millrace_client::{
-        Bulk, Codec, Ends, Failure, NewRecord, RecordBatch, RecordRef, Start, merge, shard_of_key,
+        Begin, Bookmark, BookmarkError, Bulk, Codec, Ends, Failure, NewRecord, Notice, RecordBatch,
+        RecordRef, Records, Start, merge, shard_of_key,
     },
     millrace_wire::body::{MetadataOk, NodeAddress},
     millrace_wire::code::{Code, Retry},

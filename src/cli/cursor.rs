@@ -1,4 +1,4 @@
-//! `millrace cursor`: lists, sets and deletes cursors. Also commits for `read --cursor`.
+//! `millrace cursor`: lists, sets and deletes cursors.
 
 use super::credentials::credentials;
 use super::nodes::Nodes;
@@ -7,20 +7,19 @@ use super::table::{age, aligned};
 use super::times::{self, milliseconds, time_us};
 use super::{Failure, MS_MOST, say};
 use clap::{Args, Subcommand};
-use millrace::client::driver::blocking::{Cursors, Reader};
+use millrace::client::driver::blocking::Cursors;
 use millrace::client::driver::{ClientError, Cursor, CursorSetting, CursorsConfig, ErrorKind};
-use millrace::limits::CLIENT_IN_FLIGHT;
-use millrace::types::{Epoch, Offset, whole};
+use millrace::limits::{ATTEND_MS, CLIENT_IN_FLIGHT, WORKER_LEASE_MS};
+use millrace::types::whole;
 use millrace::wire::cursors::Name;
 use millrace::wire::streams::DEFAULT;
-use std::io::Write;
 use std::ops::Range;
 use std::process::ExitCode;
 use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
-/// Time between two commits of `read --cursor`.
-pub(super) const COMMIT_EVERY: Duration = Duration::from_secs(1);
+/// How often `delete` asks whether the workers have gone.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `cursor`.
 #[derive(Args, Debug)]
@@ -35,7 +34,7 @@ enum Action {
     List(List),
     /// Create or move a cursor. Its reader's next commit fails.
     Set(Set),
-    /// Delete a cursor.
+    /// Delete a cursor. Refused while workers of its group run.
     Delete(One),
 }
 
@@ -179,9 +178,27 @@ fn failure(error: ClientError) -> Failure {
     Failure::Failed(text.to_owned())
 }
 
+/// A worker that was killed still counts for one lease.
+fn refuse_while_workers_run(one: &One, cursors: &Cursors) -> Result<(), Failure> {
+    let until = Instant::now() + Duration::from_millis(WORKER_LEASE_MS + ATTEND_MS);
+    // Shard 0 hears every worker, and any other shard its holder.
+    let (name, shard) = (&one.name, one.shard.unwrap_or(0));
+    while let workers @ 1.. = cursors.workers(shard, name)? {
+        if Instant::now() >= until {
+            return Err(Failure::Failed(format!(
+                "group {name} has {workers} running worker(s), so nothing was deleted; fix: stop \
+                 them, and repeat the command"
+            )));
+        }
+        thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
 /// Fails for a missing cursor only if no shard has it, so that it can finish an earlier run.
 fn delete(one: &One) -> Result<(), Failure> {
     let (cursors, name) = (one.connect()?, &one.name);
+    refuse_while_workers_run(one, &cursors)?;
     let mut left = one.shards(&cursors).len();
     for shard in one.shards(&cursors) {
         match cursors.delete(shard, name) {
@@ -343,41 +360,4 @@ fn row(origin: Option<u32>, cursor: &Cursor) -> Vec<String> {
             .collect::<Vec<_>>()
             .join(", "),
     ]
-}
-
-/// The commits of `read --cursor`. Without a cursor there are none.
-pub(super) struct Commits {
-    has_cursor: bool,
-    /// The end of the printed records, if it is not committed yet.
-    printed: Option<(Offset, Epoch)>,
-    last: Instant,
-}
-
-impl Commits {
-    pub(super) fn new(has_cursor: bool) -> Commits {
-        Commits {
-            has_cursor,
-            printed: None,
-            last: Instant::now(),
-        }
-    }
-
-    /// The records before `end` are in the output's buffer.
-    pub(super) fn note(&mut self, end: Offset, epoch: Epoch) {
-        self.printed = self.has_cursor.then_some((end, epoch));
-    }
-
-    pub(super) fn is_due(&self) -> bool {
-        self.printed.is_some() && self.last.elapsed() >= COMMIT_EVERY
-    }
-
-    /// Flushes the output, and then commits what it held.
-    pub(super) fn commit(&mut self, reader: &Reader, out: &mut impl Write) -> Result<(), Failure> {
-        out.flush()?;
-        if let Some((end, epoch)) = self.printed.take() {
-            reader.commit_at(end, epoch)?;
-            self.last = Instant::now();
-        }
-        Ok(())
-    }
 }

@@ -1,40 +1,52 @@
-//! `millrace read`: records of one log, one line each.
+//! `millrace read`: records of one shard or of all, one line each.
 //!
 //! It starts at the given position or time. It stops at `--to`, after `--count` records, or without
 //! `--follow` at the log's end. With one node it reads that node's copy; with several it reads at
 //! the leader. On a follower it waits for all records that were committed when the command began
-//! (`committed.rs`). With `--cursor` it commits what it has printed (`cursor.rs`).
-//! `read/all.rs` reads all shards of a stream.
+//! (`committed.rs`). All shards are read at their leaders. `read/output.rs` prints and commits.
 
-mod all;
+mod output;
 
 use super::append::{INTERRUPTED_CODE, catch_signals, is_interrupted};
 use super::committed::{Committed, EMPTY, behind, committed_end, readable_end};
 use super::credentials::credentials;
-use super::cursor::{self, COMMIT_EVERY, Commits};
+use super::cursor;
 use super::nodes::Nodes;
-use super::print::{Format, Shown};
+use super::print::Format;
 use super::times::{milliseconds, time_us};
 use super::{Failure, MS_MOST};
 use clap::{Args, ValueEnum};
 use millrace::client::Failure::OutOfRange;
 use millrace::client::driver::blocking::{Cursors, Reader};
 use millrace::client::driver::{ClientError, CursorsConfig, ErrorKind, ReaderConfig};
-use millrace::client::{Ends, RecordBatch, Start};
+use millrace::client::{Begin, Ends, Records, Start};
 use millrace::types::{Offset, OriginId, ReadLevel, whole};
 use millrace::wire::body::MetadataOk;
 use millrace::wire::streams::DEFAULT;
-use std::io::{self, BufWriter, Write};
+use output::Output;
 use std::process::ExitCode;
 use std::thread;
 use std::time::Duration;
 
 /// Poll interval for a lagging node.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How often a waiting read looks for a signal, and whether its node is cut off.
+const WAKE_EVERY: Duration = Duration::from_millis(250);
 /// The flags that only a read of a shard takes. clap waives `requires` beside a flag that excludes
 /// the required one, so whatever requires `--entry` must exclude them too.
-const OF_SHARD: [&str; 11] = [
-    "stream", "all", "group", "shard", "origin", "from", "to", "count", "follow", "level", "cursor",
+const OF_SHARD: [&str; 12] = [
+    "skip_missed",
+    "stream",
+    "all",
+    "group",
+    "shard",
+    "origin",
+    "from",
+    "to",
+    "count",
+    "follow",
+    "level",
+    "cursor",
 ];
 
 /// Arguments of `read`.
@@ -68,8 +80,8 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = time_us)]
     #[arg(allow_hyphen_values = true)]
     from_time: Option<u64>,
-    /// Begin at the cursor of this name, and move it past the printed records: once a second, and
-    /// at the end. A new cursor begins at --from or --from-time.
+    /// Begin at the cursor of this name, and move it past the printed records.
+    /// A new cursor begins at --from or --from-time.
     #[arg(long, value_name = "NAME", value_parser = cursor::name)]
     cursor: Option<String>,
     /// Print only the records with this key (an entry of the node's bucket), in time order, with
@@ -90,6 +102,9 @@ pub(super) struct Arguments {
     /// Wait for more when the end is reached.
     #[arg(long)]
     follow: bool,
+    /// If retention overtakes the read, go on at the oldest record, and say how many are missing.
+    #[arg(long)]
+    skip_missed: bool,
     /// Which records may be returned; default: committed in a set, local in a mesh.
     #[arg(long, value_enum, ignore_case = true)]
     level: Option<At>,
@@ -109,6 +124,10 @@ impl Arguments {
 
     fn shard(&self) -> u16 {
         self.shard.unwrap_or(0)
+    }
+
+    fn cursor(&self) -> Option<&String> {
+        self.group.as_ref().or(self.cursor.as_ref())
     }
 
     fn stream(&self) -> &str {
@@ -202,20 +221,86 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
             patience,
         );
     }
-    let nodes = &arguments.nodes.addresses;
     let mut config = config(arguments);
     if arguments.follow {
         config = config.follow();
+    } else if arguments.to.is_none() {
+        config = config.to_current_end();
     }
-    if arguments.reads_all() {
-        return all::run(arguments, config);
+    if arguments.skip_missed {
+        config = config.skip_missed();
     }
+    let open = if arguments.reads_all() {
+        open_all
+    } else {
+        open_one
+    };
+    let (mut reader, first, mut committed) = open(arguments, config)?;
+    if arguments.cursor().is_some() {
+        catch_signals();
+        // SAFETY: sets no handler. A closed pipe must not end a worker that still holds shards.
+        unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
+    }
+    let mut output = Output::new(arguments);
+    let ended = print_all(arguments, first, &mut reader, &mut committed, &mut output);
+    // What was read before a failure is printed too.
+    let flushed = output.flush(&reader);
+    let finished = match reader.finish() {
+        Err(error) if error.kind() == ErrorKind::CursorTaken && arguments.group.is_some() => {
+            eprintln!(
+                "millrace: {}",
+                millrace::Notice::Lost(error.shard().unwrap_or_default())
+            );
+            Ok(())
+        }
+        finished => finished,
+    };
+    if output.is_closed {
+        // SAFETY: ends the process as the closed pipe would have.
+        unsafe {
+            libc::signal(libc::SIGPIPE, libc::SIG_DFL);
+            libc::raise(libc::SIGPIPE);
+        }
+    }
+    let code = ended?;
+    flushed?;
+    finished?;
+    Ok(code)
+}
+
+/// A reader, a lower bound of its first offset, and how far its node must catch up.
+type Opened = (Reader, u64, Committed);
+
+fn open_all(arguments: &Arguments, config: ReaderConfig) -> Result<Opened, Failure> {
+    if arguments.to.is_some() || arguments.from.offset() > 0 {
+        let text = "an offset in --from or --to belongs to one shard; fix: name it with --shard, \
+                    or use --from-time and --count";
+        return Err(Failure::Input(text.to_owned()));
+    }
+    let config = config.begin(match (arguments.from_time, arguments.from) {
+        (Some(time_us), _) => Begin::Time(time_us),
+        (None, Position::BeforeEnd(records)) => Begin::Last(records),
+        (None, _) => Begin::First,
+    });
+    let config = match (&arguments.group, &arguments.cursor) {
+        (Some(name), _) => config.group(name),
+        (_, Some(name)) => config.cursor(name),
+        _ => config,
+    };
+    let reader = Reader::connect(&arguments.nodes.addresses, &config)?;
+    refuse_unknown_origin(arguments, &reader.cluster().origins)?;
+    arguments.warn_if_diverged(&reader.cluster());
+    Ok((reader, 0, Committed::nothing()))
+}
+
+fn open_one(arguments: &Arguments, config: ReaderConfig) -> Result<Opened, Failure> {
+    let nodes = &arguments.nodes.addresses;
     let mut reader = Reader::connect(nodes, &config)?;
     let cluster = reader.cluster();
     refuse_bad_range(arguments, cluster.leaders.len())?;
     refuse_unknown_origin(arguments, &cluster.origins)?;
     arguments.warn_if_diverged(&cluster);
-    let (first, mut committed) = begin(arguments, &cluster, &mut reader)?;
+    let (first, committed) = begin(arguments, &cluster, &mut reader)?;
     let first = match &arguments.cursor {
         Some(name) => {
             let config = match (arguments.from_time, arguments.from) {
@@ -226,24 +311,11 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
             let origin = arguments.origin.unwrap_or(cluster.origin.0);
             refuse_before_taking(arguments, name, origin, first, &mut reader)?;
             reader = Reader::connect(nodes, &config.origin(origin).cursor(name))?;
-            catch_signals();
             reader.position().map_or(first, |(offset, _)| offset.0)
         }
         None => first,
     };
-    let mut out = BufWriter::new(io::stdout().lock());
-    let mut commits = Commits::new(arguments.cursor.is_some());
-    let done = print_all(
-        arguments,
-        first,
-        &mut reader,
-        &mut committed,
-        &mut commits,
-        &mut out,
-    );
-    // What was read before a failure is printed too.
-    commits.commit(&reader, &mut out)?;
-    done
+    Ok((reader, first, committed))
 }
 
 /// Refuses what the read would refuse once it holds the cursor. Opening a cursor takes it from its
@@ -259,7 +331,7 @@ fn refuse_before_taking(
     let config = arguments.cursors().origin(origin);
     let cursors = Cursors::connect(&arguments.nodes.addresses, &config)?;
     let first = match cursors.get(arguments.shard(), name) {
-        Ok(it) if it.missed > 0 => {
+        Ok(it) if it.missed > 0 && !arguments.skip_missed => {
             let offset = it.offset.0;
             return Err(missed(
                 arguments,
@@ -293,7 +365,7 @@ fn missed(arguments: &Arguments, name: &str, shard: u16, offset: u64, start: u64
     Failure::Failed(format!(
         "cursor {name} has missed {} records: it is at offset {offset}, and the log now starts at \
          {start}; fix: to go on without them, run `millrace cursor set {name}{stream} --shard \
-         {shard} --from start`",
+         {shard} --from start`, or add --skip-missed",
         start - offset
     ))
 }
@@ -371,77 +443,58 @@ fn print_all(
     first: u64,
     reader: &mut Reader,
     committed: &mut Committed,
-    commits: &mut Commits,
-    out: &mut impl Write,
+    output: &mut Output,
 ) -> Result<ExitCode, Failure> {
     refuse_late_start(arguments, first)?;
-    let has_cursor = arguments.cursor.is_some();
     let mut next = first;
-    let mut left = arguments.count.unwrap_or(u64::MAX);
-    let (mut is_first, mut is_cut_off) = (true, false);
-    while left > 0 && arguments.to.is_none_or(|to| next < to) {
-        if commits.is_due() {
-            commits.commit(reader, out)?;
+    let (mut is_first, mut is_cut_off) = (!arguments.reads_all(), false);
+    while !is_interrupted() {
+        if output.left == 0 || arguments.to.is_some_and(|to| next >= to) {
+            return Ok(ExitCode::SUCCESS);
         }
-        if is_interrupted() {
-            return Ok(ExitCode::from(INTERRUPTED_CODE));
-        }
-        let batch = next_batch(arguments, reader, committed, is_first)?;
-        if std::mem::replace(&mut is_cut_off, reader.is_cut_off()) != is_cut_off {
+        let Some(records) = next_records(arguments, reader, committed, is_first)? else {
+            reader.done()?;
+            return at_end(arguments, reader.ends(), next);
+        };
+        if !arguments.reads_all()
+            && std::mem::replace(&mut is_cut_off, reader.is_cut_off()) != is_cut_off
+        {
             tell_cut_off(arguments.shard(), is_cut_off);
         }
-        let batch = match batch {
-            Some(batch) => batch,
-            None if arguments.follow => continue,
-            None => return at_end(arguments, reader.ends(), next),
-        };
-        let is_from_start = arguments.from == Position::Start && arguments.from_time.is_none();
-        if is_first && is_from_start && !has_cursor {
-            tell_start(arguments, batch.first().0)?;
-        }
-        if is_first {
+        if let Some(batch) = records.batches().first()
+            && std::mem::take(&mut is_first)
+        {
+            let is_from_start = arguments.from == Position::Start && arguments.from_time.is_none();
+            if is_from_start && arguments.cursor.is_none() {
+                tell_start(arguments, batch.first().0)?;
+            }
             refuse_late_start(arguments, batch.first().0)?;
         }
-        is_first = false;
-        for (offset, record) in batch.records() {
-            if left > 0 && arguments.to.is_none_or(|to| offset.0 < to) {
-                let shown = Shown::new(&record, offset.0, batch.is_update());
-                left -= u64::from(arguments.format.print(&shown, out)?);
-                commits.note(Offset(offset.0 + 1), batch.epoch);
-            }
-        }
-        next = batch.end().0;
-        if arguments.follow {
-            out.flush()?;
-        }
+        output.print(&records, reader)?;
+        next = records.batches().last().map_or(next, |it| it.end().0);
     }
-    Ok(ExitCode::SUCCESS)
+    Ok(ExitCode::from(INTERRUPTED_CODE))
 }
 
-/// The next batch. Returns `None` at the end of the log, but first waits until the node has all
-/// records that were committed when the command began. A following reader gets `None` now and then,
-/// so that it can commit, and report that its node is cut off.
-fn next_batch(
+/// The next records. Returns `None` at the end of the log, but first waits until the node has all
+/// records that were committed when the command began. While it waits, the list is empty.
+fn next_records(
     arguments: &Arguments,
     reader: &mut Reader,
     committed: &mut Committed,
     is_first: bool,
-) -> Result<Option<RecordBatch>, Failure> {
+) -> Result<Option<Records>, Failure> {
     let skips_trimmed = is_first && matches!(arguments.from, Position::BeforeEnd(_));
     loop {
-        let next = if arguments.follow {
-            reader.next_batch_within(COMMIT_EVERY / 4)
-        } else {
-            reader.next_batch()
-        };
-        let (ends, failure) = match next {
-            Ok(Some(batch)) => return Ok(Some(batch)),
-            Ok(None) if arguments.follow => return Ok(None),
-            Err(ClientError::Failed(OutOfRange { offset, start, .. }))
-                if offset < start
-                    && let Some(name) = &arguments.cursor =>
+        let (ends, failure) = match reader.poll_list(WAKE_EVERY) {
+            Ok(Some(records)) => return Ok(Some(records)),
+            Err(error)
+                if let Some(&OutOfRange { offset, start, .. }) = error.failure()
+                    && offset < start
+                    && let Some(name) = arguments.cursor() =>
             {
-                return Err(missed(arguments, name, arguments.shard(), offset, start));
+                let shard = error.shard().map_or(arguments.shard(), |it| it.0);
+                return Err(missed(arguments, name, shard, offset, start));
             }
             // A node reports no end offsets for an empty log.
             Ok(None) => (reader.ends().unwrap_or(EMPTY), None),

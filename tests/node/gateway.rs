@@ -551,7 +551,9 @@ fn events_say_where_to_resume_and_why_they_end() {
     http.post(SHARD, "old").ok();
     let accept = "accept: text/event-stream\r\n";
     let mut stream = begin(http, &format!("GET {SHARD}?from=end&format=lines"), accept);
-    assert!(read_until(&mut stream, "id: 1:0\n\n").contains("millrace-next: 1\r\n"));
+    let epoch = &http.get(SHARD).records()[0]["epoch"];
+    let start = format!("event: start\nid: 1:{epoch}\ndata: {{}}\n\n");
+    assert!(read_until(&mut stream, &start).contains("millrace-next: 1\r\n"));
     http.post(&format!("{SHARD}?format=value"), "two\r\nlines")
         .ok();
     let epoch = &http.get(SHARD).records()[1]["epoch"];

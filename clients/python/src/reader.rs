@@ -1,93 +1,66 @@
 //! The reader. `values.rs` has the records that it returns.
 //!
-//! `fetch` only fills an inbox, and `__next__` takes a record out without waiting. So a cancelled
-//! read loses no record. The inbox notes the last record taken, and `commit` goes no further.
+//! `fetch` only waits until the session has records, and `__next__` and the `take` methods get them
+//! without waiting. So a cancelled read loses no record, and none is kept here.
 
-use crate::arguments::{Any, Settings, With, addresses, number, optional};
+use crate::arguments::{Any, Settings, With, addresses, number, optional, text};
 use crate::call::{Step, spawn, start};
 use crate::problem::{Problem, invalid};
-use crate::process::{Local, Stage, lock};
+use crate::process::{CLOSED, Local, NOT_CONNECTED, Stage, lock};
 use crate::times;
 use crate::values::Record;
-use millrace::{Epoch, Failure, Offset, ReadLevel, ReaderConfig, RecordBatch, Start};
+use millrace::client::consuming::Consuming;
+use millrace::client::driver::handle::{Call, Handle};
+use millrace::{
+    Begin, Bookmark, Epoch, Error, Failure, Notice, Offset, ReadLevel, ReaderConfig, RecordBatch,
+    ShardId, Start,
+};
 use pyo3::prelude::*;
 use pyo3::types::{PyBytes, PyDict};
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::Poll;
-use tokio::sync::{Mutex, MutexGuard, Notify};
-
-#[derive(Default)]
-struct Inbox {
-    /// The rest of one batch; never empty.
-    batch: Option<RecordBatch>,
-    /// The offset after the last record that Python got, and that record's epoch.
-    position: Option<(Offset, Epoch)>,
-}
-
-impl Inbox {
-    fn pop<T>(
-        &mut self,
-        make: impl FnOnce(&RecordBatch, Offset, millrace::Record) -> T,
-    ) -> Option<T> {
-        let batch = self.batch.as_mut()?;
-        let record = batch.pop(make);
-        self.position = Some((batch.first(), batch.epoch));
-        if batch.first() == batch.end() {
-            self.batch = None;
-        }
-        record
-    }
-}
 
 struct Shared {
-    reads_all: bool,
-    stage: Mutex<Stage<millrace::Reader>>,
-    inbox: std::sync::Mutex<Inbox>,
-    /// Admits one fetch at a time.
-    fetching: Mutex<()>,
-    /// Asks the fetch to release `stage`.
-    interrupt: Notify,
+    /// No Python code runs while it is locked, so a signal handler cannot wait for it.
+    stage: Mutex<Stage<Arc<Handle>>>,
+    /// A closed reader still knows its position.
+    closed: OnceLock<Arc<Handle>>,
+    connecting: tokio::sync::Mutex<()>,
+    notices: Arc<Mutex<Vec<Notice>>>,
+    is_stopped: AtomicBool,
+    /// Each batch needs a `fetch`, where asyncio's other tasks get their turn.
+    has_fetched: AtomicBool,
 }
 
 impl Shared {
-    /// Locks the reader, also while a fetch waits at the end of the log.
-    async fn borrow(&self) -> MutexGuard<'_, Stage<millrace::Reader>> {
-        let mut stage = pin!(self.stage.lock());
-        // Queue for the lock first, so that the fetch cannot get it back before this call.
-        poll_fn(|context| {
-            let stage = stage.as_mut().poll(context);
-            if stage.is_pending() {
-                self.interrupt.notify_one();
-            }
-            stage
-        })
-        .await
+    fn handle(&self) -> Result<Arc<Handle>, Problem> {
+        lock(&self.stage).client().cloned()
     }
 
-    async fn fetch(&self) -> Result<bool, Problem> {
-        let _fetching = self.fetching.lock().await;
-        while lock(&self.inbox).batch.is_none() {
-            let mut stage = self.stage.lock().await;
-            let reader = stage.client()?;
-            if self.reads_all {
-                // The position belongs to the last batch, and the next one may be of another shard.
-                reader.set_returned(lock(&self.inbox).position.take());
-            }
-            let mut next = pin!(reader.next_batch());
-            let mut interrupt = pin!(self.interrupt.notified());
-            let next = poll_fn(|context| match next.as_mut().poll(context) {
-                Poll::Ready(next) => Poll::Ready(Some(next)),
-                Poll::Pending => interrupt.as_mut().poll(context).map(|()| None),
-            });
-            match next.await.transpose()? {
-                Some(Some(batch)) => lock(&self.inbox).batch = Some(batch),
-                Some(None) => return Ok(false),
-                None => {}
-            }
+    async fn fetch(&self, is_receive: bool) -> Result<bool, Problem> {
+        let handle = self.handle()?;
+        if self.is_stopped.load(Ordering::Relaxed) {
+            handle.stopper().stop();
         }
-        Ok(true)
+        let mut read = pin!(handle.read(
+            Call {
+                is_receive,
+                goes_on: false
+            },
+            |_, _| Some(())
+        ));
+        let ready = poll_fn(|context| match read.as_mut().poll(context) {
+            Poll::Pending if !lock(&self.notices).is_empty() => Poll::Ready(Ok(Some(()))),
+            polled => polled,
+        });
+        let ready = ready.await;
+        // Another thread may have closed the reader.
+        self.handle()?;
+        self.has_fetched.store(true, Ordering::Relaxed);
+        Ok(ready?.is_some())
     }
 }
 
@@ -111,76 +84,139 @@ impl Reader {
         settings: Option<&Bound<'_, PyDict>>,
     ) -> PyResult<Reader> {
         let (shard, settings) = (optional("shard", shard)?, Settings(settings));
+        let notices = Arc::<Mutex<Vec<Notice>>>::default();
+        let kept = notices.clone();
         Ok(Reader {
             nodes: addresses(nodes)?,
-            config: config(shard, &settings)?,
+            config: config(shard, &settings)?.on_notice(move |it| lock(&kept).push(it.clone())),
             shard,
             has_cursor: settings.get("cursor").or(settings.get("group")).is_some(),
             shared: Local::new(Arc::new(Shared {
-                reads_all: shard.is_none(),
                 stage: Mutex::new(Stage::New),
-                inbox: Default::default(),
-                fetching: Mutex::new(()),
-                interrupt: Notify::new(),
+                closed: OnceLock::new(),
+                connecting: Default::default(),
+                notices,
+                is_stopped: AtomicBool::new(false),
+                has_fetched: AtomicBool::new(false),
             })),
         })
     }
 
     /// Returns the number of shards.
     fn connect(&self, py: Python<'_>) -> Step {
-        let (shared, nodes, config) = (self.shared()?, self.nodes.clone(), self.config.clone());
+        let (shared, nodes, config) = (
+            self.shared.get()?.clone(),
+            self.nodes.clone(),
+            self.config.clone(),
+        );
         let shard = self.shard;
         spawn(py, async move {
-            let connect = async {
-                let reader = millrace::Reader::connect(nodes, &config).await?;
-                let shards = reader.cluster().leaders.len();
-                // The first read would wait for this shard's leader until its timeout.
-                if let Some(shard) = shard.filter(|it| usize::from(*it) >= shards) {
-                    return Err(Failure::NoSuchShard { shard, shards }.into());
-                }
-                lock(&shared.inbox).position = reader.position();
-                Ok(reader)
-            };
-            let mut stage = shared.borrow().await;
-            Ok(stage.connect(connect).await?.cluster().leaders.len())
+            let _connecting = shared.connecting.lock().await;
+            if !matches!(*lock(&shared.stage), Stage::New) {
+                return Ok(shared.handle()?.cluster().leaders.len());
+            }
+            let handle = Handle::open(nodes, &config, None).await?;
+            let shards = handle.cluster().leaders.len();
+            // The first read would wait for this shard's leader until its timeout.
+            if let Some(shard) = shard.filter(|it| usize::from(*it) >= shards) {
+                return Err(Error::from(Failure::NoSuchShard { shard, shards }).into());
+            }
+            handle.started().await?;
+            match &mut *lock(&shared.stage) {
+                Stage::Closed => return Err(CLOSED),
+                stage => *stage = Stage::Open(Arc::new(handle)),
+            }
+            Ok(shards)
         })
     }
 
-    /// Waits until the inbox has a record. Returns false at the end of the log.
-    fn fetch(&self, py: Python<'_>) -> Step {
-        let shared = self.shared()?;
-        start(py, async move { shared.fetch().await })
+    /// Waits for records or notices. Returns false at the end.
+    fn fetch(&self, py: Python<'_>, is_receive: bool) -> Step {
+        let shared = self.shared.get()?.clone();
+        start(py, async move { shared.fetch(is_receive).await })
+    }
+
+    /// Takes the notices: kind, shard, text and the number of missed records.
+    fn notices(&self) -> PyResult<Vec<(&'static str, u16, String, u64)>> {
+        let notices = std::mem::take(&mut *lock(&self.shared.get()?.notices));
+        let fields = |it: Notice| {
+            let missed = if let Notice::Missed(_, records) = it {
+                records
+            } else {
+                0
+            };
+            (it.kind(), it.shard().0, it.to_string(), missed)
+        };
+        Ok(notices.into_iter().map(fields).collect())
     }
 
     fn __iter__(this: Py<Self>) -> Py<Self> {
         this
     }
 
-    /// The next record of the inbox.
+    /// The next record that has arrived.
     fn __next__(&self, py: Python<'_>) -> PyResult<Option<Record>> {
-        let mut inbox = lock(&self.shared.get()?.inbox);
-        Ok(inbox.pop(|batch, offset, record| Record::of(py, batch, offset, record)))
-    }
-
-    /// The next records of the inbox.
-    fn take(&self, py: Python<'_>, max_records: &Any<'_>) -> PyResult<Vec<Record>> {
-        self.take_as(max_records, |batch, offset, record| {
+        let shared = self.shared.get()?;
+        let mut stage = lock(&shared.stage);
+        let convert = |batch: &RecordBatch, offset, record: millrace::Record<'_>| {
             Record::of(py, batch, offset, record)
-        })
+        };
+        if shared.has_fetched.load(Ordering::Relaxed) {
+            shared.has_fetched.store(false, Ordering::Relaxed);
+            return Ok(stage.client()?.try_record(convert));
+        }
+        Ok(stage.client()?.try_record_quickly(convert))
     }
 
-    /// The values of the next records of the inbox.
+    /// The next records of one batch.
+    fn take(&self, py: Python<'_>, max_records: &Any<'_>) -> PyResult<Vec<Record>> {
+        Ok(records_of(py, self.take_batch(max_records)?.as_slice()))
+    }
+
+    /// Their values.
     fn take_values<'py>(
         &self,
         py: Python<'py>,
         max_records: &Any<'_>,
     ) -> PyResult<Vec<Bound<'py, PyBytes>>> {
-        self.take_as(max_records, |_, _, record| PyBytes::new(py, record.value))
+        let batch = self.take_batch(max_records)?;
+        let records = batch.iter().flat_map(RecordBatch::records);
+        Ok(records.map(|(_, it)| PyBytes::new(py, it.value)).collect())
+    }
+
+    /// The records of one `receive`.
+    fn take_list(&self, py: Python<'_>) -> PyResult<Vec<Record>> {
+        let list = self.handle()?.call(|it, now| it.give_list(now, None));
+        Ok(records_of(py, list.unwrap_or_default().batches()))
     }
 
     fn position(&self) -> PyResult<Option<u64>> {
-        let position = lock(&self.shared.get()?.inbox).position;
-        Ok(self.shard.and(position).map(|(offset, _)| offset.0))
+        let given = self.ask(|it| it.given(it.only_shard()?))?;
+        Ok(given.flatten().map(|(offset, _)| offset.0))
+    }
+
+    fn bookmark(&self) -> PyResult<String> {
+        Ok(self
+            .ask(Consuming::bookmark)?
+            .ok_or(NOT_CONNECTED)?
+            .to_string())
+    }
+
+    fn done(&self, record: Option<&Record>) -> PyResult<()> {
+        let through = record.map(|it| (ShardId(it.shard), Offset(it.offset)));
+        Ok(self.handle()?.done(through).map_err(of_a_record)?)
+    }
+
+    fn rewind(&self) -> PyResult<()> {
+        self.handle()?.call(Consuming::rewind);
+        Ok(())
+    }
+
+    fn stop(&self) {
+        if let Ok(shared) = self.shared.get() {
+            shared.is_stopped.store(true, Ordering::Relaxed);
+            shared.handle().iter().for_each(|it| it.stopper().stop());
+        }
     }
 
     fn commit(&self, py: Python<'_>, record: Option<&Record>) -> Step {
@@ -188,90 +224,110 @@ impl Reader {
             let fix = "create it with cursor=\"name\"";
             return Err(invalid("commit", "the reader has no cursor", fix).into());
         }
-        let shared = self.shared()?;
-        let Some(shard) = self.shard else {
-            if record.is_some() {
-                let rule = "a reader of all shards commits all that it has returned";
-                return Err(invalid("commit", rule, "pass no record").into());
-            }
-            return start(py, async move {
-                let mut stage = shared.borrow().await;
-                let reader = stage.client()?;
-                reader.set_returned(lock(&shared.inbox).position);
-                Ok(reader.commit().await?)
-            });
-        };
-        let mut position = lock(&shared.inbox).position;
-        if let Some(record) = record {
-            if record.shard != shard || position.is_none_or(|(end, _)| record.offset >= end.0) {
-                let rule = "the reader has not returned this record";
-                return Err(invalid("commit", rule, "pass one of its own records").into());
-            }
-            position = Some((Offset(record.offset + 1), Epoch(record.epoch)));
-        }
+        let handle = self.handle()?;
+        let below = record.map(|it| {
+            (
+                ShardId(it.shard),
+                (Offset(it.offset.saturating_add(1)), Epoch(it.epoch)),
+            )
+        });
         start(py, async move {
-            let mut stage = shared.borrow().await;
-            let reader = stage.client()?;
-            if let Some((offset, epoch)) = position {
-                reader.commit_at(offset, epoch).await?;
-            }
-            Ok(())
+            handle.commit(below).await.map_err(of_a_record)
         })
     }
 
-    fn seek(&self, py: Python<'_>, offset: Option<&Any<'_>>, time_us: Option<&Any<'_>>) -> Step {
-        if self.shard.is_none() {
-            let fix = "use a reader of one shard, or Cursors.set";
-            return Err(invalid("seek", "each shard has its own offsets", fix).into());
-        }
+    fn seek(
+        &self,
+        offset: Option<&Any<'_>>,
+        time_us: Option<&Any<'_>>,
+        shard: Option<&Any<'_>>,
+    ) -> PyResult<()> {
+        let Some(shard) = optional("shard", shard)?.or(self.shard).map(ShardId) else {
+            return Err(invalid("seek", "each shard has its own offsets", "pass shard").into());
+        };
         let time_us = time_us.map(times::of_start).transpose()?;
-        let to = start_of(optional("offset", offset)?, time_us)?;
-        let shared = self.shared()?;
-        start(py, async move {
-            let mut stage = shared.borrow().await;
-            stage.client()?.seek(to);
-            *lock(&shared.inbox) = Inbox::default();
-            Ok(())
-        })
+        let begin = match start_of(optional("offset", offset)?, time_us)? {
+            Start::First => Begin::First,
+            Start::Offset(offset) => Begin::At(Bookmark::default().with(shard, offset, Epoch(0))),
+            Start::Time(time_us) => Begin::Time(time_us),
+        };
+        Ok(self
+            .handle()?
+            .seek_shard(shard, &begin)
+            .map_err(Problem::from)?)
     }
 
     fn close(&self, py: Python<'_>) -> Step {
-        let Ok(shared) = self.shared() else {
+        let Ok(shared) = self.shared.get() else {
             return Ok(py.None());
         };
-        start(py, async move {
-            let mut stage = shared.borrow().await;
-            if let Ok(reader) = stage.client() {
-                reader.leave().await;
-            }
-            *stage = Stage::Closed;
-            lock(&shared.inbox).batch = None;
-            Ok(())
-        })
+        let Stage::Open(handle) = std::mem::replace(&mut *lock(&shared.stage), Stage::Closed)
+        else {
+            return Ok(py.None());
+        };
+        shared.closed.get_or_init(|| handle.clone());
+        start(py, async move { Ok(handle.end(true).await?) })
     }
 }
 
 impl Reader {
-    fn take_as<T>(
-        &self,
-        max_records: &Any<'_>,
-        make: impl Fn(&RecordBatch, Offset, millrace::Record) -> T,
-    ) -> PyResult<Vec<T>> {
+    fn take_batch(&self, max_records: &Any<'_>) -> PyResult<Option<RecordBatch>> {
         let most: u64 = number("max_records", max_records)?;
         if most == 0 {
             return Err(invalid("max_records", "must not be 0", "pass at least 1").into());
         }
-        let mut inbox = lock(&self.shared.get()?.inbox);
-        let left = inbox.batch.as_ref().map(|it| it.end().0 - it.first().0);
-        let all = 0..most.min(left.unwrap_or(0)) as usize;
-        Ok(all
-            .map(|_| inbox.pop(&make).expect("it is there"))
-            .collect())
+        Ok(self.handle()?.try_batch(most))
     }
 
-    fn shared(&self) -> Result<Arc<Shared>, Problem> {
-        self.shared.get().cloned()
+    fn handle(&self) -> Result<Arc<Handle>, Problem> {
+        self.shared.get()?.handle()
     }
+
+    /// Asks the session, also after `close`. None before it is connected.
+    fn ask<V>(&self, ask: impl FnOnce(&Consuming) -> V) -> Result<Option<V>, Problem> {
+        let shared = self.shared.get()?;
+        let handle = shared
+            .handle()
+            .ok()
+            .or_else(|| shared.closed.get().cloned());
+        Ok(handle.map(|it| it.peek(ask)))
+    }
+}
+
+fn records_of(py: Python<'_>, batches: &[RecordBatch]) -> Vec<Record> {
+    let mut records = Vec::new();
+    for batch in batches {
+        records.extend(
+            batch
+                .records()
+                .map(|(offset, it)| Record::of(py, batch, offset, it)),
+        );
+    }
+    records
+}
+
+/// The Rust client's text for a wrong record speaks of offsets.
+fn of_a_record(error: Error) -> Problem {
+    match error {
+        Error::Setting(call, ..) => invalid(
+            call,
+            "the reader has not returned this record",
+            "pass one of its own records",
+        ),
+        error => error.into(),
+    }
+}
+
+fn begin_of(value: &Any<'_>) -> PyResult<Begin> {
+    let fix = "pass \"start\", \"end\", -N for the last N records, or a reader's bookmark";
+    let begin = match value.extract::<i64>() {
+        Ok(records) => (records < 0).then(|| Begin::Last(records.unsigned_abs())),
+        Err(_) => match text("begin", value)? {
+            name if name.eq_ignore_ascii_case("end") => Some(Begin::End),
+            bookmark => bookmark.parse().ok().map(Begin::At),
+        },
+    };
+    Ok(begin.ok_or_else(|| invalid("begin", "it names no start", fix))?)
 }
 
 fn start_of(offset: Option<u64>, time_us: Option<u64>) -> Result<Start, Problem> {
@@ -306,6 +362,8 @@ fn config(shard: Option<u16>, settings: &Settings<'_, '_>) -> PyResult<ReaderCon
         .with(settings.number("node")?, C::at_node)
         .with(settings.number("origin")?, C::origin)
         .with(settings.number("max_bytes")?, C::max_bytes)
+        .with(settings.number("max_records")?, C::max_records)
+        .with(settings.seconds("max_idle")?, C::max_idle)
         .with(settings.seconds("timeout")?, C::timeout)
         .with(settings.seconds("connect_timeout")?, C::connect_timeout);
     // The Rust client refuses this too, but its message names Rust's methods.
@@ -314,10 +372,23 @@ fn config(shard: Option<u16>, settings: &Settings<'_, '_>) -> PyResult<ReaderCon
         let rule = "only the leader can confirm a read";
         return Err(invalid("node", rule, "leave node out, or choose another level").into());
     }
-    if settings.is_set("follow")? {
-        config = config.follow();
+    let flags: [(_, Setter); 3] = [
+        ("follow", C::follow),
+        ("to_current_end", C::to_current_end),
+        ("skip_missed", C::skip_missed),
+    ];
+    for (name, set) in flags {
+        if settings.is_set(name)? {
+            config = set(config);
+        }
     }
     let start = start_of(settings.number("offset")?, settings.time_us()?)?;
+    if let Some(begin) = settings.get("begin") {
+        if start != Start::First {
+            return Err(invalid("begin", "offset or time_us is set too", "pass only one").into());
+        }
+        config = config.begin(begin_of(&begin)?);
+    }
     match (start, settings.number("epoch")?) {
         (Start::Offset(offset), epoch) => Ok(config.resume(offset.0, Epoch(epoch.unwrap_or(0)))),
         (_, Some(_)) => Err(invalid("epoch", "it needs offset", "pass both").into()),

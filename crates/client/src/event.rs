@@ -157,6 +157,31 @@ impl Failure {
     pub fn is_unknown(&self) -> bool {
         *self == Failure::Unknown
     }
+
+    /// Whether it is an outage, which may end by itself.
+    pub(crate) fn may_pass(&self) -> bool {
+        matches!(self, Failure::NotTaken { .. } | Failure::Unknown)
+    }
+
+    pub(crate) fn refused(code: Code) -> Failure {
+        Failure::Refused {
+            code: Some(code),
+            details: [0; 2],
+        }
+    }
+
+    /// The failure of a request whose answer is missing, or of the wrong type.
+    pub(crate) fn of(outcome: Result<Body, Failure>) -> Failure {
+        outcome.err().unwrap_or(Failure::refused(Code::Unsupported))
+    }
+
+    /// The code of a final refusal.
+    pub(crate) fn code(&self) -> Option<Code> {
+        match self {
+            Failure::Refused { code, .. } => *code,
+            _ => None,
+        }
+    }
 }
 
 impl core::error::Error for Failure {}
@@ -248,7 +273,12 @@ impl Failure {
             Failure::OutOfRange { offset, start, end } => write!(
                 f,
                 "offset {offset} is not in the log, which holds {start} to {end}; \
-                 fix: seek to one in between"
+                 fix: seek to one in between{}",
+                if offset < start {
+                    ", or set skip_missed"
+                } else {
+                    ""
+                }
             ),
             Failure::Damaged { offset, what } => write!(
                 f,

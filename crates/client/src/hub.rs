@@ -123,6 +123,8 @@ pub(super) struct Hub {
     pub(super) problem: String,
     /// How many shards the stream `default` has, whatever the scope.
     pub(super) default_shards: usize,
+    /// The node that answered first.
+    pub(super) first_node: Option<NodeId>,
     /// The opt-in capabilities in the latest metadata of the session's cluster.
     switched_on: Capabilities,
     seeds: Vec<String>,
@@ -152,6 +154,7 @@ impl Hub {
             fatal: None,
             problem: String::new(),
             default_shards: 0,
+            first_node: None,
             switched_on: Capabilities::NONE,
             seeds,
             entrances: Vec::new(),
@@ -199,6 +202,17 @@ impl Hub {
     /// Whether the cluster's operator has switched on compact batches.
     pub(super) fn is_compact(&self) -> bool {
         self.switched_on.has(Capability::CompactRecords)
+    }
+
+    /// Whether a shard has no leader by the latest metadata, or its leader's address has failed.
+    pub(super) fn seems_down(&self, shard: ShardId) -> bool {
+        let leader = self
+            .routes
+            .cluster()
+            .and_then(|it| it.leaders.get(usize::from(shard.0)));
+        leader
+            .and_then(|it| self.routes.base_of(*it))
+            .is_none_or(|base| self.failed.contains_key(base))
     }
 
     /// The connection to the leader of a shard. Starts searching or connecting if there is none.
@@ -285,7 +299,6 @@ impl Hub {
     }
 
     /// Learns the leader of a shard anew, from the node that led it if possible.
-    #[cfg(feature = "driver")]
     pub(super) fn doubt_leader(&mut self, now: Time, shard: ShardId) {
         let leader = self.routes.forget_leader(shard);
         if let Some(connection) = leader.and_then(|node| self.detour(node)) {
@@ -696,6 +709,7 @@ impl Hub {
         if !is_home {
             return self.leave_foreign(now, connection, known.cluster);
         }
+        self.first_node.get_or_insert(known.node);
         self.switched_on = Capabilities::from_payload(payload);
         self.scouts.heard_home();
         self.ask_topology(now, connection);

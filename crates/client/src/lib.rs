@@ -1,8 +1,7 @@
 //! The client: producers and readers as pure state machines, and a driver that does their I/O.
 //!
 //! A [`Session`] takes events and returns actions. [`Producing`] appends; its retries are
-//! deduplicated, so a record is in the log once or not at all. [`Reading`] reads one shard, and
-//! [`ReadingAll`] several.
+//! deduplicated, so a record is in the log once or not at all. `consuming.rs` is the reader.
 //! [`merge`] combines the logs of several writing nodes into one application state.
 //!
 //! Applications use the [`driver`], which the crate `millrace` exports. To follow a record, read
@@ -17,6 +16,8 @@
 )]
 
 pub mod codec;
+#[doc(hidden)]
+pub mod consuming;
 #[cfg(feature = "driver")]
 #[allow(
     clippy::disallowed_macros,
@@ -26,8 +27,6 @@ pub mod codec;
 )]
 pub mod driver;
 mod event;
-#[doc(hidden)]
-pub mod group;
 mod hub;
 pub mod merge;
 mod packer;
@@ -48,6 +47,7 @@ pub mod time;
 pub mod transport;
 
 pub use codec::Codec;
+pub use consuming::Notice;
 pub use event::{Action, Event, Failure, Session};
 pub use hub::routes::{Refusal, Route, Routes};
 pub use hub::scope::Scope;
@@ -57,7 +57,8 @@ pub use producing::lane::Done;
 pub use producing::records::{NewRecord, RecordRef};
 pub use producing::{ProducerOptions, Producing};
 pub use reading::all::{ReadingAll, Taken};
-pub use reading::records::RecordBatch;
+pub use reading::begin::{Begin, Bookmark, BookmarkError};
+pub use reading::records::{RecordBatch, Records};
 pub use reading::{At, Ends, Next, ReaderOptions, Reading, Start};
 pub use requests::{Replied, Requests};
 

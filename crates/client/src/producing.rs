@@ -120,6 +120,9 @@ pub struct Producing<T> {
     appends: BTreeMap<u64, ShardId>,
     /// Where the next batch of records without key and shard goes.
     turn: usize,
+    /// A shard has lost its turn, and when to ask again whether it is back.
+    has_skipped: bool,
+    recheck_at: Time,
     /// Lanes that may have a batch to send. They take turns, so none starves at the in-flight
     /// limit.
     ready: Turns,
@@ -171,6 +174,8 @@ impl<T> Producing<T> {
             lanes: Vec::new(),
             appends: BTreeMap::new(),
             turn: 0,
+            has_skipped: false,
+            recheck_at: Time(0),
             ready: Turns::default(),
             stalled: Turns::default(),
             stalled_until: Time(0),
@@ -525,8 +530,16 @@ impl<T> Producing<T> {
         self.ready.push(place);
         self.has_new_batch = true;
         if place == self.turn {
-            self.turn = (place + 1) % self.lanes.len();
+            self.pass_turn_to(place + 1);
         }
+    }
+
+    /// Records without a key go to this lane next, or to the first later one that seems to work.
+    fn pass_turn_to(&mut self, first: usize) {
+        let mut places = (first..first + self.lanes.len()).map(|it| it % self.lanes.len());
+        let live = places.find(|it| !self.hub.seems_down(ShardId(*it as u16)));
+        self.turn = live.unwrap_or(first % self.lanes.len());
+        self.has_skipped |= self.turn != first % self.lanes.len();
     }
 
     /// Sends all open batches without lingering. Returns the number to pass to `is_flushed`.
@@ -843,8 +856,23 @@ impl<T> Session for Producing<T> {
         let late = self.hub.tick(now);
         self.lose(late);
         let id = self.options.producer_id;
+        if self.lanes.is_empty() {
+            // Otherwise all short-lived producers would write to shard 0.
+            self.turn = (id >> 32) as usize % self.hub.routes.shards().max(1);
+        }
         for shard in self.lanes.len()..self.hub.routes.shards() {
             self.lanes.push(Lane::new(ShardId(shard as u16), id));
+        }
+        if self
+            .lanes
+            .get(self.turn)
+            .is_some_and(|it| it.open.is_none())
+        {
+            self.pass_turn_to(self.turn);
+        }
+        if now >= self.recheck_at && std::mem::take(&mut self.has_skipped) {
+            self.recheck_at = now.plus_us(crate::hub::pauses::BACKOFF_MOST_US);
+            self.hub.refresh(now);
         }
         self.limits = self.options.limits(&self.hub, self.lanes.len());
         self.pump(now);

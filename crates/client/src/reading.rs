@@ -1,20 +1,20 @@
-//! A reader's session: it reads one shard forward, from an offset or a time.
+//! Reads shards forward, at a given node or at their leaders.
 //!
-//! It reads at a given node or at the leader, and prefetches one answer. Each request carries the
-//! epoch and offset of the last batch read. A node that no longer has that batch answers
-//! `Truncated`, and the reader stops until the application seeks. `last_batch.rs` adds a check for
-//! logs that use an epoch again.
+//! A reader reports the end of a log only if a request sent after the application's call found no
+//! records; a prefetch, or the request of a cancelled call, does not count. So the reader sees
+//! every record that was acknowledged before the call. In a secondary cluster of a star, it sees
+//! every record that its node had mirrored by then. That holds only if the node is current. A
+//! *confirmed* reader makes sure of it: it reads where appends go, and a majority confirms.
 //!
-//! The reader reports the end of the log only if a request sent after the application's call found
-//! no records; an earlier prefetch does not count. So the reader sees every record that was
-//! acknowledged before the call. In a secondary cluster of a star, it sees every record that its
-//! node had mirrored by then. That holds only if the node is current. A *confirmed* reader makes
-//! sure of it: it reads where appends go, and a majority confirms each answer.
-//!
-//! `reading/shard.rs` does all this for one shard, and `reading/all.rs` joins several.
+//! `reading/all.rs` reads a set of shards, and one shard is a set of one. `shard.rs` fetches each,
+//! and `delivery.rs` keeps the records. `consuming.rs` adds cursors and groups.
 
 pub(super) mod all;
+pub(super) mod begin;
+mod decoding;
+pub(super) mod delivery;
 mod last_batch;
+pub(super) mod locating;
 pub(super) mod records;
 mod shard;
 
@@ -23,15 +23,14 @@ mod tests;
 
 use super::event::{Action, Event, Failure, Session};
 use super::hub::scope::Scope;
-use super::hub::scouts::Moves;
-use super::hub::{Hub, News};
+use all::{ReadingAll, Taken};
+use begin::Place;
 use millrace_wire::body::MetadataOk;
 use millrace_wire::limits::MAX_BLOCK_BYTES;
 use millrace_wire::types::{
     ConnectionId, Epoch, NodeId, Offset, OriginId, ReadLevel, ShardId, Time,
 };
 use records::RecordBatch;
-use shard::ShardReader;
 
 /// Where a reader begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -122,158 +121,122 @@ pub struct Ends {
     pub held: Offset,
 }
 
-/// See the module.
+/// A [`ReadingAll`] with one shard, for programs that drive a session themselves.
 #[derive(Debug)]
 pub struct Reading {
-    hub: Hub,
-    shard: ShardReader,
-}
-
-/// The connections of a reader.
-fn hub_for(seeds: Vec<String>, at: At, is_confirmed: bool) -> Hub {
-    assert!(!seeds.is_empty(), "no node to ask");
-    let moves = match at {
-        _ if is_confirmed => Moves::ToPrimary,
-        At::Leader => Moves::WhenGone,
-        At::Node(_) | At::Seed | At::SeedOrLeader => Moves::Never,
-    };
-    Hub::new(seeds, moves)
+    all: ReadingAll,
+    shard: ShardId,
 }
 
 impl Reading {
     /// Creates a session that finds the cluster through any of `seeds`, each `host:port`. Panics if
     /// `seeds` is empty.
     pub fn new(seeds: Vec<String>, options: ReaderOptions) -> Reading {
-        Reading {
-            hub: hub_for(seeds, options.at, false),
-            shard: ShardReader::new(options, false),
-        }
+        Reading::of(seeds, options, false)
     }
 
     /// As [`Reading::new`], for a reader whose answers a majority confirms. It ignores the level
     /// and the node of `options`.
     pub fn confirmed(seeds: Vec<String>, options: ReaderOptions) -> Reading {
-        Reading {
-            hub: hub_for(seeds, options.at, true),
-            shard: ShardReader::new(options, true),
-        }
+        Reading::of(seeds, options, true)
+    }
+
+    fn of(seeds: Vec<String>, options: ReaderOptions, is_confirmed: bool) -> Reading {
+        let (shard, start) = (options.shard, options.start);
+        let mut all = ReadingAll::new(seeds, options, is_confirmed);
+        all.mode.is_single = true;
+        all.insert(shard, start.into(), 0);
+        Reading { all, shard }
     }
 
     /// Works on these logs instead of the configured shards.
     pub fn within(mut self, scope: Scope) -> Self {
-        self.hub.routes.scope = scope;
+        self.all = self.all.within(scope);
         self
     }
 
     /// Sets the epoch of the record before the start offset, which the node then checks.
     pub fn after(mut self, epoch: Epoch) -> Reading {
-        self.shard.after(epoch);
+        if let Some(Place::Named((offset, _))) =
+            self.all.delivery.get(self.shard).map(|it| it.next())
+        {
+            self.all.seek(self.shard, Place::Named((offset, epoch)));
+        }
         self
     }
 
     /// Continues at a cursor. Its offset is in the leader's log, so a node that lacks it is behind.
     pub fn resume(&mut self, offset: Offset, epoch: Epoch) {
-        self.shard.resume(offset, epoch);
+        self.all.seek(self.shard, Place::Reached((offset, epoch)));
     }
 
     /// From now on, waits for new records at the end of the log.
     pub fn follow(&mut self) {
-        self.shard.wait_at_end(true);
-    }
-
-    /// From now on, holds one answer at most: it fetches nothing ahead, and unpacks about one
-    /// block's worth of an answer. The answer's payload lives as long as any of its batches.
-    #[cfg(feature = "driver")]
-    pub(super) fn spare(&mut self) {
-        self.shard.spare();
-    }
-
-    /// Drops all batches, and asks for no more until the next `want`.
-    #[cfg(feature = "driver")]
-    pub(super) fn rest(&mut self) {
-        self.shard.rest();
-    }
-
-    /// Begins another read on the same connections. Like a new session, it first asks who leads,
-    /// because a former leader would answer too.
-    #[cfg(feature = "driver")]
-    pub(super) fn restart(&mut self, now: Time, options: ReaderOptions, last_epoch: Epoch) {
-        self.hub.doubt_leader(now, options.shard);
-        self.shard.restart(now, options, last_epoch);
+        self.all.wait_at_ends();
     }
 
     /// Continues from another position, and drops prefetched batches.
     pub fn seek(&mut self, start: Start) {
-        self.shard.seek(start);
+        self.all.seek(self.shard, start.into());
     }
 
     /// The offset after the last record fetched; none while a start time is being looked up.
     pub fn position(&self) -> Option<Offset> {
-        self.shard.position()
+        self.all.position(self.shard)
     }
 
     /// Where the log ended when the reader last reached its end. None before that, or if the node
     /// does not report it.
     pub fn ends(&self) -> Option<Ends> {
-        self.shard.ends()
+        self.all.ends(self.shard)
     }
 
     /// Whether a following reader waits at a node that gets no new records.
     pub fn is_cut_off(&self) -> bool {
-        self.shard.is_cut_off()
+        self.all.is_cut_off()
     }
 
     /// The application wants the next batch.
     pub fn want(&mut self, now: Time) {
-        self.shard.want(&mut self.hub, now);
+        self.all.want(now);
     }
 
     /// The result of the read that `want` started, once there is one.
     pub fn take(&mut self, now: Time) -> Option<Next> {
-        let next = self.shard.take()?;
-        self.shard.pump(&mut self.hub, now);
-        Some(next)
+        Some(match self.all.take(now)? {
+            Taken::Batch(batch, _) => Next::Batch(batch),
+            Taken::End => Next::End,
+            Taken::Failed(_, failure) => Next::Failed(failure),
+        })
     }
 }
 
 impl Session for Reading {
     fn handle(&mut self, now: Time, event: Event) {
-        match self.hub.handle(now, event) {
-            News::None => {}
-            News::Answer(number, answer) => self.shard.answer(&mut self.hub, now, number, answer),
-            News::Lost(numbers) => self.shard.lose(&numbers),
-        }
-        self.shard.lose(&self.hub.tick(now));
-        self.shard.pump(&mut self.hub, now);
+        self.all.handle(now, event);
     }
 
     fn receiving(&mut self, now: Time, connection: ConnectionId) {
-        self.hub.receiving(now, connection);
-        self.shard.receiving(&self.hub, now, connection);
-        self.shard.pump(&mut self.hub, now);
+        self.all.receiving(now, connection);
     }
 
     fn poll_action(&mut self) -> Option<Action> {
-        self.hub.poll_action()
+        self.all.poll_action()
     }
 
     fn poll_timeout(&self) -> Option<Time> {
-        self.shard
-            .wake_at()
-            .into_iter()
-            .chain(self.hub.deadline())
-            .min()
+        self.all.poll_timeout()
     }
 
     fn cluster(&self) -> Option<&MetadataOk> {
-        self.hub.cluster()
+        self.all.cluster()
     }
 
     fn fatal(&self) -> Option<&Failure> {
-        self.hub.fatal.as_ref()
+        self.all.fatal()
     }
 
     fn problem(&self) -> &str {
-        self.hub.problem()
+        self.all.problem()
     }
 }

@@ -14,8 +14,8 @@ use super::hub::{Answer, Hub, News};
 use bytes::Bytes;
 use millrace_wire::body::{AppendIf, Body, Claim, Cursor, CursorIf, MetadataOk, Tag};
 use millrace_wire::code::{Code, Retry};
-use millrace_wire::cursors::{Operation, Stamp};
-use millrace_wire::types::{NodeId, OriginId, ShardId, Time};
+use millrace_wire::cursors::{Marking, Name, Operation, Position, Stamp};
+use millrace_wire::types::{Epoch, NodeId, Offset, OriginId, ShardId, Time};
 use std::collections::VecDeque;
 
 /// The end of one request.
@@ -53,6 +53,21 @@ impl<T> Open<T> {
     /// Whether the attempt in flight can take effect.
     fn may_act(&self) -> bool {
         self.sent.is_some() && self.stamp != Some(Stamp::NONE)
+    }
+}
+
+/// A request about a cursor, without a position.
+pub(crate) fn cursor_request(operation: Operation, name: Option<Name>) -> Cursor {
+    Cursor {
+        operation,
+        name,
+        position: Position::Offset,
+        offset: Offset(0),
+        epoch: Epoch(0),
+        holder: 0,
+        marking: Marking::Keep,
+        trim_after_s: None,
+        timeout_ms: 0,
     }
 }
 
@@ -139,6 +154,17 @@ impl<T> Requests<T> {
         });
         self.pump(now);
         Ok(())
+    }
+
+    /// Forgets all requests. Those in flight may still take effect.
+    pub(crate) fn clear(&mut self) {
+        self.open.clear();
+        self.replied.clear();
+    }
+
+    /// The tokens of the requests that have not ended.
+    pub(crate) fn tokens(&self) -> impl Iterator<Item = &T> {
+        self.open.iter().map(|it| &it.token)
     }
 
     /// The next request that has ended.

@@ -4,9 +4,10 @@
 //! never encode a record and HTTP cannot slow their cores. It connects when the first request needs
 //! it, so it starts and answers 503 while the cluster is down.
 //!
-//! `routes.rs` has the table of requests and admits them. `append.rs`, `read.rs` and `listing.rs`
-//! carry them out. `body.rs`, `media.rs` and `query.rs` parse what clients send, and `error.rs`
-//! turns errors into answers. `upload.rs`, `shards.rs` and `readers.rs` share out the memory.
+//! `routes.rs` has the table of requests and admits them. `append.rs`, `read.rs`, `workers.rs` and
+//! `listing.rs` carry them out. `body.rs`, `media.rs` and `query.rs` parse what clients send, and
+//! `error.rs` turns errors into answers. `upload.rs`, `shards.rs` and `readers.rs` share out the
+//! memory.
 
 mod append;
 pub mod body;
@@ -15,15 +16,17 @@ pub mod lines;
 mod listing;
 pub mod media;
 mod metrics;
+mod order;
 mod printer;
 pub mod query;
 mod read;
-pub mod read_all;
 mod readers;
 mod routes;
 mod shards;
 pub mod streams;
+pub mod token;
 mod upload;
+mod workers;
 
 use axum::Router;
 pub use error::HttpError;
@@ -46,6 +49,26 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Mutex, OnceCell, Semaphore, watch};
 use tokio::time::{Instant, timeout};
+
+/// A released path. `Bookmark` reads the same text.
+pub mod read_all {
+    use millrace_client::Bookmark;
+    use millrace_wire::types::{Epoch, Offset};
+    use std::collections::BTreeMap;
+
+    /// Parses `shard:offset:epoch` for some shards. None if it is malformed.
+    pub fn positions(text: &str) -> Option<BTreeMap<u16, (Offset, Epoch)>> {
+        let bookmark: Bookmark = text.parse().ok()?;
+        let is_list = bookmark.time_us.is_none() && !bookmark.shards.is_empty();
+        is_list.then(|| {
+            bookmark
+                .shards
+                .iter()
+                .map(|(shard, mark)| (shard.0, *mark))
+                .collect()
+        })
+    }
+}
 
 /// A connection is closed after this much silence, unless its client waits for the gateway.
 const IDLE: Duration = Duration::from_secs(60);
@@ -80,8 +103,6 @@ pub struct Settings {
 /// What all requests share.
 struct Shared {
     streams: streams::Known,
-    /// Places for reads of all shards.
-    whole_reads: Arc<Semaphore>,
     settings: Settings,
     /// The time and the result of the last health check.
     health: Mutex<Option<(Instant, Result<(), HttpError>)>>,
@@ -136,7 +157,6 @@ pub fn serve(
     let seeds = settings.nodes.clone();
     let shared = Arc::new(Shared {
         streams: Default::default(),
-        whole_reads: Arc::new(Semaphore::new(limits::GATEWAY_WHOLE_READS)),
         readers: Arc::new(Readers::new()),
         settings,
         health: Mutex::default(),

@@ -7,15 +7,18 @@
 use super::HttpError;
 use crate::lines::json::Shown;
 use axum::body::Bytes;
-use millrace_client::RecordBatch;
+use millrace_client::{Bookmark, RecordBatch};
 use millrace_wire::record::Record;
-use millrace_wire::types::{Epoch, Offset, Tick};
-use std::io::Write;
+use millrace_wire::types::{Epoch, Offset, ShardId, Tick};
 
 /// Size of the pieces of a streamed body, and how far a record may exceed a size.
 pub(super) const PIECE_BYTES: usize = 16 << 10;
 /// How much of a long record's text is kept. The rest is printed again.
 const KEPT_BYTES: usize = 1 << 20;
+
+/// With more shards, an id would be much longer than most records, so only a piece's last event has
+/// one.
+const SHARDS_IN_EVERY_ID: usize = 16;
 
 /// How records are printed.
 #[derive(Clone, Copy, Debug)]
@@ -24,6 +27,8 @@ pub(super) struct Style {
     pub(super) is_json: bool,
     /// Server-sent events, instead of lines.
     pub(super) is_events: bool,
+    /// One event for each piece, with a list of objects.
+    pub(super) is_lists: bool,
 }
 
 /// The offset after a record, and that record's epoch.
@@ -34,13 +39,17 @@ pub(super) struct Printer {
     /// Records that may still be printed.
     pub(super) left: u64,
     /// After the last whole record. At first it is where the read begins, if that is known.
-    pub(super) next: Option<Position>,
-    /// The records from `next` on.
+    pub(super) place: Bookmark,
+    /// None for all shards.
+    shard: Option<ShardId>,
+    /// The last event has no id yet.
+    owes_id: bool,
+    /// The records from that place on.
     batch: Option<RecordBatch>,
     long: Option<Long>,
 }
 
-/// The record at `next`, if it goes out in parts.
+/// The next record, if it goes out in parts.
 struct Long {
     /// Identifies the record's batch, because a log may replace records that are not committed.
     batch: (Epoch, Tick),
@@ -50,9 +59,20 @@ struct Long {
     kept: Bytes,
 }
 
-/// The `id` of an event, which is where its reader goes on.
-pub(super) fn event_id((offset, epoch): Position) -> String {
-    format!("id: {offset}:{epoch}\n")
+/// Prints a record as a JSON object.
+pub(super) fn print_object(
+    out: &mut Vec<u8>,
+    batch: &RecordBatch,
+    offset: Offset,
+    record: &Record<'_>,
+    names_shard: bool,
+) {
+    let mut object = Shown::new(record, offset.0, batch.is_update()).json();
+    object["epoch"] = batch.epoch.0.into();
+    if names_shard {
+        object["shard"] = batch.shard.0.into();
+    }
+    serde_json::to_writer(out, &object).expect("a vector takes any bytes");
 }
 
 impl Style {
@@ -64,15 +84,8 @@ impl Style {
         }
     }
 
-    fn print(self, out: &mut Vec<u8>, batch: &RecordBatch, offset: Offset, record: &Record<'_>) {
-        if self.is_events {
-            out.extend_from_slice(event_id((Offset(offset.0 + 1), batch.epoch)).as_bytes());
-        }
-        self.print_data(out, batch, offset, record, false);
-    }
-
-    /// Prints a record without the id of its event.
-    pub(super) fn print_data(
+    /// Prints a record without the start and the end of its line or event.
+    fn print_data(
         self,
         out: &mut Vec<u8>,
         batch: &RecordBatch,
@@ -80,16 +93,8 @@ impl Style {
         record: &Record<'_>,
         names_shard: bool,
     ) {
-        if self.is_events {
-            out.extend_from_slice(b"data: ");
-        }
         if self.is_json {
-            let mut object = Shown::new(record, offset.0, batch.is_update()).json();
-            object["epoch"] = batch.epoch.0.into();
-            if names_shard {
-                object["shard"] = batch.shard.0.into();
-            }
-            write!(out, "{object}").expect("a vector takes any bytes");
+            print_object(out, batch, offset, record, names_shard);
         } else if self.is_events {
             // An event's data has one kind of line end, and each line has its own field.
             let mut before = 0;
@@ -104,16 +109,26 @@ impl Style {
         } else {
             out.extend_from_slice(record.value);
         }
-        out.extend_from_slice(if self.is_events { b"\n\n" } else { b"\n" });
+    }
+
+    /// What stands before and after the data of a line or an event.
+    fn frame(self) -> (&'static [u8], &'static [u8]) {
+        match (self.is_events, self.is_lists) {
+            (_, true) => (b"data: [", b"]\n\n"),
+            (true, _) => (b"data: ", b"\n\n"),
+            _ => (b"", b"\n"),
+        }
     }
 }
 
 impl Printer {
-    pub(super) fn new(style: Style, left: u64, next: Option<Position>) -> Printer {
+    pub(super) fn new(style: Style, left: u64, shard: Option<ShardId>, place: Bookmark) -> Printer {
         Printer {
             style,
             left,
-            next,
+            place,
+            shard,
+            owes_id: false,
             batch: None,
             long: None,
         }
@@ -129,8 +144,36 @@ impl Printer {
     }
 
     /// Where the reader goes on after the long record that is begun.
-    pub(super) fn after_long(&self) -> Option<Position> {
-        Some((Offset(self.next?.0.0 + 1), self.long.as_ref()?.batch.0))
+    pub(super) fn after_long(&self) -> Option<Bookmark> {
+        let batch = self.long.as_ref().and(self.batch.as_ref())?;
+        Some(self.after(batch, batch.first()))
+    }
+
+    fn after(&self, batch: &RecordBatch, record: Offset) -> Bookmark {
+        self.place
+            .clone()
+            .with(batch.shard, Offset(record.0 + 1), batch.epoch)
+    }
+
+    /// The `id` of an event, which is where its reader goes on.
+    pub(super) fn id_line(&self) -> String {
+        self.id_of(&self.place)
+    }
+
+    fn id_of(&self, place: &Bookmark) -> String {
+        match self.shard.map(|it| place.shards[&it]) {
+            _ if !self.style.is_events => String::new(),
+            Some((offset, epoch)) => format!("id: {offset}:{epoch}\n"),
+            None => format!("id: {place}\n"),
+        }
+    }
+
+    /// Gives the last event of a piece its id, if it has none.
+    pub(super) fn end_piece(&mut self, out: &mut Vec<u8>) {
+        if std::mem::take(&mut self.owes_id) {
+            assert_eq!(out.pop(), Some(b'\n'), "an empty line ends the event");
+            out.extend(self.id_line().bytes().chain(*b"\n"));
+        }
     }
 
     /// Takes the next batch.
@@ -140,14 +183,20 @@ impl Printer {
             return Err(HttpError::truncated(batch.first().0));
         }
         // A read from a time, or from the log's start, skips records.
-        if self.next.is_none_or(|(offset, _)| offset != batch.first()) {
-            self.next = Some((batch.first(), Epoch(0)));
+        if let Some(shard) = self.shard
+            && self
+                .place
+                .shards
+                .get(&shard)
+                .is_none_or(|(offset, _)| *offset != batch.first())
+        {
+            self.place.shards.insert(shard, (batch.first(), Epoch(0)));
         }
         self.batch = Some(batch);
         Ok(())
     }
 
-    /// Frees its memory. The next batch must begin at `next`.
+    /// Frees its memory. The next batch must begin at `place`.
     pub(super) fn forget(&mut self) {
         self.batch = None;
         if let Some(long) = &mut self.long {
@@ -161,27 +210,50 @@ impl Printer {
         let Some(batch) = self.batch.take() else {
             return;
         };
-        let mut end = batch.first();
+        let (mut end, mut data) = (batch.first(), Vec::new());
         for (offset, record) in batch.records() {
             if self.left == 0 || out.len() >= most {
                 break;
             }
             // A label update has no value.
             if self.style.is_json || !batch.is_update() {
-                let mut text = Vec::new();
-                self.style.print(&mut text, &batch, offset, &record);
-                if self.long.is_some() || out.len() + text.len() > most + PIECE_BYTES {
+                data.clear();
+                self.style
+                    .print_data(&mut data, &batch, offset, &record, self.shard.is_none());
+                if self.long.is_some() || out.len() + data.len() > most + PIECE_BYTES {
                     if out.is_empty() {
-                        self.keep(&batch, &text);
+                        let (id, (start, end)) =
+                            (self.id_of(&self.after(&batch, offset)), self.style.frame());
+                        self.keep(&batch, &[id.as_bytes(), start, &data, end].concat());
                     }
                     break;
                 }
-                out.extend_from_slice(&text);
+                self.place
+                    .shards
+                    .insert(batch.shard, (Offset(offset.0 + 1), batch.epoch));
+                self.add(out, &data);
                 self.left -= 1;
             }
             end = Offset(offset.0 + 1);
         }
         self.advance(batch, end);
+    }
+
+    /// Adds the record before `place` to a piece.
+    fn add(&mut self, out: &mut Vec<u8>, data: &[u8]) {
+        let (mut start, end) = self.style.frame();
+        if self.style.is_lists && self.owes_id {
+            out.truncate(out.len() - end.len());
+            start = b",";
+        }
+        self.owes_id = self.style.is_lists
+            || self.style.is_events && self.place.shards.len() > SHARDS_IN_EVERY_ID;
+        if self.style.is_events && !self.owes_id {
+            out.extend(self.id_line().bytes());
+        }
+        for part in [start, data, end] {
+            out.extend_from_slice(part);
+        }
     }
 
     fn keep(&mut self, batch: &RecordBatch, text: &[u8]) {
@@ -214,7 +286,7 @@ impl Printer {
 
     fn advance(&mut self, mut batch: RecordBatch, end: Offset) {
         if end > batch.first() {
-            self.next = Some((end, batch.epoch));
+            self.place.shards.insert(batch.shard, (end, batch.epoch));
         }
         if end < batch.end() {
             batch.skip_to(end);

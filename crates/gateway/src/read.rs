@@ -1,157 +1,49 @@
-//! Reads and follows a shard for one request.
+//! Reads and follows one shard, or all, for one request.
 //!
 //! A read first reads without waiting, so that a wrong position gets its status. Its answer is then
 //! a page or a stream. A failure aborts a stream of lines, and is the last of a stream of events.
 //! `readers.rs` lends the reader, and `printer.rs` makes the bytes.
 
-use super::printer::{PIECE_BYTES, Position, Printer, Style, event_id};
-use super::query::{Query, whole};
-use super::readers::Lent;
+use super::order::{From, Order, now_us};
+use super::printer::{PIECE_BYTES, Position, Printer};
+use super::query::Query;
+use super::readers::{Kind, Lent};
 use super::shards::silent;
 use super::{Clients, Gateway, HttpError};
 use axum::body::Body;
-use axum::http::header::{ACCEPT, CACHE_CONTROL, CONTENT_TYPE};
+use axum::http::header::{CACHE_CONTROL, CONTENT_TYPE};
 use axum::http::request::Parts;
 use axum::http::{Method, Version};
-use axum::response::{IntoResponse, Response};
+use axum::response::{AppendHeaders, IntoResponse, Response};
 use futures_lite::future::{or, poll_once};
 use futures_lite::stream;
+use millrace_client::consuming::Consuming;
 use millrace_client::driver::ReaderConfig;
-use millrace_client::time;
+use millrace_client::{Begin, Bookmark};
 use millrace_http::listen::{Activity, Hold};
 use millrace_http::room::outgoing;
-use millrace_wire::limits::{EPOCH_MAX, GATEWAY_ANSWER_BYTES};
-use millrace_wire::types::{Epoch, Offset};
+use millrace_wire::limits::GATEWAY_ANSWER_BYTES;
+use millrace_wire::types::{Epoch, Offset, ShardId};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::{Duration, UNIX_EPOCH};
+use std::time::Duration;
 use tokio::sync::mpsc::{self, Sender};
 use tokio::time::{Instant, sleep, timeout};
 
-/// The longest `wait_s`.
-const WAIT_MOST: Duration = Duration::from_secs(300);
 /// How long a read waits for records once its client has closed its side of the connection.
 const HUNG_UP: Duration = Duration::from_secs(1);
 /// How often a waiting read checks whether its node is cut off.
-pub(super) const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
 /// Time between the comments that keep an idle stream of events open in proxies.
-pub(super) const HEARTBEAT: Duration = Duration::from_secs(15);
+const HEARTBEAT: Duration = Duration::from_secs(15);
 /// How long a slow client keeps its turn while no other is free, and how long otherwise.
 const TURN: Duration = Duration::from_millis(50);
 const TURN_MOST: Duration = Duration::from_secs(2);
+/// With more shards, `Millrace-From` would be too long for proxies.
+const SHARDS_IN_HEADER: usize = 64;
 /// How a stream of events begins. Its client reconnects after so many milliseconds.
-pub(super) const RETRY: &str = "retry: 1000\n";
-
-/// Where a read begins.
-enum From {
-    Start,
-    Offset(u64, Epoch),
-    BeforeEnd(u64),
-    Time(u64),
-    Cursor(String),
-}
-
-/// What the request asks for.
-struct Order {
-    from: From,
-    style: Style,
-    count: u64,
-    wait: Duration,
-    follows: bool,
-    is_confirmed: bool,
-}
-
-pub(super) fn now_us() -> u64 {
-    UNIX_EPOCH.elapsed().unwrap_or_default().as_micros() as u64
-}
-
-impl From {
-    fn new(query: &Query) -> Result<From, HttpError> {
-        query.at_most_one(&["from", "from_time", "cursor"])?;
-        let epoch = query.number("epoch", EPOCH_MAX.into())?;
-        let rule = "must be an offset, start, end, or -N for the last N records";
-        let from = query.word("from", rule, |text| match (text, text.strip_prefix('-')) {
-            ("start", _) => Some(From::Start),
-            ("end", _) => Some(From::BeforeEnd(0)),
-            (_, Some(records)) => whole(records).map(From::BeforeEnd),
-            _ => Some(From::Offset(whole(text)?, Epoch(epoch.unwrap_or(0) as u32))),
-        })?;
-        if epoch.is_some() && !matches!(from, Some(From::Offset(..))) {
-            return Err(HttpError::bad(
-                "`epoch` needs an offset in `from`; fix: add it",
-            ));
-        }
-        let time = query.time_us("from_time", now_us())?.map(From::Time);
-        let cursor = query.bytes("cursor").map(String::from_utf8_lossy);
-        let cursor = cursor.map(|name| From::Cursor(name.into_owned()));
-        Ok(from.or(time).or(cursor).unwrap_or(From::Start))
-    }
-
-    /// After the event with this id.
-    fn after(id: &str) -> Result<From, HttpError> {
-        let (offset, epoch) = id.split_once(':').unwrap_or((id, "0"));
-        let epoch = whole(epoch).filter(|epoch| *epoch <= EPOCH_MAX.into());
-        let (offset, epoch) = whole(offset).zip(epoch).ok_or_else(|| {
-            HttpError::bad("Last-Event-ID must be the id of an event; fix: correct or remove it")
-        })?;
-        Ok(From::Offset(offset, Epoch(epoch as u32)))
-    }
-}
-
-fn header<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
-    Some(head.headers.get(name)?.to_str().unwrap_or("?").trim())
-}
-
-pub(super) fn style(query: &Query, head: &Parts) -> Result<Style, HttpError> {
-    let format = query.word("format", "must be json, lines or events", |name| {
-        ["json", "lines", "events"]
-            .into_iter()
-            .find(|it| *it == name)
-    })?;
-    let accepted = header(head, ACCEPT.as_str())
-        .unwrap_or_default()
-        .to_ascii_lowercase();
-    Ok(Style {
-        is_json: format != Some("lines"),
-        is_events: format == Some("events") || accepted.starts_with("text/event-stream"),
-    })
-}
-
-/// Where a client goes on that reconnects. It sends its first address again.
-pub(super) fn last_event_id(head: &Parts, style: Style) -> Option<&str> {
-    header(head, "last-event-id").filter(|id| style.is_events && !id.is_empty())
-}
-
-impl Order {
-    fn new(query: &Query, head: &Parts) -> Result<Order, HttpError> {
-        let style = style(query, head)?;
-        let from = From::new(query)?;
-        let id = last_event_id(head, style);
-        let rule = "must be from 0 to 300 seconds";
-        let wait = query.parsed("wait_s", rule, |text| {
-            let unit = if text.parse::<f64>().is_ok() { "s" } else { "" };
-            let wait = time::duration_us(&format!("{text}{unit}"));
-            wait.map(Duration::from_micros)
-                .filter(|it| *it <= WAIT_MOST)
-        })?;
-        Ok(Order {
-            from: id.map_or(Ok(from), From::after)?,
-            style,
-            count: query.number("count", u64::MAX)?.unwrap_or(u64::MAX),
-            wait: wait.unwrap_or_default(),
-            follows: query.flag("follow")?.unwrap_or(style.is_events),
-            is_confirmed: is_confirmed(query)?,
-        })
-    }
-}
-
-/// Whether the request asks for an answer that a majority confirms.
-pub(super) fn is_confirmed(query: &Query) -> Result<bool, HttpError> {
-    let rule = "must be confirmed, or be left out";
-    let level = query.word("level", rule, |name| (name == "confirmed").then_some(()))?;
-    Ok(level.is_some())
-}
+const RETRY: &str = "retry: 1000\n";
 
 /// The log start and the committed end of a shard.
 pub(super) async fn offsets(
@@ -168,8 +60,11 @@ pub(super) async fn offsets(
 /// A running read.
 struct Read {
     gateway: Arc<Gateway>,
-    shard: u16,
+    /// None for all.
+    shard: Option<ShardId>,
     reader: Lent,
+    /// The end or the failure that came after the last piece's records.
+    end: Option<Result<bool, HttpError>>,
     cut_off_since: Option<Instant>,
     printer: Printer,
     activity: Activity,
@@ -178,43 +73,44 @@ struct Read {
     _hold: Hold,
 }
 
-/// Answers a `GET` or a `HEAD` on a shard.
+/// Answers a `GET` or a `HEAD` on a shard, or without one on all.
 pub(super) async fn run(
     gateway: &Arc<Gateway>,
-    shard: &str,
+    shard: Option<&str>,
     query: &Query,
     head: &Parts,
     activity: &Activity,
 ) -> Result<Response, HttpError> {
-    let order = Order::new(query, head)?;
+    let order = Order::new(query, head, shard.is_none())?;
     let kind = [
         (CONTENT_TYPE, order.style.content_type()),
         (CACHE_CONTROL, "no-cache"),
     ];
-    let (next, body) = match Read::open(gateway, shard, &order, activity).await {
-        Ok(read) if order.follows || order.style.is_events => {
-            (read.printer.next, read.follow(&order, head))
+    let (place, body) = match Read::open(gateway, shard, &order, activity).await {
+        Ok(read) if order.follows || order.style.is_events || shard.is_none() => {
+            (read.printer.place.clone(), read.follow(&order, head))
         }
         Ok(read) => read.page(&order, head).await?,
         // `EventSource` gives up for good at any status but 200.
         Err(refusal) if refusal.status == 503 && order.follows && order.style.is_events => {
-            gateway.log_refusal("read", &refusal);
+            gateway.log_refusal(shard.map_or("read_all", |_| "read"), &refusal);
             return Ok((kind, format!("{RETRY}{}", failure(&refusal))).into_response());
         }
         Err(refusal) => return Err(refusal),
     };
-    let (offset, epoch) = next.expect("an open read knows its position");
-    let headers = [
-        ("millrace-next", offset.to_string()),
-        ("millrace-epoch", epoch.to_string()),
-        // nginx would hold records back until its buffer is full.
-        ("x-accel-buffering", "no".to_owned()),
-    ];
-    Ok((kind, headers, body).into_response())
+    // nginx would hold records back until its buffer is full.
+    let mut headers = vec![("x-accel-buffering", "no".to_owned())];
+    if let (Some(_), Some((offset, epoch))) = (shard, place.shards.values().next()) {
+        headers.push(("millrace-next", offset.to_string()));
+        headers.push(("millrace-epoch", epoch.to_string()));
+    } else if place.shards.len() <= SHARDS_IN_HEADER {
+        headers.push(("millrace-from", place.to_string()));
+    }
+    Ok((kind, AppendHeaders(headers), body).into_response())
 }
 
 /// The event that says why a stream ends.
-pub(super) fn failure(refusal: &HttpError) -> String {
+fn failure(refusal: &HttpError) -> String {
     format!("event: failure\ndata: {}\n\n", refusal.json())
 }
 
@@ -225,7 +121,7 @@ async fn locate(
     order: &Order,
 ) -> Result<Option<Position>, HttpError> {
     Ok(match &order.from {
-        From::Start | From::Time(_) => None,
+        From::Start | From::Time(_) | From::Bookmark(_) => None,
         From::Offset(offset, epoch) => {
             clients.shards.check_epoch(shard, *offset, *epoch).await?;
             Some((Offset(*offset), *epoch))
@@ -242,6 +138,92 @@ async fn locate(
     })
 }
 
+/// The epoch of the record before a relative start. Without it, a resume would not notice that the
+/// log was truncated or replaced. 0 if that record cannot be read now.
+async fn epoch_before(clients: &Clients, shard: ShardId, offset: Offset) -> Epoch {
+    let Some(last) = offset.0.checked_sub(1) else {
+        return Epoch(0);
+    };
+    match timeout(
+        HEALTH_INTERVAL,
+        clients.cursors.batch_of(shard.0, Offset(last)),
+    )
+    .await
+    {
+        Ok(Ok(Some((epoch, _)))) => epoch,
+        _ => Epoch(0),
+    }
+}
+
+fn configured(
+    gateway: &Gateway,
+    clients: &Clients,
+    order: &Order,
+    shards: ReaderConfig,
+) -> ReaderConfig {
+    let mut config = gateway.reader_config(clients, shards);
+    if order.is_confirmed {
+        config = config.confirmed();
+    }
+    if !order.follows {
+        config = config.to_current_end();
+    }
+    config
+}
+
+async fn reader_of_one(
+    gateway: &Gateway,
+    clients: &Clients,
+    shard: u16,
+    order: &Order,
+) -> Result<Lent, HttpError> {
+    let config = configured(gateway, clients, order, ReaderConfig::new(shard));
+    let config = match (locate(clients, shard, order).await?, &order.from) {
+        (Some((offset, epoch)), _) => config.resume(offset.0, epoch),
+        (None, From::Time(time_us)) => config.from_time_us(*time_us),
+        (None, _) => config,
+    };
+    let kind = if order.is_confirmed {
+        Kind::Confirmed
+    } else {
+        Kind::One
+    };
+    gateway
+        .readers
+        .lend(&gateway.scope, kind, shard, &config, || gateway.nodes())
+        .await
+}
+
+async fn reader_of_all(
+    gateway: &Gateway,
+    clients: &Clients,
+    order: &Order,
+) -> Result<Lent, HttpError> {
+    let mut begin = Begin::End;
+    if let From::Bookmark(bookmark) = &order.from {
+        for (shard, (offset, epoch)) in &bookmark.shards {
+            let shard = clients.known_shard(Some(shard.0.into()))?;
+            let checked = clients.shards.check_epoch(shard, offset.0, *epoch).await;
+            checked.map_err(|refusal| refusal.with("shard", shard))?;
+        }
+        begin = Begin::At(bookmark.clone());
+    }
+    let config = configured(gateway, clients, order, ReaderConfig::all().begin(begin));
+    let reader = gateway
+        .readers
+        .lend(&gateway.scope, Kind::All, 0, &config, || gateway.nodes())
+        .await?;
+    reader.started().await?;
+    // An id that omits a shard would replay it.
+    for shard in reader.peek(Consuming::shards) {
+        let placed = reader.until(|it, _| it.is_placed(shard).then_some(()));
+        timeout(gateway.settings.timeout, placed)
+            .await
+            .map_err(|_| silent(shard.0))?;
+    }
+    Ok(reader)
+}
+
 /// Ends when it is no use to wait for records.
 pub(super) fn given_up(gateway: &Gateway, activity: &Activity) -> impl Future<Output = ()> + use<> {
     let activity = activity.clone();
@@ -256,46 +238,59 @@ impl Read {
     /// Reads the first batch, if there is one, and finds out where the read begins.
     async fn open(
         gateway: &Arc<Gateway>,
-        shard: &str,
+        shard: Option<&str>,
         order: &Order,
         activity: &Activity,
     ) -> Result<Read, HttpError> {
         let clients = gateway.clients().await?;
-        let shard = clients.shard(shard)?;
-        let _opening = clients.shards.open_read(shard).await?;
-        let next = locate(clients, shard, order).await?;
-        let config = gateway.reader_config(clients, ReaderConfig::new(shard));
-        let config = match (next, &order.from) {
-            (Some((offset, epoch)), _) => config.resume(offset.0, epoch),
-            (None, From::Time(time_us)) => config.from_time_us(*time_us),
-            (None, _) => config,
+        let shard = shard.map(|it| clients.shard(it)).transpose()?;
+        let (_opening, reader) = match shard {
+            Some(shard) => (
+                Some(clients.shards.open_read(shard).await?),
+                reader_of_one(gateway, clients, shard, order).await?,
+            ),
+            None => (None, reader_of_all(gateway, clients, order).await?),
         };
+        let (shard, place) = (shard.map(ShardId), reader.peek(Consuming::bookmark));
         let mut read = Read {
-            reader: gateway
-                .readers
-                .lend(&gateway.scope, shard, order.is_confirmed, config, || {
-                    gateway.nodes()
-                })
-                .await?,
+            reader,
+            end: None,
             gateway: gateway.clone(),
             shard,
             cut_off_since: None,
-            printer: Printer::new(order.style, order.count, next),
+            printer: Printer::new(order.style, order.count, shard, place),
             activity: activity.clone(),
             stalled: Duration::ZERO,
             _hold: activity.hold(),
         };
-        if !read.fetch().await? && next.is_none() {
-            let end = read.reader.asks_for();
-            read.printer.next = Some((end.expect("the node has answered"), Epoch(0)));
+        let has_records = read.fetch().await?;
+        if let Some(shard) = shard {
+            let end = read
+                .reader
+                .peek(|it| it.fetched(shard))
+                .expect("the node has answered");
+            let (offset, epoch) = read
+                .printer
+                .place
+                .shards
+                .entry(shard)
+                .or_insert((end, Epoch(0)));
+            // A page with records names the position after them.
+            let is_shown = !has_records || order.follows || order.style.is_events;
+            if order.is_relative && is_shown && epoch.0 == 0 {
+                *epoch = epoch_before(clients, shard, *offset).await;
+            }
         }
         Ok(read)
     }
 
     /// Gives the printer the next batch. False at the end of the log.
     async fn fetch(&mut self) -> Result<bool, HttpError> {
+        if let Some(end) = self.end.take() {
+            return end;
+        }
         let batch = loop {
-            if let Ok(batch) = timeout(HEALTH_INTERVAL, self.reader.next_batch()).await {
+            if let Ok(batch) = timeout(HEALTH_INTERVAL, self.reader.next_batch(true)).await {
                 break batch?;
             }
             self.refuse_if_cut_off()?;
@@ -309,24 +304,23 @@ impl Read {
     /// Silence must not pass for an idle log if the node gets no records.
     fn refuse_if_cut_off(&mut self) -> Result<(), HttpError> {
         let since = self.cut_off_since.unwrap_or_else(Instant::now);
-        self.cut_off_since = self.reader.is_cut_off().then_some(since);
+        self.cut_off_since = self.reader.peek(Consuming::is_cut_off).then_some(since);
         match self.cut_off_since {
             Some(since) if since.elapsed() >= self.gateway.settings.timeout => {
-                Err(silent(self.shard))
+                let text = "a shard has no leader that answers; fix: see `millrace status`";
+                Err(self
+                    .shard
+                    .map_or_else(|| HttpError::unavailable(text), |it| silent(it.0)))
             }
             _ => Ok(()),
         }
     }
 
     /// An answer that does not follow, and where the next one begins.
-    async fn page(
-        mut self,
-        order: &Order,
-        head: &Parts,
-    ) -> Result<(Option<Position>, Body), HttpError> {
+    async fn page(mut self, order: &Order, head: &Parts) -> Result<(Bookmark, Body), HttpError> {
         let waits = self.printer.wants_batch() && !order.wait.is_zero();
         if waits {
-            self.reader.follow();
+            self.reader.call(Consuming::follow);
             let over = or(sleep(order.wait), given_up(&self.gateway, &self.activity));
             let over = async {
                 over.await;
@@ -355,14 +349,14 @@ impl Read {
         }
         if let Some(next) = self.printer.after_long() {
             self.printer.left = 1;
-            return Ok((Some(next), self.stream(String::new(), head)));
+            return Ok((next, self.stream(String::new(), head)));
         }
         bytes.shrink_to_fit();
         let body = match room {
             Some(room) => outgoing(bytes, room),
             None => bytes.into(),
         };
-        Ok((self.printer.next, body))
+        Ok((self.printer.place, body))
     }
 
     fn print(&mut self, out: &mut Vec<u8>, most: usize) {
@@ -372,20 +366,19 @@ impl Read {
     }
 
     /// The body of an answer that follows, or that is made of events.
-    fn follow(mut self, order: &Order, head: &Parts) -> Body {
+    fn follow(self, order: &Order, head: &Parts) -> Body {
         if order.follows {
-            self.reader.follow();
+            self.reader.call(Consuming::follow);
         }
         let mut start = String::new();
         if order.style.is_events {
-            // An id without data gives the client a position before its first record. But a read
-            // that waits for a time must keep that time.
+            start = format!("{RETRY}\n");
+            // A read of one shard that waits for a time must keep that time.
             let is_early = matches!(order.from, From::Time(time_us) if time_us > now_us());
-            let id = match self.printer.next {
-                Some(next) if !is_early => event_id(next),
-                _ => String::new(),
-            };
-            start = format!("{RETRY}{id}\n");
+            if order.is_relative && !is_early {
+                // Some libraries drop an id that has no data.
+                start += &format!("event: start\n{}data: {{}}\n\n", self.printer.id_line());
+            }
         }
         self.stream(start, head)
     }
@@ -446,6 +439,10 @@ impl Read {
     /// Waits until the client can take a piece. If that takes long, returns without the turn: the
     /// records are fetched again once the client reads on.
     async fn wait_for_client<T>(&mut self, sender: &Sender<T>) {
+        let Some(shard) = self.shard else {
+            // A read of all shards has no turn, but a budget of its own.
+            return;
+        };
         let (began, before) = (Instant::now(), self.stalled);
         let readers = &self.gateway.readers;
         let takes_long = async {
@@ -463,10 +460,16 @@ impl Read {
             self.stalled += began.elapsed();
             return;
         }
-        let (offset, epoch) = self.printer.next.expect("an open read knows its position");
         self.printer.forget();
-        self.reader.resume(offset, epoch);
+        self.reader
+            .call(|it, _| it.give_back(shard, self.printer.place.shards[&shard]));
         self.stalled = Duration::ZERO;
+    }
+
+    /// Only batches that have already arrived share a piece.
+    async fn fetch_arrived(&mut self) -> bool {
+        self.end = poll_once(self.fetch()).await;
+        self.end.take_if(|it| *it == Ok(true)).is_some()
     }
 
     /// The next piece of a stream; none at its end.
@@ -482,13 +485,12 @@ impl Read {
                 if self.printer.wants_batch() && !self.fetch().await? {
                     return Ok(None);
                 }
-            } else if !self.printer.wants_batch() || poll_once(self.fetch()).await != Some(Ok(true))
-            {
-                // Only batches that have already arrived share a piece. A failure shows up again.
+            } else if !self.printer.wants_batch() || !self.fetch_arrived().await {
                 break;
             }
             self.print(&mut bytes, PIECE_BYTES);
         }
+        self.printer.end_piece(&mut bytes);
         Ok(Some(bytes).filter(|bytes| !bytes.is_empty()))
     }
 }

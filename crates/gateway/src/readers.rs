@@ -1,14 +1,16 @@
 //! The gateway's readers, which keep their connections from one request to the next.
 //!
 //! A read takes an idle reader, and gives it back when it ends. So polling uses up no local ports.
-//! All readers share a few *turns*: only a reader with a turn holds records in memory.
+//! They share a few *turns*: only a reader with a turn holds records in memory. A read of all
+//! shards is not kept, and has a budget of its own.
 
 use super::HttpError;
 use millrace_client::Scope;
+use millrace_client::consuming::Consuming;
 use millrace_client::driver::ReaderConfig;
-use millrace_client::driver::tokio::Reader;
-use millrace_wire::limits::{GATEWAY_READS, GATEWAY_TURNS};
-use std::ops::{Deref, DerefMut};
+use millrace_client::driver::handle::Handle;
+use millrace_wire::limits::{GATEWAY_READS, GATEWAY_TURNS, GATEWAY_WHOLE_READS};
+use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -19,15 +21,25 @@ const LIFE: Duration = Duration::from_secs(60);
 
 pub(super) struct Readers {
     places: Arc<Semaphore>,
+    whole_reads: Arc<Semaphore>,
     turns: Arc<Semaphore>,
     idle: Mutex<Vec<Pooled>>,
 }
 
+/// Only a read of the same kind can use a reader again.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Kind {
+    One,
+    Confirmed,
+    All,
+    Worker,
+}
+
 struct Pooled {
-    reader: Reader,
+    reader: Handle,
     scope: Scope,
     shard: u16,
-    is_confirmed: bool,
+    kind: Kind,
     made: Instant,
 }
 
@@ -42,6 +54,7 @@ impl Readers {
     pub(super) fn new() -> Readers {
         Readers {
             places: Arc::new(Semaphore::new(GATEWAY_READS)),
+            whole_reads: Arc::new(Semaphore::new(GATEWAY_WHOLE_READS)),
             turns: Arc::new(Semaphore::new(GATEWAY_TURNS)),
             idle: Mutex::default(),
         }
@@ -63,34 +76,39 @@ impl Readers {
     pub(super) async fn lend(
         self: &Arc<Self>,
         scope: &Scope,
+        kind: Kind,
         shard: u16,
-        is_confirmed: bool,
-        config: ReaderConfig,
+        config: &ReaderConfig,
         nodes: impl FnOnce() -> Vec<String>,
     ) -> Result<Lent, HttpError> {
-        let place = self.places.clone().try_acquire_owned().map_err(|_| {
-            let text =
-                format!("{GATEWAY_READS} reads are running; fix: try again, or add a gateway");
-            HttpError::new(503, "too_many_reads", text)
-        })?;
-        let config = if is_confirmed {
-            config.confirmed()
-        } else {
-            config
+        let (places, most, what) = match kind {
+            Kind::All => (
+                &self.whole_reads,
+                GATEWAY_WHOLE_READS,
+                "reads of all shards are open",
+            ),
+            _ => (&self.places, GATEWAY_READS, "reads are running"),
         };
-        let pooled = match self.take_idle(scope, shard, is_confirmed) {
+        let place = places.clone().try_acquire_owned().map_err(|_| {
+            HttpError::new(
+                503,
+                "too_many_reads",
+                format!("{most} {what}; fix: try again, or add a gateway"),
+            )
+        })?;
+        let pooled = match self.take_idle(scope, shard, kind) {
             Some(mut pooled) => {
-                pooled.reader.restart(&config);
+                pooled.reader.reopen(config)?;
                 Pooled { shard, ..pooled }
             }
             None => {
-                let mut reader = Reader::connect(&nodes(), &config).await?;
-                reader.take_turns(self.turns.clone());
+                let turns = (kind != Kind::All).then(|| self.turns.clone());
+                let reader = Handle::open(&nodes(), config, turns).await?;
                 Pooled {
                     reader,
                     scope: scope.clone(),
                     shard,
-                    is_confirmed,
+                    kind,
                     made: Instant::now(),
                 }
             }
@@ -103,9 +121,9 @@ impl Readers {
     }
 
     /// Prefers a reader of the same shard, which has the right connection.
-    fn take_idle(&self, scope: &Scope, shard: u16, is_confirmed: bool) -> Option<Pooled> {
+    fn take_idle(&self, scope: &Scope, shard: u16, kind: Kind) -> Option<Pooled> {
         let mut idle = self.idle();
-        let fits = |it: &Pooled| it.is_confirmed == is_confirmed && it.scope == *scope;
+        let fits = |it: &Pooled| it.kind == kind && it.scope == *scope;
         let same = idle.iter().rposition(|it| fits(it) && it.shard == shard);
         if let Some(place) = same.or_else(|| idle.iter().rposition(fits)) {
             return Some(idle.remove(place));
@@ -125,9 +143,9 @@ impl Readers {
 }
 
 impl Deref for Lent {
-    type Target = Reader;
+    type Target = Handle;
 
-    fn deref(&self) -> &Reader {
+    fn deref(&self) -> &Handle {
         &self
             .pooled
             .as_ref()
@@ -136,20 +154,12 @@ impl Deref for Lent {
     }
 }
 
-impl DerefMut for Lent {
-    fn deref_mut(&mut self) -> &mut Reader {
-        &mut self
-            .pooled
-            .as_mut()
-            .expect("it is there until the drop")
-            .reader
-    }
-}
-
 impl Drop for Lent {
     fn drop(&mut self) {
-        if let Some(mut pooled) = self.pooled.take().filter(|it| it.made.elapsed() < LIFE) {
-            pooled.reader.rest();
+        let pooled = self.pooled.take().expect("it is there until the drop");
+        // A worker keeps its shards for its next request.
+        pooled.reader.call(Consuming::rest);
+        if pooled.kind != Kind::All && pooled.made.elapsed() < LIFE {
             self.readers.idle().push(pooled);
         }
     }

@@ -5,7 +5,7 @@
 use super::error::json_answer;
 use super::query::Query;
 use super::upload::Upload;
-use super::{Gateway, HttpError, append, body, listing, metrics, read, read_all, streams};
+use super::{Gateway, HttpError, append, body, listing, metrics, order, read, streams, workers};
 use axum::extract::{ConnectInfo, Request, State};
 use axum::http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::request::Parts;
@@ -26,7 +26,8 @@ const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset
 enum Action {
     Append,
     Read,
-    ReadAll,
+    Receive,
+    Leave,
     Streams,
     GetStream,
     CreateStream,
@@ -51,6 +52,8 @@ struct Route {
     action: Action,
 }
 
+/// The paths below `/v1/` that every stream has.
+const OF_A_STREAM: [&str; 3] = ["shards", "records", "groups"];
 const STREAM: &str = "/v1/streams/{stream}";
 const SHARD: &str = "/v1/shards/{shard}";
 const CURSOR: &str = "/v1/shards/{shard}/cursors/{name}";
@@ -66,6 +69,7 @@ const OF_READ: &[&str] = &[
     "level",
 ];
 const OF_READ_ALL: &[&str] = &["format", "from", "from_time", "count", "follow", "level"];
+const OF_RECEIVE: &[&str] = &["from", "from_time", "count", "wait_s", "skip_missed"];
 const OF_APPEND_BY_KEY: &[&str] = &["format", "key", "label", "by_key"];
 const OF_APPEND: &[&str] = &["format", "key", "label", "if_offset", "if_epoch"];
 
@@ -74,7 +78,9 @@ const ROUTES: &[Route] = &[
     route("append", "POST", SHARD, OF_APPEND, Action::Append),
     route("append_by_key", "POST", "/v1/records", OF_APPEND_BY_KEY, Action::Append),
     route("read", "GET", SHARD, OF_READ, Action::Read),
-    route("read_all", "GET", "/v1/records", OF_READ_ALL, Action::ReadAll),
+    route("read_all", "GET", "/v1/records", OF_READ_ALL, Action::Read),
+    route("receive", "POST", "/v1/groups/{group}/receive", OF_RECEIVE, Action::Receive),
+    route("leave", "POST", "/v1/groups/{group}/leave", &[], Action::Leave),
     route("list_shards", "GET", "/v1/shards", &["level"], Action::Shards),
     route("list_cursors", "GET", "/v1/shards/{shard}/cursors", &[], Action::Cursors),
     route("get_cursor", "GET", CURSOR, &[], Action::GetCursor),
@@ -117,7 +123,7 @@ impl Target<'_> {
         let below = path
             .strip_prefix("/v1/streams/")
             .and_then(|it| it.split_once('/'));
-        match below.filter(|(_, rest)| rest.starts_with("shards") || rest.starts_with("records")) {
+        match below.filter(|(_, rest)| OF_A_STREAM.iter().any(|it| rest.starts_with(it))) {
             Some((stream, rest)) => Target {
                 stream,
                 path: format!("/v1/{rest}").into(),
@@ -235,16 +241,20 @@ async fn carry_out(
         };
     }
     let shard = variables.first().copied();
-    if route.action == Action::Append {
-        return append::run(gateway, shard, &query, upload).await;
-    }
-    if let (Action::SetCursor, [shard, name]) = (route.action, &variables[..]) {
-        return set_cursor(gateway, shard, name, upload).await;
+    match (route.action, &variables[..]) {
+        (Action::Append, _) => return append::run(gateway, shard, &query, upload).await,
+        (Action::SetCursor, [shard, name]) => {
+            return set_cursor(gateway, shard, name, upload).await;
+        }
+        (Action::Receive, [group]) => {
+            return workers::receive(gateway, group, &query, upload).await;
+        }
+        (Action::Leave, [group]) => return workers::leave(gateway, group, upload).await,
+        _ => {}
     }
     let _hold = upload.activity.hold();
     match (route.action, &variables[..]) {
-        (Action::Read, [shard]) => read::run(gateway, shard, &query, head, &upload.activity).await,
-        (Action::ReadAll, _) => read_all::run(gateway, &query, head, &upload.activity).await,
+        (Action::Read, _) => read::run(gateway, shard, &query, head, &upload.activity).await,
         (Action::Streams, _) => streams::list(gateway).await,
         (Action::GetStream, [name]) => streams::get(gateway, name).await,
         (Action::DeleteStream, [name]) => streams::delete(gateway, name).await,
@@ -260,7 +270,7 @@ async fn carry_out(
             Ok(StatusCode::NO_CONTENT.into_response())
         }
         (Action::Cursors, [shard]) => listing::cursors(gateway, shard).await,
-        (Action::Shards, _) => listing::shards(gateway, read::is_confirmed(&query)?).await,
+        (Action::Shards, _) => listing::shards(gateway, order::is_confirmed(&query)?).await,
         (Action::Health, _) => gateway.health().await.map(|()| "ok\n".into_response()),
         (Action::Metrics, _) => {
             Ok(([(CONTENT_TYPE, OPEN_METRICS)], metrics::page(gateway)).into_response())

@@ -16,14 +16,26 @@ fn the_openapi_file_has_exactly_the_routes_and_their_parameters() {
             let of_query = named.map(Option::unwrap).filter(|it| it["in"] == "query");
             let names: BTreeSet<_> = of_query.map(|it| it["name"].as_str().unwrap()).collect();
             let name = operation["operationId"].as_str().unwrap();
-            described.insert((name, method.to_uppercase(), &path[..], names));
+            described.insert((name.to_owned(), method.to_uppercase(), path.clone(), names));
         }
     }
-    let served = ROUTES.iter().map(|it| {
-        let names = it.parameters.iter().copied().collect();
-        (it.name, it.method.to_owned(), it.path, names)
-    });
-    assert_eq!(described, served.collect());
+    let mut served = BTreeSet::new();
+    for it in ROUTES {
+        let mut add = |name, path| {
+            served.insert((
+                name,
+                it.method.to_owned(),
+                path,
+                it.parameters.iter().copied().collect(),
+            ))
+        };
+        add(it.name.to_owned(), it.path.to_owned());
+        let below = it.path.replacen("/v1", STREAM, 1);
+        if Target::of(&below).stream != DEFAULT {
+            add(format!("stream_{}", it.name), below);
+        }
+    }
+    assert_eq!(described, served);
 }
 
 #[test]
@@ -31,7 +43,7 @@ fn the_manual_names_every_path_and_parameter() {
     let page = include_str!("../../../docs/clients/http.md");
     for route in ROUTES {
         let path = route.path.replace("{shard}", "N").replace("{name}", "NAME");
-        let path = path.replace("{stream}", "NAME");
+        let path = path.replace("{stream}", "NAME").replace("{group}", "NAME");
         assert!(
             page.contains(&format!("{} {path}`", route.method)),
             "{path}"

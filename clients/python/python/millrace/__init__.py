@@ -1,11 +1,11 @@
 """The Python client of millrace, a replicated log.
 
-`Producer` appends records, `Reader` reads one shard, and `Cursors` manages named read positions.
+`Producer` appends records, `Reader` reads them, and `Cursors` manages named read positions.
 Their calls block. `millrace.aio` has the same classes for asyncio.
 """
 
 from . import aio
-from ._base import Stream
+from ._base import Notice, Records, Stream
 from ._blocking import Cursors, Pending, PendingBulk, Producer, Reader, Streams, Transaction
 from ._errors import (
     AlreadyExists,
@@ -48,6 +48,7 @@ __all__ = [
     "Labels",
     "LogFull",
     "NotFound",
+    "Notice",
     "OutOfRange",
     "Pending",
     "PendingBulk",
@@ -55,6 +56,7 @@ __all__ = [
     "Producer",
     "Reader",
     "Record",
+    "Records",
     "Stopped",
     "Stream",
     "Streams",

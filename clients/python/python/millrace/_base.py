@@ -1,6 +1,7 @@
 """What the blocking classes and those for asyncio share: settings, and calls that never wait."""
 
 import inspect
+import logging
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
@@ -127,6 +128,32 @@ class Transaction:
         self._draft.push(value, key, labels, timestamp_us)
 
 
+class Records(list[native.Record]):
+    """What `Reader.receive` returns: records of any shards, in order within each shard."""
+
+    def values(self) -> list[bytes]:
+        return [record.value for record in self]
+
+
+@dataclass(frozen=True)
+class Notice:
+    """Trouble that a reader has got over, or still waits out."""
+
+    kind: str
+    """`lost`, `missed` or `unavailable`."""
+    shard: int
+    message: str
+    records: int = 0
+    """How many records were missed."""
+
+    def __str__(self) -> str:
+        return self.message
+
+
+def _log_notice(notice: Notice) -> None:
+    logging.getLogger("millrace").warning("%s", notice)
+
+
 class Reader(Client):
     _native: native.Reader
 
@@ -142,6 +169,12 @@ class Reader(Client):
         time_us: Time | None = None,
         cursor: str | None = None,
         follow: bool = False,
+        begin: str | int | None = None,
+        to_current_end: bool = False,
+        skip_missed: bool = False,
+        max_records: int | None = None,
+        max_idle: Seconds | None = None,
+        on_notice: Callable[[Notice], object] | None = None,
         level: Literal["committed", "confirmed", "local"] | None = None,
         node: int | None = None,
         origin: int | None = None,
@@ -150,15 +183,20 @@ class Reader(Client):
         connect_timeout: Seconds | None = None,
         credentials: Credentials | None = None,
     ) -> None:
-        """Starts at `cursor` if that exists, else at `offset`, `time_us` or the oldest record.
+        """Starts at `cursor` if that exists, else at `begin`, `offset` or `time_us`.
+
+        `begin` is "start" (the default), "end", -N for the last N records, or a `bookmark`.
 
         Without `shard`, it reads all shards. The readers of one `group` divide them, and each
-        goes on from the last `commit` of a shard.
+        goes on from the last commit of a shard.
 
         `epoch` is that of the record before `offset`. If the log has dropped that record, reading
         raises `Truncated`. With `follow`, the reader waits at the end of the log. At the level
         `confirmed`, it misses no record that was acknowledged at `quorum` before a call.
         """
+        self._on_notice = _log_notice if on_notice is None else on_notice
+        if not callable(self._on_notice) or inspect.iscoroutinefunction(on_notice):
+            raise TypeError("on_notice: it is no plain function; fix: pass one that is not async")
         self._native = native.Reader(
             nodes,
             shard,
@@ -169,6 +207,11 @@ class Reader(Client):
             time_us=time_us,
             cursor=cursor,
             follow=follow,
+            begin=begin,
+            to_current_end=to_current_end,
+            skip_missed=skip_missed,
+            max_records=max_records,
+            max_idle=max_idle,
             level=level,
             node=node,
             origin=origin,
@@ -183,6 +226,35 @@ class Reader(Client):
     def _lists(take: Callable[[int], list[T]], max_records: int) -> Iterator[list[T]]:
         """The records that have arrived. No Python code runs in it, and so no signal handler."""
         return iter(partial(take, max_records), [])
+
+    def _received(self) -> Iterator[Records]:
+        """As `_lists`, for `receive`."""
+        return map(Records, iter(self._native.take_list, []))
+
+    def _tell_notices(self) -> None:
+        for fields in self._native.notices():
+            self._on_notice(Notice(*fields))
+
+    def done(self, record: native.Record | None = None) -> None:
+        """Says that all returned records are handled, or `record` and those before it in its shard.
+
+        It does not wait: a cursor or a group is committed in the background, and by `close`.
+        """
+        self._native.done(record)
+        self._tell_notices()
+
+    def rewind(self) -> None:
+        """Gives back all returned records that are neither done nor committed. They come again."""
+        self._native.rewind()
+
+    def stop(self) -> None:
+        """From now on, `receive` returns no records. Any thread or signal handler may call it."""
+        self._native.stop()
+
+    @property
+    def bookmark(self) -> str:
+        """Where the shards go on after the returned records. Pass it as `begin`."""
+        return self._native.bookmark()
 
     @property
     def position(self) -> int | None:

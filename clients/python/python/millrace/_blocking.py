@@ -5,10 +5,10 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Literal
 
 from . import _base, _failures
-from ._base import Data, Labels, Stream, T, Time
+from ._base import Data, Labels, Records, Stream, T, Time
 from ._errors import Error
 from ._native import Ack, Cursor, Outcome, Record
-from ._waiting import Seconds, seconds
+from ._waiting import Seconds, seconds, time_left
 from ._waiting import wait as _wait
 
 if TYPE_CHECKING:
@@ -20,7 +20,7 @@ class _Client(_base.Client):
         self.shards = _wait(self._native.connect())
 
     def close(self) -> None:
-        """Closes the connections. A reader does not commit."""
+        """Closes the connections. A reader first commits what is done, and nothing else."""
         _wait(self._native.close())
 
     def __enter__(self) -> "Self":
@@ -152,8 +152,26 @@ class Reader(_base.Reader, _Client):
             # Unlike a call, `for` lets no signal handler run between taking and returning.
             for record in self._native:
                 return record
-            if not _wait(self._native.fetch()):
+            if not self._fetch():
                 raise StopIteration
+
+    def _fetch(self, timeout: float | None = None, *, is_receive: bool = False) -> bool:
+        try:
+            return _wait(self._native.fetch(is_receive), timeout)
+        finally:
+            self._tell_notices()
+
+    def receive(self, timeout: Seconds | None = None) -> Records:
+        """The records that have arrived. Raises `TimeoutError` if none comes within `timeout`.
+
+        The list is empty after `stop`, or without `follow` at the end. With `follow`, it waits an
+        outage out.
+        """
+        left = time_left(timeout)
+        while self._fetch(left(), is_receive=True):
+            for records in self._received():
+                return records
+        return Records()
 
     def read(self, timeout: Seconds | None = None) -> Record | None:
         """The next record, or None at the end of the log. Raises `TimeoutError` after `timeout`."""
@@ -161,7 +179,7 @@ class Reader(_base.Reader, _Client):
         while True:
             for record in self._native:
                 return record
-            if not _wait(self._native.fetch(), timeout):
+            if not self._fetch(timeout):
                 return None
 
     def read_many(self, max_records: int = 1000, *, timeout: Seconds | None = None) -> list[Record]:
@@ -181,16 +199,18 @@ class Reader(_base.Reader, _Client):
         while True:
             for records in self._lists(take, max_records):
                 return records
-            if not _wait(self._native.fetch(), timeout):
+            if not self._fetch(timeout):
                 return []
 
     def commit(self, record: Record | None = None) -> None:
         """Moves the cursor past the records returned so far, or only past `record`."""
         _wait(self._native.commit(record))
 
-    def seek(self, offset: int | None = None, *, time_us: Time | None = None) -> None:
-        """Continues at `offset`, at `time_us`, or else at the oldest record."""
-        _wait(self._native.seek(offset, time_us))
+    def seek(
+        self, offset: int | None = None, *, time_us: Time | None = None, shard: int | None = None
+    ) -> None:
+        """Continues `shard` at `offset`, at `time_us`, or else at its oldest record."""
+        self._native.seek(offset, time_us, shard)
 
 
 class Cursors(_base.Cursors, _Client):

@@ -7,6 +7,7 @@ import os
 import sys
 import time
 import weakref
+from collections.abc import Callable
 from datetime import timedelta
 from typing import Any, TypeVar, overload
 
@@ -32,6 +33,12 @@ def seconds(timeout: Seconds | None) -> float | None:
     if not timeout >= 0:
         raise InvalidInput(f"timeout: {timeout} is out of range; fix: pass 0 or more seconds")
     return None if timeout == math.inf else timeout
+
+
+def time_left(timeout: Seconds | None) -> Callable[[], float | None]:
+    """Checks the `timeout` of a call that may wait several times, and counts it down."""
+    most, began = seconds(timeout), time.monotonic()
+    return lambda: None if most is None else max(0, round(most + began - time.monotonic(), 3))
 
 
 def timed_out(timeout: float | None) -> TimeoutError:

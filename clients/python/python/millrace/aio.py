@@ -13,10 +13,10 @@ from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, Literal, TypeVar
 
 from . import _base, _failures
-from ._base import Data, Labels, Stream, Time
+from ._base import Data, Labels, Records, Stream, Time
 from ._errors import Error
 from ._native import Ack, Bell, Call, Cursor, Outcome, Record
-from ._waiting import Seconds, seconds, timed_out
+from ._waiting import Seconds, seconds, time_left, timed_out
 
 if TYPE_CHECKING:
     from typing_extensions import Self
@@ -88,7 +88,7 @@ class _Client(_base.Client):
         return self
 
     async def close(self) -> None:
-        """Closes the connections. A reader does not commit."""
+        """Closes the connections. A reader first commits what is done, and nothing else."""
         await _wait(self._native.close())
 
     async def __aenter__(self) -> "Self":
@@ -231,7 +231,7 @@ class Producer(_base.Producer, _Client):
 
 
 class Reader(_base.Reader, _Client):
-    """An iterator over the records of one shard. A cancelled read loses no record."""
+    """An iterator over the records of one or all shards. A cancelled read loses no record."""
 
     def __aiter__(self) -> "Reader":
         return self
@@ -242,8 +242,27 @@ class Reader(_base.Reader, _Client):
             for record in self._native:
                 return record
             await self._share_loop()
-            if not await _wait(self._native.fetch()):
+            if not await self._fetch():
                 raise StopAsyncIteration
+
+    async def _fetch(self, timeout: float | None = None, *, is_receive: bool = False) -> bool:
+        try:
+            return await _wait(self._native.fetch(is_receive), timeout)
+        finally:
+            self._tell_notices()
+
+    async def receive(self, timeout: Seconds | None = None) -> Records:
+        """The records that have arrived. Raises `TimeoutError` if none comes within `timeout`.
+
+        The list is empty after `stop`, or without `follow` at the end. With `follow`, it waits an
+        outage out.
+        """
+        left = time_left(timeout)
+        await self._share_loop()
+        while await self._fetch(left(), is_receive=True):
+            for records in self._received():
+                return records
+        return Records()
 
     async def read(self, timeout: Seconds | None = None) -> Record | None:
         """The next record, or None at the end of the log. Raises `TimeoutError` after `timeout`."""
@@ -252,7 +271,7 @@ class Reader(_base.Reader, _Client):
             for record in self._native:
                 return record
             await self._share_loop()
-            if not await _wait(self._native.fetch(), timeout):
+            if not await self._fetch(timeout):
                 return None
 
     async def read_many(
@@ -272,19 +291,21 @@ class Reader(_base.Reader, _Client):
     ) -> list[T]:
         timeout = seconds(timeout)
         while True:
+            await self._share_loop()
             for records in self._lists(take, max_records):
                 return records
-            await self._share_loop()
-            if not await _wait(self._native.fetch(), timeout):
+            if not await self._fetch(timeout):
                 return []
 
     async def commit(self, record: Record | None = None) -> None:
         """Moves the cursor past the records returned so far, or only past `record`."""
         await _wait(self._native.commit(record))
 
-    async def seek(self, offset: int | None = None, *, time_us: Time | None = None) -> None:
-        """Continues at `offset`, at `time_us`, or else at the oldest record."""
-        await _wait(self._native.seek(offset, time_us))
+    async def seek(
+        self, offset: int | None = None, *, time_us: Time | None = None, shard: int | None = None
+    ) -> None:
+        """Continues `shard` at `offset`, at `time_us`, or else at its oldest record."""
+        self._native.seek(offset, time_us, shard)
 
 
 class Cursors(_base.Cursors, _Client):

@@ -17,11 +17,14 @@ pub use streams::Streams;
 
 use super::addresses::{Addresses, seeds};
 use super::error::Error;
+use super::handle::{Call, Stopper};
 use super::tokio as driver;
 use super::{
     Ack, Cursor, CursorSetting, CursorsConfig, Expect, Message, ProducerConfig, ReaderConfig,
 };
-use crate::{Bulk, Ends, Failure, NewRecord, RecordBatch, RecordRef, Start};
+use crate::{
+    Begin, Bookmark, Bulk, Ends, Failure, NewRecord, RecordBatch, RecordRef, Records, Start,
+};
 use background::{Background, wait, wait_until};
 use millrace_wire::body::MetadataOk;
 use millrace_wire::types::{Epoch, Offset, ShardId};
@@ -251,8 +254,10 @@ impl Transaction<'_> {
     }
 }
 
-/// Reads one shard or [all shards](ReaderConfig::all) of a stream, forward only. Dropping a group's
-/// worker hands its shards back, which takes at most 2 s.
+/// Reads one shard or [all shards](ReaderConfig::all) of a stream.
+///
+/// Call [`receive`](Self::receive) and [`done`](Self::done) in a loop, and end with
+/// [`finish`](Self::finish). Dropping a reader tries the same as `finish`, for at most 2 s.
 #[doc(alias("Consumer", "Subscriber"))]
 pub struct Reader {
     inner: driver::Reader,
@@ -281,34 +286,82 @@ impl Reader {
         self.inner.shards()
     }
 
-    /// Says that the application has got the last batch only up to `offset`, or nothing of it.
+    /// The records that have arrived. See [`super::tokio::Reader::receive`].
+    pub fn receive(&mut self) -> Result<Option<Records>, Error> {
+        wait(self.inner.receive())
+    }
+
+    /// As `receive`, but returns an empty list if no record arrives within `most`.
+    pub fn receive_within(&mut self, most: Duration) -> Result<Option<Records>, Error> {
+        let received = wait_until(self.inner.receive(), Instant::now().checked_add(most));
+        received.unwrap_or_else(|| Ok(Some(Records::default())))
+    }
+
+    /// As `receive_within`, for a caller that only wakes up and goes on. An outage is an error.
     #[doc(hidden)]
-    pub fn set_returned(&mut self, position: Option<(Offset, Epoch)>) {
-        self.inner.set_returned(position);
+    pub fn poll_list(&mut self, most: Duration) -> Result<Option<Records>, Error> {
+        let call = Call {
+            is_receive: false,
+            goes_on: true,
+        };
+        let received = wait_until(
+            self.inner.handle.receive(call),
+            Instant::now().checked_add(most),
+        );
+        received.unwrap_or_else(|| Ok(Some(Records::default())))
+    }
+
+    /// Says that all returned records are handled. See [`super::tokio::Reader::done`].
+    pub fn done(&self) -> Result<(), Error> {
+        self.inner.done()
+    }
+
+    /// As [`done`](Self::done), for one shard's records up to and including the one at `offset`.
+    pub fn done_through(&self, shard: ShardId, offset: Offset) -> Result<(), Error> {
+        self.inner.done_through(shard, offset)
+    }
+
+    /// Gives back all returned records that are neither done nor committed. They come again.
+    pub fn rewind(&mut self) {
+        self.inner.rewind();
+    }
+
+    /// Goes on elsewhere in one of its [`shards`](Self::shards). A cursor never moves backwards.
+    pub fn seek_shard(&mut self, shard: ShardId, begin: Begin) -> Result<(), Error> {
+        self.inner.seek_shard(shard, begin)
+    }
+
+    /// Where its shards go on after the returned records. Pass it to [`Begin::At`].
+    pub fn bookmark(&self) -> Bookmark {
+        self.inner.bookmark()
+    }
+
+    /// Lets another thread end `receive`.
+    pub fn stopper(&self) -> Stopper {
+        self.inner.stopper()
+    }
+
+    /// Commits what is done, and hands a worker's shards back. `Ok` means that the commits are
+    /// durable.
+    pub fn finish(self) -> Result<(), Error> {
+        wait(self.inner.handle.close(true))
     }
 
     /// The next batch. At the end of the log, a reader with `follow` set waits. Any other reader
-    /// returns `None`, and a later call continues from there. Do not mix with `next_record`, which
-    /// buffers the rest of its batch.
+    /// returns `None`, and a later call continues from there.
     pub fn next_batch(&mut self) -> Result<Option<RecordBatch>, Error> {
         wait(self.inner.next_batch())
     }
 
     /// As `next_batch`, but also returns none if no batch arrives within `most`.
     pub fn next_batch_within(&mut self, most: Duration) -> Result<Option<RecordBatch>, Error> {
-        self.poll_batch(most).unwrap_or(Ok(None))
-    }
-
-    /// The outcome of `next_batch`, if there is one within `most`.
-    #[doc(hidden)]
-    pub fn poll_batch(&mut self, most: Duration) -> Option<Result<Option<RecordBatch>, Error>> {
-        wait_until(self.inner.next_batch(), Instant::now().checked_add(most))
+        wait_until(self.inner.next_batch(), Instant::now().checked_add(most)).unwrap_or(Ok(None))
     }
 
     /// The next record. At the end of the log, waits if `follow` is set, and else returns `None`.
     #[doc(alias("next", "recv"))]
     pub fn next_record(&mut self) -> Result<Option<Message>, Error> {
-        match self.inner.next_unread() {
+        match self.inner.try_record() {
             Some(message) => Ok(Some(message)),
             None => wait(self.inner.next_record()),
         }
@@ -357,7 +410,7 @@ impl Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        wait(self.inner.leave());
+        let _ = wait(self.inner.handle.close(false));
     }
 }
 
@@ -408,6 +461,12 @@ impl Cursors {
     /// Deletes a cursor. If there is none of this name, the error's kind is `NotFound`.
     pub fn delete(&self, shard: u16, name: &str) -> Result<(), Error> {
         wait(self.inner.delete(shard, name))
+    }
+
+    /// See [`super::Cursors::workers`].
+    #[doc(hidden)]
+    pub fn workers(&self, shard: u16, name: &str) -> Result<u16, Error> {
+        wait(self.inner.workers(shard, name))
     }
 
     /// See [`super::Cursors::confirmed_offsets`].

@@ -1,21 +1,22 @@
-//! Cursors for applications: list, set and delete them, and hold one for a reader.
+//! Cursors for applications: list, set and delete them.
 //!
-//! `requests.rs` finds the leader and retries. The reader's side is in `reader.rs`.
+//! `requests.rs` finds the leader and retries. The reader's side is in `consuming/holding.rs`.
 
 use super::addresses::{Addresses, seeds};
 use super::confirming::{ends_in, ends_request, is_unconfirmable};
 use super::engine::{Engine, Machine};
 use super::error::Error;
 use super::pending::Outcomes;
-use super::setup::{ReaderConfig, random_id};
-use super::{Credentials, Message};
-use crate::{Failure, Replied, Requests, Scope, Start, codec};
+use super::setup::random_id;
+use super::{Credentials, Message, ReaderConfig};
+use crate::reading::locating::Locating;
+use crate::requests::cursor_request as request;
+use crate::{Failure, Replied, Requests, Scope, Start};
 use bytes::Bytes;
-use millrace_wire::body::{self, Body, CursorOk, Find, MetadataOk};
+use millrace_wire::body::{self, Body, Claim, CursorOk, MetadataOk};
 use millrace_wire::code::Code;
-use millrace_wire::cursors::{Marking, Name, Operation, Position};
+use millrace_wire::cursors::{ClaimKind, Marking, Name, Operation, Position};
 use millrace_wire::types::{Epoch, Offset, OriginId, ShardId};
-use millrace_wire::{batch, record};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -200,7 +201,7 @@ impl Cursors {
             .stream
             .find(&seeds, config.connect_timeout, &config.credentials)
             .await?;
-        Cursors::start(seeds, config, config.options.origin, scope).await
+        Cursors::start(seeds, config, config.plan.options.origin, scope).await
     }
 
     pub(super) async fn run(
@@ -223,7 +224,8 @@ impl Cursors {
         origin: Option<OriginId>,
         scope: Scope,
     ) -> Result<Cursors, Error> {
-        let session = Requests::new(seeds.clone(), origin, config.options.timeout_us).within(scope);
+        let session =
+            Requests::new(seeds.clone(), origin, config.plan.options.timeout_us).within(scope);
         let cursors = Cursors::run(session, &seeds, config).await?;
         if origin.is_some_and(|origin| !cursors.cluster().origins.contains(&origin)) {
             return Err(refused(Code::UnknownLog));
@@ -275,15 +277,30 @@ impl Cursors {
         }
     }
 
-    /// The offset of the first record of at least this time, or else the log's end.
-    async fn find(&self, shard: u16, timestamp: u64) -> Result<Offset, Error> {
-        let Body::FindOk(ok) = self.ask(shard, Find { timestamp }.into()).await.0? else {
-            return Err(wrong_answer());
+    /// How many workers of this group the shard's leader has heard within their lease.
+    #[doc(hidden)]
+    pub async fn workers(&self, shard: u16, name: &str) -> Result<u16, Error> {
+        let request = request(Operation::Open, Some(checked_name(name)?));
+        let claim = Claim {
+            kind: ClaimKind::Leave,
+            worker: random_id(),
+            request,
         };
-        // The node names only the batch.
-        let batch = self.batch_of(shard, ok.offset).await?;
-        let first = batch.and_then(|(_, bytes)| first_at(&bytes, timestamp));
-        Ok(Offset(ok.offset.0.saturating_add(first.unwrap_or(0))))
+        match self.ask(shard, claim.into()).await.0 {
+            Ok(Body::ClaimOk(ok)) => Ok(ok.workers),
+            // The leader is older than groups.
+            Err(failure) if failure.code() == Some(Code::Unsupported) => Ok(0),
+            outcome => Err(Failure::of(outcome).into()),
+        }
+    }
+
+    async fn locate(&self, shard: u16, mut locating: Locating) -> Result<Locating, Error> {
+        let level = self.cluster().default_read_level;
+        while let Some(body) = locating.request(level) {
+            let (outcome, _, payload) = self.ask(shard, body).await;
+            locating.take_in(level, outcome, &payload)?;
+        }
+        Ok(locating)
     }
 
     /// The epoch and the bytes of the batch that has this record; none if it is not readable yet.
@@ -334,33 +351,8 @@ impl Cursors {
         &self,
         shard: u16,
     ) -> Result<std::ops::Range<u64>, Error> {
-        let level = self.cluster().default_read_level;
-        let (mut offset, mut start, mut is_last) = (u64::MAX, 0, false);
-        loop {
-            let read = body::Read {
-                offset: Offset(offset),
-                max_bytes: 1,
-                wait_ms: 0,
-                level,
-                last_epoch: Epoch(0),
-            };
-            let (code, [one, two]) = match self.ask(shard, read.into()).await.0 {
-                Ok(Body::ReadOk(ok)) => return Ok(start..ok.high_watermark.0.max(ok.next.0)),
-                Ok(_) => return Err(wrong_answer()),
-                Err(Failure::Refused { code, details }) => (code, details),
-                Err(failure) => return Err(failure.into()),
-            };
-            match code {
-                Some(Code::OutOfRange) => (start, offset) = (one, two),
-                Some(Code::Timeout) if one == two || is_last => return Ok(start..one.max(start)),
-                // A new leader answers a read here only once it knows its high watermark.
-                Some(Code::Timeout) => (offset, is_last) = (one, true),
-                _ => {
-                    let details = [one, two];
-                    return Err(Failure::Refused { code, details }.into());
-                }
-            }
-        }
+        let found = self.locate(shard, Locating::ends(None)).await?;
+        Ok(found.log_start.0..found.ends.readable.0)
     }
 
     /// Fills a request in with a setting.
@@ -383,7 +375,7 @@ impl Cursors {
             Some(Start::Time(time_us)) => {
                 // Any holder answers a search, so first make sure that this one is current.
                 self.offsets(shard).await?;
-                body.offset = self.find(shard, time_us).await?;
+                body.offset = self.locate(shard, Locating::time(time_us)).await?.mark.0;
             }
         }
         Ok(body)
@@ -431,86 +423,10 @@ impl fmt::Debug for Cursors {
     }
 }
 
-/// The cursors of one name, as a reader opens and commits them.
-#[derive(Clone)]
-pub(super) struct Named {
-    pub(super) cursors: Cursors,
-    pub(super) name: Name,
-}
-
-/// A cursor that a reader has taken over.
-pub(super) struct Opened {
-    pub(super) cursor: Cursor,
-    /// The cursor's offset, or the reader's time if that leads to the cursor.
-    pub(super) start: Start,
-}
-
-impl Named {
-    /// A request of this holder, without a position.
-    pub(super) fn request(&self, operation: Operation, holder: u64) -> body::Cursor {
-        body::Cursor {
-            holder,
-            ..request(operation, Some(self.name))
-        }
-    }
-
-    /// Takes a shard's cursor over, or creates it where `config` begins. `frame` wraps the request.
-    pub(super) async fn open(
-        &self,
-        shard: ShardId,
-        holder: u64,
-        config: &ReaderConfig,
-        frame: impl FnOnce(body::Cursor) -> Body,
-    ) -> Result<Opened, Error> {
-        let (start, epoch) = config.start_of(shard);
-        let to = CursorSetting::at(Some(start)).epoch(epoch);
-        let open = self.request(Operation::Open, holder);
-        let open = self.cursors.placed(shard.0, open, to).await?;
-        let first = open.offset;
-        let cursor = only(self.cursors.order(shard.0, frame(open)).await?)?;
-        let start = match start {
-            Start::Time(_) if cursor.offset == first => start,
-            _ => Start::Offset(cursor.offset),
-        };
-        Ok(Opened { cursor, start })
-    }
-
-    /// Sends a commit at once.
-    pub(super) fn commit(
-        &self,
-        shard: ShardId,
-        holder: u64,
-        offset: Offset,
-        epoch: Epoch,
-    ) -> impl Future<Output = Result<(), Error>> + use<> {
-        let body = body::Cursor {
-            offset,
-            epoch,
-            ..self.request(Operation::Commit, holder)
-        };
-        let reply = self.cursors.ask(shard.0, body.into());
-        async move { cursors_in(shard, reply.await).map(drop) }
-    }
-}
-
 fn cursors_in(shard: ShardId, reply: Reply) -> Result<Vec<Cursor>, Error> {
     match reply.0? {
         Body::CursorOk(ok) => Ok(cursors_of(shard, &ok)),
         _ => Err(wrong_answer()),
-    }
-}
-
-fn request(operation: Operation, name: Option<Name>) -> body::Cursor {
-    body::Cursor {
-        operation,
-        name,
-        position: Position::Offset,
-        offset: Offset(0),
-        epoch: Epoch(0),
-        holder: 0,
-        marking: Marking::Keep,
-        trim_after_s: None,
-        timeout_ms: 0,
     }
 }
 
@@ -530,17 +446,6 @@ fn cursors_of(shard: ShardId, ok: &CursorOk) -> Vec<Cursor> {
         trim_after: entry.trim_after_s.map(|it| Duration::from_secs(it.into())),
     });
     cursors.collect()
-}
-
-/// How many records of a batch come before the first one of at least this time.
-fn first_at(bytes: &[u8], time_us: u64) -> Option<u64> {
-    let prefix = batch::check(bytes).ok()?;
-    let half = batch::client_half(bytes);
-    let body = bytes.get(usize::from(prefix.header_len)..prefix.total_len())?;
-    let body = codec::decompress(&half, body).ok()?;
-    let mut records = record::read_body(&half, &body).map_while(Result::ok);
-    let place = records.position(|record| record.timestamp >= time_us)?;
-    Some(place as u64)
 }
 
 fn only(mut cursors: Vec<Cursor>) -> Result<Cursor, Error> {

@@ -1,7 +1,7 @@
 //! The client driver: it runs a session on the tasks and sockets of tokio.
 //!
 //! Each connection has a reading and a writing task, and each session has a timer task. They share
-//! the session under a lock that is never held across an await. `producing.rs` and `reading.rs`
+//! the session under a lock that is never held across an await. `producing.rs` and `consuming.rs`
 //! make all decisions. `producer.rs` and `reader.rs` have the application's handles.
 
 use super::Credentials;
@@ -67,7 +67,7 @@ pub(super) struct Engine<S> {
     credentials: Credentials,
     /// Where tasks run. The blocking client calls from threads outside this runtime.
     runtime: Handle,
-    /// See `Reader::take_turns`.
+    /// See `Handle::open`.
     pub(super) turns: OnceLock<Arc<Semaphore>>,
 }
 
@@ -158,15 +158,9 @@ impl<S: Machine> Engine<S> {
         value
     }
 
-    /// As `call`, for a task that may outlive the session.
-    pub(super) fn call_if_open<V>(
-        self: &Arc<Self>,
-        call: impl FnOnce(&mut S, Time) -> V,
-    ) -> Option<V> {
-        let mut core = self.lock();
-        let value = (!core.closed).then(|| call(&mut core.session, self.clock.now()))?;
-        self.act(&mut core);
-        Some(value)
+    /// Lets all callers look again. It does not take the session's lock.
+    pub(super) fn wake_callers(&self) {
+        self.changed.notify_waiters();
     }
 
     /// Ends the session and its connections.
@@ -210,7 +204,7 @@ impl<S: Machine> Engine<S> {
         self.changed.notify_waiters();
     }
 
-    /// Like `act`, but wakes no other caller. A reader has none.
+    /// Like `act`, but wakes no other caller.
     pub(super) fn act_quietly(self: &Arc<Self>, core: &mut Core<S>) {
         while let Some(action) = core.session.poll_action() {
             match action {
@@ -372,6 +366,10 @@ impl<S: Machine> Engine<S> {
 }
 
 impl<S: Machine> Core<S> {
+    pub(super) fn is_closed(&self) -> bool {
+        self.closed
+    }
+
     fn settle(&mut self) {
         if self.closed {
             self.session.give_up();

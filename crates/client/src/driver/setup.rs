@@ -1,4 +1,4 @@
-//! The settings of producers and readers, and the values that they return.
+//! The settings of producers, and the values that producers and readers return.
 //!
 //! The blocking client and the tokio client share them.
 
@@ -6,12 +6,9 @@ use super::Credentials;
 use super::error::Error;
 use super::failures::Handler;
 use super::streams::Wanted;
-use crate::{
-    At, Codec, NewRecord, ProducerOptions, ReaderOptions, Reading, RecordBatch, Scope, Start,
-};
+use crate::{Codec, NewRecord, ProducerOptions, RecordBatch, Scope};
 use millrace_wire::record::Record;
-use millrace_wire::types::{Epoch, Level, NodeId, Offset, OriginId, ReadLevel, ShardId, Time};
-use std::collections::BTreeMap;
+use millrace_wire::types::{Epoch, Level, Offset, ShardId, Time};
 use std::fmt;
 use std::hash::{BuildHasher, Hasher, RandomState};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -81,10 +78,9 @@ impl Expect {
     }
 }
 
-/// Takes the first record out of a batch.
 #[inline]
-pub(super) fn pop_message(batch: &mut RecordBatch) -> Option<Message> {
-    batch.pop(|batch, offset, record| Message {
+pub(super) fn message_of(batch: &RecordBatch, offset: Offset, record: Record<'_>) -> Message {
+    Message {
         shard: batch.shard,
         offset,
         epoch: batch.epoch,
@@ -92,7 +88,7 @@ pub(super) fn pop_message(batch: &mut RecordBatch) -> Option<Message> {
         key: record.key.to_vec(),
         labels: owned_labels(&record),
         value: record.value.to_vec(),
-    })
+    }
 }
 
 #[inline(always)]
@@ -134,7 +130,7 @@ impl Default for ProducerConfig {
     }
 }
 
-fn us(duration: Duration) -> u64 {
+pub(super) fn us(duration: Duration) -> u64 {
     u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)
 }
 
@@ -280,251 +276,6 @@ impl ProducerConfig {
 pub(super) fn random_id() -> u64 {
     let hasher = RandomState::new().build_hasher();
     hasher.finish().max(1)
-}
-
-/// How a reader works. Every setting has a default.
-#[derive(Clone, Debug)]
-pub struct ReaderConfig {
-    pub(super) options: ReaderOptions,
-    pub(super) last_epoch: Epoch,
-    pub(super) cursor: Option<String>,
-    /// Whether other readers share the cursor.
-    pub(super) is_group: bool,
-    pub(super) is_all: bool,
-    /// Where single shards begin, in a reader of all.
-    pub(super) resumed: BTreeMap<ShardId, (Offset, Epoch)>,
-    pub(super) is_confirmed: bool,
-    pub(super) stream: Wanted,
-    pub(super) connect_timeout: Duration,
-    pub(super) credentials: Credentials,
-}
-
-impl ReaderConfig {
-    /// Reads a shard from its leader, from the log start to the end.
-    pub fn new(shard: u16) -> ReaderConfig {
-        ReaderConfig {
-            options: ReaderOptions::new(ShardId(shard)),
-            last_epoch: Epoch(0),
-            cursor: None,
-            is_group: false,
-            is_all: false,
-            resumed: BTreeMap::new(),
-            is_confirmed: false,
-            stream: Wanted::default(),
-            connect_timeout: Duration::from_secs(10),
-            credentials: Credentials::default(),
-        }
-    }
-
-    /// Reads every shard of a stream, in turns. Order holds within each shard. The reader shares
-    /// its connections among the shards, and fetches at most eight responses ahead.
-    pub fn all() -> ReaderConfig {
-        ReaderConfig {
-            is_all: true,
-            ..ReaderConfig::new(0)
-        }
-    }
-
-    /// Read the stream of this name, whose shards and offsets count from 0. Default: the
-    /// stream `default`.
-    pub fn stream(mut self, name: impl Into<String>) -> ReaderConfig {
-        self.stream = Wanted::Named(name.into());
-        self
-    }
-
-    /// As `stream`, for a stream that was looked up before.
-    #[doc(hidden)]
-    pub fn within(mut self, scope: Scope) -> ReaderConfig {
-        self.stream = Wanted::Found(scope);
-        self
-    }
-
-    /// Divide the shards with the other readers of this group, its *workers*. Needs
-    /// [`all`](Self::all). A group is a [cursor](Self::cursor) on each shard. If a worker dies, the
-    /// others take its shards after 10 s, and get the records that it had not committed.
-    #[doc(alias("consumer_group"))]
-    pub fn group(mut self, name: impl Into<String>) -> ReaderConfig {
-        (self.cursor, self.is_group) = (Some(name.into()), true);
-        self
-    }
-
-    /// As [`resume`](Self::resume), for one shard in a reader of [`all`](Self::all).
-    pub fn resume_shard(mut self, shard: u16, offset: u64, epoch: Epoch) -> ReaderConfig {
-        self.resumed.insert(ShardId(shard), (Offset(offset), epoch));
-        self
-    }
-
-    /// Reads the shard of `ack`, from the acknowledged record on. Set the [`stream`](Self::stream)
-    /// again.
-    pub fn at(ack: &Ack) -> ReaderConfig {
-        ReaderConfig::new(ack.shard.0).from_offset(ack.offset.0)
-    }
-
-    /// Reads the shard of `message`, from the next record on. If the log has dropped `message`,
-    /// reading fails with `Truncated`. Set the [`stream`](Self::stream) again, and in a mesh the
-    /// [`origin`](Self::origin).
-    pub fn after(message: &Message) -> ReaderConfig {
-        let next = message.offset.0.saturating_add(1);
-        ReaderConfig::new(message.shard.0).resume(next, message.epoch)
-    }
-
-    /// Begin at the cursor of this name, and take it over from any earlier reader. A new cursor
-    /// begins where the other settings say. The cursor moves only when the reader commits.
-    pub fn cursor(mut self, name: impl Into<String>) -> ReaderConfig {
-        (self.cursor, self.is_group) = (Some(name.into()), false);
-        self
-    }
-
-    /// Begin at this offset.
-    pub fn from_offset(mut self, offset: u64) -> ReaderConfig {
-        self.options.start = Start::Offset(Offset(offset));
-        self
-    }
-
-    /// Begin at `offset`, where an earlier reader stopped after a record of `epoch`. If the log has
-    /// dropped that record, reading fails with `Truncated`.
-    pub fn resume(mut self, offset: u64, epoch: Epoch) -> ReaderConfig {
-        self.last_epoch = epoch;
-        self.from_offset(offset)
-    }
-
-    /// Begin at the first record whose time is not below this, microseconds since the Unix epoch.
-    pub fn from_time_us(mut self, time_us: u64) -> ReaderConfig {
-        self.options.start = Start::Time(time_us);
-        self
-    }
-
-    /// Which records may be returned. Default: as the cluster says (committed in a set, local in a
-    /// mesh).
-    pub fn level(mut self, level: ReadLevel) -> ReaderConfig {
-        self.options.level = Some(level);
-        self
-    }
-
-    /// Make reads linearizable: the reader reports the end of the log only after every record that
-    /// was acknowledged at `quorum` before the call. It reads at the leader, in a star at the
-    /// primary's, and each request costs that leader one round trip to a majority.
-    ///
-    /// Reading fails with the kind `Unsupported` in a mesh, and at a leader of an older version.
-    /// `connect` fails if the level is `Local`, or with `at_node` or `at_seed`.
-    #[doc(alias("linearizable", "consistent"))]
-    pub fn confirmed(mut self) -> ReaderConfig {
-        self.is_confirmed = true;
-        self
-    }
-
-    /// Wait for new records at the end of the log. Default: return `None` there.
-    pub fn follow(mut self) -> ReaderConfig {
-        self.options.follow = true;
-        self
-    }
-
-    /// Read at this node, whether it leads or not. Default: at the leader.
-    pub fn at_node(mut self, node: u32) -> ReaderConfig {
-        self.options.at = At::Node(NodeId(node));
-        self
-    }
-
-    /// Read at the first node that answers. Pass a single address to `connect` to choose the node.
-    pub fn at_seed(mut self) -> ReaderConfig {
-        self.options.at = At::Seed;
-        self
-    }
-
-    /// As [`ReaderConfig::at_seed`], but go on at the leader if that node does not hold the shard,
-    /// or if a following reader finds it [cut off](super::tokio::Reader::is_cut_off).
-    pub fn at_seed_or_leader(mut self) -> ReaderConfig {
-        self.options.at = At::SeedOrLeader;
-        self
-    }
-
-    /// Read the log of this origin. In a mesh, that is the id of the node that accepted the
-    /// records. Default: the log that the cluster's clients append to.
-    pub fn origin(mut self, origin: u32) -> ReaderConfig {
-        self.options.origin = Some(OriginId(origin));
-        self
-    }
-
-    /// Maximum bytes per response. A single larger batch is still returned. Default: 1 MiB.
-    pub fn max_bytes(mut self, bytes: u32) -> ReaderConfig {
-        self.options.max_bytes = bytes;
-        self
-    }
-
-    /// How long to wait for a successful response. With `follow`, "no new records" counts as a
-    /// success, so an idle log causes no timeout. The time restarts while a response arrives.
-    /// Default: 30 s.
-    pub fn timeout(mut self, timeout: Duration) -> ReaderConfig {
-        self.options.timeout_us = us(timeout);
-        self
-    }
-
-    /// TLS, and who the client is. Default: a plain connection without a name.
-    pub fn credentials(mut self, credentials: Credentials) -> ReaderConfig {
-        self.credentials = credentials;
-        self
-    }
-
-    /// How long `connect` waits for a node. Default: 10 s.
-    pub fn connect_timeout(mut self, timeout: Duration) -> ReaderConfig {
-        self.connect_timeout = timeout;
-        self
-    }
-
-    /// A new session for one shard.
-    pub(super) fn session(&self, seeds: Vec<String>) -> Reading {
-        let new = if self.is_confirmed {
-            Reading::confirmed
-        } else {
-            Reading::new
-        };
-        new(seeds, self.options.clone()).after(self.last_epoch)
-    }
-
-    /// Where a shard begins without a cursor, and the epoch of the record before that.
-    pub(super) fn start_of(&self, shard: ShardId) -> (Start, Epoch) {
-        match self.resumed.get(&shard) {
-            Some((offset, epoch)) => (Start::Offset(*offset), *epoch),
-            None => (self.options.start, self.last_epoch),
-        }
-    }
-
-    /// Refuses settings that do not go together.
-    pub(super) fn check(&self) -> Result<(), Error> {
-        let options = &self.options;
-        if !self.is_all && (self.is_group || !self.resumed.is_empty()) {
-            let key = if self.is_group {
-                "group"
-            } else {
-                "resume_shard"
-            };
-            return Err(Error::Setting(
-                key,
-                "it needs a reader of all shards",
-                "name no shard",
-            ));
-        }
-        if self.is_all && matches!(options.start, Start::Offset(Offset(1..))) {
-            let fix = "name a shard, or begin at a time";
-            return Err(Error::Setting(
-                "offset",
-                "each shard has its own offsets",
-                fix,
-            ));
-        }
-        if !self.is_confirmed {
-            return Ok(());
-        }
-        let wrong = |rule, fix| Err(Error::Setting("confirmed", rule, fix));
-        if options.level == Some(ReadLevel::Local) {
-            return wrong("it returns only committed records", "leave the level out");
-        }
-        if matches!(options.at, At::Node(_) | At::Seed) {
-            let fix = "leave at_node and at_seed out";
-            return wrong("only the leader can confirm a read", fix);
-        }
-        Ok(())
-    }
 }
 
 /// The wall clock, microseconds since the Unix epoch. It may step in both directions.

@@ -1,19 +1,17 @@
 //! A reader as a `Stream` of records.
 //!
-//! The reader lives inside the future that fetches its next batch, and comes back with the result.
-//! So the stream allocates one future for each batch, and dropping a `next()` loses no record.
+//! While it waits, the reader lives inside a future, and comes back with the result. So dropping a
+//! `next()` loses no record.
 
 use super::Message;
 use super::error::{Error, ErrorKind};
-use super::setup::pop_message;
 use super::tokio::Reader;
-use crate::RecordBatch;
 use futures_core::{FusedStream, Stream};
 use std::fmt;
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
-type Fetched = (Reader, Result<Option<RecordBatch>, Error>);
+type Fetched = (Reader, Result<Option<Message>, Error>);
 type Fetch = Pin<Box<dyn Future<Output = Fetched> + Send + Sync>>;
 
 /// The records of a [`Reader`] as a `Stream`, from [`Reader::into_stream`].
@@ -23,23 +21,27 @@ type Fetch = Pin<Box<dyn Future<Output = Fetched> + Send + Sync>>;
 /// repeat, so it is the last item. The stream is `Unpin`, and cancelling `next()` loses no record.
 #[must_use = "a stream reads nothing until it is polled"]
 pub struct ReaderStream {
-    /// The rest of the last batch.
-    ready: Option<RecordBatch>,
-    /// None after the last batch.
-    fetch: Option<Fetch>,
+    state: State,
+}
+
+enum State {
+    Idle(Reader),
+    Waiting(Fetch),
+    Ended,
 }
 
 impl ReaderStream {
-    pub(super) fn new(ready: Option<RecordBatch>, reader: Reader) -> ReaderStream {
-        let fetch = Some(fetch(reader));
-        ReaderStream { ready, fetch }
+    pub(super) fn new(reader: Reader) -> ReaderStream {
+        ReaderStream {
+            state: State::Idle(reader),
+        }
     }
 }
 
 fn fetch(mut reader: Reader) -> Fetch {
     Box::pin(async move {
-        let batch = reader.next_batch().await;
-        (reader, batch)
+        let record = reader.next_record().await;
+        (reader, record)
     })
 }
 
@@ -47,28 +49,34 @@ impl Stream for ReaderStream {
     type Item = Result<Message, Error>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        loop {
-            if let Some(message) = self.ready.as_mut().and_then(pop_message) {
-                return Poll::Ready(Some(Ok(message)));
-            }
-            self.ready = None;
-            let Some(fetching) = &mut self.fetch else {
-                return Poll::Ready(None);
-            };
-            let (reader, batch) = ready!(fetching.as_mut().poll(context));
-            let continues = match &batch {
-                Ok(batch) => batch.is_some(),
-                Err(error) => error.kind() == ErrorKind::Unavailable,
-            };
-            self.fetch = continues.then(|| fetch(reader));
-            self.ready = batch?;
+        if let State::Idle(reader) = &self.state
+            && let Some(message) = reader.try_record()
+        {
+            return Poll::Ready(Some(Ok(message)));
         }
+        let mut fetching = match std::mem::replace(&mut self.state, State::Ended) {
+            State::Idle(reader) => fetch(reader),
+            State::Waiting(fetching) => fetching,
+            State::Ended => return Poll::Ready(None),
+        };
+        let Poll::Ready((reader, record)) = fetching.as_mut().poll(context) else {
+            self.state = State::Waiting(fetching);
+            return Poll::Pending;
+        };
+        let continues = match &record {
+            Ok(record) => record.is_some(),
+            Err(error) => error.kind() == ErrorKind::Unavailable,
+        };
+        if continues {
+            self.state = State::Idle(reader);
+        }
+        Poll::Ready(record.transpose())
     }
 }
 
 impl FusedStream for ReaderStream {
     fn is_terminated(&self) -> bool {
-        self.ready.is_none() && self.fetch.is_none()
+        matches!(self.state, State::Ended)
     }
 }
 

@@ -204,7 +204,7 @@ impl Streams {
         config: &StreamsConfig,
     ) -> Result<Streams, Error> {
         let (seeds, only_lists) = (seeds(addresses)?, config.only_lists);
-        let timeout_us = config.connection.options.timeout_us;
+        let timeout_us = config.connection.plan.options.timeout_us;
         let session = if only_lists {
             Requests::for_reads(seeds.clone(), timeout_us)
         } else {

@@ -140,7 +140,6 @@ impl Routes {
     }
 
     /// Forgets the leader of a shard, and returns it.
-    #[cfg(feature = "driver")]
     pub(crate) fn forget_leader(&mut self, shard: ShardId) -> Option<NodeId> {
         self.leaders.remove(&shard)
     }

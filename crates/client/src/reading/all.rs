@@ -1,23 +1,31 @@
-//! A reader's session for several shards, over shared connections and in bounded memory.
+//! Fetches a set of shards over shared connections, in bounded memory.
 //!
-//! Each shard takes *turns*: it fetches one answer, puts its batches into the common queue, and
-//! waits behind the other shards. A shard with a backlog gets a turn only if its answer has room. A
-//! shard at its end may wait at its node without room, because most such requests bring nothing. If
-//! one brings records while the queue is full, they are dropped, and fetched again in turn.
+//! Each shard takes *turns*: it fetches one answer, hands it to `delivery.rs`, and waits behind the
+//! other shards. A shard with a backlog gets a turn when its answer has room, counted unpacked. A
+//! shard at its end waits at its node without room, because most such requests bring nothing.
+//! Without room, an empty queue still accepts a small equal part; the rest is fetched again.
 //!
-//! An answer costs the same for any number of shards. `shard.rs` reads each of them.
+//! An answer costs the same for any number of shards. `shard.rs` fetches each of them.
 
+use super::begin::Place;
+use super::decoding::Room;
+use super::delivery::Delivery;
 use super::records::RecordBatch;
-use super::shard::ShardReader;
-use super::{Next, ReaderOptions, Start, hub_for};
+use super::shard::{FixedEnd, Outcome, Question, ShardReader};
+use super::{At, Ends, ReaderOptions, Start};
 use crate::event::{Action, Event, Failure, Session};
 use crate::hub::pauses::BACKOFF_MOST_US;
 use crate::hub::scope::Scope;
+use crate::hub::scouts::Moves;
 use crate::hub::{Answer, Hub, News};
 use millrace_wire::body::MetadataOk;
+use millrace_wire::faults::{self, Fault};
 use millrace_wire::limits::READ_AHEAD_ANSWERS;
 use millrace_wire::types::{ConnectionId, Epoch, Offset, ShardId, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+/// After this long without room, shards with an empty queue fetch their equal part.
+const STARVED_US: u64 = 200_000;
 
 /// A request waits this long for each shard of the stream, so an idle reader sends at most 200 a
 /// second.
@@ -35,6 +43,18 @@ pub enum Taken {
     Failed(ShardId, Failure),
 }
 
+/// How a read call can end.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Ready {
+    /// Records wait to be given.
+    Records,
+    /// As [`Taken::End`].
+    End,
+    /// As [`Taken::Failed`].
+    Failed(ShardId, Failure),
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Phase {
     /// It waits for a turn, in `due`.
@@ -43,40 +63,59 @@ enum Phase {
     Asking(u64),
     /// It was at its end in such a turn.
     Ended(u64),
+    /// It gets a turn when a call finds no records.
+    Resting,
     /// It has failed, and pauses.
     Failed,
+    /// It is held, but not read.
+    Stopped,
 }
 
 #[derive(Debug)]
 struct Slot {
     reader: ShardReader,
-    token: u64,
     phase: Phase,
     wake_at: Option<Time>,
-    /// The end of the last batch that the application got.
-    taken: Option<Offset>,
+    /// Its next batch is larger than an equal part.
+    needs_room: bool,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Mode {
+    /// There is one shard. It fetches one answer ahead, and fails only during a call.
+    pub is_single: bool,
+    /// Nothing is fetched ahead, and an answer's payload lives as long as any of its batches.
+    pub is_sparing: bool,
+    /// The first call fixes each shard's end, and so does the first call after `End`.
+    pub fixes_ends: bool,
 }
 
 /// See the module. It begins without shards.
 #[derive(Debug)]
 pub struct ReadingAll {
+    pub(crate) delivery: Delivery,
+    pub(crate) mode: Mode,
     hub: Hub,
     options: ReaderOptions,
     is_confirmed: bool,
     slots: BTreeMap<ShardId, Slot>,
     due: VecDeque<ShardId>,
+    /// When the shards in `due` stop waiting for room.
+    starved_at: Option<Time>,
     /// The shards for whose answers room is kept.
     with_room: BTreeSet<ShardId>,
     /// The shards that have a turn, and lack a connection or pause before a retry.
     unsent: BTreeSet<ShardId>,
     /// By correlation id.
     asked: BTreeMap<u64, ShardId>,
+    /// The reads that removed shards have left at their nodes.
+    left_waiting: BTreeMap<ShardId, Question>,
     timers: BTreeSet<(Time, ShardId)>,
-    ready: VecDeque<RecordBatch>,
-    ready_bytes: usize,
     failures: BTreeMap<ShardId, Failure>,
-    /// Counts the application's calls.
+    /// Counts the application's calls. All calls up to a fixed end count as one.
     call: u64,
+    has_fixed_ends: bool,
+    /// The last call has not had its result.
     is_wanted: bool,
     /// Shards are still to be added, so there is no end yet.
     expects_more: bool,
@@ -85,20 +124,29 @@ pub struct ReadingAll {
 impl ReadingAll {
     /// As [`super::Reading::new`] or `confirmed`. It ignores the shard and the start of `options`.
     pub fn new(seeds: Vec<String>, options: ReaderOptions, is_confirmed: bool) -> ReadingAll {
+        assert!(!seeds.is_empty(), "no node to ask");
+        let moves = match options.at {
+            _ if is_confirmed => Moves::ToPrimary,
+            At::Leader => Moves::WhenGone,
+            At::Node(_) | At::Seed | At::SeedOrLeader => Moves::Never,
+        };
         ReadingAll {
-            hub: hub_for(seeds, options.at, is_confirmed),
+            delivery: Delivery::default(),
+            mode: Mode::default(),
+            hub: Hub::new(seeds, moves),
             options,
             is_confirmed,
             slots: BTreeMap::new(),
             due: VecDeque::new(),
+            starved_at: None,
             with_room: BTreeSet::new(),
             unsent: BTreeSet::new(),
             asked: BTreeMap::new(),
+            left_waiting: BTreeMap::new(),
             timers: BTreeSet::new(),
-            ready: VecDeque::new(),
-            ready_bytes: 0,
             failures: BTreeMap::new(),
             call: 0,
+            has_fixed_ends: false,
             is_wanted: false,
             expects_more: false,
         }
@@ -120,42 +168,24 @@ impl ReadingAll {
         cursor: Option<Epoch>,
         token: u64,
     ) {
+        let place = match (start, cursor) {
+            (Start::Offset(offset), Some(epoch)) => Place::Reached((offset, epoch)),
+            _ => start.into(),
+        };
         self.remove(now, shard);
-        let wait_ms = WAIT_MS_PER_SHARD * self.hub.routes.shards() as u32;
-        let options = ReaderOptions {
-            shard,
-            start,
-            wait_ms: wait_ms.max(self.options.wait_ms),
-            ..self.options.clone()
-        };
-        let mut reader = ShardReader::new(options, self.is_confirmed);
-        if let (Start::Offset(offset), Some(epoch)) = (start, cursor) {
-            reader.resume(offset, epoch);
-        }
-        let slot = Slot {
-            reader,
-            token,
-            phase: Phase::Due,
-            wake_at: None,
-            taken: None,
-        };
-        self.slots.insert(shard, slot);
-        self.due.push_back(shard);
+        self.insert(shard, place, token);
         self.give_turns(now);
     }
 
     /// Stops reading a shard. Returns the end of the last batch that the application got of it.
     pub fn remove(&mut self, now: Time, shard: ShardId) -> Option<Offset> {
         self.slots.get(&shard)?;
-        self.end_turn(shard, Phase::Due);
-        self.due.retain(|it| *it != shard);
-        self.asked.retain(|_, it| *it != shard);
-        self.failures.remove(&shard);
-        self.ready.retain(|it| it.shard != shard);
-        self.ready_bytes = self.ready.iter().map(weight).sum();
-        let slot = self.slots.remove(&shard)?;
+        self.break_off(shard, Phase::Stopped);
+        let waiting = self.slots.remove(&shard)?.reader.break_off();
+        self.left_waiting.extend(waiting.map(|it| (shard, it)));
+        let held = self.delivery.remove(shard)?;
         self.give_turns(now);
-        slot.taken
+        Some(held.given()?.0)
     }
 
     /// Says whether shards are still to be added. Until then, no call gets `End`.
@@ -170,8 +200,8 @@ impl ReadingAll {
 
     /// From now on, waits for new records at the end of each log.
     pub fn follow(&mut self, now: Time) {
-        self.options.follow = true;
-        self.ask_again(now, u64::MAX);
+        self.wait_at_ends();
+        self.give_turns(now);
     }
 
     /// Whether some shard waits at a node that gets no new records.
@@ -179,88 +209,328 @@ impl ReadingAll {
         self.slots.values().any(|it| it.reader.is_cut_off())
     }
 
-    /// The application wants the next batch.
+    /// The application begins a call.
     pub fn want(&mut self, now: Time) {
-        // A cancelled call goes on, or short calls in a loop might never reach the end.
-        self.call += u64::from(!self.is_wanted);
-        self.is_wanted = true;
-        self.give_turns(now);
-    }
-
-    /// The result of the call that `want` started, once there is one.
-    pub fn take(&mut self, now: Time) -> Option<Taken> {
-        // A failure follows the batches of its own shard, but busy shards must not hide it.
-        let is_next = |shard: &ShardId| self.ready.iter().all(|it| it.shard != *shard);
-        let taken = if let Some(shard) = self.failures.keys().copied().find(is_next) {
-            Taken::Failed(shard, self.failures.remove(&shard)?)
-        } else if let Some(batch) = self.ready.pop_front() {
-            self.ready_bytes -= weight(&batch);
-            let slot = self.slot(batch.shard);
-            slot.taken = Some(batch.end);
-            Taken::Batch(batch, slot.token)
-        } else if self.has_ended(now) {
-            Taken::End
-        } else {
-            return None;
-        };
-        self.is_wanted = false;
-        self.give_turns(now);
-        Some(taken)
-    }
-
-    /// Whether all shards have confirmed their ends during this call. Asks those that did earlier.
-    fn has_ended(&mut self, now: Time) -> bool {
-        if self.options.follow || self.expects_more || !self.with_room.is_empty() {
-            return false;
+        let was_cancelled = std::mem::replace(&mut self.is_wanted, true);
+        if !(self.has_fixed_ends || was_cancelled && faults::active(Fault::StaleEnd)) {
+            self.call += 1;
         }
-        self.ask_again(now, self.call);
-        self.slots
-            .values()
-            .all(|it| it.phase == Phase::Ended(self.call))
-    }
-
-    /// Queues the shards that ended before this call.
-    fn ask_again(&mut self, now: Time, call: u64) {
-        for (shard, slot) in &mut self.slots {
-            if matches!(slot.phase, Phase::Ended(at) if at < call) {
-                slot.phase = Phase::Due;
-                self.due.push_back(*shard);
+        if self.mode.fixes_ends && !std::mem::replace(&mut self.has_fixed_ends, true) {
+            for shard in self.shards_in_turn() {
+                self.fix_end(shard, None);
+            }
+        }
+        if self.mode.is_single
+            && self.delivery.is_empty()
+            && let Some((&shard, slot)) = self.slots.iter_mut().next()
+        {
+            match slot.phase {
+                Phase::Asking(_) if !was_cancelled => slot.reader.extend_deadline(now),
+                Phase::Failed if !was_cancelled => self.end_turn(shard, Phase::Due),
+                _ => self.ask_again(self.call),
             }
         }
         self.give_turns(now);
     }
 
+    /// The result of the call that `want` started, once there is one.
+    pub fn take(&mut self, now: Time) -> Option<Taken> {
+        Some(match self.poll(now)? {
+            Ready::Records => {
+                let batch = self.give(now, |it| it.give_batch(u64::MAX))?;
+                let token = self.delivery.get(batch.shard)?.holder();
+                Taken::Batch(batch, token)
+            }
+            Ready::End => Taken::End,
+            Ready::Failed(shard, failure) => Taken::Failed(shard, failure),
+        })
+    }
+}
+
+/// For `consuming.rs`. A change without a time takes effect with the next `give_turns`.
+impl ReadingAll {
+    pub(crate) fn scope(&self) -> &Scope {
+        &self.hub.routes.scope
+    }
+
+    pub(crate) fn call(&self) -> u64 {
+        self.call
+    }
+
+    pub(crate) fn follows(&self) -> bool {
+        self.options.follow
+    }
+
+    pub(crate) fn position(&self, shard: ShardId) -> Option<Offset> {
+        self.slots.get(&shard)?.reader.position()
+    }
+
+    pub(crate) fn ends(&self, shard: ShardId) -> Option<Ends> {
+        self.slots.get(&shard)?.reader.ends()
+    }
+
+    /// For how long the shard's reads have gone unanswered.
+    pub(crate) fn silence_us(&self, now: Time, shard: ShardId) -> u64 {
+        let since = self
+            .slots
+            .get(&shard)
+            .and_then(|it| it.reader.silent_since());
+        since.map_or(0, |at| now.since_us(at))
+    }
+
+    /// Whether a request for records that may exist already is in flight.
+    pub(crate) fn is_fetching(&self) -> bool {
+        !self.with_room.is_empty()
+    }
+
+    /// Whether the application has all records that existed at the last answers.
+    pub(crate) fn has_given_all(&self) -> bool {
+        self.delivery.is_empty() && self.slots.values().all(|it| it.reader.is_at_end())
+    }
+
+    pub(crate) fn failures(&self) -> &BTreeMap<ShardId, Failure> {
+        &self.failures
+    }
+
+    pub(crate) fn insert(&mut self, shard: ShardId, place: Place, holder: u64) {
+        let mut options = ReaderOptions {
+            shard,
+            ..self.options.clone()
+        };
+        if !self.mode.is_single {
+            options.wait_ms = options
+                .wait_ms
+                .max(WAIT_MS_PER_SHARD * self.hub.routes.shards() as u32);
+        }
+        let mut reader =
+            ShardReader::new(options, self.is_confirmed, self.left_waiting.remove(&shard));
+        reader.seek(place);
+        if self.has_fixed_ends {
+            reader.fix_end(FixedEnd::Wanted);
+        }
+        let slot = Slot {
+            reader,
+            phase: Phase::Stopped,
+            wake_at: None,
+            needs_room: false,
+        };
+        self.slots.insert(shard, slot);
+        self.delivery.add(shard, place, holder);
+        self.end_turn(shard, Phase::Due);
+    }
+
+    /// Reads the shard up to `end`, or else up to its present end.
+    pub(crate) fn fix_end(&mut self, shard: ShardId, end: Option<Offset>) {
+        self.slot(shard)
+            .reader
+            .fix_end(end.map_or(FixedEnd::Wanted, FixedEnd::At));
+        self.begin_anew(shard);
+    }
+
+    pub(crate) fn wait_at_ends(&mut self) {
+        self.options.follow = true;
+        self.mode.fixes_ends = false;
+        self.has_fixed_ends = false;
+        self.slots
+            .values_mut()
+            .for_each(|it| it.reader.fix_end(FixedEnd::Nowhere));
+        self.ask_again(u64::MAX);
+    }
+
+    /// Drops the shard's fetched records, and goes on elsewhere.
+    pub(crate) fn seek(&mut self, shard: ShardId, place: Place) {
+        self.delivery.seek(shard, place);
+        self.slot(shard).reader.seek(place);
+        self.begin_anew(shard);
+    }
+
+    /// Drops the shard's fetched records, and fetches none until `go_on`.
+    pub(crate) fn stop(&mut self, shard: ShardId) {
+        self.break_off(shard, Phase::Stopped);
+        if !faults::active(Fault::QueueSurvivesRelease) {
+            self.delivery.clear(shard);
+        }
+    }
+
+    /// Reads the shard from the application's next record on.
+    pub(crate) fn go_on(&mut self, shard: ShardId) {
+        self.delivery.clear(shard);
+        let next = self.delivery.get(shard).expect("it is held").next();
+        self.slot(shard).reader.seek(next);
+        self.break_off(shard, Phase::Due);
+    }
+
+    /// Forgets a cancelled call.
+    pub(crate) fn want_nothing(&mut self) {
+        self.is_wanted = false;
+    }
+
+    /// Removes all shards, but keeps the connections.
+    pub(crate) fn clear(&mut self, now: Time) {
+        (self.call, self.is_wanted, self.has_fixed_ends) = (0, false, false);
+        self.due.clear();
+        for shard in self.shards_in_turn() {
+            self.remove(now, shard);
+        }
+    }
+
+    /// Prepares another read after `clear`. Like a new session, a reader of one shard first asks
+    /// who leads, because a former leader would answer too.
+    pub(crate) fn restart(&mut self, now: Time, options: ReaderOptions) {
+        if self.mode.is_single {
+            self.hub.doubt_leader(now, options.shard);
+        }
+        self.options = options;
+    }
+
+    /// A failure follows the batches of its own shard, but busy shards must not hide it.
+    pub(crate) fn next_failure(&self) -> Option<ShardId> {
+        self.failures
+            .keys()
+            .copied()
+            .find(|it| self.delivery.batches_of(*it) == 0)
+    }
+
+    /// How the call can end now. A failure or the end is returned once; records stay until `give`.
+    pub(crate) fn poll(&mut self, now: Time) -> Option<Ready> {
+        let ready = if let Some(shard) = self.next_failure() {
+            Ready::Failed(shard, self.failures.remove(&shard)?)
+        } else if !self.delivery.is_empty() {
+            return Some(Ready::Records);
+        } else if !self.expects_more && self.has_ended(now) {
+            self.has_fixed_ends = false;
+            Ready::End
+        } else {
+            return None;
+        };
+        self.is_wanted = false;
+        Some(ready)
+    }
+
+    /// Ends the call with records.
+    pub(crate) fn give<V>(&mut self, now: Time, take: impl FnOnce(&mut Delivery) -> V) -> V {
+        let records = take(&mut self.delivery);
+        self.is_wanted = false;
+        self.give_turns(now);
+        records
+    }
+
+    /// Whether all shards have confirmed their ends during this call. Asks those that did earlier.
+    pub(crate) fn has_ended(&mut self, now: Time) -> bool {
+        if self.options.follow || !self.is_wanted || self.is_fetching() || !self.delivery.is_empty()
+        {
+            return false;
+        }
+        self.ask_again(self.call);
+        self.give_turns(now);
+        self.slots
+            .values()
+            .all(|it| it.phase == Phase::Ended(self.call))
+    }
+
+    pub(crate) fn give_turns(&mut self, now: Time) {
+        while let Some(&shard) = self.due.front() {
+            if self.slot(shard).reader.must_locate() {
+                self.due.pop_front();
+                self.begin_turn(now, shard, false, 1);
+                continue;
+            }
+            if !self.may_fetch() {
+                return;
+            }
+            if !self.has_room() {
+                if !self.mode.is_single && !self.delivery.is_empty() {
+                    self.starved_at.get_or_insert(now.plus_us(STARVED_US));
+                }
+                return;
+            }
+            self.due.pop_front();
+            self.starved_at = None;
+            let waits =
+                self.options.follow && (self.mode.is_single || self.slot(shard).reader.is_at_end());
+            if !waits {
+                self.with_room.insert(shard);
+            }
+            self.begin_turn(now, shard, waits, self.options.max_bytes);
+        }
+    }
+}
+
+impl ReadingAll {
     fn slot(&mut self, shard: ShardId) -> &mut Slot {
         self.slots
             .get_mut(&shard)
             .expect("a removed shard is in no queue")
     }
 
+    /// All shards, beginning with the one that is due next.
+    fn shards_in_turn(&self) -> Vec<ShardId> {
+        let first = self.due.front().copied().unwrap_or_default();
+        let all = self.slots.range(first..).chain(self.slots.range(..first));
+        all.map(|(shard, _)| *shard).collect()
+    }
+
+    /// Queues the shards that rest, or ended before this call.
+    fn ask_again(&mut self, call: u64) {
+        for (shard, slot) in &mut self.slots {
+            if slot.phase == Phase::Resting || matches!(slot.phase, Phase::Ended(at) if at < call) {
+                slot.phase = Phase::Due;
+                self.due.push_back(*shard);
+            }
+        }
+    }
+
+    fn may_fetch(&self) -> bool {
+        self.call > 0 && (!self.mode.is_sparing || self.is_wanted && self.delivery.is_empty())
+    }
+
     fn has_room(&self) -> bool {
-        let answers = self.ready_bytes / self.options.max_bytes.max(1) as usize;
-        answers + self.with_room.len() < READ_AHEAD_ANSWERS
+        let (bytes, most) = (
+            self.delivery.bytes(),
+            self.options.max_bytes.max(1) as usize,
+        );
+        if self.mode.is_single {
+            return bytes <= most + most / 8 || self.delivery.batches_of(self.options.shard) <= 1;
+        }
+        bytes / most + self.with_room.len() < READ_AHEAD_ANSWERS
     }
 
-    fn give_turns(&mut self, now: Time) {
-        while self.call > 0
-            && self.has_room()
-            && let Some(shard) = self.due.pop_front()
-        {
-            self.begin_turn(now, shard, false);
+    /// One shard's part of half the budget.
+    fn equal_part(&self) -> usize {
+        self.options.max_bytes as usize * READ_AHEAD_ANSWERS / 2 / self.slots.len()
+    }
+
+    fn room_for(&self, shard: ShardId) -> Room {
+        let fits_any_batch = self.with_room.contains(&shard) || self.has_room();
+        let bytes = if fits_any_batch {
+            self.equal_part().max(self.options.max_bytes as usize)
+        } else if self.delivery.batches_of(shard) == 0 {
+            self.equal_part()
+        } else {
+            0
+        };
+        Room {
+            bytes,
+            fits_any_batch,
+            keeps_payload: self.mode.is_sparing,
         }
     }
 
-    fn begin_turn(&mut self, now: Time, shard: ShardId, waits: bool) {
-        let slot = self
-            .slots
-            .get_mut(&shard)
-            .expect("only its own shards get turns");
-        slot.phase = Phase::Asking(self.call);
-        slot.reader.wait_at_end(waits);
-        slot.reader.want(&mut self.hub, now);
-        if !waits {
-            self.with_room.insert(shard);
+    /// The application is slow, so no shard waits for the backlog of the others.
+    fn feed_starved(&mut self, now: Time) {
+        for shard in std::mem::take(&mut self.due) {
+            if self.delivery.batches_of(shard) > 0 || self.slot(shard).needs_room {
+                self.due.push_back(shard);
+            } else {
+                let bytes = self.equal_part().min(self.options.max_bytes as usize);
+                self.begin_turn(now, shard, false, bytes.max(1) as u32);
+            }
         }
+    }
+
+    fn begin_turn(&mut self, now: Time, shard: ShardId, waits: bool, max_bytes: u32) {
+        self.slot(shard).phase = Phase::Asking(self.call);
+        self.slot(shard).reader.begin_turn(now, waits, max_bytes);
         self.advance(now, shard);
     }
 
@@ -269,8 +539,23 @@ impl ReadingAll {
         self.with_room.remove(&shard);
         self.unsent.remove(&shard);
         self.set_timer(shard, None);
-        if next == Phase::Due {
+        if next == Phase::Due && self.slot(shard).reader.must_locate() {
+            self.due.push_front(shard);
+        } else if next == Phase::Due {
             self.due.push_back(shard);
+        }
+    }
+
+    fn break_off(&mut self, shard: ShardId, next: Phase) {
+        self.slot(shard).reader.break_off();
+        self.due.retain(|it| *it != shard);
+        self.failures.remove(&shard);
+        self.end_turn(shard, next);
+    }
+
+    fn begin_anew(&mut self, shard: ShardId) {
+        if self.slot(shard).phase != Phase::Stopped {
+            self.break_off(shard, Phase::Due);
         }
     }
 
@@ -281,49 +566,20 @@ impl ReadingAll {
         self.timers.extend(at.map(|at| (at, shard)));
     }
 
-    /// Collects what a shard's turn has brought, or lets the turn go on.
+    /// Lets a shard's turn go on, and notes what it waits for.
     fn advance(&mut self, now: Time, shard: ShardId) {
         let slot = self
             .slots
             .get_mut(&shard)
             .expect("only its own shards get turns");
-        let Phase::Asking(call) = slot.phase else {
+        if !matches!(slot.phase, Phase::Asking(_)) {
             return;
-        };
-        let reader = &mut slot.reader;
-        let mut outcome = reader.take().or_else(|| {
-            reader.pump(&mut self.hub, now);
-            reader.take()
-        });
-        if outcome.is_none() {
-            return self.go_on(shard);
         }
-        while let Some(Next::Batch(batch)) = outcome {
-            self.ready_bytes += weight(&batch);
-            self.ready.push_back(batch);
-            outcome = reader.take();
+        if let Some(outcome) = slot.reader.pump(&mut self.hub, now) {
+            return self.settle(now, shard, outcome);
         }
-        let waits = self.options.follow && reader.is_at_end();
-        if let Some(Next::Failed(failure)) = outcome {
-            reader.put_off();
-            self.failures.insert(shard, failure);
-            self.end_turn(shard, Phase::Failed);
-            return self.set_timer(shard, Some(now.plus_us(BACKOFF_MOST_US)));
-        }
-        if outcome.is_none() && !waits {
-            return self.end_turn(shard, Phase::Due);
-        }
-        self.end_turn(shard, Phase::Ended(call));
-        if waits {
-            self.begin_turn(now, shard, true);
-        }
-    }
-
-    /// Notes what a turn waits for.
-    fn go_on(&mut self, shard: ShardId) {
-        let reader = &self.slot(shard).reader;
-        let (asked, wake_at) = (reader.asked(), reader.wake_at());
-        self.set_timer(shard, wake_at);
+        let (asked, wake_at) = (slot.reader.asked(), slot.reader.wake_at(&self.hub, now));
+        self.set_timer(shard, Some(wake_at));
         if let Some(number) = asked {
             self.asked.insert(number, shard);
             self.unsent.remove(&shard);
@@ -334,36 +590,78 @@ impl ReadingAll {
         }
     }
 
+    /// Takes in what a turn has brought, and decides on the next one.
+    fn settle(&mut self, now: Time, shard: ShardId, outcome: Outcome) {
+        let Slot {
+            phase: Phase::Asking(call),
+            ref reader,
+            ..
+        } = *self.slot(shard)
+        else {
+            unreachable!("only a turn has an outcome");
+        };
+        let (is_at_end, follows) = (reader.is_at_end(), self.options.follow);
+        let is_awaited = !self.mode.is_single || self.is_wanted && self.delivery.is_empty();
+        self.slot(shard).needs_room = matches!(outcome, Outcome::NoRoom);
+        self.failures.remove(&shard);
+        let next = match outcome {
+            Outcome::Records(batches) => {
+                self.delivery.push(shard, batches, is_at_end);
+                // To fetch the end ahead would cost a confirmation that no call can use.
+                if is_at_end && self.is_confirmed && !follows {
+                    Phase::Resting
+                } else {
+                    Phase::Due
+                }
+            }
+            Outcome::Located(Some(place)) => {
+                self.delivery.seek(shard, place);
+                Phase::Due
+            }
+            Outcome::End if !follows => Phase::Ended(call),
+            Outcome::End if !is_awaited => Phase::Resting,
+            // The next call finds the failure again, unless it has passed.
+            Outcome::Failed(_) if !is_awaited && self.call > 0 => Phase::Resting,
+            Outcome::End | Outcome::Located(None) | Outcome::NoRoom => Phase::Due,
+            Outcome::Failed(failure) => {
+                self.failures.insert(shard, failure);
+                self.end_turn(shard, Phase::Failed);
+                return self.set_timer(shard, Some(now.plus_us(BACKOFF_MOST_US)));
+            }
+        };
+        if follows && is_at_end && !self.mode.is_single && self.may_fetch() {
+            self.end_turn(shard, Phase::Resting);
+            return self.begin_turn(now, shard, true, self.options.max_bytes);
+        }
+        self.end_turn(shard, next);
+    }
+
+    /// The shard that still waits for this request.
+    fn asker(&mut self, number: u64) -> Option<ShardId> {
+        let shard = self.asked.remove(&number)?;
+        (self.slots.get(&shard)?.reader.asked() == Some(number)).then_some(shard)
+    }
+
     fn answer(&mut self, now: Time, number: u64, answer: Answer) {
-        let Some(shard) = self.asked.remove(&number) else {
+        let Some(shard) = self.asker(number) else {
             return;
         };
-        let has_room = self.with_room.contains(&shard) || self.has_room();
+        let room = self.room_for(shard);
         let reader = &mut self.slots.get_mut(&shard).expect("it has asked").reader;
-        if reader.asked() != Some(number) {
-            return;
+        match reader.answer(&mut self.hub, now, answer, room) {
+            Some(outcome) => self.settle(now, shard, outcome),
+            None => self.advance(now, shard),
         }
-        if !has_room && matches!(answer, Answer::Ok(..)) {
-            reader.put_off();
-            return self.end_turn(shard, Phase::Due);
-        }
-        reader.answer(&mut self.hub, now, number, answer);
-        self.advance(now, shard);
     }
 
     fn lose(&mut self, now: Time, numbers: Vec<u64>) {
         for number in numbers {
-            if let Some(shard) = self.asked.remove(&number) {
-                self.slot(shard).reader.lose(&[number]);
+            if let Some(shard) = self.asker(number) {
+                self.slot(shard).reader.lose();
                 self.advance(now, shard);
             }
         }
     }
-}
-
-/// The memory that a batch takes in the queue.
-fn weight(batch: &RecordBatch) -> usize {
-    batch.body.len() + size_of::<RecordBatch>()
 }
 
 impl Session for ReadingAll {
@@ -390,6 +688,9 @@ impl Session for ReadingAll {
                 _ => self.advance(now, shard),
             }
         }
+        if self.starved_at.take_if(|at| *at <= now).is_some() {
+            self.feed_starved(now);
+        }
         self.give_turns(now);
     }
 
@@ -406,7 +707,10 @@ impl Session for ReadingAll {
 
     fn poll_timeout(&self) -> Option<Time> {
         let first = self.timers.first().map(|(at, _)| *at);
-        first.into_iter().chain(self.hub.deadline()).min()
+        [first, self.starved_at, self.hub.deadline()]
+            .into_iter()
+            .flatten()
+            .min()
     }
 
     fn cluster(&self) -> Option<&MetadataOk> {

@@ -2,7 +2,7 @@
 //!
 //! A node recognises that batch by epoch and offset. But a log that was emptied, or set back to a
 //! copy of its files, uses the same epochs again. So the reader fetches the batch once more and
-//! compares its tick, the time of its append. `reading.rs` sends the requests.
+//! compares its tick, the time of its append. `shard.rs` sends the requests.
 
 use millrace_wire::batch;
 use millrace_wire::body::ReadOk;

@@ -1,6 +1,6 @@
 //! The checked and decoded batches that a reader returns to the application.
 //!
-//! `reading.rs` builds them from a node's responses.
+//! `decoding.rs` builds them from a node's responses.
 
 use bytes::{Buf, Bytes};
 use millrace_wire::batch::{self, ClientHalf};
@@ -71,10 +71,72 @@ impl RecordBatch {
         Some(value)
     }
 
+    /// Splits off the first `count` records. None unless more are left.
+    pub(crate) fn split_front(&mut self, count: u64) -> Option<RecordBatch> {
+        assert!(count > 0, "no batch is empty");
+        if count >= self.end.0 - self.first.0 {
+            return None;
+        }
+        let mut front = self.clone();
+        self.first.0 += count - 1;
+        self.pop(|_, _, _| ());
+        front.end = self.first;
+        front.body.truncate(front.body.len() - self.body.len());
+        Some(front)
+    }
+
     /// Whether the batch holds label updates instead of records. Each update has the key and time
     /// of an earlier record, and only the changed labels. An empty value removes a label.
     pub fn is_update(&self) -> bool {
         self.half.flags & batch::FLAG_UPDATE != 0
+    }
+}
+
+/// What one call of `receive` returns: records of any shards, in order within each shard.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Records {
+    batches: Vec<RecordBatch>,
+    len: usize,
+}
+
+impl Records {
+    pub(crate) fn push(&mut self, batch: RecordBatch) {
+        self.len += (batch.end.0 - batch.first.0) as usize;
+        self.batches.push(batch);
+    }
+
+    /// The number of records.
+    pub fn len(&self) -> usize {
+        self.len
+    }
+
+    /// Only `receive_within` returns no records, when its time is up.
+    pub fn is_empty(&self) -> bool {
+        self.len == 0
+    }
+
+    /// Each record with its shard and offset.
+    pub fn iter(&self) -> impl Iterator<Item = (ShardId, Offset, Record<'_>)> {
+        self.batches.iter().flat_map(|batch| {
+            batch
+                .records()
+                .map(|(offset, record)| (batch.shard, offset, record))
+        })
+    }
+
+    /// The same records by batch. A batch may go on later in this list, or in the next.
+    pub fn batches(&self) -> &[RecordBatch] {
+        &self.batches
+    }
+}
+
+impl<'a> IntoIterator for &'a Records {
+    type Item = (ShardId, Offset, Record<'a>);
+    type IntoIter = Box<dyn Iterator<Item = Self::Item> + Send + 'a>;
+
+    fn into_iter(self) -> Self::IntoIter {
+        Box::new(self.iter())
     }
 }
 

@@ -399,7 +399,7 @@ fn an_end_found_for_an_earlier_call_is_not_told() {
         run.session.want(run.world.now);
         (0..steps).for_each(|_| run.step());
         if run.session.take(run.world.now).is_some() {
-            late_calls += usize::from(run.session.shard.asked().is_some());
+            late_calls += usize::from(run.session.all.is_fetching());
             run.add(&[(2, "b")]);
             assert!(matches!(run.next(), Next::Batch(_)), "after {steps} steps");
         }

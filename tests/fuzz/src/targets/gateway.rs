@@ -1,10 +1,12 @@
 //! What the gateway gets from HTTP clients: a query, and a body in each format, packed or not.
 
 use millrace::client::NewRecord;
+use millrace::client::consuming::Saved;
 use millrace::gateway::HttpError;
 use millrace::gateway::body::{Collector, Format, Records, position};
 use millrace::gateway::media::format_of;
 use millrace::gateway::query::Query;
+use millrace::gateway::token::Token;
 use millrace::gateway::{read_all, streams};
 use millrace::wire::catalog::{PoolLeaders, Table};
 use millrace::wire::cursors::Change;
@@ -48,6 +50,8 @@ pub fn play(bytes: &[u8]) {
     assert!(Table::decode(bytes).is_none_or(|table| table.encode() == bytes));
     assert!(PoolLeaders::from_payload(bytes).leaders.len() <= bytes.len() / 4);
     streams::settings(bytes).map_or_else(names_a_fix, drop);
+    Token::in_body(bytes).map_or_else(names_a_fix, drop);
+    assert!(Saved::read(bytes).is_none_or(|it| it.shards() < bytes.len()));
     let named = read_all::positions(&first_line);
     assert!(named.is_none_or(|it| it.len() == first_line.split(',').count()));
 }
