@@ -1,8 +1,9 @@
 """An order service. Run `orders.py place COUNT`, and `orders.py bill` once for each worker."""
 
-import contextlib
 import os
+import signal
 import sys
+import time
 import uuid
 
 import millrace
@@ -22,11 +23,18 @@ def bill() -> None:
         millrace.Reader(NODES, stream="orders", group="billing", follow=True) as orders,
         millrace.Producer(NODES, stream="invoices") as invoices,
     ):
-        while values := orders.read_values():
-            invoices.send_many([b"invoice for " + order for order in values]).result()
-            with contextlib.suppress(millrace.CursorTaken):  # after a long pause
-                orders.commit()
-                print("billed", b" ".join(values).decode(errors="replace"), flush=True)
+        for number in (signal.SIGTERM, signal.SIGINT):
+            signal.signal(number, lambda *_: orders.stop())
+        while records := orders.receive():  # it waits an outage out
+            try:
+                invoices.send_many([b"invoice for " + it.value for it in records]).result()
+            except (millrace.Unavailable, millrace.UnknownOutcome, millrace.LogFull) as error:
+                print("trying again:", error, file=sys.stderr)
+                orders.rewind()
+                time.sleep(1)
+                continue
+            orders.done()
+            print("billed", b" ".join(records.values()).decode(errors="replace"), flush=True)
 
 
 if sys.argv[1:] == ["bill"]:

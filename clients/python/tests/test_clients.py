@@ -323,7 +323,7 @@ def test_examples_of_the_manual_run(node: Node, monkeypatch: pytest.MonkeyPatch)
     examples = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     assert len(examples) >= 4
     printed = python("\n".join(examples).replace("127.0.0.1:7200", node.address))
-    assert printed.startswith("[b'hello', b'world']\n")
+    assert printed.startswith("[b'hello']\n[b'world']\n")
 
 
 def test_version_is_that_of_the_program() -> None:

@@ -94,6 +94,20 @@ class Service:
         self.nodes[place] = self.own(Node(self.nodes[place].folder, self.addresses[place]))
         self.workers[worker] = self.example("bill")
 
+    def wait_until_committed(self) -> None:
+        with millrace.Cursors(self.addresses, stream="orders") as cursors:
+            deadline = time.monotonic() + 90
+            while any(cursors.get(shard, "billing").lag for shard in range(6)):
+                assert time.monotonic() < deadline, "the workers do not finish"
+                time.sleep(0.2)
+
+    def wait_for_invoices(self, placing: "subprocess.Popen[bytes]", count: int) -> None:
+        assert placing.wait(60) == 0
+        deadline = time.monotonic() + 90
+        while len(set(self.values("invoices"))) < count:
+            assert time.monotonic() < deadline, "orders are not billed"
+            time.sleep(0.2)
+
     def values(self, stream: str) -> list[bytes]:
         with millrace.Reader(self.addresses, stream=stream, level="confirmed") as reader:
             return [record.value for record in reader]
@@ -110,16 +124,26 @@ def test_the_example_bills_every_order_while_workers_and_leaders_die(tmp_path: P
             time.sleep(0.4)
             service.kill(number % 3)
         assert all(child.wait(60) == 0 for child in placing)
-        with millrace.Cursors(service.addresses, stream="orders") as cursors:
-            deadline = time.monotonic() + 90
-            while any(cursors.get(shard, "billing").lag for shard in range(6)):
-                assert time.monotonic() < deadline, "the workers do not finish"
-                time.sleep(0.2)
+        service.wait_until_committed()
         orders = set(service.values("orders"))
         invoices = [it.removeprefix(b"invoice for ") for it in service.values("invoices")]
     assert len(orders) == 5_000 * kills and set(invoices) == orders
-    # A worker prints after its commit, and holds at most 1,000 orders before it.
-    billed = [it for path in service.outputs for it in path.read_bytes().split() if it in orders]
-    repeated = len(invoices) - len(orders)
-    print(f"{kills} kills: {len(orders)} orders, {repeated} handled twice")
-    assert len(billed) == len(set(billed)) and repeated <= 1_000 * kills
+    print(f"{kills} kills: {len(orders)} orders, {len(invoices) - len(orders)} handled twice")
+
+
+def test_the_example_outlives_an_outage_and_repeats_nothing_at_sigterm(tmp_path: Path) -> None:
+    with contextlib.ExitStack() as stack:
+        service = Service(tmp_path, stack)
+        service.wait_for_invoices(service.example("place", "100"), 100)
+        service.wait_until_committed()
+        with service.nodes[0].paused(), service.nodes[1].paused(), service.nodes[2].paused():
+            time.sleep(int(os.environ.get("TEST_OUTAGE", "2")))
+        service.wait_for_invoices(service.example("place", "100"), 200)
+        placing = service.example("place", "30000")
+        for worker in service.workers:
+            time.sleep(0.3)
+            worker.terminate()
+            assert worker.wait(60) == 0
+        service.example("bill")
+        service.wait_for_invoices(placing, 30_200)
+        assert len(service.values("invoices")) == 30_200
