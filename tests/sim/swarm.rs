@@ -4,7 +4,7 @@
 //! named after. Any other feature and any fault may still join in. A seed that ever failed becomes
 //! a scenario. Read `set/world.rs` next.
 
-use crate::runs::report::{MOVES, OF_STARS, Report};
+use crate::runs::report::{MOVES, OF_READERS, OF_STARS, Report};
 use crate::runs::seed::{self, Shape, Wanted};
 use crate::runs::{Script, long, number, run, runs_exactly, scaled};
 
@@ -55,6 +55,14 @@ fn swarm_with_streams_and_groups() {
     let script = |seed, trace| seed::run(WANTED, seed, trace);
     if let Some(sum) = swarm(script, "swarm_with_streams", 3, 60) {
         assert_none(&sum.missing_among(&["streams", "groups", "moves", "promotions", "full_disk"]));
+    }
+}
+
+/// Applications with the real reader.
+#[test]
+fn swarm_of_workers() {
+    if let Some(sum) = swarm(crate::workers::run, "swarm_of_workers", 3, 60) {
+        assert_none(&sum.missing_among(&OF_READERS));
     }
 }
 

@@ -72,6 +72,7 @@ fn seed_with_flags(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut wanted = WANTED;
     for flag in flags().split_whitespace() {
         match flag {
+            "--workers" => return crate::workers::run(seed, trace),
             "--star" => wanted.shape = Some(Shape::Star),
             "--resize" => wanted.is_resized = Some(true),
             "--streams" => wanted.has_pool = Some(true),

@@ -149,6 +149,9 @@ pub const AFTERMATH: [&str; 6] = [
     "bare_majority_elects",
 ];
 
+/// What happens only to applications with the real reader.
+pub const OF_READERS: [&str; 4] = ["missed", "cancelled_call", "lost_answer", "end_of_read"];
+
 /// The fault kind that needs a set of five.
 const OF_FIVE: &str = "two_harmed_at_once";
 
@@ -170,9 +173,16 @@ impl Report {
             return;
         }
         assert!(
-            [&KINDS[..], &MOVES, &OF_STARS, &FEATURES, &AFTERMATH]
-                .iter()
-                .any(|it| it.contains(&kind)),
+            [
+                &KINDS[..],
+                &MOVES,
+                &OF_STARS,
+                &OF_READERS,
+                &FEATURES,
+                &AFTERMATH
+            ]
+            .iter()
+            .any(|it| it.contains(&kind)),
             "{kind} has no row in the table"
         );
         *self.faults.entry(kind).or_default() += times;

@@ -403,8 +403,8 @@ impl Node {
             let name = FileName::Segment(BlockNo(base));
             let [seen, durable] = [self.disk.content(name), self.disk.durable_content(name)]
                 .map(|file| file.map(|it| it.read(at, facts.padded_len)));
-            // A misdirected write may have left a copy of a block in another place. And a truncation
-            // that failed may be visible, although it is not durable.
+            // A misdirected write may have left a copy of a block in another place. And a
+            // truncation that failed may be visible, although it is not durable.
             self.image
                 .place_of(*block)
                 .is_some_and(|own| own != (base, at))

@@ -35,6 +35,9 @@ const CONTROL_EVERY_US: u64 = 10_000;
 /// A timer that fires this many times at one instant is spinning.
 const TIMER_SPINS: u32 = 200;
 
+/// Connections from this number on are those of real client sessions (`workers`).
+pub const GUESTS: u64 = 1 << 62;
+
 /// All state of one run.
 #[derive(Debug)]
 pub struct World {
@@ -65,6 +68,8 @@ pub struct World {
     pub compares_disks: bool,
     /// Unanswered requests of live connections.
     pub open_requests: BTreeMap<(ConnectionId, u64), (usize, Waiting)>,
+    /// The answers to such sessions, with their payloads.
+    pub guest_replies: Vec<(millrace::shard::Request, Body, Vec<u8>)>,
     /// Whether clients send by themselves.
     pub clients_active: bool,
     /// The checkers.
@@ -203,8 +208,9 @@ impl World {
             tenants: super::tenants::Tenants::new(&options),
             compares_disks: true,
             open_requests: BTreeMap::new(),
+            guest_replies: Vec::new(),
             clients_active: true,
-            checker: Ledger::new(options.shards, count),
+            checker: Ledger::new(options.shards, count / options.shards),
             chaos: Chaos::new(rng.fork()),
             report: Report::default(),
             acks_by: vec![0; count],

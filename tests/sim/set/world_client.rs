@@ -6,7 +6,7 @@
 use super::client::{Client, ClientRequest, Session, Waiting};
 use super::node::Arrival;
 use super::producer::ProducerSide;
-use super::world::{Task, World};
+use super::world::{GUESTS, Task, World};
 use crate::checks::checker::{Holders, ReadAnswer, SentAppend, done_in_time};
 use crate::checks::facts::{Ack, BatchFacts, BatchId, batch_facts};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
@@ -375,6 +375,10 @@ impl World {
 
     /// A node answers a client.
     pub fn reply(&mut self, node: usize, request: Request, body: Body, payload: &[u8]) -> Checked {
+        if request.connection.0 >= GUESTS {
+            self.guest_replies.push((request, body, payload.to_vec()));
+            return Ok(());
+        }
         if let Some(checked) = self.tenant_answered(node, request, &body, payload) {
             return checked;
         }
