@@ -1,7 +1,9 @@
 //! Streams on real nodes. Tests that name a thread repeat what went wrong in another log.
 
 mod fronts;
+mod http_workers;
 mod inputs;
+mod receiving;
 mod tags;
 mod workers;
 

@@ -1,7 +1,9 @@
 //! What the gateway's clients and shards share: none of them may take it all.
 
+use crate::support::counts::repeats;
 use crate::support::gateway::{Gateway, Http};
 use crate::support::{Cluster, Node, PATIENCE, append, assert_appended, finish, text, wait_until};
+use loadgen::local::process::Process;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
@@ -9,7 +11,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::{fs, thread};
 
 pub(super) fn peak_mib(process: &Node) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", process.pid())).unwrap();
+    peak_mib_of(process.pid() as u32)
+}
+
+fn peak_mib_of(pid: u32) -> u64 {
+    let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap();
     let mut words = status.split("VmHWM:").nth(1).unwrap().split_whitespace();
     words.next().unwrap().parse::<u64>().unwrap() >> 10
 }
@@ -193,4 +199,40 @@ fn uploads_that_stall_give_their_memory_to_others() {
         stream.read_exact(&mut start).is_ok() && &start == b"HTTP/1.0 503"
     };
     wait_until("one is told", || stalled.iter_mut().any(is_refused));
+}
+
+#[test]
+fn stalled_readers_of_all_shards_count_unpacked_bytes() {
+    let node = Cluster::new(1).shards(8).started();
+    let records = repeats(200_000, 930_000) as usize;
+    let line = |number| {
+        format!(
+            "{{\"order\":\"{number:08}\",\"note\":\"{}\"}}\n",
+            "x".repeat(970)
+        )
+    };
+    let lines: String = (0..records / 8).map(line).collect();
+    for shard in 0..8 {
+        assert_appended(&append(
+            &node.address(1),
+            shard,
+            lines.clone(),
+            &["--codec", "zstd"],
+        ));
+    }
+    let Gateway { process, http } = Gateway::start(&node);
+    let (output, pipe) = std::io::pipe().unwrap();
+    let mut command = node.command("read --all --follow");
+    let reader = Process::start(command.stdout(pipe)).unwrap();
+    drop(command);
+    let stalled = stalled_get(&http, "/v1/records?format=lines");
+    thread::sleep(PATIENCE / 10);
+    assert_eq!(body_lines(stalled).count(), records);
+    assert_eq!(
+        BufReader::new(output).lines().take(records).count(),
+        records
+    );
+    let peaks = [peak_mib(&process), peak_mib_of(reader.pid())];
+    println!("gateway and reader: {peaks:?} MiB");
+    assert!(peaks.iter().all(|it| *it < 100), "{peaks:?}");
 }

@@ -1,0 +1,168 @@
+//! Workers over HTTP, and the ids with which a read of all shards resumes.
+
+use crate::support::gateway::{Gateway, Http};
+use crate::support::streams::{pooled, values};
+use crate::support::{Cluster, succeeds, wait_until};
+use serde_json::{Value, json};
+
+const GROUP: &str = "/v1/streams/orders/groups/billing";
+
+fn body(answer: &Value) -> String {
+    json!({ "token": answer["token"] }).to_string()
+}
+
+/// Sends the token of an earlier answer.
+fn ask(http: &Http, action: &str, after: &Value) -> Value {
+    http.post(&format!("{GROUP}/{action}"), body(after))
+        .json(200)
+}
+
+fn values_of(answer: &Value) -> Vec<String> {
+    let records = answer["records"].as_array().unwrap().iter();
+    records
+        .map(|it| it["value"].as_str().unwrap().to_owned())
+        .collect()
+}
+
+/// The next answer with records. `last` becomes the answer before it.
+fn next_records(http: &Http, last: &mut Value) -> Value {
+    let mut answer = last.clone();
+    wait_until("records come", || {
+        *last = answer.take();
+        answer = ask(http, "receive?wait_s=1&count=1", last);
+        !values_of(&answer).is_empty()
+    });
+    answer
+}
+
+#[test]
+fn workers_share_a_stream_through_any_gateway_and_repeat_nothing() {
+    let node = pooled(1, 4);
+    let (orders, gateways) = (
+        node.create("orders", 4),
+        [(); 2].map(|()| Gateway::start(&node)),
+    );
+    let (mut workers, mut found, mut sent) = (Vec::new(), Vec::new(), 0);
+    for count in [1, 2] {
+        workers.resize(count, Value::Null);
+        wait_until("the new worker gets records", || {
+            node.fill(&orders, sent * 20..sent * 20 + 20);
+            sent += 1;
+            for answer in &mut workers {
+                *answer = ask(
+                    &gateways[sent as usize % 2].http,
+                    "receive?wait_s=0",
+                    answer,
+                );
+                found.extend(values_of(answer));
+            }
+            !values_of(&workers[count - 1]).is_empty()
+        });
+    }
+    for answer in &workers {
+        assert_eq!(
+            ask(&gateways[0].http, "leave", answer)["notices"],
+            json!([])
+        );
+    }
+    let rest = succeeds(node.command("read --stream orders --group billing"));
+    found.extend(rest.lines().map(str::to_owned));
+    found.sort();
+    assert_eq!(found, Vec::from_iter(values(&orders, 0..sent * 20)));
+}
+
+#[test]
+fn the_previous_token_gives_records_back_or_only_renews() {
+    let node = pooled(1, 1);
+    node.create("orders", 1);
+    let (gateway, mut last) = (Gateway::start(&node), Value::Null);
+    let http = &gateway.http;
+    http.post("/v1/streams/orders/records", "a\nb\nc\n").ok();
+    for value in ["a", "b"] {
+        let answer = next_records(http, &mut last);
+        assert!(values_of(&ask(http, "receive?count=0", &last)).is_empty());
+        let again = next_records(http, &mut last);
+        assert_eq!([values_of(&answer), values_of(&again)], [[value], [value]]);
+        last = answer;
+    }
+    for _ in 0..2 {
+        assert_eq!(ask(http, "leave", &last)["notices"], json!([]));
+    }
+    assert_eq!(
+        succeeds(node.command("read --stream orders --group billing")),
+        "c\n"
+    );
+}
+
+#[test]
+fn a_wrong_token_is_refused() {
+    let node = pooled(1, 1);
+    node.create("orders", 1);
+    let (gateway, receive) = (Gateway::start(&node), format!("{GROUP}/receive?wait_s=0"));
+    let http = &gateway.http;
+    let token = body(&ask(http, "receive", &Value::Null));
+    http.post(&receive, format!("\u{feff}{token}\r\n")).ok();
+    http.post(&receive, token.replace(":\"A", ":\"B"))
+        .refused(400, "damaged");
+    http.post(&receive, token.replace("token", "tokn"))
+        .refused(400, "tokn");
+    http.post(&format!("{receive}&from=3"), &token)
+        .refused(400, "own offsets");
+    for path in [
+        "/v1/groups/billing/receive",
+        "/v1/streams/orders/groups/other/leave",
+    ] {
+        http.post(path, &token)
+            .refused(404, "another group or stream");
+    }
+    node.streams().delete("orders").unwrap();
+    node.create("orders", 1);
+    wait_until("the token is refused", || {
+        http.post(&receive, &token).status == 404
+    });
+}
+
+#[test]
+fn every_id_travels_with_data_and_resumes_all_shards() {
+    let node = Cluster::new(1).shards(17).started();
+    let gateway = Gateway::start(&node);
+    node.append(0..3);
+    let read = |format: &str, id: &mut String| {
+        let path = format!("/v1/records?from=end&follow=false&count=5&format={format}");
+        let text = gateway
+            .http
+            .send("GET", &path, &[("last-event-id", id)], b"")
+            .ok();
+        for event in text.split("\n\n") {
+            if let Some(next) = event.lines().find_map(|it| it.strip_prefix("id: ")) {
+                assert!(event.contains("data: "), "{event}");
+                next.clone_into(id);
+            }
+        }
+        text.matches("\"offset\"").count()
+    };
+    for (next, format) in [(3, "events"), (4, "lists")] {
+        let mut id = String::new();
+        assert_eq!(read(format, &mut id), 0);
+        assert_eq!(
+            gateway.http.get("/v1/records?from=end").headers["millrace-from"],
+            id
+        );
+        node.append(next..next + 1);
+        assert_eq!([(); 5].map(|()| read(format, &mut id)), [5, 5, 5, 2, 0]);
+    }
+}
+
+#[test]
+fn a_position_at_the_end_does_not_pass_in_a_later_stream() {
+    let node = pooled(1, 1);
+    let (gateway, path) = (Gateway::start(&node), "/v1/streams/orders/records?from=");
+    node.fill(&node.create("orders", 1), 0..3);
+    let end = &gateway.http.get(&format!("{path}end")).headers["millrace-from"];
+    gateway.http.send("DELETE", "/v1/streams/orders", &[], b"");
+    node.fill(&node.create("orders", 1), 0..9);
+    let resumed = gateway
+        .http
+        .get(&format!("{path}{}", end.to_str().unwrap()));
+    assert_eq!(resumed.json(409)["error"], "truncated");
+}
