@@ -23,8 +23,8 @@ pub enum Step {
     HighestRate(&'static str),
     /// A measured load at half of the highest rate that the case's first variant found.
     HalfLoad(&'static str),
-    /// A measured load on a new stream, which a group of workers reads.
-    Worked(&'static str),
+    /// A measured load on a new stream, which a group of workers reads, or else one plain reader.
+    Worked { flags: &'static str, is_group: bool },
     /// A load that writes this many bytes to each shard.
     Fill(u64),
     /// Times the build's own `millrace read` on shard 0, with this round trip in microseconds.
@@ -371,14 +371,17 @@ fn clients() -> Vec<Case> {
 /// So many records may be unanswered that the library's own buffer is the limit.
 #[rustfmt::skip]
 fn everyday() -> Vec<Case> {
-    let case = |name, about, flags| {
-        case(name, about).with(variant("", &[Worked(flags)]).untouched())
-    };
+    let worked = |name, flags, is_group| variant(name, &[Worked { flags, is_group }]).untouched();
+    let light =
+        "--key-count 20000 --connections 1 --batch-records 1 --in-flight 256000 --rate 10000";
+    let full = "--key-count 20000 --connections 1 --in-flight 2560";
     vec![
-        case("everyday", "10,000 records/s with keys to a stream of 12 shards; 3 workers commit",
-             "--key-count 20000 --connections 1 --batch-records 1 --in-flight 256000 --rate 10000"),
-        case("everyday-full", "`everyday` at full load",
-             "--key-count 20000 --connections 1 --in-flight 2560"),
+        case("everyday", "10,000 records/s with keys to a stream of 12 shards; 3 workers commit")
+            .with(worked("", light, true)),
+        case("everyday-full", "`everyday` at full load, and one reader without commits")
+            .with(worked("workers", full, true))
+            .with(worked("reader", full, false))
+            .ratio("workers", "reader", HandledPerS),
     ]
 }
 

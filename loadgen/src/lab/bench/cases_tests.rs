@@ -44,8 +44,11 @@ fn loads_have_valid_flags_and_variants_name_each_other() {
             assert!(!case.in_turns || variant.only_load().is_some());
             for step in &variant.steps {
                 match step {
-                    Load(flags) | BriefLoad(flags) | HighestRate(flags) | HalfLoad(flags)
-                    | Worked(flags) => {
+                    Load(flags)
+                    | BriefLoad(flags)
+                    | HighestRate(flags)
+                    | HalfLoad(flags)
+                    | Worked { flags, .. } => {
                         let line = format!("run --nodes a --ledger b {flags}");
                         let parsed = Flags::try_parse_from(line.split_whitespace());
                         assert!(parsed.is_ok(), "{flags}");

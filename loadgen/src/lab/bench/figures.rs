@@ -63,7 +63,7 @@ pub enum Figure {
     ReadMbPerS,
     ReadP50Ms,
     ReadP99Ms,
-    /// Records that the workers of a group have read and committed.
+    /// Records that the workers of a group have read and called done.
     HandledPerS,
     /// From a record's `send` until a worker has it. So is the next.
     HandledP50Ms,

@@ -176,7 +176,9 @@ impl Steps<'_> {
                 let rate = format!("--rate={}", (highest / 2.0).ceil().max(1.0));
                 round.run = Some(self.measure(nodes, full(flags).flag(rate))?);
             }
-            Step::Worked(flags) => round.run = Some(self.work(nodes, full(flags), figures)?),
+            Step::Worked { flags, is_group } => {
+                round.run = Some(self.work(nodes, full(flags), is_group, figures)?)
+            }
             Step::Fill(bytes) => self.fill(cluster, bytes * u64::from(self.side.variant.shards))?,
             Step::Read(round_trip_us) => {
                 // The load before it only made the log.
@@ -216,10 +218,16 @@ impl Steps<'_> {
         }
     }
 
-    fn work(&self, nodes: &Nodes, load: Load, figures: &mut Figures) -> Result<Run, Failure> {
+    fn work(
+        &self,
+        nodes: &Nodes,
+        load: Load,
+        is_group: bool,
+        figures: &mut Figures,
+    ) -> Result<Run, Failure> {
         let cluster = &nodes.cluster;
         workers::create_stream(cluster)?;
-        let workers = Workers::start(cluster, load.warmup_s, load.seconds)?;
+        let workers = Workers::start(cluster, is_group, load.warmup_s, load.seconds)?;
         // A cluster in daily use has prepared its files long ago.
         wait_until_quiet(&cluster.node_pids()?)?;
         let run = self.measure(nodes, load.flag(format!("--stream={}", workers::STREAM)))?;

@@ -1,8 +1,8 @@
 //! The stream and the workers of the everyday cases.
 //!
-//! Three workers of one group each run the loop of `docs/clients/streams.md` on a thread: read a
-//! batch, handle it, commit. A record counts as handled once its commit has returned. The measured
-//! time begins one warm-up after the time of the oldest record, as the load's own does.
+//! Three workers of one group each run the loop of `docs/clients/streams.md` on a thread: receive,
+//! handle, done. A record counts as handled at `done`, and a failed commit fails the run. The
+//! measured time begins one warm-up after the time of the oldest record, as the load's own does.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use millrace_client::driver::blocking::{Reader, Streams};
-use millrace_client::driver::{ClientError, ErrorKind, ReaderConfig, Retention, StreamsConfig};
+use millrace_client::driver::{ClientError, ReaderConfig, Retention, StreamsConfig};
 
 use super::figures::Figure::*;
 use super::figures::Figures;
@@ -26,7 +26,7 @@ pub const STREAM: &str = "orders";
 const SHARDS: u16 = 12;
 const GROUP: &str = "billing";
 const WORKERS: usize = 3;
-/// How long a worker waits for a batch before it checks whether the run is over.
+/// How long a worker waits for records before it checks whether the run is over.
 const WAIT: Duration = Duration::from_millis(200);
 /// How long the founder may take to hand the logs of the pool to their leaders.
 const HANDOVER: Duration = Duration::from_secs(60);
@@ -83,8 +83,13 @@ struct Tally {
 }
 
 impl Workers {
-    /// Starts the workers. The load may begin later.
-    pub fn start(cluster: &Cluster, warmup_s: f64, seconds: f64) -> Result<Workers, Failure> {
+    /// Starts the workers, or one reader without a cursor. The load may begin later.
+    pub fn start(
+        cluster: &Cluster,
+        is_group: bool,
+        warmup_s: f64,
+        seconds: f64,
+    ) -> Result<Workers, Failure> {
         let mut workers = Workers {
             shared: Arc::new(Shared {
                 warmup_us: (warmup_s * 1e6) as u64,
@@ -94,8 +99,13 @@ impl Workers {
             }),
             threads: Vec::new(),
         };
-        let config = ReaderConfig::all().stream(STREAM).group(GROUP).follow();
-        for _ in 0..WORKERS {
+        let config = ReaderConfig::all().stream(STREAM).follow();
+        let (config, count) = if is_group {
+            (config.group(GROUP), WORKERS)
+        } else {
+            (config, 1)
+        };
+        for _ in 0..count {
             let reader = Reader::connect(cluster.seeds(), &config).map_err(Failure::failed)?;
             let shared = workers.shared.clone();
             let thread = thread::spawn(move || work(reader, &shared));
@@ -143,26 +153,22 @@ fn work(mut reader: Reader, shared: &Shared) -> Result<Tally, ClientError> {
     };
     let mut times_us = Vec::new();
     while !shared.is_over.load(Ordering::Relaxed) {
-        let Some(batch) = reader.next_batch_within(WAIT)? else {
+        let Some(records) = reader.receive_within(WAIT)?.filter(|it| !it.is_empty()) else {
             continue;
         };
         let read_us = wall_us();
         times_us.clear();
-        times_us.extend(batch.records().map(|(_, record)| record.timestamp));
-        match reader.commit() {
-            // The shard's new worker handles these records again.
-            Err(error) if error.kind() == ErrorKind::CursorTaken => continue,
-            outcome => outcome?,
-        }
+        times_us.extend(records.iter().map(|(_, _, record)| record.timestamp));
+        reader.done()?;
         let oldest_us = times_us.first().copied().unwrap_or(read_us);
         let began_us = shared.began_us.fetch_min(oldest_us, Ordering::Relaxed);
         let from_us = began_us.min(oldest_us) + shared.warmup_us;
-        let committed_us = wall_us();
-        if committed_us >= from_us + shared.measured_us {
+        let done_us = wall_us();
+        if done_us >= from_us + shared.measured_us {
             continue;
         }
         tally.in_time += times_us.len() as u64;
-        if committed_us >= from_us {
+        if done_us >= from_us {
             tally.measured += times_us.len() as u64;
             for sent_us in &times_us {
                 let latency_us = read_us.saturating_sub(*sent_us);
@@ -170,5 +176,6 @@ fn work(mut reader: Reader, shared: &Shared) -> Result<Tally, ClientError> {
             }
         }
     }
+    reader.finish()?;
     Ok(tally)
 }

@@ -7,6 +7,7 @@
 //! shard was without an ack, and whether the cluster settled. Read `history.rs` next.
 
 pub mod checker;
+mod crew;
 mod faults;
 mod fleet;
 pub mod history;
@@ -36,6 +37,7 @@ use crate::records::ledger::Ledger;
 use crate::signals::catch_signals;
 use crate::verify::{self, reader::Progress};
 use checker::Verdict;
+use crew::Crew;
 use faults::{Event, Faults, Kind, Missing};
 use fleet::Fleet;
 use history::{Cut, History, Readback};
@@ -98,6 +100,9 @@ pub struct ChaosArgs {
     /// Move the copies of the shards between four nodes during the faults.
     #[arg(long, conflicts_with_all = ["nodes", "leader_changes", "star"])]
     resize: bool,
+    /// Keep one group with workers in Rust, Node and this Python, which has the package
+    #[arg(long, value_name = "PYTHON", conflicts_with = "star")]
+    workers: Option<PathBuf>,
 }
 
 impl ChaosArgs {
@@ -271,6 +276,24 @@ fn setting(args: &ChaosArgs, fleet: &Fleet, seed: u64, run: u32) -> Setting {
     }
 }
 
+type Running<T> = Option<std::thread::JoinHandle<T>>;
+type Worked = Result<String, Failure>;
+
+/// Starts one of the two users of the pool.
+fn use_streams(
+    args: &ChaosArgs,
+    paths: &Paths,
+    setting: &Setting,
+    fleet: &Fleet,
+) -> Result<(Running<Tenants>, Running<Worked>), Failure> {
+    let (setting, operator) = (setting.clone(), fleet.credentials()?);
+    let Some(python) = &args.workers else {
+        return Ok((Some(Tenants::start(setting, operator)), None));
+    };
+    let crew = Crew::new(setting, paths, python, operator)?;
+    Ok((None, Some(std::thread::spawn(|| crew.run()))))
+}
+
 fn disturbed(
     args: &ChaosArgs,
     paths: &Paths,
@@ -284,7 +307,7 @@ fn disturbed(
     let setting = setting(args, fleet, seed, run);
     let (rate, gap_ms) = rate_and_gap(args);
     let clients = Clients::start(&setting, PRODUCERS, rate)?;
-    let tenants = Tenants::start(setting.clone(), fleet.credentials()?);
+    let (tenants, crew) = use_streams(args, paths, &setting, fleet)?;
     rest(BEFORE)?;
     let mut faults = Faults::new(fleet, net, paths, star.as_ref(), &setting);
     let mover = Mover {
@@ -306,9 +329,11 @@ fn disturbed(
     let lasted_us = setting.start.elapsed().as_micros() as u64;
     say("all is healed; waiting for the last answers");
     let (producers, reads) = clients.finish();
-    let tenants = tenants.join().expect("a panic ends the process");
+    let tenants = tenants.map(|it| it.join().expect("a panic ends the process"));
+    let crew = crew.map(|it| it.join().expect("a panic ends the process"));
     let (accounts, mut failures) = settle(fleet, star.as_ref())?;
-    lines += &tenants.judge(tail.as_ref().map(|it| it.promoted_us), &mut failures);
+    lines.extend(tenants.map(|it| it.judge(tail.as_ref().map(|it| it.promoted_us), &mut failures)));
+    lines.extend(crew.and_then(|it| it.map_err(|error| failures.push(error.to_string())).ok()));
     setting.damaged.map_or(Ok(()), |node| fleet.scrub(node))?;
     let mut history = History {
         producers,

@@ -20,7 +20,7 @@ use super::load::Setting;
 use crate::random::Random;
 
 /// The logs for streams on each node.
-pub const POOL: u16 = 2;
+pub const POOL: u16 = 3;
 const RECORDS: u64 = 300;
 const GROUP: &str = "workers";
 const PATIENCE: Duration = Duration::from_secs(10);
