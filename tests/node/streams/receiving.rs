@@ -262,6 +262,7 @@ fn a_shard_that_is_down_stops_neither_workers_nor_producers() {
         .with("cluster.election = false")
         .started();
     set.append(0..1);
+    set.wait_until_equal();
     set.kill(set.leader(0));
     let mut readers =
         [worker(), ReaderConfig::all().cursor("all")].map(|it| set.reader(it.follow()));
