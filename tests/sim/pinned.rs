@@ -17,7 +17,7 @@ macro_rules! pinned {
 
 pinned! {
     a_promoted_node_waits_for_no_source_without_blocks: 21002659,
-    a_log_that_rejoins_at_its_start_begins_with_a_segment: 21000413,
+    a_promoted_node_waits_for_no_source_with_earlier_damage: 22006297,
     a_diverged_mirror_keeps_what_the_primary_never_had: 22001041,
     a_fork_is_found_in_a_damaged_block: 22002612,
 }

@@ -257,10 +257,14 @@ impl Star {
             (Body::Report(report), None) => self.on_report(connection, report, replica, log),
             // The answer to a repair fetch, or a feed that has met damage.
             (Body::Nack(nack), None) => {
-                if nack.code == Code::BlocksDamaged.number()
-                    && nack.first >= replica.high_watermark()
+                // An earlier damaged block may hide from the source where the wanted one begins.
+                let is_of_feed = log.damaged_from().is_none()
+                    && self.mirror.source().is_some_and(|it| it.1 == connection)
+                    && !active(Fault::EarlierDamageIgnored);
+                let block = nack.first.max(replica.high_watermark());
+                if nack.code == Code::BlocksDamaged.number() && (block == nack.first || is_of_feed)
                 {
-                    self.sources.on_damage(self.now, connection, nack.first);
+                    self.sources.on_damage(self.now, connection, block);
                 }
                 return replica.on_body(self.now, connection, body, log);
             }

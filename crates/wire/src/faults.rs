@@ -257,8 +257,6 @@ pub enum Fault {
     SkipWithoutRoom,
     /// Let a promoted mirror wait for a source that has no committed block.
     BehindWithoutBlock,
-    /// Keep the start of a log that `star rejoin` cuts there.
-    RejoinKeepsStart,
     /// Let a diverged mirror trim to the primary's log start.
     DivergedMirrorTrims,
     /// Hint at an epoch's first undamaged block, even if that is past the refused one.
@@ -283,6 +281,8 @@ pub enum Fault {
     EndByQuota,
     /// Let a worker return records without a recent renewal.
     NoLocalLease,
+    /// Wait for a source that fails at a damaged block before the wanted one.
+    EarlierDamageIgnored,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -421,7 +421,6 @@ impl Fault {
         (Fault::FormerPrimarySkips, "former_primary_skips"),
         (Fault::SkipWithoutRoom, "skip_without_room"),
         (Fault::BehindWithoutBlock, "behind_without_block"),
-        (Fault::RejoinKeepsStart, "rejoin_keeps_start"),
         (Fault::DivergedMirrorTrims, "diverged_mirror_trims"),
         (Fault::HintPastBlock, "hint_past_block"),
         (Fault::QueueSurvivesRelease, "queue_survives_release"),
@@ -434,6 +433,7 @@ impl Fault {
         (Fault::NoPause, "no_pause"),
         (Fault::EndByQuota, "end_by_quota"),
         (Fault::NoLocalLease, "no_local_lease"),
+        (Fault::EarlierDamageIgnored, "earlier_damage_ignored"),
     ];
 }
 

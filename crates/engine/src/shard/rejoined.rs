@@ -3,7 +3,6 @@
 //!
 //! The command moves the files (`offline/salvage/tails.rs`), and the simulator moves its own.
 
-use crate::faults::{Fault, active};
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
 use millrace_wire::types::BlockNo;
 
@@ -52,7 +51,7 @@ impl Fork {
     /// Whether a log that is cut at `from` needs [`forget_start`].
     pub fn takes_whole_log(self, from: BlockNo, log_start: BlockNo) -> bool {
         let is_at_start = from == log_start && from.0 > 0;
-        self == Fork::Unknown || is_at_start && !active(Fault::RejoinKeepsStart)
+        self == Fork::Unknown || is_at_start
     }
 }
 
@@ -100,4 +99,18 @@ pub fn forget_start(known: &mut Checkpoint) {
     (known.log_start, known.scan_from, known.high_watermark) = Default::default();
     known.faulty.clear();
     known.sequence += 1;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cut_at_the_start_of_a_trimmed_log_takes_the_whole_log() {
+        let takes = |from, start| Fork::At(0).takes_whole_log(BlockNo(from), BlockNo(start));
+        assert_eq!(
+            [takes(7, 7), takes(8, 7), takes(0, 0)],
+            [true, false, false]
+        );
+    }
 }
