@@ -273,9 +273,12 @@ type Opened = (Reader, u64, Committed);
 
 fn open_all(arguments: &Arguments, config: ReaderConfig) -> Result<Opened, Failure> {
     if arguments.to.is_some() || arguments.from.offset() > 0 {
-        let text = "an offset in --from or --to belongs to one shard; fix: name it with --shard, \
-                    or use --from-time and --count";
-        return Err(Failure::Input(text.to_owned()));
+        let fix = match arguments.group {
+            Some(_) => "use --from-time and --count, or move the group with `millrace cursor set`",
+            None => "name it with --shard, or use --from-time and --count",
+        };
+        let text = format!("an offset in --from or --to belongs to one shard; fix: {fix}");
+        return Err(Failure::Input(text));
     }
     let config = config.begin(match (arguments.from_time, arguments.from) {
         (Some(time_us), _) => Begin::Time(time_us),

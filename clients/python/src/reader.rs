@@ -319,12 +319,13 @@ fn of_a_record(error: Error) -> Problem {
 }
 
 fn begin_of(value: &Any<'_>) -> PyResult<Begin> {
-    let fix = "pass \"start\", \"end\", -N for the last N records, or a reader's bookmark";
+    let fix = "pass \"start\", \"end\", -N for the last N records or a bookmark, or use offset";
     let begin = match value.extract::<i64>() {
         Ok(records) => (records < 0).then(|| Begin::Last(records.unsigned_abs())),
         Err(_) => match text("begin", value)? {
             name if name.eq_ignore_ascii_case("end") => Some(Begin::End),
-            bookmark => bookmark.parse().ok().map(Begin::At),
+            last if last.starts_with('-') => last[1..].parse().ok().map(Begin::Last),
+bookmark => bookmark.parse().ok().map(Begin::At),
         },
     };
     Ok(begin.ok_or_else(|| invalid("begin", "it names no start", fix))?)

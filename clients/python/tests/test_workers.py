@@ -58,6 +58,8 @@ def test_a_worker_commits_one_record_and_seeks_in_its_shard(api: Any, nodes: str
         assert len(list(reader)) == len(VALUES) - 5
     with api.Reader(nodes, stream="jobs", group="g", begin="end") as reader:
         assert len(work_off(reader)) == len(VALUES) - 5
+        bookmark = reader.bookmark
+    assert reader.bookmark == bookmark != "start"
 
 
 def test_a_join_inside_a_batch_repeats_nothing(nodes: str) -> None:

@@ -83,6 +83,8 @@ pub struct Consuming {
     calls: Calls,
     pace: Pace,
     notices: Vec<Notice>,
+    /// The bookmark from before `close` released the shards.
+    last_bookmark: Option<Bookmark>,
     /// The time of the last step.
     now: Time,
 }
@@ -103,6 +105,7 @@ impl Consuming {
             calls: Calls::default(),
             pace: Pace::default(),
             notices: Vec::new(),
+            last_bookmark: None,
             now: Time(0),
         }
     }
@@ -221,6 +224,7 @@ impl Consuming {
     /// whole timeout.
     pub fn close(&mut self, now: Time, is_patient: bool) {
         if !matches!(self.stage, Stage::Closing(_) | Stage::Closed) {
+            self.last_bookmark = Some(self.bookmark());
             // One commit may be in flight, and another wait behind it.
             let commits_us = self
                 .plan
@@ -264,6 +268,7 @@ impl Consuming {
         self.reading.clear(now);
         self.requests.iter_mut().for_each(CursorRequests::clear);
         self.holding = None;
+        self.last_bookmark = None;
         self.notices.clear();
         self.stage = Stage::Resting;
     }
@@ -694,7 +699,8 @@ impl Consuming {
 
     /// Where the application goes on.
     pub fn bookmark(&self) -> Bookmark {
-        self.reading.delivery.bookmark()
+        let last = self.last_bookmark.clone();
+        last.unwrap_or_else(|| self.reading.delivery.bookmark())
     }
 
     /// Whether some shard waits at a node that gets no new records.

@@ -240,6 +240,8 @@ class Reader(Client):
 
         It does not wait: a cursor or a group is committed in the background, and by `close`.
         """
+        if isinstance(record, list):
+            raise TypeError("done: it takes one record; fix: for the whole list, call done()")
         self._native.done(record)
         self._tell_notices()
 
