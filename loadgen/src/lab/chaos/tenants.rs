@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use millrace_client::NewRecord;
 use millrace_client::driver::blocking::{Cursors, Producer, Reader, Streams};
@@ -33,6 +33,8 @@ pub struct Tenants {
     deletes: u64,
     /// Rounds in which the group has committed everything.
     finished: u64,
+    /// When it first saw that the load is over.
+    over_at: Option<Instant>,
     foreign: Vec<String>,
     /// Acknowledged records that the group has skipped, with the time of their round.
     skipped: Vec<(Range<u64>, String)>,
@@ -44,12 +46,19 @@ impl Tenants {
         let config = StreamsConfig::new().timeout(PATIENCE).credentials(operator);
         thread::spawn(move || {
             let (mut found, mut random) = (Tenants::default(), Random::new(setting.seed));
-            while !setting.is_over() {
+            while found.goes_on(&setting) {
                 let _ = found.round(&setting, &config, &mut random);
                 thread::sleep(PAUSE);
             }
             found
         })
+    }
+
+    /// Faults may spoil every round of a short run. Then one must finish in the healed cluster.
+    fn goes_on(&mut self, setting: &Setting) -> bool {
+        !setting.is_over()
+            || self.finished == 0
+                && self.over_at.get_or_insert_with(Instant::now).elapsed() < 6 * PATIENCE
     }
 
     /// A line for the report. A round may lose records if a forced promotion falls into it.
@@ -60,6 +69,7 @@ impl Tenants {
             finished,
             foreign,
             mut skipped,
+            ..
         } = self;
         skipped.retain(|(round, _)| promoted_us.is_none_or(|at| !round.contains(&at)));
         failures.extend(
@@ -132,7 +142,7 @@ impl Tenants {
             .follow()
             .timeout(PATIENCE);
         let mut workers = vec![Reader::connect(nodes, &config)?];
-        while !setting.is_over() {
+        while self.goes_on(setting) {
             match random.below(4) {
                 0 if workers.len() < 3 => workers.push(Reader::connect(nodes, &config)?),
                 1 if workers.len() > 1 => drop(workers.remove(0)),
