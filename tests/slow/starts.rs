@@ -35,7 +35,7 @@ fn the_load_generator_starts_though_its_first_system_calls_are_slow() {
         .args(["-e", "inject=io_uring_enter:delay_exit=4000:when=1..20"])
         .arg(loadgen().get_program())
         .args(["run", "--nodes", &place.address()])
-        .args(["--seconds", "0.2", "--warmup", "0"])
+        .args(["--seconds", "3", "--warmup", "0"])
         .args(["--connections", "1", "--ledger"])
         .arg(place.directory.path().join("ledger"));
     let output = finish(command);

@@ -325,7 +325,7 @@ fn begin_of(value: &Any<'_>) -> PyResult<Begin> {
         Err(_) => match text("begin", value)? {
             name if name.eq_ignore_ascii_case("end") => Some(Begin::End),
             last if last.starts_with('-') => last[1..].parse().ok().map(Begin::Last),
-bookmark => bookmark.parse().ok().map(Begin::At),
+            bookmark => bookmark.parse().ok().map(Begin::At),
         },
     };
     Ok(begin.ok_or_else(|| invalid("begin", "it names no start", fix))?)
