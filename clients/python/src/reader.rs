@@ -22,6 +22,7 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::Poll;
+use std::time::Instant;
 
 struct Shared {
     /// No Python code runs while it is locked, so a signal handler cannot wait for it.
@@ -33,6 +34,8 @@ struct Shared {
     is_stopped: AtomicBool,
     /// Each batch needs a `fetch`, where asyncio's other tasks get their turn.
     has_fetched: AtomicBool,
+    /// When the last fetch has found the end.
+    ended_at: Mutex<Option<Instant>>,
 }
 
 impl Shared {
@@ -60,6 +63,7 @@ impl Shared {
         // Another thread may have closed the reader.
         self.handle()?;
         self.has_fetched.store(true, Ordering::Relaxed);
+        *lock(&self.ended_at) = matches!(ready, Ok(None)).then(Instant::now);
         Ok(ready?.is_some())
     }
 }
@@ -98,6 +102,7 @@ impl Reader {
                 notices,
                 is_stopped: AtomicBool::new(false),
                 has_fetched: AtomicBool::new(false),
+                ended_at: Mutex::default(),
             })),
         })
     }
@@ -134,6 +139,12 @@ impl Reader {
     fn fetch(&self, py: Python<'_>, is_receive: bool) -> Step {
         let shared = self.shared.get()?.clone();
         start(py, async move { shared.fetch(is_receive).await })
+    }
+
+    /// Whether a fetch has found the end within the last millisecond.
+    fn has_just_ended(&self) -> PyResult<bool> {
+        let ended_at = *lock(&self.shared.get()?.ended_at);
+        Ok(ended_at.is_some_and(|at| at.elapsed().as_millis() == 0))
     }
 
     /// Takes the notices: kind, shard, text and the number of missed records.

@@ -4,6 +4,7 @@ import contextlib
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 import millrace
@@ -99,3 +100,14 @@ def test_a_call_that_timed_out_leaves_no_stale_end(
         time.sleep(0.2)
         jobs.send(b"late", shard=0).result()
         assert reader.read().value == b"late"
+
+
+def test_every_thread_of_a_shared_reader_hears_the_end(node: Node) -> None:
+    with (
+        millrace.Reader(node.address, stream="jobs", begin="end") as reader,
+        ThreadPoolExecutor(4) as pool,
+    ):
+        with node.paused():
+            reads = [pool.submit(reader.read, timeout=30) for _ in range(4)]
+            time.sleep(0.1)
+        assert [it.result() for it in reads] == [None] * 4

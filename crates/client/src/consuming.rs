@@ -359,6 +359,14 @@ impl Consuming {
         self.calls.asks_since.get_or_insert(now);
     }
 
+    /// Keeps a call asking after another one, of another thread, has taken the result.
+    pub fn keep_asking(&mut self, now: Time) {
+        if self.calls.asks_since.is_none() {
+            self.calls.asks_since = Some(now);
+            self.reading.want(now);
+        }
+    }
+
     /// A read call has returned, or was cancelled.
     pub fn end_call(&mut self, now: Time) {
         self.calls.waiting -= 1;

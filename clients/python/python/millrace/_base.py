@@ -194,6 +194,8 @@ class Reader(Client):
         raises `Truncated`. With `follow`, the reader waits at the end of the log. At the level
         `confirmed`, it misses no record that was acknowledged at `quorum` before a call.
         """
+        self._is_confirmed = str(level).lower() == "confirmed"
+        self._was_interrupted = False
         self._on_notice = _log_notice if on_notice is None else on_notice
         if not callable(self._on_notice) or inspect.iscoroutinefunction(on_notice):
             raise TypeError("on_notice: it is no plain function; fix: pass one that is not async")

@@ -152,7 +152,12 @@ class Reader(_base.Reader, _Client):
             # Unlike a call, `for` lets no signal handler run between taking and returning.
             for record in self._native:
                 return record
-            if not self._fetch():
+            # A signal handler that raises more often than a node answers would hide every end.
+            is_over = self._was_interrupted and self._native.has_just_ended()
+            self._was_interrupted = not self._is_confirmed
+            is_over = is_over or not self._fetch()
+            self._was_interrupted = False
+            if is_over:
                 raise StopIteration
 
     def _fetch(self, timeout: float | None = None, *, is_receive: bool = False) -> bool:

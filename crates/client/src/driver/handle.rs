@@ -189,6 +189,7 @@ impl Handle {
                 if call.is_receive && self.is_stopped() || session.poll_closed().is_some() {
                     return Some(Some(Ok(None)));
                 }
+                session.keep_asking(now);
                 let outcome = match session.poll(now, call.is_receive) {
                     Some(Ready::Records) => take(session, now).map(|it| Ok(Some(it))),
                     Some(Ready::End) => Some(Ok(None)),
