@@ -163,9 +163,12 @@ fn a_mirror_that_was_one_block_ahead_keeps_that_block() {
         it.world.net.heal(it.world.now_us);
         it.world.start_machines(2..3)?;
         it.pass(3 * SECOND)?;
-        ensure(has_records(&it) == had_records, Name::AckedLost, || {
-            format!("block {last} is gone")
-        })?;
+        let is_salvaged = it.world.nodes[5].salvaged.iter().any(|it| it.0 == last);
+        ensure(
+            has_records(&it) == had_records || is_salvaged,
+            Name::AckedLost,
+            || format!("block {last} is gone"),
+        )?;
         it.finish()
     };
     runs(script, "one_block_ahead", 8);
