@@ -1,7 +1,7 @@
 //! Seeds of `scripts/simulate` that have found a bug in a case too rare for the gate's swarms.
 //!
-//! Each has a mutant that brings the bug back. So `scripts/mutants` fails if a change makes a seed
-//! miss its case. Then let `scripts/simulate` find another seed for that mutant.
+//! Most have a mutant that brings the bug back. So `scripts/mutants` fails if a change makes a
+//! seed miss its case. Then let `scripts/simulate` find another seed for that mutant.
 
 use crate::runs::{long, runs_exactly, seed};
 

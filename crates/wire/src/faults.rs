@@ -259,8 +259,6 @@ pub enum Fault {
     BehindWithoutBlock,
     /// Let a diverged mirror trim to the primary's log start.
     DivergedMirrorTrims,
-    /// Hint at an epoch's first undamaged block, even if that is past the refused one.
-    HintPastBlock,
     /// Keep the fetched records of a shard that is no longer read.
     QueueSurvivesRelease,
     /// Count a whole batch as given with its first records.
@@ -422,7 +420,6 @@ impl Fault {
         (Fault::SkipWithoutRoom, "skip_without_room"),
         (Fault::BehindWithoutBlock, "behind_without_block"),
         (Fault::DivergedMirrorTrims, "diverged_mirror_trims"),
-        (Fault::HintPastBlock, "hint_past_block"),
         (Fault::QueueSurvivesRelease, "queue_survives_release"),
         (Fault::BatchCountsAsGiven, "batch_counts_as_given"),
         (Fault::DonePassesGiven, "done_passes_given"),

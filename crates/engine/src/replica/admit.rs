@@ -339,7 +339,7 @@ pub fn place_at_start(
 pub fn hints_at(log: &dyn LogView, next: BlockNo) -> Hints {
     let epoch = log.epoch_before(next);
     let mut first = log.first_of_epoch(epoch).unwrap_or(log.log_start());
-    if next > log.log_start() && !active(Fault::HintPastBlock) {
+    if next > log.log_start() {
         // Damage may hide where the epoch began. The sender must still step back.
         first = first.min(BlockNo(next.0 - 1));
     }
