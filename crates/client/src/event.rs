@@ -247,7 +247,7 @@ impl Failure {
             ),
             Failure::NoSuchShard { shard, shards } => write!(
                 f,
-                "shard {shard} is not below {shards}, the cluster's number of shards; \
+                "shard {shard} is not below {shards}, the stream's number of shards; \
                  fix: choose another one"
             ),
             Failure::Stopped => f.write_str(

@@ -129,8 +129,8 @@ codes! {
         "the disk is full",
         "free space, or let a marked cursor pass the oldest segment";
     Unknown 20 UnknownOutcome
-        "the outcome is not known: the batch may be in the log once",
-        "read the log to find out";
+        "the outcome is not known: the batch, or the cursor's change, may be in the log once",
+        "read the log, or list its cursors, to find out";
     OutOfRange 21 Final
         "the offset is below the log's start or past its end",
         "read between the two offsets given in this error";

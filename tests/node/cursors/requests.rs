@@ -2,22 +2,23 @@
 
 use super::{cursors, offset_of, reader, single};
 use crate::support::{Cluster, fails, finish, refuses, succeeds, wait_until};
+use millrace::blocking::Reader;
 use millrace::limits::FRAME_HEADER;
-use millrace::wire::body::{Body, CursorIf, Error};
+use millrace::wire::body::{Body, Error};
 use millrace::wire::code::Code;
-use millrace::wire::cursors::Stamp;
+use millrace::wire::cursors::{Operation, Stamp};
 use millrace::wire::frame;
-use millrace::{CursorSetting, ErrorKind};
+use millrace::{CursorSetting, ErrorKind, ReaderConfig};
 use std::io::{self, Read, Write};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-/// What the line does with the next `CursorIf`.
+/// What the line does with the next request about a cursor.
 enum Mishap {
-    /// It keeps a stamped request, and breaks the connection.
-    Keep(mpsc::Sender<CursorIf>, Receiver<()>),
+    /// It keeps a stamped request or a commit, and breaks the connection.
+    Keep(mpsc::Sender<Body>, Receiver<()>),
     /// It answers as a node does that does not know the frame.
     OldNode,
 }
@@ -53,11 +54,15 @@ fn pass_on(mut client: TcpStream, target: &str, plan: &Plan) -> io::Result<()> {
         let header = frame::read_header(&head).unwrap();
         let mut rest = vec![0; header.body_len + header.payload_len];
         client.read_exact(&mut rest)?;
-        let Some(Ok(Body::CursorIf(body))) = Body::decode(header.kind, &rest) else {
+        let Some(Ok(body)) = Body::decode(header.kind, &rest) else {
             node.write_all(&[&head[..], &rest].concat())?;
             continue;
         };
-        let is_meant = |it: &mut Mishap| matches!(it, Mishap::OldNode) || body.stamp != Stamp::NONE;
+        let is_meant = |it: &mut Mishap| match &body {
+            Body::CursorIf(body) => matches!(it, Mishap::OldNode) || body.stamp != Stamp::NONE,
+            Body::Cursor(body) => body.operation == Operation::Commit,
+            _ => false,
+        };
         let mishap = plan.lock().unwrap().take_if(is_meant);
         match mishap {
             None => node.write_all(&[&head[..], &rest].concat())?,
@@ -81,7 +86,7 @@ fn pass_on(mut client: TcpStream, target: &str, plan: &Plan) -> io::Result<()> {
 }
 
 /// Returns the kept request's channel, and a sender whose drop breaks the connection.
-fn keep_next(plan: &Plan) -> (Receiver<CursorIf>, mpsc::Sender<()>) {
+fn keep_next(plan: &Plan) -> (Receiver<Body>, mpsc::Sender<()>) {
     let ((keep, kept), (breaker, go_on)) = (mpsc::channel(), mpsc::channel());
     *plan.lock().unwrap() = Some(Mishap::Keep(keep, go_on));
     (kept, breaker)
@@ -122,6 +127,46 @@ fn a_retry_does_not_undo_a_request_that_followed_its_first_copy() {
     let error = first.join().unwrap().unwrap_err();
     assert_eq!(error.kind(), ErrorKind::UnknownOutcome);
     assert_eq!(offset_of(&node, "a"), 10);
+}
+
+#[test]
+fn a_commit_without_an_answer_is_neither_denied_nor_claimed_by_guess() {
+    let (node, plan, line) = behind_a_line();
+    for (name, arrives) in [("arrives", true), ("is-lost", false)] {
+        let mut first = Reader::connect(&*line, &ReaderConfig::new(0).cursor(name)).unwrap();
+        first.next_record().unwrap();
+        let (kept, breaker) = keep_next(&plan);
+        let commits =
+            thread::spawn(move || [(); 2].map(|()| first.commit().map_err(|it| it.kind())));
+        let commit = kept.recv().unwrap();
+        if arrives {
+            assert_eq!(node.ask(commit, &[]).name(), "CursorOk");
+        }
+        let mut second = reader(&node, name);
+        assert_eq!(
+            second.next_record().unwrap().unwrap().offset.0,
+            u64::from(arrives)
+        );
+        second.commit().unwrap();
+        drop(breaker);
+        assert_eq!(
+            commits.join().unwrap(),
+            [ErrorKind::UnknownOutcome, ErrorKind::CursorTaken].map(Err)
+        );
+    }
+}
+
+#[test]
+fn what_is_done_counts_as_committed_once_the_cursor_has_reached_it() {
+    let (node, plan, line) = behind_a_line();
+    let mut first = Reader::connect(&*line, &ReaderConfig::new(0).cursor("a")).unwrap();
+    first.receive().unwrap();
+    let (kept, breaker) = keep_next(&plan);
+    first.done().unwrap();
+    assert_eq!(node.ask(kept.recv().unwrap(), &[]).name(), "CursorOk");
+    let _second = reader(&node, "a");
+    drop(breaker);
+    first.finish().unwrap();
 }
 
 #[test]

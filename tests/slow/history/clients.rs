@@ -38,6 +38,10 @@ fn assert_unavailable(error: &Error) {
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");
 }
 
+fn is_loss(error: &Error) -> bool {
+    matches!(error.kind(), ErrorKind::CursorTaken | ErrorKind::NotFound)
+}
+
 impl<'a> Client<'a> {
     pub fn connect(nodes: Vec<String>, history: &'a History, modes: Modes) -> Client<'a> {
         let mut config = ReaderConfig::new(0);
@@ -192,12 +196,19 @@ impl<'a> Client<'a> {
             self.history.tick(),
             CursorCall::MaybeCommit { reader, offset },
         );
-        match opened.commit() {
+        let mut outcome = opened.commit();
+        if let Err(unknown) = &outcome
+            && unknown.is_unknown()
+        {
+            // Once the next commit has its answer, this one can change nothing more.
+            outcome = opened.commit();
+            let is_settled = outcome.as_ref().err().is_none_or(is_loss);
+            self.history.note_cursor(start, is_settled, maybe);
+        }
+        match outcome {
             Ok(()) => self.note_change(start, None, CursorCall::Commit { reader, offset }),
-            // An earlier attempt, whose answer was lost, may have come in time.
-            Err(error) if matches!(error.kind(), ErrorKind::CursorTaken | ErrorKind::NotFound) => {
-                self.note_change(start, None, maybe);
-                self.note_change(start, None, CursorCall::NotHolder { reader });
+            Err(error) if is_loss(&error) => {
+                self.note_change(start, None, CursorCall::NotHolder { reader })
             }
             Err(error) => self.note_change(start, Some(error), maybe),
         }

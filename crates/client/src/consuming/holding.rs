@@ -449,6 +449,15 @@ impl Holding {
                 self.attended(cx, shard, sent, holder, outcome)
             }
             (Ask::Commit(commit), Ok(Body::CursorOk(_))) => self.committed(cx, shard, commit, None),
+            // `commit` also tells such a reader whether it held the cursor, which no list shows.
+            (Ask::Commit(commit), Err(failure))
+                if replied.was_repeated
+                    && commit.ticket.is_some()
+                    && self.worker.is_none()
+                    && is_loss(&failure) =>
+            {
+                self.committed(cx, shard, commit, Some(Failure::Unknown));
+            }
             (Ask::Commit(commit), Err(failure))
                 if failure.code() == Some(Code::CursorTaken)
                     && (replied.was_repeated || self.is_restored) =>
@@ -633,8 +642,7 @@ impl Holding {
             }
             return self.answered(shard);
         };
-        let is_lost = self.worker.is_some()
-            && matches!(failure.code(), Some(Code::CursorTaken | Code::NoSuchCursor));
+        let is_lost = self.worker.is_some() && is_loss(&failure);
         let is_final =
             commit.ticket.is_none() && (self.is_closing || !is_lost && !failure.may_pass());
         match held {
@@ -655,6 +663,10 @@ impl Holding {
 
 fn list(cx: &mut Context, shard: ShardId, ask: Ask) {
     cx.send(shard, cursor_request(Operation::List, None), ask);
+}
+
+fn is_loss(failure: &Failure) -> bool {
+    matches!(failure.code(), Some(Code::CursorTaken | Code::NoSuchCursor))
 }
 
 fn holds(cx: &Context, shard: ShardId, holder: u64) -> bool {
