@@ -80,6 +80,8 @@ struct Flow {
     peer_pause: Option<PauseReason>,
     /// When and why the receiver refused a run that it will accept after its next grant.
     peer_busy: Option<(Time, Cause)>,
+    /// The last block that found no space there. An ack of earlier ones does not end the full disk.
+    full_at: BlockNo,
     crc_refusals: u32,
 }
 
@@ -417,7 +419,8 @@ impl Link {
         flow.in_flight.retain(|frame| frame.end > end);
         if end > self.matched {
             self.matched = end;
-            flow.peer_busy = None;
+            flow.peer_busy
+                .take_if(|it| it.1 != Cause::PeerFull || end > flow.full_at);
         }
         self.next = self.next.max(self.matched);
         self.await_answer(self.has_in_flight().then_some(now));
@@ -443,6 +446,7 @@ impl Link {
             }
             Code::NoSpace => {
                 self.flow.peer_busy = Some((now, Cause::PeerFull));
+                self.flow.full_at = nack.first;
                 NackAction::Handled
             }
             Code::Overloaded => {

@@ -40,6 +40,23 @@ fn a_follower_without_space_keeps_its_link_and_goes_on_by_itself() {
     net.assert_converged();
 }
 
+/// Without credit, the leader could send no second run whose refusal would tell it again.
+#[test]
+fn a_late_ack_of_earlier_blocks_does_not_hide_a_full_disk() {
+    let mut net = Net::founded(3);
+    net.node(3).hold_durable = true;
+    for is_full in [false, true] {
+        net.node(3).full = is_full;
+        net.append(1, &[1]);
+        net.run();
+    }
+    net.make_durable(3, 2);
+    net.run();
+    assert_eq!(net.link(3).matched, BlockNo(2));
+    assert_eq!(net.link(3).cause, "the follower's disk is full");
+    assert_eq!(net.nacks_of(3), [Code::NoSpace]);
+}
+
 /// Nothing is granted on a new connection either while the disk is full.
 #[test]
 fn a_full_follower_grants_nothing_on_a_new_connection() {
