@@ -462,7 +462,11 @@ impl Replica {
         }
         let verdict = match admit::agree(&run, headers, state.config().log) {
             Ok([]) => Verdict::AckAgain,
-            Ok(_) => return Verdict::Repair { committed_end },
+            Ok(_) => {
+                return Verdict::Repair {
+                    committed_end: self.repairs.trusted_end(committed_end),
+                };
+            }
             Err(code) => Verdict::Refuse(code),
         };
         self.repair_ended(RepairResult::Useless, log);
@@ -607,17 +611,26 @@ impl Replica {
     }
 
     /// Fetches damaged blocks from another member, unless a fetch is in flight.
-    pub fn repair(&mut self, now: Time, damaged: &[Damaged], log: &dyn LogView) {
+    pub fn repair(
+        &mut self,
+        now: Time,
+        damaged: &[Damaged],
+        outsiders: &[(NodeId, ConnectionId)],
+        log: &dyn LogView,
+    ) {
         self.advance_time(now);
         let follows = self.leader.phase() == Phase::Idle;
-        let sources = if follows {
-            Vec::from_iter(self.follower.followed())
+        let (sources, outsiders) = if follows {
+            (Vec::from_iter(self.follower.followed()), &[][..])
         } else {
-            self.leader.repair_sources()
+            (self.leader.repair_sources(), outsiders)
         };
         let to_leader = follows && self.follower.reported().is_open;
         let state = &mut self.state;
-        if let Some(block) = self.repairs.advance(damaged, &sources, to_leader, state) {
+        if let Some(block) = self
+            .repairs
+            .advance(damaged, &sources, outsiders, to_leader, state)
+        {
             self.leader.on_unrepairable(block, state, log);
         }
     }
@@ -744,18 +757,25 @@ impl Replica {
     /// As [`Replica::repair`], for a mirror.
     pub fn repair_mirror(&mut self, damaged: &[Damaged], sources: &[(NodeId, ConnectionId)]) {
         self.repairs
-            .advance(damaged, sources, false, &mut self.state);
+            .advance(damaged, sources, &[], false, &mut self.state);
     }
 
-    /// Answers a mirror's fetch with blocks below `end`.
+    /// Answers a fetch on a connection of the star with blocks below `end`. It calls them committed
+    /// only if they are known to match the primary's.
     pub fn serve_mirror(
         &mut self,
         connection: ConnectionId,
         fetch: &Fetch,
         end: BlockNo,
+        is_sound: bool,
         log: &dyn LogView,
     ) {
-        repair::serve_repair(connection, fetch, end, &mut self.state, log);
+        let committed_end = if is_sound {
+            self.high_watermark()
+        } else {
+            BlockNo(0)
+        };
+        repair::serve_repair(connection, fetch, end, committed_end, &mut self.state, log);
     }
 
     /// The settings, with the voters of the current roster.

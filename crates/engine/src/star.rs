@@ -30,7 +30,7 @@ pub use output::{Config, MirrorState, MirrorView, NodeView, Output, Peer, Seat, 
 use crate::faults::{Fault, active};
 use crate::link::{LinkView, Refused};
 use crate::replica::admit::Place;
-use crate::replica::{self, LogView, Replica, Role, Verdict};
+use crate::replica::{self, Damaged, LogView, Replica, Role, Verdict};
 use change::{Order, OrderError};
 use choice::Choice;
 use contact::Contact;
@@ -270,12 +270,22 @@ impl Star {
             }
             (_, None) => Err(Code::WrongDirection),
             (Body::Fetch(fetch), Some(peer)) => {
-                let share = self.share(peer.cluster, replica, log).unwrap_or_default();
+                let share = self.share(peer.cluster, replica, log);
+                // A promoted cluster may need a block before any log is known to match its own.
+                let is_primary = self
+                    .standing
+                    .known()
+                    .is_some_and(|it| it.primary == peer.cluster);
+                let end = match &share {
+                    Some(share) => share.end,
+                    None if is_primary && !replica.is_idle() => replica.high_watermark(),
+                    None => BlockNo(0),
+                };
                 let fetch = Fetch {
                     epoch: log.last_epoch(),
                     ..*fetch
                 };
-                return replica.serve_mirror(connection, &fetch, share.end, log);
+                return replica.serve_mirror(connection, &fetch, end, share.is_some(), log);
             }
             (_, Some(peer)) => {
                 if peer.cluster == self.config.cluster && self.sources.is_empty() {
@@ -1091,6 +1101,17 @@ impl Star {
             .iter()
             .map(|it| (it.peer.node, it.connection))
             .collect()
+    }
+
+    /// The nodes of other clusters that hold a block with one of these numbers, on any branch.
+    pub fn outsiders_with(&self, damaged: &[Damaged]) -> Vec<(NodeId, ConnectionId)> {
+        let holders = self.sources.seen().filter(|it| {
+            let held = it.report.log_start..it.report.committed_end;
+            it.peer.cluster != self.config.cluster
+                && damaged.iter().any(|range| held.contains(&range.first))
+                && !active(Fault::LeaderAsksNoOutsider)
+        });
+        holders.map(|it| (it.peer.node, it.connection)).collect()
     }
 
     /// The log's part in the star, for operators.

@@ -281,6 +281,8 @@ pub enum Fault {
     NoLocalLease,
     /// Wait for a source that fails at a damaged block before the wanted one.
     EarlierDamageIgnored,
+    /// A leader fetches a damaged block only from its own cluster.
+    LeaderAsksNoOutsider,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -431,6 +433,7 @@ impl Fault {
         (Fault::EndByQuota, "end_by_quota"),
         (Fault::NoLocalLease, "no_local_lease"),
         (Fault::EarlierDamageIgnored, "earlier_damage_ignored"),
+        (Fault::LeaderAsksNoOutsider, "leader_asks_no_outsider"),
     ];
 }
 

@@ -399,7 +399,13 @@ impl Follower {
             Body::Fetch(fetch) => {
                 let allowed = self.check_sender(connection, peer, fetch.epoch, state);
                 match allowed.and_then(|()| locate(fetch, log)) {
-                    Ok(fetch) => repair::serve(connection, &fetch, log.log_end(), state),
+                    Ok(fetch) => repair::serve(
+                        connection,
+                        &fetch,
+                        log.log_end(),
+                        state.high_watermark(),
+                        state,
+                    ),
                     Err(code) => {
                         let nack = state.nack(code, fetch.first, fetch.first.min(log.log_end()));
                         self.refuse(connection, nack, state, log);

@@ -214,7 +214,14 @@ impl Leader {
             }
             Body::Fetch(fetch) => {
                 if let Some(data) = member.link().connection() {
-                    repair::serve_repair(data, fetch, log.log_end(), state, log);
+                    repair::serve_repair(
+                        data,
+                        fetch,
+                        log.log_end(),
+                        state.high_watermark(),
+                        state,
+                        log,
+                    );
                 }
             }
             _ => return false,

@@ -1,9 +1,9 @@
 //! Fetches good copies of damaged blocks from other members, and serves such fetches.
 //!
-//! A follower asks its leader. A leader asks its followers in turn. One request is in flight at a
-//! time. A member whose copy is damaged or trimmed answers `BlocksDamaged`. Once every member has
-//! failed, the round is repeated after a delay. The log itself checks that the fetched blocks are
-//! the ones it lost.
+//! A follower asks its leader. A leader asks its followers in turn, and then the *outsiders*: the
+//! nodes of other clusters in its star. One request is in flight at a time. A node whose copy is
+//! damaged or trimmed answers `BlocksDamaged`. Once every node has failed, the round is repeated
+//! after a delay. The log itself checks that the fetched blocks are the ones it lost.
 
 use super::{LogView, Output, ServeFetch, State};
 use millrace_wire::body::{Fetch, FetchOk};
@@ -41,20 +41,17 @@ pub enum RepairResult {
 #[derive(Clone, Copy, Debug)]
 struct Request {
     connection: ConnectionId,
-    peer: NodeId,
+    source: Source,
+    is_outsider: bool,
     first: BlockNo,
     until: Time,
     /// When the fetch was sent, the peer was the leader of an open epoch.
     to_leader: bool,
 }
 
-/// Identifies a node that was asked. A mirror adds the connection, because it asks nodes of two
-/// clusters, whose ids may be equal.
+/// Identifies a node that was asked. A connection of the star is part of it, because the nodes of
+/// two clusters may have equal ids.
 type Source = (NodeId, Option<ConnectionId>);
-
-fn source(peer: NodeId, connection: ConnectionId, state: &State) -> Source {
-    (peer, state.membership().is_none().then_some(connection))
-}
 
 #[derive(Debug, Default)]
 pub struct Repairs {
@@ -72,6 +69,7 @@ impl Repairs {
         &mut self,
         damaged: &[Damaged],
         sources: &[(NodeId, ConnectionId)],
+        outsiders: &[(NodeId, ConnectionId)],
         to_leader: bool,
         state: &mut State,
     ) -> Option<BlockNo> {
@@ -89,10 +87,26 @@ impl Repairs {
         if self.request.is_some() {
             return None;
         }
+        let is_mirror = state.membership().is_none();
+        let nodes =
+            sources
+                .iter()
+                .chain(outsiders)
+                .enumerate()
+                .map(|(place, &(peer, connection))| {
+                    let is_outsider = place >= sources.len();
+                    (
+                        (peer, (is_mirror || is_outsider).then_some(connection)),
+                        connection,
+                        is_outsider,
+                    )
+                });
         for range in damaged {
             let first = range.first;
-            let untried = |it: &&(_, _)| !self.failed.contains(&(first, source(it.0, it.1, state)));
-            if let Some(&(peer, connection)) = sources.iter().find(untried) {
+            let untried = nodes
+                .clone()
+                .find(|(source, ..)| !self.failed.contains(&(first, *source)));
+            if let Some((source, connection, is_outsider)) = untried {
                 let fetch = Fetch {
                     epoch: state.promise().epoch,
                     first,
@@ -103,7 +117,8 @@ impl Repairs {
                 let until = now.plus_us(state.config().rpc_timeout_us);
                 self.request = Some(Request {
                     connection,
-                    peer,
+                    source,
+                    is_outsider,
                     first,
                     until,
                     to_leader,
@@ -135,6 +150,15 @@ impl Repairs {
             .is_some_and(|request| (request.connection, request.first) == (connection, first))
     }
 
+    /// How far the answer to the fetch in flight counts as committed. An outsider may be on another
+    /// branch, so only the epochs and checksums of this log can prove its blocks.
+    pub fn trusted_end(&self, claimed: BlockNo) -> BlockNo {
+        match self.request {
+            Some(request) if request.is_outsider => BlockNo(0),
+            _ => claimed,
+        }
+    }
+
     /// The first block of the fetch in flight, if it went to the leader of an open epoch.
     pub fn asked_of_leader(&self, connection: ConnectionId) -> Option<BlockNo> {
         let request = self.request?;
@@ -146,14 +170,13 @@ impl Repairs {
         let Some(request) = self.request.take() else {
             return;
         };
-        let (peer, first) = (request.peer, request.first);
+        let (peer, first) = (request.source.0, request.first);
         if result == RepairResult::Taken {
             self.failed.retain(|(block, _)| *block != first);
             self.logged = None;
             return;
         }
-        let source = source(peer, request.connection, state);
-        self.failed.insert((first, source));
+        self.failed.insert((first, request.source));
         if result == RepairResult::Differ {
             let text = format!(
                 "node {peer} holds other blocks at block {first}: they do not chain to the intact \
@@ -184,7 +207,7 @@ impl Repairs {
     /// What the repair waits for, for operators.
     pub fn status(&self) -> String {
         let text = match (self.request, self.retry_at, self.logged) {
-            (Some(request), ..) => &format!("fetching from node {}", request.peer),
+            (Some(request), ..) => &format!("fetching from node {}", request.source.0),
             (_, Some(_), Some(_)) => "no reachable node has a good copy; will retry",
             (_, Some(_), None) => "waits for a connection to another node",
             (_, None, _) => "",
@@ -198,24 +221,31 @@ pub fn serve_repair(
     connection: ConnectionId,
     fetch: &Fetch,
     end: BlockNo,
+    committed_end: BlockNo,
     state: &mut State,
     log: &dyn LogView,
 ) {
     let first = fetch.first;
     if (log.log_start()..end).contains(&first) {
-        serve(connection, fetch, end, state);
+        serve(connection, fetch, end, committed_end, state);
     } else {
         state.send(connection, state.nack(Code::BlocksDamaged, first, first));
     }
 }
 
 /// Answers a fetch that starts within the log or at its end.
-pub fn serve(connection: ConnectionId, fetch: &Fetch, end: BlockNo, state: &mut State) {
+pub fn serve(
+    connection: ConnectionId,
+    fetch: &Fetch,
+    end: BlockNo,
+    committed_end: BlockNo,
+    state: &mut State,
+) {
     let head = FetchOk {
         epoch: fetch.epoch,
         first: fetch.first,
         prev_epoch: fetch.prev_epoch,
-        committed_end: state.high_watermark(),
+        committed_end,
         count: 0,
         padded_len: 0,
     };

@@ -48,7 +48,8 @@ impl Repair {
             if cx.star.is_mirror() {
                 cx.replica.repair_mirror(&wanted, &cx.star.repair_sources());
             } else {
-                cx.replica.repair(now, &wanted, &View(&cx.log));
+                let outsiders = cx.star.outsiders_with(&wanted);
+                cx.replica.repair(now, &wanted, &outsiders, &View(&cx.log));
             }
         }
         shrunk

@@ -106,7 +106,7 @@ fn a_repair_waits_for_an_answer_that_is_arriving() {
     let repair = |net: &mut Net| {
         let now = net.now;
         let it = net.node(2);
-        it.replica.repair(now, &damaged, &it.log);
+        it.replica.repair(now, &damaged, &[], &it.log);
         it.replica.repair_status()
     };
     assert_eq!(repair(&mut net), "fetching from node 1");
