@@ -513,6 +513,46 @@ fn repmgr_311_a_returned_primary_takes_no_append() {
     b.assert_holds(0..15);
 }
 
+#[test]
+fn a_switch_waits_until_every_node_has_rejoined() {
+    let mut a = Cluster::of_star(1, 3, 1).founded();
+    let mut b = a.secondary(2, 1).started();
+    a.apply(&[&b]);
+    a.append(0..10);
+    b.assert_holds(0..10);
+    b.stop_all();
+    a.append(10..20);
+    a.wait_until_equal();
+    a.stop_all();
+    b.start_all();
+    b.promote();
+    let rejoin = |a: &mut Cluster, node| {
+        let mut command = a.command_on(node, "star rejoin --yes");
+        command
+            .args(["--node", &b.address(1), "--dump"])
+            .arg(a.file(&format!("dump{node}")));
+        succeeds(command);
+        a.start_node(node);
+    };
+    [2, 3].into_iter().for_each(|node| rejoin(&mut a, node));
+    a.start_node(1);
+    wait_until("only node 1 is left behind", || {
+        let shards = a.all_shards();
+        shards
+            .iter()
+            .map(|it| &mirror(it)["state"])
+            .eq(&["diverged", "replicating", "replicating"])
+            && shards[1..].iter().all(|it| it["star"]["can_vote"] == true)
+    });
+    fails(
+        b.command("star switch 1 --yes"),
+        &["its node 1 could not vote", "star rejoin"],
+    );
+    a.stop(1);
+    rejoin(&mut a, 1);
+    b.switch_to(&a);
+}
+
 /// The sockets of a frozen process stay open, so only silence reveals the stall.
 #[test]
 fn nats_server_8633_a_stalled_link_has_a_status_a_cause_and_an_age() {

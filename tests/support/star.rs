@@ -116,7 +116,7 @@ impl Cluster {
         self.status(1)["shards"][0].take()
     }
 
-    fn all_shards(&self) -> Vec<Value> {
+    pub fn all_shards(&self) -> Vec<Value> {
         let of = |node: usize| {
             let status = self.status(node);
             (0..usize::from(self.shards)).map(move |shard| status["shards"][shard].clone())

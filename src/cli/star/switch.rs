@@ -57,6 +57,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     // By now more nodes have answered. Another pool also explains why a node is not ready.
     watch.check_pools(&[current.primary, to])?;
     is_ready?;
+    check_none_is_left_behind(&mut watch, to)?;
     if let Some(why) = order::risk_to_cursors(&watch, to) {
         return Err(Failure::Failed(format!(
             "cluster {to} cannot take over: {why}"
@@ -125,6 +126,23 @@ fn check_target(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
         "cluster {to} cannot take over: {why}{}",
         causes.collect::<String>()
     )))
+}
+
+/// A node that needs `star rejoin` would not vote, and that command needs a leader.
+fn check_none_is_left_behind(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
+    watch.wait(Duration::from_millis(SWITCH_LAG_MS), Watch::is_complete);
+    for node in watch.nodes(to) {
+        let mut mirrors = node.status.shards.iter().filter_map(Log::mirror);
+        if let Some(mirror) =
+            mirrors.find(|it| matches!(it.state, MirrorState::Diverged | MirrorState::Gap))
+        {
+            return Err(Failure::Failed(format!(
+                "cluster {to} cannot take over: its node {} could not vote: {}",
+                node.node, mirror.cause
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Why a node could not vote right after a switch, with the fix.

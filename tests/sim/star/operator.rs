@@ -312,7 +312,15 @@ impl Operator {
     pub fn begin_switch(&mut self, to: usize) -> Checked {
         let order = Order::Switch(self.world.sites[to].cluster);
         self.retry("the decision to switch", |it| {
-            if it.is_ready(to) {
+            let is_left = |log: &Node| {
+                matches!(
+                    log.state(),
+                    Some(MirrorState::Diverged(_) | MirrorState::Gap(..))
+                )
+            };
+            if it.logs(to).iter().any(is_left) {
+                it.world.nodes_of(to).try_for_each(|log| it.repair(log))?;
+            } else if it.is_ready(to) {
                 it.order(it.world.primary(), &order)?;
             }
             Ok(it.world.primary() == to)
