@@ -41,8 +41,9 @@ use pace::Pace;
 const OF_CURSORS: u64 = 1 << 63;
 /// How long a start waits for further shards, and a close for its releases.
 const GRACE_US: u64 = 2_000_000;
-/// After so many cancelled calls in a row, the next ones count as one, unless reads are confirmed.
-/// Otherwise an application that waits for less than a round trip would never hear of the end.
+/// After so many cancelled calls in a row whose ends came too late, the next calls count as one,
+/// unless reads are confirmed. Otherwise an application that waits for less than a round trip would
+/// never hear of the end.
 const POLLS_AFTER: u64 = 20;
 
 /// A call does not fit what the reader has returned.
@@ -352,7 +353,9 @@ impl Consuming {
             .calls
             .asks_since
             .map_or(0, |_| self.calls.cancelled + u64::from(!goes_on));
-        let polls = self.calls.cancelled >= POLLS_AFTER && !self.plan.is_confirmed;
+        let polls = self.calls.cancelled >= POLLS_AFTER
+            && !self.plan.is_confirmed
+            && self.reading.has_wasted_ends(POLLS_AFTER);
         if !goes_on && !polls || self.calls.asks_since.is_none() {
             self.reading.want(now);
         }
@@ -491,7 +494,7 @@ impl Consuming {
     }
 
     /// Gives one record if that calls for no action. Only a worker needs the time for that.
-    #[inline]
+    #[inline(always)]
     pub fn give_record_quickly<V>(
         &mut self,
         clock: impl FnOnce() -> Time,

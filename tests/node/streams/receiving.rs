@@ -10,6 +10,7 @@ use millrace::{
     Retention,
 };
 use std::collections::BTreeSet;
+use std::io::Read;
 use std::sync::mpsc;
 use std::thread;
 use std::time::Duration;
@@ -311,4 +312,65 @@ fn the_command_leaves_its_group_when_its_pipe_closes() {
     assert_eq!(cursors(&node).workers(0, "billing").unwrap(), 0);
     assert!(!rest_of(&mut node.reader(worker())).is_empty());
     succeeds(node.command("cursor delete billing --all"));
+}
+
+#[test]
+fn a_program_that_only_polls_reaches_the_end() {
+    let node = Cluster::new(1).shards(2).started();
+    node.append(0..3);
+    for (config, records) in [
+        (ReaderConfig::new(0), 3),
+        (ReaderConfig::all(), 6),
+        (worker(), 6),
+    ] {
+        let (mut reader, mut found) = (node.reader(config), 0);
+        wait_until("the end comes", || {
+            let list = reader.receive_within(Duration::ZERO).unwrap();
+            list.map(|it| found += it.len()).is_none()
+        });
+        assert_eq!(found, records);
+    }
+}
+
+#[test]
+fn many_timeouts_during_an_outage_leave_no_stale_end() {
+    let node = Cluster::new(1).shards(1).started();
+    node.append(0..1);
+    let mut reader = node.reader(ReaderConfig::new(0));
+    assert_eq!(rest_of(&mut reader).len(), 1);
+    node.signal_all(libc::SIGSTOP);
+    let mut timeouts = 0;
+    wait_until("30 calls time out", || {
+        timeouts += reader.receive_within(MOMENT).unwrap().iter().count();
+        timeouts == 30
+    });
+    node.signal_all(libc::SIGCONT);
+    node.wait_until_led();
+    thread::sleep(10 * MOMENT);
+    node.append(1..2);
+    assert_eq!(rest_of(&mut reader).len(), 1);
+}
+
+#[test]
+fn the_command_commits_within_a_batch_that_a_slow_pipe_holds_up() {
+    let node = Cluster::new(1).shards(1).started();
+    let producer = node.producer_of("default");
+    let mut batch = producer.transaction(0);
+    (0..1000).for_each(|_| _ = batch.push(NewRecord::new("x".repeat(499))));
+    batch.commit().unwrap();
+    let (mut pipe, output) = std::io::pipe().unwrap();
+    let _process = Process::start(node.command("read --group billing").stdout(output)).unwrap();
+    let (cursors, mut lines) = (cursors(&node), 0);
+    wait_until("the cursor passes what the pipe holds", || {
+        if lines < 700 {
+            pipe.read_exact(&mut [0; 2500]).unwrap();
+            lines += 5;
+        }
+        let offset = cursors.get(0, "billing").unwrap().offset.0;
+        assert!(
+            offset <= lines + 65_536 / 500,
+            "{offset} lines are not printed yet"
+        );
+        offset > 200
+    });
 }

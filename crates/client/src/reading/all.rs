@@ -78,6 +78,15 @@ struct Slot {
     wake_at: Option<Time>,
     /// Its next batch is larger than an equal part.
     needs_room: bool,
+    /// The value of `asks_from`, and how many of its ends have come too late since.
+    wasted_ends: (u64, u64),
+}
+
+impl Slot {
+    fn wasted_since(&self, call: u64) -> u64 {
+        let (since, count) = self.wasted_ends;
+        if since == call { count } else { 0 }
+    }
 }
 
 #[derive(Clone, Copy, Debug, Default)]
@@ -115,6 +124,8 @@ pub struct ReadingAll {
     /// Counts the application's calls. All calls up to a fixed end count as one.
     call: u64,
     has_fixed_ends: bool,
+    /// The first call since the application last had a result.
+    asks_from: u64,
     /// The last call has not had its result.
     is_wanted: bool,
     /// Shards are still to be added, so there is no end yet.
@@ -146,6 +157,7 @@ impl ReadingAll {
             timers: BTreeSet::new(),
             failures: BTreeMap::new(),
             call: 0,
+            asks_from: 0,
             has_fixed_ends: false,
             is_wanted: false,
             expects_more: false,
@@ -214,6 +226,9 @@ impl ReadingAll {
         let was_cancelled = std::mem::replace(&mut self.is_wanted, true);
         if !(self.has_fixed_ends || was_cancelled && faults::active(Fault::StaleEnd)) {
             self.call += 1;
+        }
+        if !was_cancelled {
+            self.asks_from = self.call;
         }
         if self.mode.fixes_ends && !std::mem::replace(&mut self.has_fixed_ends, true) {
             for shard in self.shards_in_turn() {
@@ -288,6 +303,13 @@ impl ReadingAll {
         self.delivery.is_empty() && self.slots.values().all(|it| it.reader.is_at_end())
     }
 
+    /// Whether each shard has shown its end so often to calls that were cancelled by then.
+    pub(crate) fn has_wasted_ends(&self, count: u64) -> bool {
+        self.slots
+            .values()
+            .all(|it| it.wasted_since(self.asks_from) >= count)
+    }
+
     pub(crate) fn failures(&self) -> &BTreeMap<ShardId, Failure> {
         &self.failures
     }
@@ -313,6 +335,7 @@ impl ReadingAll {
             phase: Phase::Stopped,
             wake_at: None,
             needs_room: false,
+            wasted_ends: (0, 0),
         };
         self.slots.insert(shard, slot);
         self.delivery.add(shard, place, holder);
@@ -474,6 +497,7 @@ impl ReadingAll {
     fn ask_again(&mut self, call: u64) {
         for (shard, slot) in &mut self.slots {
             if slot.phase == Phase::Resting || matches!(slot.phase, Phase::Ended(at) if at < call) {
+                slot.wasted_ends = (self.asks_from, slot.wasted_since(self.asks_from) + 1);
                 slot.phase = Phase::Due;
                 self.due.push_back(*shard);
             }

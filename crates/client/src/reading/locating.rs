@@ -70,14 +70,7 @@ impl Locating {
             Step::Batch(_) => self.mark.0,
             Step::Found => return None,
         };
-        let read = Read {
-            offset,
-            max_bytes: 1,
-            wait_ms: 0,
-            level,
-            last_epoch: Epoch(0),
-        };
-        Some(read.into())
+        Some(probe(offset, level))
     }
 
     /// Takes in the outcome of `requests.rs`.
@@ -171,6 +164,17 @@ impl Locating {
             }
         }
     }
+}
+
+/// Asks for the one batch that holds `offset`, without a wait or a check of the epoch.
+pub(super) fn probe(offset: Offset, level: u8) -> Body {
+    Body::from(Read {
+        offset,
+        max_bytes: 1,
+        wait_ms: 0,
+        level,
+        last_epoch: Epoch(0),
+    })
 }
 
 /// How many records of a batch come before the first one of at least this time.

@@ -7,7 +7,7 @@
 use super::begin::{Mark, Place};
 use super::decoding::{Decoding, Room};
 use super::last_batch::{Held, LastBatch};
-use super::locating::Locating;
+use super::locating::{Locating, probe};
 use super::records::RecordBatch;
 use super::{At, Ends, ReaderOptions};
 use crate::event::Failure;
@@ -360,15 +360,7 @@ impl ShardReader {
             .last_batch
             .is_some_and(|it| it.held_at(connection).is_none())
         {
-            let offset = Offset(offset.0 - 1);
-            let read = Read {
-                offset,
-                max_bytes: 1,
-                wait_ms: 0,
-                level,
-                last_epoch: Epoch(0),
-            };
-            return (Purpose::Check, read.into());
+            return (Purpose::Check, probe(Offset(offset.0 - 1), level));
         }
         let read = Read {
             offset,
