@@ -360,7 +360,11 @@ impl Reader {
 
     /// The next record. At the end of the log, waits if `follow` is set, and else returns `None`.
     #[doc(alias("next", "recv"))]
+    #[inline]
     pub fn next_record(&mut self) -> Result<Option<Message>, Error> {
+        if let Some(message) = self.inner.try_record_quickly() {
+            return Ok(Some(message));
+        }
         match self.inner.try_record() {
             Some(message) => Ok(Some(message)),
             None => wait(self.inner.next_record()),

@@ -225,7 +225,7 @@ impl Handle {
     }
 
     /// As `try_record`, but none at least once in each batch.
-    #[inline]
+    #[inline(always)]
     pub fn try_record_quickly<V>(
         &self,
         convert: impl FnOnce(&RecordBatch, Offset, Record<'_>) -> V,

@@ -116,6 +116,9 @@ impl Reader {
     /// The next record. At the end of the log, waits if `follow` is set, and else returns `None`.
     #[doc(alias("next", "recv"))]
     pub async fn next_record(&mut self) -> Result<Option<Message>, Error> {
+        if let Some(message) = self.try_record_quickly() {
+            return Ok(Some(message));
+        }
         if let Some(message) = self.try_record() {
             return Ok(Some(message));
         }
@@ -125,8 +128,21 @@ impl Reader {
             .await
     }
 
+    /// As `try_record`, but none at least once in each batch. Only where all of it is inlined is
+    /// the message built in place, and not copied by each layer.
+    #[inline(always)]
+    pub(super) fn try_record_quickly(&self) -> Option<Message> {
+        if self.has_sought {
+            return None;
+        }
+        self.handle.try_record_quickly(
+            #[inline(always)]
+            |batch, offset, record| message_of(batch, offset, record),
+        )
+    }
+
     /// The next record, if it has arrived.
-    #[inline]
+    #[inline(never)]
     pub(super) fn try_record(&self) -> Option<Message> {
         if self.has_sought {
             return None;

@@ -78,16 +78,26 @@ impl Expect {
     }
 }
 
-#[inline]
+#[inline(always)]
 pub(super) fn message_of(batch: &RecordBatch, offset: Offset, record: Record<'_>) -> Message {
     Message {
         shard: batch.shard,
         offset,
         epoch: batch.epoch,
         timestamp_us: record.timestamp,
-        key: record.key.to_vec(),
+        key: owned(record.key),
         labels: owned_labels(&record),
-        value: record.value.to_vec(),
+        value: owned(record.value),
+    }
+}
+
+/// Unlike `to_vec`, this calls nothing but the allocator and `memcpy`.
+#[inline(always)]
+fn owned(bytes: &[u8]) -> Vec<u8> {
+    if bytes.is_empty() {
+        Vec::new()
+    } else {
+        Box::<[u8]>::from(bytes).into_vec()
     }
 }
 

@@ -4,7 +4,7 @@ use super::records::{RecordBatch, tied};
 use crate::codec::{self, CodecError};
 use crate::event::Failure;
 use bytes::Bytes;
-use millrace_wire::batch::{self, BatchPrefix};
+use millrace_wire::batch::{self, BatchPrefix, ClientHalf};
 use millrace_wire::body::ReadOk;
 use millrace_wire::record;
 use millrace_wire::streams::StreamStart;
@@ -128,20 +128,15 @@ impl Decoding {
             }
             Err(CodecError::Damaged) => return Err(damaged("its body does not unpack")),
         };
-        let (mut count, mut first) = (0, None);
-        for record in record::read_body(&half, &body) {
-            let record = record.map_err(|_| damaged("it holds a malformed record"))?;
-            let here = Offset(offset + count);
-            let late = self.not_before.is_none_or(|time| record.timestamp >= time);
-            if here >= self.from && late && first.is_none() {
-                first = Some(here);
-            }
-            count += 1;
-        }
+        let count =
+            count_records(&half, &body).ok_or_else(|| damaged("it holds a malformed record"))?;
         if count != u64::from(prefix.record_count) {
             return Err(damaged("its record count is wrong"));
         }
-        let Some(first) = first else {
+        let mut records = (offset..).zip(record::read_body(&half, &body).flatten());
+        let first = records
+            .find(|(here, it)| *here >= self.from.0 && Some(it.timestamp) >= self.not_before);
+        let Some(first) = first.map(|(here, _)| Offset(here)) else {
             return Ok(None);
         };
         self.not_before = None;
@@ -156,4 +151,10 @@ impl Decoding {
             body,
         }))
     }
+}
+
+/// None if one is malformed. On its own, this loop keeps all its values in registers.
+#[inline(never)]
+fn count_records(half: &ClientHalf, body: &[u8]) -> Option<u64> {
+    record::read_body(half, body).try_fold(0, |count, it| it.is_ok().then_some(count + 1))
 }

@@ -229,7 +229,7 @@ impl Delivery {
     }
 
     /// Gives the next record, unless it ends its batch. So it frees no memory, and ends no turn.
-    #[inline]
+    #[inline(always)]
     pub fn give_inner_record<V>(
         &mut self,
         convert: impl FnOnce(&RecordBatch, Offset, Record<'_>) -> V,
@@ -237,7 +237,7 @@ impl Delivery {
         let held = self.get_mut(*self.turns.front()?)?;
         let (batch, _) = held.queue.front_mut()?;
         let next = Offset(batch.first.0 + 1);
-        if next == batch.end {
+        if next >= batch.end {
             return None;
         }
         held.given = Some((next, batch.epoch));

@@ -51,15 +51,15 @@ impl RecordBatch {
 
     /// Removes the first record, and returns what `convert` makes of it.
     #[doc(hidden)]
-    #[inline]
+    #[inline(always)]
     pub fn pop<V>(&mut self, convert: impl FnOnce(&Self, Offset, Record<'_>) -> V) -> Option<V> {
         if self.first == self.end {
             return None;
         }
-        let mut records = record::read_body(&self.half, &self.body);
-        for _ in self.base_offset.0..self.first.0 {
-            records.next();
+        if self.base_offset < self.first {
+            self.drop_skipped();
         }
+        let mut records = record::read_body(&self.half, &self.body);
         let record = records.next()?.expect("read when it came");
         let value = convert(self, self.first, record);
         let used = self.body.len() - records.rest().len();
@@ -69,6 +69,19 @@ impl RecordBatch {
         self.first.0 += 1;
         self.base_offset = self.first;
         Some(value)
+    }
+
+    /// Lets the body begin with the first record.
+    #[cold]
+    fn drop_skipped(&mut self) {
+        let mut records = record::read_body(&self.half, &self.body);
+        let last = records.nth((self.first.0 - self.base_offset.0 - 1) as usize);
+        self.half.base_timestamp = last
+            .and_then(Result::ok)
+            .expect("read when it came")
+            .timestamp;
+        self.body.advance(self.body.len() - records.rest().len());
+        self.base_offset = self.first;
     }
 
     /// Splits off the first `count` records. None unless more are left.
