@@ -6,8 +6,15 @@ use crate::founding::{assert_takes_a_node_made_by_init, with_secret};
 use crate::resize::rig::{Load, Rig};
 use crate::runbooks::Runbook;
 use crate::support::machine::Machine;
+use crate::support::wait_until;
 use crate::support::{Cluster, assert_appended, feed, millrace, succeeds};
+use loadgen::local::process::Process;
+use millrace::ReaderConfig;
+use millrace::blocking::Reader;
+use std::collections::BTreeSet;
+use std::fs;
 use std::process::Command;
+use std::time::Duration;
 
 /// The released program with these arguments.
 fn released(words: &str) -> Command {
@@ -125,4 +132,49 @@ fn a_released_cluster_is_upgraded_and_grows_under_released_clients() {
     let mut verify = millrace();
     verify.args(["backup", "--verify"]).arg(&folder);
     succeeds(verify);
+}
+
+#[test]
+#[ignore = "scripts/check long runs it"]
+fn new_workers_share_a_group_with_a_released_one_at_released_nodes() {
+    let mut cluster = Cluster::by_hand(3).shards(6);
+    start_released(&mut cluster);
+    let (nodes, printed) = (cluster.addresses().join(","), cluster.file("printed"));
+    cluster.wait_until_led();
+    succeeds(released(&format!("finalize --yes --node {nodes}")));
+    let mut command = released(&format!("read --group billing --follow --node {nodes}"));
+    let older = Process::start(command.stdout(fs::File::create(&printed).unwrap())).unwrap();
+    let mut workers = Vec::from_iter(
+        (0..2).map(|_| cluster.reader(ReaderConfig::all().group("billing").follow())),
+    );
+    let mut found = Vec::new();
+    let mut work = |workers: &mut [Reader], shards: usize, records: usize| {
+        wait_until("the shards are even, and all is handled", || {
+            for worker in &mut *workers {
+                let list = worker
+                    .receive_within(Duration::from_millis(20))
+                    .unwrap()
+                    .unwrap();
+                found.extend(list.iter().map(|(.., it)| crate::support::text(it.value)));
+                worker.done().unwrap();
+            }
+            let lines = fs::read_to_string(&printed).unwrap();
+            let all = BTreeSet::from_iter(lines.lines().chain(found.iter().map(String::as_str)));
+            all.len() == records && workers.iter().all(|it| it.shards().len() == shards)
+        })
+    };
+    work(&mut workers, 2, 0);
+    cluster.append(0..100);
+    work(&mut workers, 2, 600);
+    assert_ne!(fs::read(&printed).unwrap(), b"");
+    older.signal(libc::SIGKILL);
+    cluster.append(100..200);
+    work(&mut workers, 3, 1200);
+    workers.pop().unwrap().finish().unwrap();
+    cluster.kill(1);
+    cluster.append(200..300);
+    work(&mut workers, 6, 1800);
+    workers.pop().unwrap().finish().unwrap();
+    assert_eq!(BTreeSet::from_iter(&found).len(), found.len());
+    assert_eq!(succeeds(cluster.command("read --group billing")), "");
 }

@@ -1,8 +1,10 @@
 //! Workers over HTTP, and the ids with which a read of all shards resumes.
 
 use crate::support::gateway::{Gateway, Http};
+use crate::support::star::star;
 use crate::support::streams::{pooled, values};
-use crate::support::{Cluster, succeeds, wait_until};
+use crate::support::{Cluster, fails, succeeds, wait_until};
+use millrace::{CursorsConfig, blocking::Cursors};
 use serde_json::{Value, json};
 
 const GROUP: &str = "/v1/streams/orders/groups/billing";
@@ -165,4 +167,83 @@ fn a_position_at_the_end_does_not_pass_in_a_later_stream() {
         .http
         .get(&format!("{path}{}", end.to_str().unwrap()));
     assert_eq!(resumed.json(409)["error"], "truncated");
+}
+
+#[test]
+fn a_worker_at_a_secondary_goes_on_through_a_switch() {
+    let [a, b] = star(1);
+    let (gateway, mut answer, mut found) = (Gateway::start(&b), Value::Null, Vec::new());
+    let mut work_to = |end: u64| {
+        wait_until("the records come", || {
+            let reply = gateway
+                .http
+                .post("/v1/groups/billing/receive?wait_s=1", body(&answer));
+            if reply.status != 503 {
+                answer = reply.json(200);
+                found.extend(
+                    answer["records"]
+                        .as_array()
+                        .unwrap()
+                        .iter()
+                        .map(|it| it["offset"].as_u64().unwrap()),
+                );
+            }
+            found.last() == Some(&(end - 1)) && values_of(&answer).is_empty()
+        })
+    };
+    a.append(0..10);
+    work_to(10);
+    a.switch_to(&b);
+    b.append(10..20);
+    work_to(20);
+    assert_eq!(found, Vec::from_iter(0..20));
+    gateway
+        .http
+        .post("/v1/groups/billing/leave", body(&answer))
+        .ok();
+    assert_eq!(succeeds(b.command("read --group billing")), "");
+}
+
+#[test]
+fn the_fixes_for_missed_records_work_as_typed() {
+    let node = Cluster::new(1)
+        .shards(1)
+        .pool(1)
+        .with("log.segment_bytes = 4194304")
+        .started();
+    node.streams()
+        .create("orders", 1, millrace::Retention::new().bytes(8_u64 << 20))
+        .unwrap();
+    for group in ["billing", "shell"] {
+        succeeds(node.command(&format!("cursor set {group} --stream orders --from start")));
+    }
+    node.fill_mib("orders", 20);
+    let cursors =
+        Cursors::connect(node.addresses(), &CursorsConfig::new().stream("orders")).unwrap();
+    wait_until("retention overtakes both", || {
+        cursors.get(0, "shell").unwrap().missed > 0
+    });
+    let read = "read --stream orders --group shell --count 1";
+    fails(node.command(read), &["add --skip-missed"]);
+    assert!(!succeeds(node.command(&format!("{read} --skip-missed"))).is_empty());
+
+    let (gateway, mut last) = (Gateway::start(&node), Value::Null);
+    wait_until("the worker is refused", || {
+        let reply = gateway
+            .http
+            .post(&format!("{GROUP}/receive?wait_s=1"), body(&last));
+        if reply.status == 200 {
+            last = reply.json(200);
+        } else {
+            reply.refused(416, "add skip_missed=true");
+        }
+        reply.status != 200
+    });
+    let mut notices = String::new();
+    wait_until("records come", || {
+        last = ask(&gateway.http, "receive?wait_s=1&skip_missed=true", &last);
+        notices += &last["notices"].to_string();
+        last["records"] != json!([])
+    });
+    assert!(notices.contains("missed"), "{notices}");
 }

@@ -196,6 +196,25 @@ fn a_browser_resumes_its_events_when_the_gateway_is_stopped_or_killed() {
     assert!(browser.run("return values") == expected);
 }
 
+#[test]
+fn the_id_of_a_thousand_shards_passes_the_proxy() {
+    let node = Cluster::new(1).shards(1).started();
+    let gateway = Gateway::start(&node);
+    let (_nginx, proxy) = nginx(&node, NGINX, &gateway.http.address);
+    let marks = (0..1024).map(|shard| format!("{shard}:1000000000000:1052672"));
+    let id = format!("Last-Event-ID: {}", Vec::from_iter(marks).join(","));
+    let mut curl = Command::new("curl");
+    curl.args([
+        "-s",
+        "-H",
+        &id,
+        &format!("http://{proxy}/v1/records?format=events"),
+    ]);
+    // Only the gateway can know that the log is shorter.
+    let said = succeeds(curl);
+    assert!(said.contains("out_of_range"), "{said}");
+}
+
 /// By default nginx speaks HTTP/1.0 to the gateway, where a body ends with its connection.
 #[test]
 fn behind_a_plain_proxy_a_follow_that_breaks_off_does_not_look_complete() {
