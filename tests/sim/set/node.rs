@@ -169,6 +169,8 @@ pub struct Node {
     pub harm: Harm,
     /// Number and CRC of the blocks that it has linked into `salvaged/`.
     pub salvaged: BTreeSet<(u64, u32)>,
+    /// It began its last truncation or reset as a member, and may end it as a mirror.
+    pub cuts_as_member: bool,
     /// Whether it has deleted its copy after a move. Its leader may not know yet.
     pub has_deleted: bool,
     /// The running process, if any.
@@ -236,6 +238,7 @@ impl Node {
             rot: Rot::default(),
             harm: Harm::default(),
             salvaged: BTreeSet::new(),
+            cuts_as_member: false,
             has_deleted: false,
             process: None,
             run: 0,

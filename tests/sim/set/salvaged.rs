@@ -9,6 +9,7 @@ impl World {
     pub fn note_kept(&mut self, node: usize, kept: Kept) {
         self.report.count("salvaged", 1);
         let at = &mut self.nodes[node];
+        at.cuts_as_member = false;
         for facts in at.image.below(u64::MAX) {
             if facts.block >= kept.segment.0
                 && facts.base_offset >= kept.from.0
@@ -24,7 +25,8 @@ impl World {
 
     /// The checkpoint was written, and the image has yet to read it.
     pub fn check_skip(&mut self, node: usize) -> Checked {
-        let is_mirror = self.process(node).shard.role() == Role::Mirror;
+        let is_mirror =
+            self.process(node).shard.role() == Role::Mirror && !self.nodes[node].cuts_as_member;
         let at = &self.nodes[node];
         let skips = || {
             at.checkpoint()

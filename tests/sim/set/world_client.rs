@@ -9,6 +9,7 @@ use super::producer::ProducerSide;
 use super::world::{GUESTS, Task, World};
 use crate::checks::checker::{Holders, ReadAnswer, SentAppend, done_in_time};
 use crate::checks::facts::{Ack, BatchFacts, BatchId, batch_facts};
+use crate::checks::ledger::Key;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use millrace::shard::{Event, Request, Role};
 use millrace::types::{ConnectionId, Epoch, Level, Offset, ReadLevel};
@@ -501,7 +502,23 @@ impl World {
         let status = process.shard.status(self.nodes[node].time(self.now_us));
         let start = status.log_start.0;
         let overtaken = self.is_overtaken(node, status.epoch.0);
-        let committed = self.checker_of(node).committed_block(ack.block);
+        // A branch without a commit of its own goes on from the one that has the log's first block.
+        let (shard, first) = (
+            self.nodes[node].shard,
+            self.nodes[node].image.chained(start),
+        );
+        let inherited = || {
+            let key = Key::of(shard, first.filter(|_| ack.block < start)?);
+            let (_, source) = self
+                .checker
+                .branches(shard)
+                .find(|it| self.checker.is_in(it.0, key))?;
+            source.committed_block(ack.block)
+        };
+        let committed = self
+            .checker_of(node)
+            .committed_block(ack.block)
+            .or_else(inherited);
         if committed.is_some_and(|it| it.batches.iter().any(at_its_place)) {
             // A retry of a batch that is already committed. Some nodes may have trimmed it since.
             return Holders {

@@ -143,6 +143,8 @@ impl World {
                 self.note(format_args!("n{node} logs: {}", notice.text));
                 if notice.message == Message::BlocksCut {
                     self.process(node).cut_line = notice.text;
+                    self.nodes[node].cuts_as_member =
+                        self.process(node).shard.role() != Role::Mirror;
                 }
                 Ok(())
             }
