@@ -4,21 +4,30 @@
 //! seed miss its case. Then let `scripts/simulate` find another seed for that mutant.
 
 use crate::runs::{long, runs_exactly, seed};
+use crate::workers;
 
 macro_rules! pinned {
-    ($($name:ident: $seed:literal,)*) => {$(
+    ($run:expr; $($name:ident: $seed:literal,)*) => {$(
         #[test]
         fn $name() {
-            let script = |_, trace| seed::run(long::WANTED, $seed, trace);
+            let script = |_, trace| $run($seed, trace);
             runs_exactly(script, stringify!($name), 1);
         }
     )*};
 }
 
 pinned! {
+    |number, trace| seed::run(long::WANTED, number, trace);
     a_promoted_node_waits_for_no_source_without_blocks: 21002659,
     a_promoted_node_waits_for_no_source_with_earlier_damage: 22006297,
     a_diverged_mirror_keeps_what_the_primary_never_had: 22001041,
     a_fork_is_found_in_a_damaged_block: 22002612,
     a_promoted_leader_repairs_from_another_cluster: 22006548,
+}
+
+pinned! {
+    workers::run;
+    a_worker_that_waits_for_a_free_shard_keeps_its_place: 5122,
+    a_repeated_request_that_has_released_a_shard_reports_no_loss: 7011,
+    requests_that_end_during_a_check_do_not_put_it_off: 7471,
 }

@@ -584,8 +584,9 @@ pub const ATTEND_MS: u64 = 1_000;
 /// A worker loses its shards after this long a silence. It outlasts an election and a reconnect.
 pub const WORKER_LEASE_MS: u64 = 10_000;
 
-/// A leader forgets a refused worker after this long. A sound worker asks at least every 4 s.
-pub const WORKER_ASKING_MS: u64 = 5_000;
+/// A leader forgets a refused worker after this long. A sound worker looks at least every 4 s, and
+/// then leaves a free shard to the others for up to 3 s.
+pub const WORKER_ASKING_MS: u64 = 8_000;
 
 /// Least time between two commits of a shard in the background. Each costs a durable write, and a
 /// crash repeats this much work.

@@ -69,6 +69,10 @@ impl App {
         let (mut rng, mut line, mut token) = (world.rng.fork(), Line::default(), Vec::new());
         line.latency_us = *rng.pick(&[100, 2_000, 20_000]);
         plan.is_sparing = habit == Habit::Http;
+        if habit == Habit::Http {
+            // A client of the gateway cannot choose it.
+            plan.options.max_bytes = 1 << 20;
+        }
         Saved::new(number * HOLDERS, world.options.shards).write(&mut token);
         App {
             session: Consuming::new(

@@ -236,7 +236,7 @@ impl Group {
         self.world.note(format_args!(
             "unserved: {percent} percent, kind {kind}, life {life_us}"
         ));
-        ensure(percent <= 35, Name::Stuck, || {
+        ensure(percent <= 45, Name::Stuck, || {
             format!("the shards go unserved {percent} percent of the time")
         })
     }

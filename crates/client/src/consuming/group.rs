@@ -15,7 +15,7 @@ use crate::reading::all::ReadingAll;
 use millrace_wire::body::ClaimOk;
 use millrace_wire::cursors::Entry;
 use millrace_wire::faults::{self, Fault};
-use millrace_wire::limits::{ATTEND_MS, WORKER_LEASE_MS};
+use millrace_wire::limits::{ATTEND_MS, WORKER_ASKING_MS, WORKER_LEASE_MS};
 use millrace_wire::types::{Offset, ShardId, Time};
 use std::collections::VecDeque;
 
@@ -26,9 +26,10 @@ const LEASE_US: u64 = WORKER_LEASE_MS * 1000;
 const OWN_LEASE_US: u64 = LEASE_US - 2 * ROUND_US;
 /// Workers below their quota get this long to take a free shard.
 const FREE_US: u64 = 2_000_000;
-/// A shard whose holder stays and is heard is checked every fourth round. The leader remembers who
-/// has asked for a little longer.
+/// A shard whose holder stays and is heard is checked every fourth round.
 const CALM_CHECK_US: u64 = 3_200_000;
+// The leader must remember that this worker has asked until its next take.
+const _: () = assert!(CALM_CHECK_US + FREE_US + 2 * ROUND_US < WORKER_ASKING_MS * 1000);
 const CHECKS_EACH_ROUND: usize = 32;
 /// A worker does not ask so soon for a shard that it could not read.
 const AVOID_US: u64 = 60_000_000;
@@ -193,7 +194,11 @@ impl Worker {
             match one.state {
                 State::Releasing => one.end_tenure(),
                 // A shard without a leader must not hold up every request.
-                State::Listing => one.kept.check_at = now.plus_us(CALM_CHECK_US),
+                State::Listing if now >= one.kept.check_at => {
+                    one.kept.check_at = now.plus_us(CALM_CHECK_US)
+                }
+                // The request has merely ended during this check.
+                State::Listing => one.kept.check_at = now,
                 _ => {}
             }
             let held = reading.delivery.get(ShardId(shard));

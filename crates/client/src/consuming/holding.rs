@@ -609,6 +609,13 @@ impl Holding {
         self.answered(shard);
         self.is_admitted = true;
         if !ok.holds && holds(cx, shard, holder) {
+            // An earlier copy of this request may have committed, and then released the shard.
+            if self.is_restored
+                && !self.commits.is_in_flight(shard)
+                && let Some(mark) = cx.reading.delivery.get(shard).and_then(|it| it.done())
+            {
+                self.send_commit(cx, shard, mark, None);
+            }
             self.lose(cx, shard);
         }
         let worker = self.worker.as_mut().expect("only a worker attends");
