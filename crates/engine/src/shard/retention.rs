@@ -72,7 +72,7 @@ fn trim(cx: &mut Context, now: Time, to: Option<BlockNo>) {
         let tag = cx.log.tag().copied().unwrap_or_default();
         let setting = tag
             .label
-            .map_or("log.retention_age_s", |_| "the stream's limit");
+            .map_or("log.retention_age_s", |_| "the stream's limit in seconds");
         let text = format!(
             "trimmed records {} to {}: a segment is at least {age_s} s old, and \
                  {setting} is {limit_s}",

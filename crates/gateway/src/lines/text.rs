@@ -150,6 +150,9 @@ pub fn finish_line(line: &mut Vec<u8>) -> Result<(), &'static str> {
 pub fn clean_line(line: &[u8]) -> Result<&[u8], &'static str> {
     let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
     if line.contains(&0) || str::from_utf8(line).is_err() {
+        if line.starts_with(&[0x1f, 0x8b]) {
+            return Err("it is not text, but packed by gzip; fix: pipe it through `gunzip`");
+        }
         return Err(
             "it is not text in UTF-8 or UTF-16; fix: convert the input, for example with \
                     `iconv -f WINDOWS-1252 -t UTF-8`, or leave out --text to keep its bytes",

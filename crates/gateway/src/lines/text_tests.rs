@@ -82,3 +82,9 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn packed_text_is_not_called_another_encoding() {
+    let refusal = finish_line(&mut b"\x1f\x8b\x08\0\0".to_vec()).unwrap_err();
+    assert!(refusal.contains("gunzip"), "{refusal}");
+}

@@ -164,8 +164,8 @@ impl LogDirectory {
             let takes_reserve = name == FileName::Checkpoint;
             replace_by_copy(&path, &spares.scratch(takes_reserve)?)?;
             let path = path.display();
-            tracing::info!(%path, "this file has a hard link (cp -al?): the node now writes to a \
-                copy, and the link keeps the old file");
+            tracing::info!(%path, "this file has a hard link (salvaged/, or cp -al): the node now \
+                writes to a copy, and the link keeps the old file");
         }
         // Always sync: the rename of an earlier copy may not be durable yet.
         sync_directory(&self.directory)?;

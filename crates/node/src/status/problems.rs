@@ -390,8 +390,8 @@ problems! {
                   nodes of a new cluster must run, with the same cluster.copies");
         Leaderless { log: LogId } => Unhealthy about log,
             text("no leader, so appends fail; an election takes a few seconds: if this persists, \
-                  read the nodes' log lines (after a restore, one new node must be started with \
-                  --new-member)");
+                  read the nodes' log lines (only after a restore, and never after a crash, start \
+                  one new node with --new-member)");
 
         // Warnings about a cluster.
         NodeWarns { node: u32, why: String } => Warning,
