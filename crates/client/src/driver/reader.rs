@@ -131,6 +131,10 @@ impl Reader {
     /// As `try_record`, but none at least once in each batch. Only where all of it is inlined is
     /// the message built in place, and not copied by each layer.
     #[inline(always)]
+    #[expect(
+        clippy::redundant_closure,
+        reason = "the bare function is called, not inlined"
+    )]
     pub(super) fn try_record_quickly(&self) -> Option<Message> {
         if self.has_sought {
             return None;
