@@ -356,7 +356,7 @@ fn the_command_commits_within_a_batch_that_a_slow_pipe_holds_up() {
     let node = Cluster::new(1).shards(1).started();
     let producer = node.producer_of("default");
     let mut batch = producer.transaction(0);
-    (0..1000).for_each(|_| _ = batch.push(NewRecord::new("x".repeat(499))));
+    (0..1000).for_each(|_| batch.push(NewRecord::new("x".repeat(499))));
     batch.commit().unwrap();
     let (mut pipe, output) = std::io::pipe().unwrap();
     let _process = Process::start(node.command("read --group billing").stdout(output)).unwrap();
