@@ -95,7 +95,7 @@ fn repairing(mesh: bool, leader_start: Option<u64>) -> Lone {
         prev_epoch: Epoch(1),
         max_bytes: 4096,
     };
-    lone.replica.repair(NOW, &[damaged], &lone.log);
+    lone.replica.repair(NOW, &[damaged], &[], &lone.log);
     lone.act();
     assert!(matches!(lone.sent.pop(), Some(Body::Fetch(_))));
     lone
