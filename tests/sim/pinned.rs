@@ -19,7 +19,6 @@ macro_rules! pinned {
 pinned! {
     |number, trace| seed::run(long::WANTED, number, trace);
     a_promoted_node_waits_for_no_source_without_blocks: 21002659,
-    a_promoted_node_waits_for_no_source_with_earlier_damage: 22006297,
     a_diverged_mirror_keeps_what_the_primary_never_had: 22001041,
     a_fork_is_found_in_a_damaged_block: 22002612,
     a_promoted_leader_repairs_from_another_cluster: 22006548,

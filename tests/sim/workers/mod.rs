@@ -310,3 +310,19 @@ impl Group {
         }
     }
 }
+
+#[test]
+fn a_worker_that_can_read_but_not_renew_stops_returning_records() {
+    let script = |seed, trace| {
+        let mut it = Group::new(seed, false, trace)?;
+        it.add(Habit::NeverCommits, |_| {});
+        it.pass(3 * SECOND)?;
+        let line = &mut it.apps[0].line;
+        (line.cut, line.cuts_reads) = (vec![0, 1, 2], Some(false));
+        it.add_sound();
+        it.pass(30 * SECOND)?;
+        it.come_to_rest()?;
+        Ok(it.world.finish())
+    };
+    crate::runs::runs_exactly(script, "unrenewed", 3);
+}

@@ -56,20 +56,49 @@ fn an_emptied_mirror_passes_the_gap_of_its_neighbour() {
     runs(script, "emptied_mirror", 4);
 }
 
-/// The damaged node is a member already, and gets no repair until its set has a leader.
+/// All of the new primary is down. Only its first node is a member already, and so gets no repair
+/// until its set has a leader.
+fn half_a_switch(changes_epoch: bool, seed: u64, trace: Traced) -> Result<Operator, Verdict> {
+    let mut it = trimming(&[1, 3], &[], seed, trace)?;
+    it.world.crash_machines(2..4, false);
+    if changes_epoch {
+        it.world.crash_machines(0..1, false);
+        it.world.start_machines(0..1)?;
+        it.await_acks(A)?;
+    }
+    it.pass(2 * SECOND)?;
+    it.order(A, &Order::Switch(it.world.sites[B].cluster))?;
+    it.wait("a member", |it| it.logs(B)[0].state().is_none())?;
+    it.pass(2 * SECOND)?;
+    it.world.crash_machines(1..2, false);
+    it.world.isolate_site(A, true);
+    Ok(it)
+}
+
+/// The source does not know the epoch of the mirror's last block, and so begins at the log's start.
+#[test]
+fn a_switch_ends_although_damage_hides_the_next_block() {
+    let script = |seed, trace| {
+        let mut it = half_a_switch(true, seed, trace)?;
+        it.world.start_machines(2..4)?;
+        it.pass(SECOND)?;
+        let end = it.logs(B)[2].live().expect("it runs").high_watermark.0;
+        (end - 3..end + 5).for_each(|block| it.world.flip_in_block(2, block));
+        it.world.start_machines(1..2)?;
+        it.pass(SECOND)?;
+        it.world.net.heal(it.world.now_us);
+        it.await_acks(B)?;
+        it.finish()
+    };
+    runs_exactly(script, "earlier_damage", 3);
+}
+
 #[test]
 fn a_switch_ends_although_the_nearest_source_is_damaged() {
     let script = |seed, trace| {
-        let mut it = trimming(&[1, 3], &[], seed, trace)?;
-        it.world.crash_machines(2..4, false);
-        it.pass(2 * SECOND)?;
-        it.order(A, &Order::Switch(it.world.sites[B].cluster))?;
-        it.wait("a member", |it| it.logs(B)[0].state().is_none())?;
-        it.pass(2 * SECOND)?;
-        it.world.crash_machines(1..2, false);
+        let mut it = half_a_switch(false, seed, trace)?;
         let block = it.logs(B)[2].image.end() + 5;
         it.world.flip_in_block(2, block);
-        it.world.isolate_site(A, true);
         it.world.start_machines(1..4)?;
         it.wait("the damaged node's name", |it| {
             let mirror = it.logs(B)[2].live().and_then(|it| it.star.mirror.as_ref());
