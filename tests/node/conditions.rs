@@ -75,6 +75,16 @@ fn a_condition_on_a_record_that_a_restore_dropped_fails() {
     assert_eq!(error.unwrap_err().kind(), ErrorKind::Truncated);
 }
 
+/// The loser of two promotions may have had the higher epoch.
+#[test]
+fn a_condition_on_an_epoch_that_the_log_never_had_fails() {
+    let node = Cluster::start(1);
+    node.append(0..1);
+    let error =
+        batch(&node.producer(), "a").commit_if(Expect::offset(1).epoch(millrace::Epoch(1 << 20)));
+    assert_eq!(error.unwrap_err().kind(), ErrorKind::Truncated);
+}
+
 #[test]
 fn the_command_appends_all_of_its_input_or_nothing() {
     let node = Cluster::of_star(1, 1, 1).started();

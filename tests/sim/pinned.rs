@@ -22,6 +22,7 @@ pinned! {
     a_diverged_mirror_keeps_what_the_primary_never_had: 22001041,
     a_fork_is_found_in_a_damaged_block: 22002612,
     a_promoted_leader_repairs_from_another_cluster: 22006548,
+    a_condition_on_a_record_of_the_losing_promotion_is_refused: 33005475,
 }
 
 pinned! {

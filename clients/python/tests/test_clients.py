@@ -87,8 +87,7 @@ def test_transactions_and_conditions(api: Any, nodes: str, shard: int) -> None:
 
         with millrace.Reader(nodes, shard, offset=1) as reader:
             epoch = next(reader).epoch
-        # The leader has not reached this epoch, so it refuses the append until the timeout.
-        with pytest.raises(millrace.Error), api.Producer(nodes, timeout=0.3) as hasty:
+        with pytest.raises(millrace.Truncated), api.Producer(nodes) as hasty:
             early = hasty.transaction(shard)
             early.push("early")
             early.commit(if_offset=2, if_epoch=epoch + 1)
