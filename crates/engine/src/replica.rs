@@ -610,7 +610,7 @@ impl Replica {
         fell
     }
 
-    /// Fetches damaged blocks from another member, unless a fetch is in flight.
+    /// Fetches damaged blocks from another node, unless a fetch is in flight.
     pub fn repair(
         &mut self,
         now: Time,

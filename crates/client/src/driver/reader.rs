@@ -128,8 +128,7 @@ impl Reader {
             .await
     }
 
-    /// As `try_record`, but none at least once in each batch. Only where all of it is inlined is
-    /// the message built in place, and not copied by each layer.
+    /// As `try_record`, but none at least once in each batch. It runs for nearly every record.
     #[inline(always)]
     #[expect(
         clippy::redundant_closure,

@@ -91,7 +91,7 @@ pub(super) fn message_of(batch: &RecordBatch, offset: Offset, record: Record<'_>
     }
 }
 
-/// Unlike `to_vec`, this calls nothing but the allocator and `memcpy`.
+/// It takes fewer instructions than `to_vec`, above all for an empty key.
 #[inline(always)]
 fn owned(bytes: &[u8]) -> Vec<u8> {
     if bytes.is_empty() {

@@ -153,7 +153,7 @@ impl Decoding {
     }
 }
 
-/// None if one is malformed. On its own, this loop keeps all its values in registers.
+/// None if one is malformed. It runs for every record, so it does nothing but count.
 #[inline(never)]
 fn count_records(half: &ClientHalf, body: &[u8]) -> Option<u64> {
     record::read_body(half, body).try_fold(0, |count, it| it.is_ok().then_some(count + 1))

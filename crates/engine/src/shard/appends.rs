@@ -140,7 +140,7 @@ fn unmet(cx: &Context, batch: &Batch) -> Option<Refused> {
     match cx.log.common(epoch, offset) {
         Common::Parted(from, epoch) => Some((Code::Truncated, [from.0, epoch.0.into()])),
         _ if offset != end => Some((Code::WrongOffset, [end.0, offset.0])),
-        // A majority confirms this leader before it refuses, so that epoch has lost a promotion.
+        // A majority confirms this leader before it refuses, so the log never had that epoch.
         Common::Behind if epoch > cx.replica.epoch() => Some((Code::Truncated, [offset.0 - 1, 0])),
         Common::Behind => Some((Code::NotReady, [0; 2])),
         Common::Same => None,
