@@ -18,6 +18,10 @@ pub const PORT: u16 = 7000;
 pub const ADMIN: u16 = PORT + 800;
 /// Where the clients are.
 const CLIENTS: &str = "10.77.0.100";
+/// The kernel stops translating addresses when its last such rule goes. A node would then never
+/// hear that the proxy has closed, and the end of a slow link would be a partition.
+const KEEP_TRANSLATING: &str =
+    "chain keep {\ntype nat hook output priority -100\nct status dnat accept\n}\n";
 
 /// Which packets of a node are lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,8 +100,10 @@ impl Net {
             target: address(0, node),
         });
         let proxy = Proxy::start(&routes, trouble).map_err(Failure::failed)?;
-        self.rules(pair[0], &detour_rules(pair[1]))?;
-        self.rules(pair[1], &detour_rules(pair[0]))?;
+        for [node, other] in [pair, [pair[1], pair[0]]] {
+            self.table(node, "translation", KEEP_TRANSLATING)?;
+            self.rules(node, &detour_rules(other))?;
+        }
         Ok(proxy)
     }
 
