@@ -130,7 +130,19 @@ fn check_target(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
 
 /// A node that needs `star rejoin` would not vote, and that command needs a leader.
 fn check_none_is_left_behind(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
-    watch.wait(Duration::from_millis(SWITCH_LAG_MS), Watch::is_complete);
+    // A mirror shows `diverged` only once it has compared its log, so not right after a start.
+    let unchecked = |it: &Watch| {
+        let lacks_promotion = |node: &&Seen| {
+            it.shards().any(|shard| {
+                node.has_role(shard, Role::Mirror)
+                    && node.held(shard).branch() != it.version().branch()
+            })
+        };
+        it.nodes(to).find(lacks_promotion).map(|it| it.node)
+    };
+    watch.wait(Duration::from_millis(SWITCH_LAG_MS), |it| {
+        it.is_complete() && unchecked(it).is_none()
+    });
     for node in watch.nodes(to) {
         let mut mirrors = node.status.shards.iter().filter_map(Log::mirror);
         if let Some(mirror) =
@@ -142,7 +154,13 @@ fn check_none_is_left_behind(watch: &mut Watch, to: OriginId) -> Result<(), Fail
             )));
         }
     }
-    Ok(())
+    match unchecked(watch) {
+        Some(node) => Err(Failure::Failed(format!(
+            "cluster {to} cannot take over: its node {node} has not copied the last forced \
+             promotion, so it may have diverged; fix: retry when it has caught up"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Why a node could not vote right after a switch, with the fix.

@@ -27,6 +27,8 @@ pub struct Operator {
     pub world: World,
     /// Whether it replaces diverged logs and logs with a gap while it waits.
     pub repairs: bool,
+    /// The logs that did not answer when a switch to their site was ordered.
+    slept_through_switch: Vec<usize>,
 }
 
 /// The end of a log's blocks. Its image still has a damaged end that recovery has dropped.
@@ -43,6 +45,7 @@ impl Operator {
         Operator {
             world,
             repairs: false,
+            slept_through_switch: Vec::new(),
         }
     }
 
@@ -122,8 +125,8 @@ impl Operator {
     }
 
     /// Whether a shard of the primary has no leader, one damaged replica, and another that the
-    /// promotion left behind: a former primary's with a gap, or one that skipped beyond the
-    /// promotion.
+    /// promotion left behind: a former primary's with a gap, one that skipped beyond the
+    /// promotion, or a diverged one that `star switch` could not ask.
     fn has_lost_two_ways(&self) -> bool {
         self.world.shards().any(|shard| {
             let set = self.world.set(self.world.primary(), shard);
@@ -134,7 +137,10 @@ impl Operator {
                     self.is_former_primary(it)
                         && logs().any(|other| other.image.start() > it.image.end())
                 }
-                Some(MirrorState::Diverged(at)) => it.image.start() > at.0,
+                Some(MirrorState::Diverged(at)) => {
+                    it.image.start() > at.0
+                        || self.slept_through_switch.contains(&it.index) && !self.is_clean(it.index)
+                }
                 _ => false,
             };
             self.leader(shard).is_none()
@@ -156,6 +162,12 @@ impl Operator {
                 .leader(at.shard)
                 .is_some_and(|it| it.log_start.0 > block)
             && !others().any(|it| (it.start()..it.end()).contains(&block))
+    }
+
+    /// Whether the log's last block is in the primary's branch.
+    fn is_clean(&self, log: usize) -> bool {
+        let (last, branch) = (self.world.last_block(log), self.world.version().branch());
+        last.is_some_and(|it| self.world.checker.is_in(branch, it))
     }
 
     /// Whether its own cluster wrote the log's last block, before the last forced promotion.
@@ -312,16 +324,18 @@ impl Operator {
     pub fn begin_switch(&mut self, to: usize) -> Checked {
         let order = Order::Switch(self.world.sites[to].cluster);
         self.retry("the decision to switch", |it| {
-            let is_left = |log: &Node| {
-                matches!(
-                    log.state(),
-                    Some(MirrorState::Diverged(_) | MirrorState::Gap(..))
-                )
+            let branch = it.world.version().branch();
+            let is_left = |log: &Node| match log.state() {
+                Some(MirrorState::Diverged(_) | MirrorState::Gap(..)) => true,
+                _ => log
+                    .live()
+                    .is_some_and(|it| it.role == Role::Mirror && it.star.held.branch() != branch),
             };
             if it.logs(to).iter().any(is_left) {
                 it.world.nodes_of(to).try_for_each(|log| it.repair(log))?;
-            } else if it.is_ready(to) {
-                it.order(it.world.primary(), &order)?;
+            } else if it.is_ready(to) && it.order(it.world.primary(), &order)?.is_some() {
+                let silent = it.logs(to).iter().filter(|log| log.state().is_none());
+                it.slept_through_switch = silent.map(|log| log.index).collect();
             }
             Ok(it.world.primary() == to)
         })?;
@@ -371,8 +385,7 @@ impl Operator {
         let Some(leader) = self.leader(shard) else {
             return Ok(());
         };
-        let last = self.world.last_block(log);
-        let is_clean = last.is_some_and(|it| self.world.checker.is_in(version.branch(), it));
+        let is_clean = self.is_clean(log);
         if matches!(state, MirrorState::Diverged(_)) {
             if at.disk.in_flight().len() > 0 {
                 return Ok(());
