@@ -137,6 +137,9 @@ pub fn run(asked: &Asked) -> Result<(), String> {
         }
     });
     let done = shared.done.into_inner().expect("no thread panicked");
+    if done.failed.is_none() || asked.keeps_going {
+        print_tables(&done.sum);
+    }
     if let Some((seed, verdict)) = &done.failed {
         let after = done.acked.len() as u64;
         complain(script, "long_swarm", (*seed, after), verdict);
@@ -189,7 +192,15 @@ fn tell_progress(shared: &Shared, began: Instant) {
     );
 }
 
-/// Prints the totals of the passing runs and reports gaps in their coverage.
+/// Prints the totals of the passing runs.
+fn print_tables(sum: &Report) {
+    let events = [&MOVES[..], &OF_STARS].concat();
+    println!("{sum}\n{}{}", sum.table_of(&events), sum.pairs);
+    print!("{}", sum.table_of_rules("excuse", excuses::ALL));
+    print!("{}", sum.table_of_rules("known defect", defects::ALL));
+}
+
+/// Reports gaps in the runs' coverage.
 fn judge(
     asked: &Asked,
     script: Script,
@@ -204,11 +215,7 @@ fn judge(
         took.as_secs_f64(),
     );
     println!("quorum-acked appends a seed, faults going on: least {least}, median {median}");
-    let sum = &done.sum;
-    let events = [&MOVES[..], &OF_STARS].concat();
-    println!("{sum}\n{}{}", sum.table_of(&events), sum.pairs);
-    print!("{}", sum.table_of_rules("excuse", excuses::ALL));
-    print!("{}", sum.table_of_rules("known defect", defects::ALL));
+    let (sum, events) = (&done.sum, [&MOVES[..], &OF_STARS].concat());
     let hash = |seed| {
         let (result, trace) = run_one(script, seed, 0);
         result.map(|_| trace.borrow().hash())
