@@ -283,6 +283,8 @@ pub enum Fault {
     EarlierDamageIgnored,
     /// A leader fetches a damaged block only from its own cluster.
     LeaderAsksNoOutsider,
+    /// A fixed leader keeps asking for an uncommitted block whose only copy is damaged.
+    CopyDamagedTail,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -434,6 +436,7 @@ impl Fault {
         (Fault::NoLocalLease, "no_local_lease"),
         (Fault::EarlierDamageIgnored, "earlier_damage_ignored"),
         (Fault::LeaderAsksNoOutsider, "leader_asks_no_outsider"),
+        (Fault::CopyDamagedTail, "copy_damaged_tail"),
     ];
 }
 

@@ -140,10 +140,11 @@ pub const UNDECIDABLE: &str = "undecidable";
 pub const LEFT_BEHIND: &str = "left_behind";
 
 /// What follows from damage and power losses. No run needs to reach these.
-pub const AFTERMATH: [&str; 6] = [
+pub const AFTERMATH: [&str; 7] = [
     UNDECIDABLE,
     LEFT_BEHIND,
     "log_rebuilt",
+    "lost_state",
     "gap",
     "bare_majority_waits",
     "bare_majority_elects",

@@ -1,4 +1,4 @@
-//! Directed runs with corruption in a log tail that only the leader has.
+//! Directed runs with corruption in a log tail that only one node has.
 //!
 //! An isolated leader keeps accepting appends at level `leader` until its lease expires. Then all
 //! nodes crash, and the unreplicated tail is corrupted. The node may lead again once it is certain
@@ -6,7 +6,7 @@
 //! `mod.rs` first.
 
 use super::election::electing;
-use super::{FIRST, LEADER, SECOND, Traced, world};
+use super::{FIRST, LEADER, SECOND, Traced, lose_leaders_last_writes, small_blocks, world};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::runs::report::Report;
 use crate::set::node::node_id;
@@ -208,4 +208,16 @@ pub fn a_cut_waits_for_trimmed_blocks(seed: u64, trace: Traced) -> Result<Report
     })?;
     world.cut_off(LEADER, false);
     world.give_back_and_rest()
+}
+
+/// A fixed leader returns without its last writes. One follower has them, but the first is damaged.
+pub fn the_only_copy_of_a_tail_is_damaged(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut world = world(seed, small_blocks(), trace)?;
+    lose_leaders_last_writes(&mut world, 0)?;
+    world.flip_in_block(SECOND, world.nodes[LEADER].image.end());
+    world.cut_off(SECOND, false);
+    world.start_node(LEADER)?;
+    world.wait_for_leader()?;
+    world.come_to_rest()?;
+    Ok(world.finish())
 }

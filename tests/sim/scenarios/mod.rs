@@ -126,6 +126,13 @@ impl World {
 /// opens its next epoch with the first follower. `second_write_us` is the second follower's write
 /// latency. Clients are left stopped.
 pub fn leave_stale_blocks(world: &mut World, second_write_us: u64) -> Checked {
+    lose_leaders_last_writes(world, second_write_us)?;
+    world.start_node(LEADER)?;
+    world.wait_for_leader()
+}
+
+/// The first half of `leave_stale_blocks`. The leader is down, and the second follower cut off.
+fn lose_leaders_last_writes(world: &mut World, second_write_us: u64) -> Checked {
     world.wait_for_leader()?;
     world.run_for(100_000)?;
     world.cut_off(FIRST, true);
@@ -143,8 +150,7 @@ pub fn leave_stale_blocks(world: &mut World, second_write_us: u64) -> Checked {
     world.crash_node(LEADER, true);
     world.sound_disk(LEADER);
     world.block_both(LEADER, FIRST, false);
-    world.start_node(LEADER)?;
-    world.wait_for_leader()
+    Ok(())
 }
 
 /// Like `leave_stale_blocks`, but the clients resume.
@@ -478,6 +484,8 @@ pub fn behind_log_start(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     ensure(resets >= 1, Name::Stuck, || {
         format!("the follower that was away began anew {resets} times")
     })?;
+    let has_alarm = world.report.faults.contains_key("lost_state");
+    assert_eq!(has_alarm, seed % 2 == 1, "only a blank disk has lost state");
     world.come_to_rest()?;
     Ok(world.finish())
 }

@@ -92,6 +92,12 @@ fn a_cut_that_waits_for_trimmed_blocks_is_given_up() {
 }
 
 #[test]
+fn a_fixed_leader_waits_for_no_block_without_a_sound_copy() {
+    let name = "the_only_copy_of_a_tail_is_damaged";
+    runs(damage::the_only_copy_of_a_tail_is_damaged, name, 6);
+}
+
+#[test]
 fn lower_epochs_are_refused() {
     let name = "lower_epochs_are_refused";
     runs(loss::lower_epochs_are_refused, name, 3);

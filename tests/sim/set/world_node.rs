@@ -141,6 +141,8 @@ impl World {
             }
             Action::Log(notice) => {
                 self.note(format_args!("n{node} logs: {}", notice.text));
+                self.report
+                    .count("lost_state", (notice.message == Message::StateLost).into());
                 if notice.message == Message::BlocksCut {
                     self.process(node).cut_line = notice.text;
                     self.nodes[node].cuts_as_member =

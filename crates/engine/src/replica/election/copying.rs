@@ -5,14 +5,15 @@
 //! block), the copy stops and nothing is deleted. `opening.rs` chooses the source and acts on the
 //! [`Progress`].
 
+use crate::faults::{Fault, active};
 use crate::replica::admit::{self, Hints, Place, Run};
-use crate::replica::leader::member::Member;
+use crate::replica::leader::member::{Member, Stage};
 use crate::replica::{LogView, State, Verdict};
 use millrace_wire::block::BlockHeader;
-use millrace_wire::body::{Fetch, Nack};
+use millrace_wire::body::{Fetch, Nack, Position};
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
-use millrace_wire::types::{BlockNo, ConnectionId, Epoch};
+use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
@@ -173,4 +174,42 @@ impl Copying {
         }
         retries
     }
+}
+
+/// The voters not to copy from: the next block that this node lacks is damaged there. Only the
+/// leader could repair it for them.
+///
+/// They are left out only if all voters have promised, and they are too few for a commit. Every
+/// committed block is then in another voter's log.
+pub fn dead_ends(
+    members: &[Member],
+    refused_fetches: &[u32],
+    state: &State,
+    log: &dyn LogView,
+) -> Vec<NodeId> {
+    let (config, mut end) = (state.config(), log.log_end());
+    let (mut dead, mut unsure) = (
+        Vec::new(),
+        Vec::from_iter((!state.is_whole()).then_some(config.node)),
+    );
+    let is_damaged = |at: &Position| at.durable_end == log.log_end() && at.durable_end < at.next;
+    for (member, refusals) in members.iter().zip(refused_fetches) {
+        match member.position() {
+            _ if !config.is_voter(member.id()) => {}
+            None => return Vec::new(),
+            Some(_) if !member.is_whole() => unsure.push(member.id()),
+            Some(_) if member.stage() != Stage::Promised => return Vec::new(),
+            Some(at) if *refusals > 0 && is_damaged(at) => dead.push(member.id()),
+            Some(at) => end = end.max(at.next),
+        }
+    }
+    let tails = members.iter().map(Member::tail).chain([state.tail()]);
+    let is_proven = tails
+        .filter_map(|it| it.doubt)
+        .any(|it| it.committed_end > end);
+    let could_commit = config.could_commit(|it| dead.contains(&it) || unsure.contains(&it));
+    if config.mesh || is_proven || could_commit || active(Fault::CopyDamagedTail) {
+        dead.clear();
+    }
+    dead
 }

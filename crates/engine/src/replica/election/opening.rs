@@ -17,7 +17,7 @@
 //!
 //! `promises.rs` has the voter's side. `leader.rs` has the leader's work in an open epoch.
 
-use super::copying::{Copying, Progress};
+use super::copying::{self, Copying, Progress};
 use super::doubts::{self, Objection};
 use super::fresh_epoch::fresh_epoch;
 use super::gathering::{self, Gathering};
@@ -448,7 +448,9 @@ impl Opening {
             .iter()
             .enumerate()
             .filter(|(_, m)| has_voted(m, state));
-        let sources = voters.filter(|(_, member)| member.link().diverged_at().is_none());
+        let dead_ends = copying::dead_ends(members, &self.refused_fetches, state, log);
+        let sources = voters
+            .filter(|(_, it)| it.link().diverged_at().is_none() && !dead_ends.contains(&it.id()));
         let best = sources.max_by_key(|(index, member)| {
             let at = member.position().expect("a promise carries a position");
             // Among equal logs, prefer the one that is most likely to deliver all its blocks.

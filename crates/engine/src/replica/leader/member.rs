@@ -301,6 +301,12 @@ impl Member {
         let next = admit::step_back(log, Hints::of_position(position));
         let (peer, acked) = (self.id(), self.link.matched());
         let shared = shared_end(position, log);
+        // A log that ends before this one's start shares no block with it, but has lost nothing.
+        let end = if position.next < log.log_start() {
+            Ok(position.durable_end)
+        } else {
+            shared
+        };
         let epoch = state.marked();
         if epoch.0 > 0
             && self.can(Capability::MarkedEpochs)
@@ -309,7 +315,7 @@ impl Member {
             state.send(connection, Marked { epoch });
         }
         self.link.start(next, shared.unwrap_or_default());
-        match shared {
+        match end {
             Err(at) => self.link.diverge(at),
             Ok(end) if end < acked => {
                 let text = format!(
