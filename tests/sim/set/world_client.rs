@@ -502,13 +502,15 @@ impl World {
         let status = process.shard.status(self.nodes[node].time(self.now_us));
         let start = status.log_start.0;
         let overtaken = self.is_overtaken(node, status.epoch.0);
-        // A branch without a commit of its own goes on from the one that has the log's first block.
+        // A branch without a commit of its own goes on from the one that has the batch's block, or
+        // after a trim the log's first block.
         let (shard, first) = (
             self.nodes[node].shard,
             self.nodes[node].image.chained(start),
         );
         let inherited = || {
-            let key = Key::of(shard, first.filter(|_| ack.block < start)?);
+            let own = facts.filter(|_| self.checker_of(node).committed_end() == 0);
+            let key = Key::of(shard, own.or(first.filter(|_| ack.block < start))?);
             let (_, source) = self
                 .checker
                 .branches(shard)

@@ -200,6 +200,12 @@ impl Backup {
         })?;
         it.world.start_machines(machines)?;
         it.await_acks(self.site)?;
+        // The ack of a retry needs no new commit.
+        it.wait("a commit", |it| {
+            it.world
+                .shards()
+                .all(|shard| it.world.checker.branch(shard, branch).committed_end() > 0)
+        })?;
         for node in empty {
             it.world.nodes[node].new_member = false;
         }
