@@ -553,6 +553,46 @@ fn a_switch_waits_until_every_node_has_rejoined() {
     b.switch_to(&a);
 }
 
+#[test]
+fn a_log_rejoins_whole_after_an_interrupted_trim() {
+    let retention = "log.retention = \"fifo\"\nlog.retention_bytes = 2097152";
+    let mut a = Cluster::of_star(1, 1, 1).with(retention).founded();
+    let b = a.secondary(2, 1).with(retention).started();
+    a.apply(&[&b]);
+    let oldest = |it: &Cluster| {
+        let all = fs::read_dir(it.data(1).join("1-0"))
+            .unwrap()
+            .map(|it| it.unwrap().path());
+        all.filter(|it| it.extension().is_some_and(|it| it == "seg"))
+            .min()
+            .unwrap()
+    };
+    a.append(0..4000);
+    a.wait("a trim", |shard| shard["log_start_offset"] != 0);
+    a.stop_all();
+    let trimmed = oldest(&a);
+    let bytes = fs::read(&trimmed).unwrap();
+    a.start_all();
+    a.append(4000..8000);
+    wait_until("another trim", || !trimmed.exists());
+    b.wait_level_with(&a);
+    a.kill_all();
+    fs::write(&trimmed, bytes).unwrap();
+    b.promote();
+    b.append(8000..14_000);
+    b.wait("no common block", |shard| {
+        shard["log_start_offset"].as_u64() > Some(8000)
+    });
+    let mut rejoin = a.command_on(1, "star rejoin --yes");
+    rejoin
+        .args(["--node", &b.address(1), "--dump"])
+        .arg(a.file("dump"));
+    assert!(succeeds(rejoin).contains("the whole log"));
+    assert!(!trimmed.exists());
+    a.start_all();
+    a.wait_level_with(&b);
+}
+
 /// The sockets of a frozen process stay open, so only silence reveals the stall.
 #[test]
 fn nats_server_8633_a_stalled_link_has_a_status_a_cause_and_an_age() {

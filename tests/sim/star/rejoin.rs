@@ -47,10 +47,15 @@ impl World {
             Fork::Unknown => known.log_start.block,
         };
         let mut known = rejoined::checkpoint_after_cut(known, from, true);
-        if fork.takes_whole_log(from, known.log_start.block) {
-            rejoined::forget_start(&mut known);
-        }
         self.keep_disk_aside(node);
+        if fork.takes_whole_log(from, known.log_start.block) {
+            let trimmed = FileName::Segment(BlockNo(0))
+                ..FileName::Segment(rejoined::forget_start(&mut known));
+            let disk = &mut self.nodes[node].disk;
+            for file in disk.files().iter().filter(|it| trimmed.contains(&it.name)) {
+                disk.put_file(file.name, None);
+            }
+        }
         self.cut_files(node, from);
         let mut bytes = vec![0; CHECKPOINT_COPY];
         checkpoint::write(&mut bytes, &known);

@@ -95,10 +95,16 @@ pub fn checkpoint_after_cut(known: Checkpoint, from: BlockNo, lost: bool) -> Che
 /// Resets the log start in the checkpoint of a log that was cut there, so that the log can restart
 /// at any block. The primary may never have had the block before it. Or no segment begins there, so
 /// the log would lack the producers, cursors and tag of a segment's first block.
-pub fn forget_start(known: &mut Checkpoint) {
+///
+/// Returns the old start. An interrupted trim may have left segments below it, which must go before
+/// the checkpoint is saved: they would count as the log again.
+#[must_use]
+pub fn forget_start(known: &mut Checkpoint) -> BlockNo {
+    let start = known.log_start.block;
     (known.log_start, known.scan_from, known.high_watermark) = Default::default();
     known.faulty.clear();
     known.sequence += 1;
+    start
 }
 
 #[cfg(test)]

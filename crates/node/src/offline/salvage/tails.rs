@@ -298,7 +298,14 @@ fn forget_start(directory: &Path) -> io::Result<()> {
     let Some(mut known) = read_checkpoint(directory)? else {
         return Ok(());
     };
-    rejoined::forget_start(&mut known);
+    let start = rejoined::forget_start(&mut known);
+    for trimmed in segments(directory, known.log)?
+        .iter()
+        .filter(|it| it.named < start)
+    {
+        fs::remove_file(&trimmed.path)?;
+    }
+    sync_directory(directory)?;
     write_checkpoint(directory, &known)
 }
 
