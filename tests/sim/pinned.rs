@@ -23,6 +23,8 @@ pinned! {
     a_fork_is_found_in_a_damaged_block: 22002612,
     a_promoted_leader_repairs_from_another_cluster: 22006548,
     a_condition_on_a_record_of_the_losing_promotion_is_refused: 33005475,
+    a_fixed_leader_copies_again_what_it_cannot_verify: 35005449,
+    a_former_primary_takes_no_repair_from_after_the_promotion: 35006028,
 }
 
 pinned! {

@@ -631,7 +631,8 @@ impl Replica {
             .repairs
             .advance(damaged, &sources, outsiders, to_leader, state)
         {
-            self.leader.on_unrepairable(block, state, log);
+            self.leader
+                .on_unrepairable(block, self.repairs.is_unproven(block), state, log);
         }
     }
 

@@ -285,6 +285,12 @@ pub enum Fault {
     LeaderAsksNoOutsider,
     /// A fixed leader keeps asking for an uncommitted block whose only copy is damaged.
     CopyDamagedTail,
+    /// A fixed leader copies only from the best log, even where that is damaged.
+    NoDetour,
+    /// Fill damage with committed blocks of a later epoch than the log's last one.
+    RepairFromLaterEpoch,
+    /// A fixed leader keeps damaged blocks whose copies it cannot verify.
+    WaitForProof,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -437,6 +443,9 @@ impl Fault {
         (Fault::EarlierDamageIgnored, "earlier_damage_ignored"),
         (Fault::LeaderAsksNoOutsider, "leader_asks_no_outsider"),
         (Fault::CopyDamagedTail, "copy_damaged_tail"),
+        (Fault::NoDetour, "no_detour"),
+        (Fault::RepairFromLaterEpoch, "repair_from_later_epoch"),
+        (Fault::WaitForProof, "wait_for_proof"),
     ];
 }
 

@@ -221,3 +221,17 @@ pub fn the_only_copy_of_a_tail_is_damaged(seed: u64, trace: Traced) -> Result<Re
     world.come_to_rest()?;
     Ok(world.finish())
 }
+
+/// A fixed leader returns with a blank disk. The longest log has a damaged block, of which the
+/// other follower has a sound copy.
+pub fn the_longest_log_is_damaged(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut world = world(seed, small_blocks(), trace)?;
+    lose_leaders_last_writes(&mut world, 0)?;
+    world.blank_disk(LEADER);
+    world.flip_in_block(SECOND, world.nodes[FIRST].image.end() - 2);
+    world.cut_off(SECOND, false);
+    world.start_node(LEADER)?;
+    world.wait_for_leader()?;
+    world.come_to_rest()?;
+    Ok(world.finish())
+}

@@ -98,6 +98,15 @@ fn a_fixed_leader_waits_for_no_block_without_a_sound_copy() {
 }
 
 #[test]
+fn a_fixed_leader_takes_a_damaged_block_from_a_shorter_log() {
+    runs(
+        damage::the_longest_log_is_damaged,
+        "the_longest_log_is_damaged",
+        6,
+    );
+}
+
+#[test]
 fn lower_epochs_are_refused() {
     let name = "lower_epochs_are_refused";
     runs(loss::lower_epochs_are_refused, name, 3);

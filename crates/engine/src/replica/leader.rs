@@ -834,7 +834,13 @@ impl Leader {
     }
 
     /// No reachable member can supply this damaged block. If it is uncommitted, commits stall.
-    pub fn on_unrepairable(&mut self, block: BlockNo, state: &mut State, log: &dyn LogView) {
+    pub fn on_unrepairable(
+        &mut self,
+        block: BlockNo,
+        has_unproven_copy: bool,
+        state: &mut State,
+        log: &dyn LogView,
+    ) {
         if block < state.high_watermark() || !matches!(self.phase(), Phase::Settling | Phase::Open)
         {
             return;
@@ -858,7 +864,27 @@ impl Leader {
             }
         } else if state.config().has_majority(is_successor) {
             self.step_down(&why, state);
+        } else if has_unproven_copy && self.may_copy_again(block, state, log) {
+            if !self.is_open() {
+                // The log finishes the save before it erases any block.
+                state.lose_history();
+                state.push(Output::Truncate { from: block });
+            }
+            self.reopen(&why, state);
         }
+    }
+
+    /// Whether a fixed leader may drop its blocks from this damaged one on, and open its epoch as if
+    /// it had lost them. No other node can take over, and the others hold all that is committed.
+    fn may_copy_again(&self, block: BlockNo, state: &State, log: &dyn LogView) -> bool {
+        let config = state.config();
+        let has_promised = |it: &Member| it.stage() == Stage::Promised && it.counts(self.epoch());
+        !config.electing
+            && !config.mesh
+            && !state.is_saving()
+            && log.damaged_from() == Some(block)
+            && config.meets_every_majority(|node| self.member(node).is_some_and(has_promised))
+            && !active(Fault::WaitForProof)
     }
 
     /// The high watermark of a voter that has trimmed `block`. Only committed blocks are trimmed,

@@ -61,6 +61,8 @@ pub struct Repairs {
     retry_at: Option<Time>,
     /// The block that was logged as unavailable.
     logged: Option<BlockNo>,
+    /// The blocks of which a node has sent a copy in this round that nothing proves.
+    unproven: BTreeSet<BlockNo>,
 }
 
 impl Repairs {
@@ -142,6 +144,11 @@ impl Repairs {
     pub fn new_round(&mut self) {
         self.retry_at = None;
         self.failed.clear();
+        self.unproven.clear();
+    }
+
+    pub fn is_unproven(&self, block: BlockNo) -> bool {
+        self.unproven.contains(&block)
     }
 
     /// Whether a fetch from `first` on is in flight on this connection.
@@ -177,6 +184,9 @@ impl Repairs {
             return;
         }
         self.failed.insert((first, request.source));
+        if result == RepairResult::Unproven && !request.is_outsider {
+            self.unproven.insert(first);
+        }
         if result == RepairResult::Differ {
             let text = format!(
                 "node {peer} holds other blocks at block {first}: they do not chain to the intact \

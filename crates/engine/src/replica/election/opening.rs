@@ -84,6 +84,8 @@ pub struct Opening {
     advanced_at: Time,
     /// The index of the member to copy from, and the progress of the copy.
     copying: Option<(usize, Copying)>,
+    /// That member does not have the best log, so the attempt begins again after the copy.
+    is_detour: bool,
     /// Fetches that each member refused since it last sent blocks. Refusals suggest damage.
     refused_fetches: [u32; MAX_NODES],
     /// What this attempt waits for, once that was logged.
@@ -451,25 +453,31 @@ impl Opening {
         let dead_ends = copying::dead_ends(members, &self.refused_fetches, state, log);
         let sources = voters
             .filter(|(_, it)| it.link().diverged_at().is_none() && !dead_ends.contains(&it.id()));
-        let best = sources.max_by_key(|(index, member)| {
+        let own = (log.last_epoch(), log.log_end());
+        let ahead = sources.filter_map(|(index, member)| {
             let at = member.position().expect("a promise carries a position");
-            // Among equal logs, prefer the one that is most likely to deliver all its blocks.
-            let obstacles = (self.refused_fetches[*index], at.log_start);
-            (at.last_epoch, at.next, Reverse(obstacles))
+            let end = (at.last_epoch, at.next);
+            (end > own).then_some((index, end, at.log_start))
         });
-        let copied = best
-            .and_then(|(_, it)| it.position())
-            .map(|at| (at.last_epoch, at.next));
-        let end = copied
-            .unwrap_or_default()
-            .max((log.last_epoch(), log.log_end()));
+        let end = ahead.clone().map(|(_, end, _)| end).fold(own, Ord::max);
+        // Where the best log is damaged, a shorter one may have the blocks.
+        let usable = ahead.filter(|(_, at, _)| *at == end || !active(Fault::NoDetour));
+        let source = usable.min_by_key(|&(index, end, start)| {
+            (
+                self.refused_fetches[index],
+                Reverse(end),
+                start,
+                Reverse(index),
+            )
+        });
         if gathering::leaves_voter_out(end, members, state) {
             state.mark(self.epoch);
         }
         (self.phase, self.founding) = (Phase::Settling, false);
-        if let Some((index, source)) = best
-            && let Some(copying) = Copying::start(source, self.epoch, state, log)
+        if let Some((index, source_end, _)) = source
+            && let Some(copying) = Copying::start(&members[index], self.epoch, state, log)
         {
+            self.is_detour = source_end < end;
             (self.phase, self.copying) = (Phase::Copying, Some((index, copying)));
         }
     }
@@ -480,6 +488,7 @@ impl Opening {
         let peer = source.id();
         match copying.advance(source, state, log) {
             Progress::Ready | Progress::Fetching => return,
+            Progress::Done if self.is_detour => self.retry(members, state),
             Progress::Done => self.phase = Phase::Settling,
             Progress::Failed => self.retry(members, state),
             // Only this node can lead its mesh log, so it continues without the diverged source.

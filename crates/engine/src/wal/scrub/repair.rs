@@ -5,11 +5,13 @@
 //!
 //! 1. A fetched block matches a CRC known locally (from memory, the next segment's header or an
 //!    intact block header). The CRC chain proves the fetched blocks up to it, so they are written.
-//! 2. A fetched block contradicts such a CRC: nothing is written.
+//! 2. A fetched block contradicts such a CRC, or has a later epoch than this log's last block:
+//!    nothing is written.
 //! 3. No CRC is known: the damage reaches past the fetched blocks. Write those committed on both
 //!    members, and those with the locally known epoch, since epoch and number identify a block.
 
 use super::damage::Site;
+use crate::faults::{Fault, active};
 use crate::wal::files::Files;
 use crate::wal::output::RepairRefusal;
 use millrace_wire::block::BlockHeader;
@@ -30,7 +32,13 @@ pub(crate) fn proven(
     let (mut walk, mut trusted, mut contradicts) = (site.walk, 0, false);
     for (at, header) in headers.iter().enumerate() {
         let known = files.crc_of(header.block);
-        if !walk.tail.continued_by(header) || known.is_some_and(|crc| crc != header.header_crc) {
+        // After a forced promotion, two members may have committed different blocks.
+        let is_later =
+            header.epoch > files.index.tail().epoch && !active(Fault::RepairFromLaterEpoch);
+        if is_later
+            || !walk.tail.continued_by(header)
+            || known.is_some_and(|crc| crc != header.header_crc)
+        {
             contradicts |= is_trusted(header);
             break;
         }
