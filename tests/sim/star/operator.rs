@@ -27,8 +27,6 @@ pub struct Operator {
     pub world: World,
     /// Whether it replaces diverged logs and logs with a gap while it waits.
     pub repairs: bool,
-    /// The logs that did not answer when a switch to their site was ordered.
-    slept_through_switch: Vec<usize>,
 }
 
 /// The end of a log's blocks. Its image still has a damaged end that recovery has dropped.
@@ -45,7 +43,6 @@ impl Operator {
         Operator {
             world,
             repairs: false,
-            slept_through_switch: Vec::new(),
         }
     }
 
@@ -126,7 +123,7 @@ impl Operator {
 
     /// Whether a shard of the primary has no leader, one damaged replica, and another that the
     /// promotion left behind: a former primary's with a gap, one that skipped beyond the
-    /// promotion, or a diverged one that `star switch` could not ask.
+    /// promotion, or one with blocks that the primary lacks.
     fn has_lost_two_ways(&self) -> bool {
         self.world.shards().any(|shard| {
             let set = self.world.set(self.world.primary(), shard);
@@ -138,8 +135,7 @@ impl Operator {
                         && logs().any(|other| other.image.start() > it.image.end())
                 }
                 Some(MirrorState::Diverged(at)) => {
-                    it.image.start() > at.0
-                        || self.slept_through_switch.contains(&it.index) && !self.is_clean(it.index)
+                    it.image.start() > at.0 || !self.is_clean(it.index)
                 }
                 _ => false,
             };
@@ -333,9 +329,8 @@ impl Operator {
             };
             if it.logs(to).iter().any(is_left) {
                 it.world.nodes_of(to).try_for_each(|log| it.repair(log))?;
-            } else if it.is_ready(to) && it.order(it.world.primary(), &order)?.is_some() {
-                let silent = it.logs(to).iter().filter(|log| log.state().is_none());
-                it.slept_through_switch = silent.map(|log| log.index).collect();
+            } else if it.is_ready(to) {
+                it.order(it.world.primary(), &order)?;
             }
             Ok(it.world.primary() == to)
         })?;
