@@ -15,6 +15,7 @@ use millrace::limits::{DISK_ALIGNMENT, SECTOR};
 use millrace::shard::Event;
 use millrace::types::BlockNo;
 use millrace::wal::op::FileName;
+use millrace::wire::segment;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -145,10 +146,17 @@ impl Rot {
 
     /// Forgets the damage in pages that are gone, or that an unfinished write has replaced.
     pub fn keep_within(&mut self, disk: &Disk) {
+        // Recovery names `next.seg` if a roll had begun.
+        let next = disk
+            .content(FileName::Next)
+            .filter(|it| it.len() >= PAGE)
+            .and_then(|it| segment::read(it.page(0)));
         self.gaps.retain(|base, whole| {
             let has = |order| disk.segments().any(|(it, _)| it.cmp(base) == order);
             let file = disk.content(FileName::Segment(*base));
-            has(Ordering::Greater) && file.map_or(has(Ordering::Less), |it| it.len() < whole.len())
+            let has_successor =
+                has(Ordering::Greater) || next.is_some_and(|it| it.base_block > *base);
+            has_successor && file.map_or(has(Ordering::Less), |it| it.len() < whole.len())
         });
         self.pages.retain(|(file, page), (sound, damaged)| {
             let pages = disk.content(*file).and(disk.durable_content(*file));
@@ -205,6 +213,12 @@ impl World {
             {
                 Damage::ZeroedSector
             }
+            Damage::Vanished
+                if excuses::ORIGINS_TAIL
+                    .forbids(is_origin && self.keeps_lone_block(node, name)) =>
+            {
+                Damage::ZeroedSector
+            }
             _ => damage,
         };
         // The image follows the checkpoint and the named files. It cannot follow these.
@@ -251,6 +265,19 @@ impl World {
     fn place_in_origin(&mut self, node: usize) -> Option<(FileName, u64)> {
         let end = self.nodes[node].harm.recorded_end;
         self.place_in_blocks(node, 0..end.min(self.checker.committed_end()))
+    }
+
+    /// Whether this file has a block that no other node has, and that a start would not drop.
+    fn keeps_lone_block(&self, node: usize, name: FileName) -> bool {
+        let at = &self.nodes[node];
+        let is_in_file = |block| {
+            at.image
+                .place_of(block)
+                .is_some_and(|it| FileName::Segment(BlockNo(it.0)) == name)
+        };
+        let others = self.nodes.iter().filter(|it| it.index != node);
+        let lone = others.map(|it| it.image.end()).max().unwrap_or(0)..at.image.end();
+        lone.clone().any(is_in_file) && (at.process.is_some() || !is_in_file(lone.end - 1))
     }
 
     /// Damages a file at this byte, and enters that in the account.
@@ -345,6 +372,7 @@ impl World {
 
     /// Scrubs every log from end to end, and checks that all damage is repaired.
     pub fn scrub_all(&mut self) -> Checked {
+        self.mend_last_copies();
         // A late election may add a block that is still on its way when the scrub ends.
         let committed = Vec::from_iter(
             self.shards()
@@ -384,6 +412,31 @@ impl World {
             }
         }
         Ok(())
+    }
+
+    /// Undoes the damage in segments that no other disk of a star has.
+    fn mend_last_copies(&mut self) {
+        if !self.is_star() {
+            return;
+        }
+        for node in self.scrubbed() {
+            let others = self
+                .holding()
+                .into_iter()
+                .filter(|it| *it != node)
+                .map(|it| &self.nodes[it]);
+            let others = others.filter(|it| it.shard == self.nodes[node].shard);
+            let shared_from = others.map(|it| it.image.start()).min().unwrap_or(0);
+            let at = &mut self.nodes[node];
+            at.rot.pages.retain(|&(name, page), (sound, _)| {
+                let is_last =
+                    matches!(name, FileName::Segment(base) if base.0 < shared_from && page > 0);
+                if excuses::LAST_COPY_DAMAGED.covers(is_last) {
+                    at.disk.overwrite(name, page * PAGE, sound);
+                }
+                !is_last
+            });
+        }
     }
 
     /// The holders whose log has several voters in their site.
