@@ -291,6 +291,8 @@ pub enum Fault {
     RepairFromLaterEpoch,
     /// A fixed leader keeps damaged blocks whose copies it cannot verify.
     WaitForProof,
+    /// Take the block before the log's start for uncommitted after a reset.
+    TruncateBeforeStart,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -446,6 +448,7 @@ impl Fault {
         (Fault::NoDetour, "no_detour"),
         (Fault::RepairFromLaterEpoch, "repair_from_later_epoch"),
         (Fault::WaitForProof, "wait_for_proof"),
+        (Fault::TruncateBeforeStart, "truncate_before_start"),
     ];
 }
 
