@@ -26,6 +26,7 @@ pinned! {
     a_fixed_leader_copies_again_what_it_cannot_verify: 35005449,
     a_former_primary_takes_no_repair_from_after_the_promotion: 35006028,
     a_mirror_that_skipped_just_past_the_fork_is_diverged: 38000380,
+    empty_nodes_do_not_outvote_the_restored_one: 39002412,
 }
 
 pinned! {

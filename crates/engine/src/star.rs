@@ -340,7 +340,7 @@ impl Star {
         } else if !report.member
             && let Part::Mirror(mirroring) = &mut self.part
         {
-            mirroring.fellows.insert(peer.node);
+            mirroring.fellows.insert(peer.node, report.committed_end);
         }
         Ok(())
     }
@@ -748,9 +748,14 @@ impl Star {
         // This node may have forgotten votes and acks. They matter only while some node of this
         // cluster is a member, so the history counts as complete once all of them are mirrors.
         let fellows = &self.part.mirror().expect("the log is a mirror").fellows;
-        let is_mirror = |it: &NodeId| *it == self.set.node || fellows.contains(it);
+        let is_mirror = |it: &NodeId| *it == self.set.node || fellows.contains_key(it);
+        // With an election near, empty nodes must not outvote the one that has the blocks.
+        let is_level = || {
+            fellows.values().all(|end| *end <= replica.high_watermark())
+                || active(Fault::VoteBeforeLevel)
+        };
         let is_between_reigns = self.nodes.iter().all(is_mirror)
-            && (!self.standing.is_primary() || self.standing.is_levelling());
+            && (!self.standing.is_primary() || self.standing.is_levelling() && is_level());
         if is_between_reigns && self.standing.known().is_some() {
             replica.restore_history();
         }

@@ -293,6 +293,8 @@ pub enum Fault {
     WaitForProof,
     /// Take the block before the log's start for uncommitted after a reset.
     TruncateBeforeStart,
+    /// Give an empty node of a promoted cluster its vote before it has the others' blocks.
+    VoteBeforeLevel,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -449,6 +451,7 @@ impl Fault {
         (Fault::RepairFromLaterEpoch, "repair_from_later_epoch"),
         (Fault::WaitForProof, "wait_for_proof"),
         (Fault::TruncateBeforeStart, "truncate_before_start"),
+        (Fault::VoteBeforeLevel, "vote_before_level"),
     ];
 }
 

@@ -14,8 +14,8 @@
 use super::MirrorState;
 use millrace_wire::limits::STAR_PATIENCE_MS;
 use millrace_wire::topology::Topology;
-use millrace_wire::types::{NodeId, Time};
-use std::collections::BTreeSet;
+use millrace_wire::types::{BlockNo, NodeId, Time};
+use std::collections::BTreeMap;
 
 #[derive(Debug)]
 pub enum Part {
@@ -35,8 +35,8 @@ pub struct Mirroring {
     pub since: Time,
     /// When the mirror was last replicating, or the primary last changed.
     pub settled_at: Time,
-    /// Nodes of this cluster that have reported being mirrors too.
-    pub fellows: BTreeSet<NodeId>,
+    /// Nodes of this cluster that have reported being mirrors too, with their committed ends.
+    pub fellows: BTreeMap<NodeId, BlockNo>,
 }
 
 #[derive(Debug, Default)]
