@@ -261,7 +261,7 @@ impl Read for Input {
         if std::mem::replace(&mut self.has_begun, true) {
             return Ok(count);
         }
-        if let Some(name) = text::unmarked_utf16(start) {
+        if let Some(name) = text::unconverted(start) {
             let why = format!("looks like {name}; fix: convert it with `iconv -f {name} -t UTF-8`");
             if !self.is_raw {
                 return Err(io::Error::other(format!("it {why}")));

@@ -168,7 +168,7 @@ impl<'a> Records<'a> {
                  store it whole with format=value",
             ));
         }
-        if has_lines && let Some(name) = text::unmarked_utf16(body) {
+        if has_lines && let Some(name) = text::unconverted(body) {
             return Err(HttpError::bad(format!(
                 "the body looks like {name}; fix: convert it with `iconv -f {name} -t UTF-8`, or \
                  store it whole with format=value"
@@ -179,6 +179,12 @@ impl<'a> Records<'a> {
                 "the body looks like UTF-16; fix: convert it with `iconv -f UTF-16 -t UTF-8`, or \
                  store it whole with format=value",
             ));
+        }
+        if has_lines && let Some(line) = text::later_utf16_line(body) {
+            return Err(HttpError::bad(format!(
+                "the body changes to UTF-16 at line {line}; fix: send that part on its own, \
+                 through `tail -n +{line} | iconv -f UTF-16 -t UTF-8`"
+            )));
         }
         // An empty body has no lines, but it is one empty value.
         let is_without_records = has_lines && without_mark(body).is_empty();

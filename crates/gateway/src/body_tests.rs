@@ -44,6 +44,10 @@ fn line_ends_and_byte_order_marks_change_no_value() {
         assert_eq!(values(saved, Format::Lines).unwrap(), clean, "{saved:?}");
     }
     assert_eq!(values(b"a\rb\n", Format::Lines).unwrap(), [b"a\rb"]);
+    assert_eq!(
+        values(b"ab\n\0c\n", Format::Lines).unwrap(),
+        [b"ab", b"\0c"]
+    );
 }
 
 #[test]
@@ -57,7 +61,14 @@ fn only_a_value_may_be_empty() {
 
 #[test]
 fn what_has_no_lines_is_refused_by_name() {
-    for (body, cause) in [(gzip(b"a\n"), "gzip"), (b"\xff\xfea\0".to_vec(), "UTF-16")] {
+    for (body, cause) in [
+        (gzip(b"a\n"), "gzip"),
+        (b"\xff\xfea\0".to_vec(), "UTF-16"),
+        (b"\xff\xfe\0\0a\0\0\0".to_vec(), "-f UTF-32 "),
+        (b"\0\0\0a\0\0\0\n".to_vec(), "-f UTF-32BE "),
+        (b"one\ntwo\n\xff\xfea\0\n\0".to_vec(), "UTF-16 at line 3"),
+        (b"one\r\nt\0w\0o\0\r\0\n\0".to_vec(), "UTF-16 at line 2"),
+    ] {
         let refusal = values(&body, Format::Lines).unwrap_err();
         assert!(refusal.message.contains(cause), "{refusal:?}");
         assert_eq!(values(&body, Format::Value).unwrap(), [body]);

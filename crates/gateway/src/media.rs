@@ -75,7 +75,7 @@ pub fn format_of(content_type: &str, body: &[u8]) -> Result<Format, HttpError> {
 /// Whether lines would take binary data apart. `body.rs` refuses gzip and UTF-16 by their names.
 fn would_cut_data(body: &[u8]) -> bool {
     let is_named =
-        body.starts_with(GZIP) || text::is_utf16(body) || text::unmarked_utf16(body).is_some();
+        body.starts_with(GZIP) || text::is_utf16(body) || text::unconverted(body).is_some();
     !is_named && memchr::memchr2(b'\n', b'\r', body).is_some() && text::is_binary(body)
 }
 

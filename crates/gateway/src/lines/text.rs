@@ -36,9 +36,38 @@ pub fn is_utf16(start: &[u8]) -> bool {
     Encoding::of(start) != Encoding::Utf8
 }
 
+/// The name for `iconv` of wide text that a [`Decoder`] does not convert.
+pub fn unconverted(start: &[u8]) -> Option<&'static str> {
+    match start {
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => Some("UTF-32"),
+        [b' '..=b'~', 0, 0, 0, b'\t'..=b'~', 0, 0, 0, ..] => Some("UTF-32LE"),
+        [0, 0, 0, b' '..=b'~', 0, 0, 0, b'\t'..=b'~', ..] => Some("UTF-32BE"),
+        _ => unmarked_utf16(start),
+    }
+}
+
+/// The number of the first line in UTF-16, in text that begins in another encoding. PowerShell's
+/// `>>` makes such files, and so does `cat`.
+pub fn later_utf16_line(text: &[u8]) -> Option<usize> {
+    let zero = memchr(0, text)?;
+    let start = memchr::memrchr(b'\n', &text[..zero])? + 1;
+    begins_utf16(&text[start..]).then(|| 1 + memchr::memchr_iter(b'\n', &text[..start]).count())
+}
+
+/// Stricter than [`is_utf16`]: it needs a mark or three Latin characters.
+fn begins_utf16(line: &[u8]) -> bool {
+    let is_latin = |pairs: &[u8]| {
+        pairs.len() >= 6
+            && pairs[..6]
+                .chunks(2)
+                .all(|it| matches!(it, [b'\n' | b'\r' | b' '..=b'~', 0]))
+    };
+    matches!(line, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) || is_latin(line)
+}
+
 /// The name for `iconv` of UTF-16 that only its line ends reveal, because it begins with neither a
 /// mark nor a Latin character. That is enough to refuse the input, but not to convert it.
-pub fn unmarked_utf16(start: &[u8]) -> Option<&'static str> {
+fn unmarked_utf16(start: &[u8]) -> Option<&'static str> {
     let sample = &start[..start.len().min(SAMPLE_BYTES)];
     if !sample.len().is_multiple_of(2) || matches!(sample, [0xff, 0xfe, ..] | [0xfe, 0xff, ..]) {
         return None;
@@ -128,7 +157,7 @@ pub fn has_more_labels(value: &[u8]) -> bool {
 
 /// What shows that a line is text from Windows, as the rest of a sentence about the line.
 pub fn oddity(line: &[u8], is_first: bool) -> Option<&'static str> {
-    if is_first && is_utf16(line) {
+    if is_first && is_utf16(line) || begins_utf16(line) {
         Some("looks like UTF-16, which is not split into lines correctly")
     } else if line.starts_with(BYTE_ORDER_MARK) {
         Some("begins with a byte order mark")
@@ -150,6 +179,9 @@ pub fn finish_line(line: &mut Vec<u8>) -> Result<(), &'static str> {
 pub fn clean_line(line: &[u8]) -> Result<&[u8], &'static str> {
     let line = line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line);
     if line.contains(&0) || str::from_utf8(line).is_err() {
+        if begins_utf16(line) {
+            return Err("the input changes to UTF-16 here; fix: append the rest on its own");
+        }
         if line.starts_with(&[0x1f, 0x8b]) {
             return Err("it is not text, but packed by gzip; fix: pipe it through `gunzip`");
         }

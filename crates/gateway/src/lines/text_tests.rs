@@ -88,3 +88,10 @@ fn packed_text_is_not_called_another_encoding() {
     let refusal = finish_line(&mut b"\x1f\x8b\x08\0\0".to_vec()).unwrap_err();
     assert!(refusal.contains("gunzip"), "{refusal}");
 }
+
+#[test]
+fn utf16_after_other_text_is_named() {
+    let line = b"t\0w\0o\0";
+    assert!(oddity(line, false).unwrap().contains("UTF-16"));
+    assert!(clean_line(line).unwrap_err().contains("changes to UTF-16"));
+}
