@@ -69,6 +69,7 @@ fn the_primary_names_a_secondary_that_is_dead_or_has_a_gap() {
     assert_eq!(fs::read_dir(b.data(1).join("salvaged")).unwrap().count(), 1);
     fs::remove_file(old).unwrap();
     b.wait_level_with(&a);
+    says(&a, "status", 0, "millrace dump");
 }
 
 #[test]

@@ -26,7 +26,22 @@ pub(super) fn clusters(watch: &Watch) -> impl Iterator<Item = &Cluster> {
 /// The problems of all clusters but the one of these nodes.
 pub fn of_other_clusters(addresses: &[String]) -> Vec<String> {
     match ask_all(addresses) {
-        Ok(watch) => of(&watch, |cluster| cluster != watch.first().cluster),
+        Ok(watch) => {
+            let is_other = |cluster| cluster != watch.first().cluster;
+            let mut found = of(&watch, is_other);
+            for seen in watch.all().filter(|it| is_other(it.cluster)) {
+                let node = StarNode {
+                    cluster: seen.cluster.0,
+                    node: seen.node.0,
+                };
+                found.extend(
+                    star::warnings_on_logs(node, &seen.status)
+                        .iter()
+                        .map(Problem::to_string),
+                );
+            }
+            found
+        }
         Err(Failure::Failed(why) | Failure::Input(why)) => vec![why],
     }
 }

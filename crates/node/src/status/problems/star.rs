@@ -4,7 +4,7 @@
 
 use super::{Problem, StarNode};
 use crate::status::cluster::NoStatus;
-use crate::status_json::{Log, MirrorState, Role, Status, Subject};
+use crate::status_json::{Log, MirrorState, Role, Severity, Status, Subject};
 use std::ops::Range;
 
 /// The problem of a node that gave no status.
@@ -43,6 +43,16 @@ pub fn of_node(node: StarNode, status: &Status, shards: Range<u16>) -> Vec<Probl
     let other = own.filter(|problem| !explained.contains(&problem.subject));
     found.extend(other.map(|problem| Problem::StarNodeReports { node, problem }));
     found
+}
+
+/// What a node warns of about its logs, such as records in `salvaged/`.
+pub fn warnings_on_logs(node: StarNode, status: &Status) -> Vec<Problem> {
+    let all = status.problems.iter().flatten();
+    let own = all
+        .filter(|it| it.severity == Severity::Warning && matches!(it.subject, Subject::Log { .. }));
+    own.cloned()
+        .map(|problem| Problem::StarNodeReports { node, problem })
+        .collect()
 }
 
 /// Why a log does not play its part in the star.
