@@ -123,6 +123,10 @@ fn print_repair(config: &Config) -> Result<(), Failure> {
         say(format_args!(
             "once the cluster runs, run `millrace stream repair`"
         ))?;
+        say(format_args!(
+            "warning: each stream is trimmed by the limits that it had in the backup; if you have \
+             raised one since, keep this backup, and repeat `millrace stream set`"
+        ))?;
     }
     Ok(())
 }
