@@ -48,6 +48,8 @@ pub struct Chaos {
     pub promoted: Vec<(u32, usize)>,
     /// The last of them has succeeded or is cancelled by this time.
     pub handover_until_us: u64,
+    /// When a leader last began to hand over.
+    pub handed_over_us: u64,
     /// No disk operation hangs beyond this time.
     pub hung_until_us: u64,
     /// When a fault last hindered any node.
@@ -142,6 +144,7 @@ impl Chaos {
             targets: Vec::new(),
             promoted: Vec::new(),
             handover_until_us: 0,
+            handed_over_us: 0,
             hung_until_us: 0,
             disturbed_us: 0,
             leaps_us: 0,

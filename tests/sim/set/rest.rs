@@ -29,6 +29,11 @@ impl World {
     pub fn come_to_rest(&mut self) -> Checked {
         self.heal()?;
         self.finish_moves()?;
+        if self.resizing.is_some() {
+            // A hand-over to the leader that an earlier roster preferred may still be under way.
+            let over_us = self.chaos.handed_over_us + self.options.link.election_timeout_us;
+            self.run_until(self.now_us.max(over_us))?;
+        }
         self.wait_for("the last hand-over", |world| {
             Ok(world.now_us >= world.chaos.handover_until_us)
         })?;
