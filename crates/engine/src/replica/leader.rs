@@ -874,8 +874,8 @@ impl Leader {
         }
     }
 
-    /// Whether a fixed leader may drop its blocks from this damaged one on, and open its epoch as if
-    /// it had lost them. No other node can take over, and the others hold all that is committed.
+    /// Whether a fixed leader may drop its blocks from this damaged one on, as if it had lost them.
+    /// No other node can take over, and the others hold all that is committed.
     fn may_copy_again(&self, block: BlockNo, state: &State, log: &dyn LogView) -> bool {
         let config = state.config();
         let has_promised = |it: &Member| it.stage() == Stage::Promised && it.counts(self.epoch());
