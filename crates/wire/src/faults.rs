@@ -291,8 +291,6 @@ pub enum Fault {
     RepairFromLaterEpoch,
     /// A fixed leader keeps damaged blocks whose copies it cannot verify.
     WaitForProof,
-    /// Take the block before the log's start for uncommitted after a reset.
-    TruncateBeforeStart,
     /// Give an empty node of a promoted cluster its vote before it has the others' blocks.
     VoteBeforeLevel,
     /// Use 5 percent more CPU time for the same work.
@@ -450,7 +448,6 @@ impl Fault {
         (Fault::NoDetour, "no_detour"),
         (Fault::RepairFromLaterEpoch, "repair_from_later_epoch"),
         (Fault::WaitForProof, "wait_for_proof"),
-        (Fault::TruncateBeforeStart, "truncate_before_start"),
         (Fault::VoteBeforeLevel, "vote_before_level"),
     ];
 }

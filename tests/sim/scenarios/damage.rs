@@ -210,12 +210,21 @@ pub fn a_cut_waits_for_trimmed_blocks(seed: u64, trace: Traced) -> Result<Report
     world.give_back_and_rest()
 }
 
+/// The leader is down, and the second follower has the longest log, but none of it in memory.
+fn leave_second_ahead(world: &mut World) -> Checked {
+    lose_leaders_last_writes(world, 0)?;
+    world.run_for(100_000)?;
+    world.crash_node(SECOND, false);
+    world.cut_off(SECOND, false);
+    world.start_node(SECOND)?;
+    world.run_for(100_000)
+}
+
 /// A fixed leader returns without its last writes. One follower has them, but the first is damaged.
 pub fn the_only_copy_of_a_tail_is_damaged(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut world = world(seed, small_blocks(), trace)?;
-    lose_leaders_last_writes(&mut world, 0)?;
+    leave_second_ahead(&mut world)?;
     world.flip_in_block(SECOND, world.nodes[LEADER].image.end());
-    world.cut_off(SECOND, false);
     world.start_node(LEADER)?;
     world.wait_for_leader()?;
     world.come_to_rest()?;
@@ -226,10 +235,9 @@ pub fn the_only_copy_of_a_tail_is_damaged(seed: u64, trace: Traced) -> Result<Re
 /// other follower has a sound copy.
 pub fn the_longest_log_is_damaged(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut world = world(seed, small_blocks(), trace)?;
-    lose_leaders_last_writes(&mut world, 0)?;
+    leave_second_ahead(&mut world)?;
     world.blank_disk(LEADER);
     world.flip_in_block(SECOND, world.nodes[FIRST].image.end() - 2);
-    world.cut_off(SECOND, false);
     world.start_node(LEADER)?;
     world.wait_for_leader()?;
     world.come_to_rest()?;

@@ -135,11 +135,9 @@ pub fn judge(
         return Place::Refuse(Code::Overloaded);
     }
     let headers = agree(run, headers, state.config().log);
-    let (mut committed, may_truncate) = (state.high_watermark(), !state.config().mesh);
-    if !active(Fault::TruncateBeforeStart) {
-        // After a reset, the high watermark may still lie below the log's start.
-        committed = committed.max(log.log_start());
-    }
+    // After a reset, the high watermark may still lie below the log's start.
+    let committed = state.high_watermark().max(log.log_start());
+    let may_truncate = !state.config().mesh;
     let at_start = match headers {
         _ if run.first != sender_start => None,
         // The sender has no earlier block, so after `OutOfSync` it would resend this run forever.
