@@ -1,8 +1,8 @@
 //! Sends an order (a topology change) to a node's HTTP port, and waits until it has taken effect.
 //!
 //! An `apply` or `switch` is lost if the leader fails before committing it. Repeating it is
-//! harmless, so [`commit`] retries. A forced promotion is sent only once, because every repetition
-//! would create a new topology version.
+//! harmless, so [`commit`] retries. A forced promotion is repeated only after a refusal: each other
+//! repetition would create a new topology version.
 
 use super::watch::{GRACE, PATIENCE, POLL_INTERVAL, Seen, Watch};
 use crate::cli::http::{admin_port_of, post};
@@ -22,7 +22,7 @@ const RETRY: Duration = Duration::from_millis(STAR_START_MS + 2_000);
 pub(super) const COMPLETION: Duration = Duration::from_secs(20);
 
 /// Sends an order once.
-pub(super) fn send(node: &Seen, order: &Order) -> Result<(), Failure> {
+fn send(node: &Seen, order: &Order) -> Result<(), Failure> {
     let (path, body) = match order {
         Order::Apply(plan) => ("/star/apply".to_owned(), body(plan).to_string()),
         Order::Switch(to) => (format!("/star/switch/{to}"), String::new()),
@@ -30,6 +30,19 @@ pub(super) fn send(node: &Seen, order: &Order) -> Result<(), Failure> {
     };
     let port = admin_port_of(&node.address, &node.status)?;
     post(&port, &path, &body)
+}
+
+/// Sends a forced promotion, and repeats it while the node is starting.
+pub(super) fn force(node: &Seen) -> Result<(), Failure> {
+    let (until, busy) = (Instant::now() + RETRY, OrderError::Busy.to_string());
+    loop {
+        match send(node, &Order::Force) {
+            Err(Failure::Failed(why)) if why == busy && Instant::now() < until => {
+                std::thread::sleep(POLL_INTERVAL);
+            }
+            other => return other,
+        }
+    }
 }
 
 /// Warns of nodes that take no orders. Their cluster may be unable to take over or to hand back.

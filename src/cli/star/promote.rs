@@ -40,6 +40,10 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let has_voters = |shard| it.lacks_majority(here, shard, |_| true).is_none();
         it.is_complete() || it.nodes(here).count() >= needed && it.shards().all(has_voters)
     });
+    // A log that is still being read shows no records, has no vote and takes no order.
+    watch.wait(order::COMPLETION, |it| {
+        it.nodes(here).all(Seen::is_recovered)
+    });
     if arguments.yes {
         // A node refuses the promotion while it is connected to the old primary's leader. If that
         // leader has vanished, wait for the connection to time out.
@@ -78,7 +82,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     if !arguments.yes {
         return end_preview();
     }
-    order::send(node, &Order::Force)?;
+    order::force(node)?;
     order::await_appends(&mut watch, here, version)?;
     repair_streams(&watch, here)
 }
