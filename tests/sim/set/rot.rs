@@ -287,6 +287,10 @@ impl World {
         ));
         let source = self.place_in_blocks(node, 0..u64::MAX);
         let bit = 1 << self.chaos.rng.below(8);
+        if matches!(damage, Damage::Shortened | Damage::Missing) && self.is_star() {
+            // Nobody copies what a promotion has left behind, so this may be its last disk.
+            self.keep_disk_aside(node);
+        }
         let at = &mut self.nodes[node];
         let file = at.disk.durable_content(name).expect("it is there").clone();
         let (page, within) = (position / PAGE, (position % PAGE) as usize);
