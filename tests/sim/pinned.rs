@@ -27,6 +27,7 @@ pinned! {
     a_former_primary_takes_no_repair_from_after_the_promotion: 35006028,
     a_mirror_that_skipped_just_past_the_fork_is_diverged: 38000380,
     empty_nodes_do_not_outvote_the_restored_one: 39002412,
+    a_replica_heals_a_damaged_header_before_an_unwritten_block: 42001449,
 }
 
 pinned! {

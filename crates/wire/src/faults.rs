@@ -293,6 +293,8 @@ pub enum Fault {
     WaitForProof,
     /// Give an empty node of a promoted cluster its vote before it has the others' blocks.
     VoteBeforeLevel,
+    /// Close a replica whose last file has blocks, but neither a header nor its first block.
+    CloseAtBareBlocks,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -449,6 +451,7 @@ impl Fault {
         (Fault::RepairFromLaterEpoch, "repair_from_later_epoch"),
         (Fault::WaitForProof, "wait_for_proof"),
         (Fault::VoteBeforeLevel, "vote_before_level"),
+        (Fault::CloseAtBareBlocks, "close_at_bare_blocks"),
     ];
 }
 

@@ -92,7 +92,7 @@ pub(crate) struct Layout {
     pub(crate) scan_at: usize,
     /// Blocks below it are known to have existed.
     pub(crate) known_end: BlockNo,
-    /// The last file, if its header is damaged. The log is refused if this file holds a block.
+    /// The last file, if its header is damaged. Any block in it counts as damage.
     pub(crate) suspect: Option<Found>,
     /// Files to free: those below the log start, and a `next.seg` that is not part of `chain`.
     pub(crate) frees: Vec<FileId>,

@@ -29,6 +29,7 @@ use super::arrange::{Found, Layout, refuse_file};
 use super::traces::{self, Traces};
 use super::{Halt, refuse_version};
 use crate::buffers::Buffers;
+use crate::faults::{self, Fault};
 use crate::wal::config::Config;
 use crate::wal::job::reader::Reader;
 use crate::wal::job::search::{Mark, Search};
@@ -313,6 +314,9 @@ impl Scan {
         if let Some(suspect) = self.layout.suspect
             && let Some(mark) = marks.iter().find(|mark| mark.file == suspect.file)
         {
+            if self.config.repairs && !faults::active(Fault::CloseAtBareBlocks) {
+                return self.on_damage(&search);
+            }
             let rule = "the segment's header is damaged and blocks lie behind it";
             return Err(suspect.refuse(mark.header.block, 0, rule));
         }
