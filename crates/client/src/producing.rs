@@ -3,11 +3,12 @@
 //! The producer owns one lane (an ordered queue of batches) per shard and their shared limits:
 //! batches and bytes in flight, and bytes held. A batch is sealed when it is full, or when it has
 //! lingered and can be sent at once. An event visits only the lanes that it concerns, so the cost
-//! of a record does not grow with the shards. `lane.rs` has ordering and retries; `hub.rs` has the
-//! connections.
+//! of a record does not grow with the shards. `lane.rs` has ordering and retries, `gates.rs` makes
+//! small batches leave together, and `hub.rs` has the connections.
 
 pub(super) mod batching;
 pub(super) mod bulk;
+mod gates;
 pub(super) mod lane;
 mod load;
 pub(super) mod records;
@@ -25,6 +26,7 @@ use super::hub::scouts::Moves;
 use super::hub::{Answer, Hub, News};
 use batching::{Limits, Most, Open, What};
 use bulk::{Bulk, Chunk};
+use gates::Gates;
 use lane::{Condition, Done, Lane};
 use load::Load;
 use millrace_wire::body::{Append, AppendIf, Body, MetadataOk};
@@ -133,9 +135,10 @@ pub struct Producing<T> {
     timers: Timers,
     /// Batches in flight over all lanes, and their bytes.
     under_way: (usize, usize),
-    /// Whether a batch lingers only while an earlier one of its shard has no outcome.
+    /// See [`Producing::eager`].
     is_eager: bool,
     load: Load,
+    gates: Gates,
     /// Whether records have made a batch ready since the last `pump`.
     has_new_batch: bool,
     /// Whether a push may have caused an action, an outcome or a timer.
@@ -170,6 +173,7 @@ impl<T> Producing<T> {
             limits: options.limits(&hub, 0),
             hub,
             packer: Packer::new(options.codec),
+            gates: Gates::new(options.timeout_us),
             options,
             lanes: Vec::new(),
             appends: BTreeMap::new(),
@@ -196,9 +200,9 @@ impl<T> Producing<T> {
         }
     }
 
-    /// Lets a batch linger only while an earlier batch of its shard has no outcome, or while
-    /// records stream to many shards. Any other is sent at the next event, with the records that
-    /// were pushed until then.
+    /// Lets a batch linger only while an earlier batch of its shard has no outcome, or while the last
+    /// round of batches to its leader has none. Any other is sent at the next event, with the
+    /// records that were pushed until then.
     pub fn eager(mut self) -> Producing<T> {
         self.is_eager = true;
         self
@@ -595,8 +599,9 @@ impl<T> Producing<T> {
         self.stopped = Some(failure);
     }
 
-    fn lose(&mut self, correlations: Vec<u64>) {
+    fn lose(&mut self, now: Time, correlations: Vec<u64>) {
         for number in correlations {
+            self.gates.answered(now, number);
             if let Some(ShardId(shard)) = self.appends.remove(&number) {
                 self.change(shard.into(), |lane| {
                     lane.lost(number);
@@ -611,6 +616,7 @@ impl<T> Producing<T> {
         let Some(ShardId(shard)) = self.appends.remove(&number) else {
             return;
         };
+        self.gates.answered(now, number);
         let timeout_us = self.options.timeout_us;
         self.change(shard.into(), |lane| match answer {
             Answer::Ok(Body::AppendOk(ok), _) => {
@@ -660,20 +666,18 @@ impl<T> Producing<T> {
             self.set_timer(now, place);
         }
         self.stop_if_failed();
-        self.measure_load(now);
+        self.open_gates(now);
         self.send_all(now);
         self.has_new_batch = false;
         self.wake_at = self.hub.retry_at(now);
     }
 
-    /// Releases the open batches when a stream of records ends, the oldest first.
-    fn measure_load(&mut self, now: Time) {
-        let lanes = self.lanes.iter().enumerate();
-        let open = lanes.filter_map(|(place, lane)| Some((lane.open.as_ref()?.since, place)));
-        if self.is_eager && self.load.measure(now, self.held, || open.clone().count()) {
-            let mut open = Vec::from_iter(open);
-            open.sort_unstable();
-            open.iter().for_each(|(_, place)| self.ready.push(*place));
+    fn open_gates(&mut self, now: Time) {
+        if self.is_eager {
+            let busy_shards = || self.lanes.iter().filter(|it| it.held() > 0).count();
+            self.load.measure(now, self.held, busy_shards);
+            self.gates
+                .open(now, self.load.is_stream(), |place| self.ready.push(place));
         }
     }
 
@@ -714,9 +718,7 @@ impl<T> Producing<T> {
     fn lingers_until(&self, place: usize) -> Option<Time> {
         let lane = &self.lanes[place];
         let lingers = !(self.is_eager && lane.is_idle());
-        // The timeout runs from a batch's first record, so lingering must leave most of it.
-        let by_load_us = self.load.linger_us().min(self.options.timeout_us / 16);
-        let linger_us = by_load_us.max(self.options.linger_us * u64::from(lingers));
+        let linger_us = self.options.linger_us * u64::from(lingers);
         Some(lane.open.as_ref()?.since.plus_us(linger_us))
     }
 
@@ -726,7 +728,13 @@ impl<T> Producing<T> {
         if !lane.may_send(now) {
             return Sending::Done;
         }
-        if !lane.has_queued() && self.lingers_until(place).is_some_and(|at| at <= now) {
+        let was_idle = lane.is_idle();
+        let has_lingered =
+            !lane.has_queued() && self.lingers_until(place).is_some_and(|at| at <= now);
+        if has_lingered {
+            if self.is_eager && self.waits_at_gate(now, place) {
+                return Sending::Done;
+            }
             self.seal(place);
         }
         let (mut next, before) = (None, self.done.len());
@@ -772,7 +780,20 @@ impl<T> Producing<T> {
         self.lanes[place].sent(connection, number);
         self.under_way = (batches + 1, bytes + len);
         self.appends.insert(number, shard);
+        if has_lingered && self.is_eager {
+            self.gates.sent(now, connection, number, was_idle);
+        }
         Sending::Again
+    }
+
+    fn waits_at_gate(&mut self, now: Time, place: usize) -> bool {
+        let opened = self.lanes[place]
+            .open
+            .as_ref()
+            .expect("it has lingered")
+            .since;
+        let connection = self.hub.leader(now, ShardId(place as u16));
+        connection.is_some_and(|it| self.gates.hold(it, place, opened))
     }
 
     fn level(&self) -> u8 {
@@ -851,10 +872,10 @@ impl<T> Session for Producing<T> {
         match news {
             News::None => {}
             News::Answer(number, answer) => self.answer(now, number, answer),
-            News::Lost(numbers) => self.lose(numbers),
+            News::Lost(numbers) => self.lose(now, numbers),
         }
         let late = self.hub.tick(now);
-        self.lose(late);
+        self.lose(now, late);
         let id = self.options.producer_id;
         if self.lanes.is_empty() {
             // Otherwise all short-lived producers would write to shard 0.
@@ -883,8 +904,14 @@ impl<T> Session for Producing<T> {
     }
 
     fn poll_timeout(&self) -> Option<Time> {
-        let times = [self.wake_at, self.timers.earliest(), self.hub.deadline()];
-        times.into_iter().flatten().chain(self.load.due_at()).min()
+        let times = [
+            self.wake_at,
+            self.timers.earliest(),
+            self.hub.deadline(),
+            self.load.due_at(),
+            self.gates.due_at(self.load.is_stream()),
+        ];
+        times.into_iter().flatten().min()
     }
 
     fn cluster(&self) -> Option<&MetadataOk> {

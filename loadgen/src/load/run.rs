@@ -135,6 +135,10 @@ pub struct RunArgs {
     /// scratch stream gets --library --bulk unless you pass --library alone
     #[arg(long)]
     pub bulk: bool,
+    /// With --library: how long a batch that is not full waits for more records, milliseconds
+    /// [default: until the last batches to its leader are answered]
+    #[arg(long, value_parser = whole(0_u32, 1000))]
+    pub linger_ms: Option<u32>,
     /// Library readers for each log that is written, on a thread of their own
     #[arg(long, value_parser = whole(1_u32, 1000), conflicts_with_all = ["turns", "random_times"])]
     pub readers: Option<u32>,
@@ -230,6 +234,10 @@ pub fn run(args: &RunArgs) -> Result<bool, Failure> {
     }
     if args.ledger.is_none() && args.stream.is_none() {
         return run_on_scratch(args);
+    }
+    if args.linger_ms.is_some() && !args.library {
+        let text = "--linger-ms: only the client library lingers; add --library";
+        return Err(Failure::BadInput(text.to_owned()));
     }
     if args.bulk && !args.library {
         let text = "--bulk: only the client library has such a call; add --library";
@@ -441,6 +449,7 @@ fn load(
         let library = Library {
             stream: args.stream().to_owned(),
             is_bulk: args.bulk,
+            linger: args.linger_ms.map(|ms| Duration::from_millis(ms.into())),
             names_shards: !args.shards.is_empty(),
             timeout: args.timeout_ms.map(|ms| Duration::from_millis(ms.into())),
             metadata: metadata.clone(),

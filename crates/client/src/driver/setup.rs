@@ -183,9 +183,10 @@ impl ProducerConfig {
         self
     }
 
-    /// How long a batch that is not full waits for more records. By default it waits only while an
-    /// earlier batch of its shard is in flight, and at most 1 ms. While a fast stream of records
-    /// goes to more than 8 shards, the default is 1 ms for each further shard, up to 200 ms.
+    /// How long a batch that is not full waits for more records. By default it waits only for the
+    /// answers to the last batches that went to its leader: at most 1 ms, and 4 ms more for each
+    /// further batch among them. A fast stream to more than 8 shards waits four times as long. No
+    /// wait exceeds 200 ms.
     pub fn linger(mut self, linger: Duration) -> ProducerConfig {
         (self.options.linger_us, self.is_eager) = (us(linger), false);
         self

@@ -1,4 +1,4 @@
-//! How long batches linger while records stream to many shards.
+//! Detects a fast stream of records to many shards, for `gates.rs`.
 //!
 //! Each batch costs a request, a block and a write on every node. So a fast stream that is spread
 //! over many shards gains from waiting until the batches have grown. A program that waits for its
@@ -12,18 +12,15 @@ const WINDOW_US: u64 = 2_000;
 const STREAM_GAP_US: u64 = 10;
 /// With fewer bytes that wait for an outcome, the cluster keeps up with small batches.
 const BACKLOG_BYTES: usize = 256 << 10;
-/// Up to so many open batches grow large enough by themselves.
+/// The batches of up to so many shards grow large enough by themselves.
 const FEW_SHARDS: usize = 8;
-/// The wait for each further shard, which makes about 1,000 batches a second.
-const SHARD_US: u64 = 1_000;
-const LINGER_MAX_US: u64 = 200_000;
 
 #[derive(Debug, Default)]
 pub(super) struct Load {
     /// The start of the window, and the records in it.
     since: Time,
     records: u64,
-    linger_us: u64,
+    is_stream: bool,
 }
 
 impl Load {
@@ -31,32 +28,31 @@ impl Load {
         self.records += u64::from(records);
     }
 
-    pub(super) fn linger_us(&self) -> u64 {
-        self.linger_us
+    pub(super) fn is_stream(&self) -> bool {
+        self.is_stream
     }
 
     /// When `measure` must run, so that no batch waits for a stream that has ended.
     pub(super) fn due_at(&self) -> Option<Time> {
-        (self.linger_us > 0).then(|| self.since.plus_us(WINDOW_US))
+        self.is_stream.then(|| self.since.plus_us(WINDOW_US))
     }
 
-    /// Ends the window if it is due. Returns whether lingering has just ended.
+    /// Ends the window if it is due.
     pub(super) fn measure(
         &mut self,
         now: Time,
         held_bytes: usize,
-        open_batches: impl FnOnce() -> usize,
-    ) -> bool {
+        busy_shards: impl FnOnce() -> usize,
+    ) {
         let window_us = now.since_us(self.since);
         if window_us < WINDOW_US {
-            return false;
+            return;
         }
-        let lingered = std::mem::take(&mut self.linger_us) > 0;
-        if self.records * STREAM_GAP_US >= window_us && held_bytes >= BACKLOG_BYTES {
-            let shards = open_batches().saturating_sub(FEW_SHARDS) as u64;
-            self.linger_us = LINGER_MAX_US.min(shards * SHARD_US);
-        }
+        // A stream has a timer. So if its window was longer, the thread was waiting for a CPU.
+        let window_us = if self.is_stream { WINDOW_US } else { window_us };
+        self.is_stream = self.records * STREAM_GAP_US >= window_us
+            && held_bytes >= BACKLOG_BYTES
+            && busy_shards() > FEW_SHARDS;
         (self.since, self.records) = (now, 0);
-        lingered && self.linger_us == 0
     }
 }

@@ -1,6 +1,7 @@
 //! Producers against a small cluster: nothing lost, doubled or out of order.
 
 mod bulks;
+mod rounds;
 
 use super::*;
 use crate::shard_of_key;
@@ -173,6 +174,7 @@ fn chaos_with(seed: u64, faults: Faults, options: ProducerOptions) -> Run {
     }
     let mut run = Run::at(world, SEEDS, options);
     run.world.faults = faults;
+    run.session.is_eager = seed % 4 >= 2;
     for _ in 0..60 {
         if run.session.stopped.is_some() {
             break;

@@ -54,6 +54,8 @@ pub struct Library {
     pub names_shards: bool,
     /// Replaces the library's timeout.
     pub timeout: Option<Duration>,
+    /// Replaces the library's own choice of when to send.
+    pub linger: Option<Duration>,
     /// The cluster before the load.
     pub metadata: MetadataOk,
 }
@@ -131,6 +133,9 @@ async fn connect(plan: &Plan, library: &Library, routes: &[Route]) -> io::Result
         .credentials(credentials::current());
     if let Some(timeout) = library.timeout {
         config = config.timeout(timeout);
+    }
+    if let Some(linger) = library.linger {
+        config = config.linger(linger);
     }
     let mut clients = Vec::new();
     for routes in routes.chunks(CONNECTING) {

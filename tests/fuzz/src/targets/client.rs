@@ -234,6 +234,9 @@ fn produce(input: &mut Input<'_>, kind: u8) {
         ..ProducerOptions::new(77)
     };
     let mut session: Producing<u32> = Producing::new(seeds(), options);
+    if kind & 8 != 0 {
+        session = session.eager();
+    }
     let mut driver = Driver::new();
     let (mut given, mut ended) = (0, BTreeSet::new());
     driver.tick(&mut session, 0);

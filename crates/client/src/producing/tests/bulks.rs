@@ -119,7 +119,7 @@ fn records_without_a_shard_fill_every_batch() {
     assert_eq!(Vec::from_iter(logs), [(1, 10); 3]);
 }
 
-/// Sends so many records each millisecond, and answers all requests in between. Returns the
+/// Sends so many records each millisecond, and answers all requests every third one. Returns the
 /// batches of shard 0, and the microseconds from the last record to the last outcome.
 fn stream(shards: u64, records: u64, is_eager: bool) -> (usize, u64) {
     let mut run = Run::new(shards as usize, 1, options());
@@ -127,11 +127,12 @@ fn stream(shards: u64, records: u64, is_eager: bool) -> (usize, u64) {
     let mut now = run.world.now;
     let mut millisecond = |run: &mut Run| {
         now = now.plus_us(1000);
+        let answers = (now.0 / 1000).is_multiple_of(3);
         run.session.handle(now, Event::Tick);
         loop {
             run.settle();
             run.world.now = now;
-            if !run.world.step(&mut run.session) {
+            if !answers || !run.world.step(&mut run.session) {
                 break;
             }
         }
@@ -154,8 +155,8 @@ fn stream(shards: u64, records: u64, is_eager: bool) -> (usize, u64) {
 #[test]
 fn only_a_fast_stream_to_many_shards_lingers_and_only_while_it_lasts() {
     let (batches, tail_us) = stream(64, 320, true);
-    assert!(batches <= 8 && tail_us <= 5000, "{batches} {tail_us}");
-    assert!(stream(8, 320, true).0 >= 30, "few shards");
-    assert!(stream(64, 64, true).0 >= 30, "a slow stream");
-    assert!(stream(64, 320, false).0 >= 30, "a linger time that was set");
+    assert!(batches <= 8 && tail_us <= 8000, "{batches} {tail_us}");
+    assert!(stream(8, 320, true).0 >= 18, "few shards");
+    assert!(stream(64, 64, true).0 >= 18, "a slow stream");
+    assert!(stream(64, 320, false).0 >= 18, "a linger time that was set");
 }
