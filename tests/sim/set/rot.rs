@@ -325,11 +325,7 @@ impl World {
         at.harm.note_held(&at.image);
         if removes {
             assert!(at.process.is_none(), "an open file stays as it is");
-            let cut = if damage == Damage::Missing {
-                0
-            } else {
-                page * PAGE
-            };
+            let cut = page * PAGE * u64::from(damage == Damage::Shortened);
             at.rot.note_gap(&at.disk, &at.image, name, cut);
             let mut rest = Content::zeros(0);
             rest.write_durably(0, &file.read(0, (page * PAGE) as usize));
