@@ -9,10 +9,12 @@
 pub(super) mod batching;
 pub(super) mod bulk;
 mod gates;
+mod keyed;
 pub(super) mod lane;
 mod load;
 pub(super) mod records;
 mod stamps;
+mod unpacking;
 
 #[cfg(test)]
 mod slow_line_tests;
@@ -25,7 +27,7 @@ use super::hub::scope::Scope;
 use super::hub::scouts::Moves;
 use super::hub::{Answer, Hub, News};
 use batching::{Limits, Most, Open, What};
-use bulk::{Bulk, Chunk};
+use bulk::Bulk;
 use gates::Gates;
 use lane::{Condition, Done, Lane};
 use load::Load;
@@ -43,8 +45,6 @@ use std::collections::{BTreeMap, VecDeque};
 
 /// While other lanes get acks, lanes without a connection look for one this often.
 const STALLED_US: u64 = 1_000;
-/// A bulk of this size does not linger for more records, which would also cost a copy of it.
-const OWN_BATCH_BYTES: usize = 96 << 10;
 
 /// Settings of a producer.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -200,8 +200,8 @@ impl<T> Producing<T> {
         }
     }
 
-    /// Lets a batch linger only while an earlier batch of its shard has no outcome, or while the last
-    /// round of batches to its leader has none. Any other is sent at the next event, with the
+    /// Lets a batch linger only while an earlier batch of its shard has no outcome, or while the
+    /// last round of batches to its leader has none. Any other is sent at the next event, with the
     /// records that were pushed until then.
     pub fn eager(mut self) -> Producing<T> {
         self.is_eager = true;
@@ -272,63 +272,6 @@ impl<T> Producing<T> {
             self.pump(now);
         }
         Ok(joined)
-    }
-
-    /// Queues all records of a bulk and empties it, or fails and queues none. Whenever its next
-    /// records enter a batch, `join` gets that batch's tokens, to which it may add, and the number
-    /// of those records. Panics if the bulk was made for another number of shards.
-    pub fn push_bulk(
-        &mut self,
-        now: Time,
-        bulk: &mut Bulk,
-        mut join: impl FnMut(&mut Vec<T>, u32),
-    ) -> Result<(), Failure> {
-        assert!(self.can_route(bulk), "the bulk is for another cluster");
-        self.check_running()?;
-        bulk.check(self.limits.most)?;
-        bulk.drain(self.limits, |chunk| self.take_chunk(now, chunk, &mut join));
-        if self.has_new_batch {
-            self.pump(now);
-        }
-        Ok(())
-    }
-
-    /// Whether the shards that a bulk has chosen for its keys are right for this cluster.
-    pub(crate) fn can_route(&self, bulk: &Bulk) -> bool {
-        bulk.limits.shards == self.limits.shards
-    }
-
-    fn take_chunk(&mut self, now: Time, chunk: &mut Chunk, mut join: impl FnMut(&mut Vec<T>, u32)) {
-        if let Some(mark) = chunk.common_mark(&self.limits) {
-            let (records, bytes) = (chunk.batch.record_count(), chunk.batch.len());
-            let default_us = self.stamps.next(now, &[]);
-            let mut place = self.place_of(mark.shard);
-            // Behind batches that wait, only larger batches raise the rate.
-            let lane = &self.lanes[place];
-            let is_free = lane.open.is_none() && !lane.has_queued();
-            let goes_alone = self.is_eager && is_free && bytes >= OWN_BATCH_BYTES;
-            if goes_alone {
-                self.open(now, place, What::Records, bytes);
-            } else {
-                place = self.make_room(now, mark.shard, What::Records, records, bytes);
-            }
-            self.fill(place, |open| {
-                chunk.move_to(&mut open.builder, default_us);
-                join(&mut open.tokens, records);
-            });
-            if goes_alone {
-                self.seal(place);
-            }
-            return;
-        }
-        chunk.for_each(|mark, mut record| {
-            mark.stamp(&mut record, &mut self.stamps, now);
-            let place = self.make_room(now, mark.shard, What::Records, 1, record.encoded_len());
-            self.fill(place, |open| {
-                open.builder.try_copy(&record).expect("there is room");
-                join(&mut open.tokens, 1);
-            });
-        });
     }
 
     fn check_running(&self) -> Result<(), Failure> {
@@ -499,6 +442,10 @@ impl<T> Producing<T> {
         self.seal(place);
         let builder = self.limits.builder(0);
         let mut open = Open::new(now, self.generation, What::Records, builder);
+        for (_, mut record) in bulk.keyed.records() {
+            record.timestamp = self.stamps.next(now, record.key);
+            open.builder.try_copy(&record).expect("it was checked");
+        }
         bulk.drain(self.limits, |chunk| {
             if chunk.common_mark(&self.limits).is_some() {
                 return chunk.move_to(&mut open.builder, self.stamps.next(now, &[]));
@@ -883,6 +830,7 @@ impl<T> Session for Producing<T> {
         }
         for shard in self.lanes.len()..self.hub.routes.shards() {
             self.lanes.push(Lane::new(ShardId(shard as u16), id));
+            self.stamps.set_shards(self.lanes.len());
         }
         if self
             .lanes

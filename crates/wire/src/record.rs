@@ -420,14 +420,21 @@ impl BatchBuilder {
     /// Gives all records this time. Panics unless all were added with the time 0.
     pub fn stamp(&mut self, timestamp: u64) {
         assert_eq!(self.half.max_timestamp, 0, "a record has a time already");
-        self.previous_us = timestamp;
-        (self.half.base_timestamp, self.half.max_timestamp) = (timestamp, timestamp);
+        self.shift(timestamp);
+    }
+
+    /// Makes the time of each record later by `us`.
+    pub fn shift(&mut self, us: u64) {
+        self.previous_us = self.previous_us.wrapping_add(us);
+        self.half.base_timestamp += us;
+        self.half.max_timestamp += us;
         // Compact records hold only steps from the base time.
         if self.is_compact() {
             return;
         }
         let mut rest = &mut self.bytes[BATCH_HEADER..];
         while let Some(header) = rest.first_chunk_mut::<HEADER>() {
+            let timestamp = u64_at(header, 4) + us;
             put(header, 4, &timestamp.to_le_bytes());
             let len = 4 + u32_at(header, 0) as usize;
             rest = &mut rest[len..];

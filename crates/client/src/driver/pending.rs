@@ -132,6 +132,18 @@ impl Pending {
         Some(outcome)
     }
 
+    /// Gives its first `records` a `Pending` of their own.
+    fn split_front(&mut self, records: u32) -> Pending {
+        let index = self.index;
+        (self.index, self.unseen) = (index + records, self.unseen - records);
+        Pending {
+            batch: Arc::clone(&self.batch),
+            index,
+            unseen: records,
+            waker: None,
+        }
+    }
+
     /// Like `take`, but the outcome does not count as seen.
     #[inline]
     fn peek(&self) -> Option<Result<Ack, &Failure>> {
@@ -204,15 +216,58 @@ impl fmt::Debug for Pending {
 /// dropped. [`into_parts`](Self::into_parts) tells the records apart.
 #[derive(Debug, Default)]
 pub struct PendingBulk {
+    /// The piles of keyed records (`producing/keyed.rs`), and then runs of the other records.
     parts: Vec<Pending>,
+    /// The shard of each pile, ascending.
+    piles: Vec<u8>,
+    /// The shard of each record in the piles, in the order of sending.
+    pub(super) shards: Vec<u8>,
     /// So many parts have their outcome.
     arrived: usize,
 }
 
 impl PendingBulk {
+    pub(super) fn add_pile(&mut self, ShardId(shard): ShardId, part: Pending) {
+        self.piles.push(shard as u8);
+        self.parts.push(part);
+    }
+
+    /// The index of each shard's pile.
+    fn places(&self) -> [u8; 256] {
+        let mut places = [0; 256];
+        (0..)
+            .zip(&self.piles)
+            .for_each(|(place, shard)| places[usize::from(*shard)] = place);
+        places
+    }
+
+    /// The ack of each record. Call it only if every part is acknowledged.
+    fn acks(&self) -> Vec<Ack> {
+        let mut acks = Vec::with_capacity(self.parts.iter().map(|it| it.unseen as usize).sum());
+        let first_of = |part: &Pending| {
+            part.peek()
+                .and_then(Result::ok)
+                .expect("it is acknowledged")
+        };
+        let (piles, runs) = self.parts.split_at(self.piles.len());
+        let (places, mut next) = (self.places(), Vec::from_iter(piles.iter().map(first_of)));
+        acks.extend(self.shards.iter().map(|shard| {
+            let next = &mut next[usize::from(places[usize::from(*shard)])];
+            let ack = *next;
+            next.offset.0 += 1;
+            ack
+        }));
+        for run in runs {
+            let first = first_of(run);
+            let offsets = first.offset.0..first.offset.0 + u64::from(run.unseen);
+            acks.extend(offsets.map(Offset).map(|offset| Ack { offset, ..first }));
+        }
+        acks
+    }
+
     #[inline]
     pub(super) fn add(&mut self, mut part: Pending) {
-        match self.parts.last_mut() {
+        match self.parts[self.piles.len()..].last_mut() {
             // The session is locked, so no other record came between.
             Some(last) if Arc::ptr_eq(&last.batch, &part.batch) => {
                 last.unseen += std::mem::take(&mut part.unseen);
@@ -223,8 +278,17 @@ impl PendingBulk {
 
     /// Splits the records, in the order of sending, into runs that share an outcome. Each run has
     /// its number of records, and the `Pending` of the first. The others get the next offsets.
-    pub fn into_parts(self) -> impl ExactSizeIterator<Item = (usize, Pending)> {
-        self.parts.into_iter().map(|it| (it.unseen as usize, it))
+    pub fn into_parts(mut self) -> impl ExactSizeIterator<Item = (usize, Pending)> {
+        let (places, mut runs) = (
+            self.places(),
+            Vec::with_capacity(self.shards.len() + self.parts.len()),
+        );
+        for run in self.shards.chunk_by(PartialEq::eq) {
+            let pile = &mut self.parts[usize::from(places[usize::from(run[0])])];
+            runs.push(pile.split_front(run.len() as u32));
+        }
+        runs.extend(self.parts.drain(self.piles.len()..));
+        runs.into_iter().map(|it| (it.unseen as usize, it))
     }
 }
 
@@ -232,35 +296,30 @@ impl Future for PendingBulk {
     type Output = Result<Vec<Ack>, Error>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let PendingBulk { parts, arrived } = self.get_mut();
-        while let Some(part) = parts.get_mut(*arrived) {
+        let this = self.get_mut();
+        while let Some(part) = this.parts.get_mut(this.arrived) {
             ready!(part.poll_arrival(context));
-            *arrived += 1;
+            this.arrived += 1;
         }
-        let mut acks = Vec::with_capacity(parts.iter().map(|it| it.unseen as usize).sum());
-        let (mut failure, mut may_be_in) = (None, false);
-        for part in parts.iter() {
-            let outcome = part.peek().expect("it has arrived");
-            may_be_in |= outcome.err().is_none_or(Failure::is_unknown);
-            match outcome {
-                Ok(first) => {
-                    let offsets = first.offset.0..first.offset.0 + u64::from(part.unseen);
-                    acks.extend(offsets.map(Offset).map(|offset| Ack { offset, ..first }));
-                }
-                Err(own) => _ = failure.get_or_insert_with(|| own.clone()),
-            }
-        }
-        for mut part in parts.drain(..) {
+        let mut all = std::mem::take(this);
+        let failures = || {
+            all.parts
+                .iter()
+                .map(|it| it.peek().expect("it has arrived").err())
+        };
+        let may_be_in = failures().any(|it| it.is_none_or(Failure::is_unknown));
+        let outcome = match failures().flatten().next() {
+            None => Ok(all.acks()),
+            Some(_) if may_be_in => Err(Failure::Unknown.into()),
+            Some(failure) => Err(failure.clone().into()),
+        };
+        for part in &mut all.parts {
             let is_refused = matches!(part.peek(), Some(Err(own)) if !own.is_unknown());
             // `Unknown` hides the cause of a refusal, so the handler must get it.
             if !(may_be_in && is_refused) {
                 part.unseen = 0;
             }
         }
-        Poll::Ready(match failure {
-            None => Ok(acks),
-            Some(_) if may_be_in => Err(Failure::Unknown.into()),
-            Some(failure) => Err(failure.into()),
-        })
+        Poll::Ready(outcome)
     }
 }

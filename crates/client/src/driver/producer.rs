@@ -126,6 +126,11 @@ impl Producer {
                 return Err(Error::Setting("bulk", rule, "get one from this producer"));
             }
             let mut pending = PendingBulk::default();
+            pending.shards = core
+                .session
+                .push_piles(now, bulk, |shard, tokens, records| {
+                    pending.add_pile(shard, core.outcomes.join(tokens, records));
+                })?;
             core.session.push_bulk(now, bulk, |tokens, records| {
                 pending.add(core.outcomes.join(tokens, records));
             })?;

@@ -71,6 +71,12 @@ impl Limits {
             && batch.len() + bytes <= self.most.bytes
     }
 
+    /// Whether these records can be one batch. The cluster's limits and encoding may have changed
+    /// since they were encoded.
+    pub(crate) fn allows(&self, batch: &BatchBuilder) -> bool {
+        self.fits(batch, 0, 0) && batch.is_compact() == self.is_compact
+    }
+
     /// An empty batch that is expected to grow to `bytes`.
     pub(crate) fn builder(&self, bytes: usize) -> BatchBuilder {
         let mut builder = BatchBuilder::with_capacity(bytes.min(self.most.bytes));

@@ -3,9 +3,11 @@
 //! That work needs no lock, so threads that share a producer do it side by side. The records lie
 //! in *chunks* of at most one batch, in the order of `push`. If a chunk's records have one shard
 //! and need no time of their own each, the chunk becomes a batch or joins one whole. Otherwise
-//! `producing.rs` copies them to their batches one by one.
+//! `unpacking.rs` copies them to their batches one by one. Records with keys have `keyed.rs`, as
+//! long as the bulk has no others.
 
 use super::batching::{Limits, Most};
+use super::keyed::Keyed;
 use super::records::RecordRef;
 use super::stamps::Stamps;
 use crate::event::Failure;
@@ -19,6 +21,8 @@ use std::fmt;
 #[must_use = "a bulk sends nothing until `send_bulk`"]
 pub struct Bulk {
     pub(super) limits: Limits,
+    /// The records before those of the chunks.
+    pub(super) keyed: Keyed,
     full: Vec<Chunk>,
     last: Chunk,
     records: usize,
@@ -53,6 +57,7 @@ impl Bulk {
     pub(crate) fn new(limits: Limits, bytes: usize) -> Bulk {
         Bulk {
             limits,
+            keyed: Keyed::default(),
             full: Vec::new(),
             last: Chunk::new(&limits, bytes),
             records: 0,
@@ -100,6 +105,23 @@ impl Bulk {
                 (None, _) => TimeSource::UniqueClock,
             },
         };
+        let is_keyed = mark.time == TimeSource::UniqueClock
+            && record.shard.is_none()
+            && self.keyed.len() == self.records;
+        self.records += 1;
+        self.bytes += bytes;
+        if is_keyed
+            && let Some(shard) = mark.shard
+            && self.keyed.push(
+                &self.limits,
+                shard,
+                record,
+                bytes,
+                self.last.batch.capacity(),
+            )
+        {
+            return Ok(());
+        }
         if !self.limits.fits(&self.last.batch, 1, bytes) {
             self.begin_chunk();
         }
@@ -108,8 +130,6 @@ impl Bulk {
             Some((last, count)) if *last == mark => *count += 1,
             _ => self.last.marks.push((mark, 1)),
         }
-        self.records += 1;
-        self.bytes += bytes;
         Ok(())
     }
 
@@ -140,18 +160,22 @@ impl Bulk {
             return Ok(());
         }
         let chunks = self.full.iter().chain([&self.last]);
-        let mut records = chunks.flat_map(|chunk| chunk.batch.records()).flatten();
+        let others = chunks.flat_map(|chunk| chunk.batch.records()).flatten();
+        let mut records = self.keyed.records().map(|it| it.1).chain(others);
         records.try_for_each(|record| most.check(record.encoded_len()))
     }
 
-    /// Hands over each chunk, and empties the bulk. Its next records get these limits.
+    /// Hands over each chunk, and empties the bulk. Its next records get these limits. Take the
+    /// keyed records first.
     pub(super) fn drain(&mut self, limits: Limits, mut take: impl FnMut(&mut Chunk)) {
         self.full.drain(..).for_each(|mut chunk| take(&mut chunk));
         take(&mut self.last);
         self.last.batch.clear();
         self.last.marks.clear();
+        self.keyed.clear();
         if self.last.batch.is_compact() != limits.is_compact {
             self.last = Chunk::new(&limits, 0);
+            self.keyed = Keyed::default();
         }
         (self.limits, self.records, self.bytes) = (limits, 0, 0);
     }
@@ -173,14 +197,12 @@ impl Chunk {
         }
     }
 
-    /// The mark of all records, if they can enter a batch together. The cluster's limits and
-    /// encoding may have changed since they were encoded.
+    /// The mark of all records, if they can enter a batch together.
     pub(super) fn common_mark(&self, limits: &Limits) -> Option<Mark> {
         let [(mark, _)] = self.marks[..] else {
             return None;
         };
-        let fits = limits.fits(&self.batch, 0, 0) && self.batch.is_compact() == limits.is_compact;
-        (fits && mark.time != TimeSource::UniqueClock).then_some(mark)
+        (limits.allows(&self.batch) && mark.time != TimeSource::UniqueClock).then_some(mark)
     }
 
     /// Moves records with a common mark into a batch of their encoding.
