@@ -99,7 +99,7 @@ fn scaled(number: &str, times: u64, per: u64) -> Option<u64> {
 }
 
 #[cfg(feature = "times")]
-pub use text::{bound_us, record_us};
+pub use text::{bound_us, record_us, time_us};
 
 #[cfg(feature = "times")]
 mod text {
@@ -117,7 +117,7 @@ mod text {
     /// with or without its unit. The error continues a sentence that begins with the field's name.
     pub fn record_us(text: &str) -> Result<u64, String> {
         let text = text.trim();
-        let time_us = absolute_us(text).unwrap_or_else(|| Err(RECORD_RULE.to_owned()))?;
+        let time_us = time_us(text)?;
         // `30s` is an age elsewhere, and milliseconds with an `s` would spoil searches by time.
         let is_likely = time_us == 0 || SECONDS_OF_CLOCKS.contains(&(time_us / SECOND));
         if is_likely || !has_coarse_unit(text) {
@@ -127,6 +127,11 @@ mod text {
             "is not between 1973 and 2100; fix: correct its unit, or write {time_us}us if you do \
              mean that time"
         ))
+    }
+
+    /// Like [`record_us`], but it also takes unlikely times.
+    pub fn time_us(text: &str) -> Result<u64, String> {
+        absolute_us(text.trim()).unwrap_or_else(|| Err(RECORD_RULE.to_owned()))
     }
 
     /// Where a range of times begins or ends. Like [`record_us`], but it may also be `now` or an
