@@ -14,6 +14,7 @@ use millrace::datadir::disk_check::{self, DiskSpeed};
 use millrace::datadir::identity;
 use millrace::machine::cpus::Cpus;
 use millrace::machine::drives::Drives;
+use millrace::machine::quota;
 use millrace::machine::sockets::small_buffers;
 use millrace::offline::trial;
 use millrace::runtime::{preflight, secret};
@@ -130,6 +131,9 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
         });
         checks.push(("open files", files));
         checks.push(("CPUs", cpus(config)));
+        if let Some(warning) = quota::address_space_warning(preflight::buffer_bytes(config)) {
+            checks.push(("memory", Ok(but(&[warning]))));
+        }
         checks.push(("socket buffers", Ok(socket_buffers(config))));
         checks.push((
             "identity",
@@ -173,7 +177,9 @@ fn scheduler(directory: &Path) -> String {
 
 fn cpus(config: &Config) -> Result<String, ConfigError> {
     let (chosen, _) = preflight::cpus(config)?;
-    Ok(match &Cpus::read(&chosen).warnings()[..] {
+    let mut warnings = Cpus::read(&chosen).warnings();
+    warnings.extend(quota::cpu_warning(chosen.len()));
+    Ok(match &warnings[..] {
         [] => format!("executors on {chosen:?}"),
         warnings => but(warnings),
     })

@@ -127,6 +127,19 @@ fn check_and_the_start_warn_of_socket_buffers_below_a_raised_credit() {
 }
 
 #[test]
+fn check_warns_if_the_buffers_may_not_fit_into_the_address_space() {
+    let single = Cluster::new(1).with("node.memory_bytes = 4294967296");
+    let warns = |kib: &str| {
+        let check = single.command_on(1, "check");
+        let mut limited = std::process::Command::new("sh");
+        limited.args(["-c", "ulimit -v \"$0\" && exec \"$@\"", kib]);
+        limited.arg(check.get_program()).args(check.get_args());
+        crate::support::succeeds(limited).contains("the address space is limited")
+    };
+    assert_eq!(["3000000", "9000000"].map(warns), [true, false]);
+}
+
+#[test]
 fn check_warns_if_the_disk_holds_more_segments_than_the_node_may_open() {
     let warns = |settings: &str| {
         let single = Cluster::new(1).with(settings);

@@ -6,6 +6,7 @@
 
 pub mod cpus;
 pub mod drives;
+pub mod quota;
 pub mod sockets;
 pub mod threads;
 
@@ -15,6 +16,15 @@ use std::path::Path;
 /// The value in one of the kernel's files.
 fn value(path: &Path) -> Option<String> {
     Some(fs::read_to_string(path).ok()?.trim().to_owned())
+}
+
+/// A command that writes a value into files of `/sys`, now and at every boot.
+fn lasting_fix(name: &str, pattern: &str, value: &str) -> String {
+    let file = format!("/etc/tmpfiles.d/millrace-{name}.conf");
+    format!(
+        "echo 'w {pattern} - - - - {value}' | sudo tee {file} && \
+         sudo systemd-tmpfiles --create {file}"
+    )
 }
 
 /// The entries of a directory, which need not exist.

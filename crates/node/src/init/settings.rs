@@ -3,6 +3,7 @@
 use crate::config::{ConfigError, known_key, scalar};
 use crate::machine::cpus::Cpus;
 use crate::reactor::names;
+use crate::runtime::preflight::usually_lockable_cores;
 use millrace_wire::limits::{MAX_SHARDS, POOL_BLOCK_BYTES};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -150,5 +151,6 @@ fn cores() -> usize {
     let physical = Cpus::read(&Vec::from_iter(allowed.iter().map(|it| it.id))).physical_cores();
     // This one knows the quota of a container.
     let quota = std::thread::available_parallelism().map_or(1, usize::from);
-    physical.min(quota) * 3 / 4
+    let lockable = usually_lockable_cores(rustix::param::page_size() as u64);
+    lockable.min(physical.min(quota) * 3 / 4)
 }

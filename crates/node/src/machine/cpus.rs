@@ -1,12 +1,15 @@
 //! Chooses the executors' CPUs by the machine's topology, and finds what slows them.
 //!
 //! *Siblings* are the hardware threads of one physical core. Executors get a physical core each,
-//! within one NUMA node as far as it reaches. Siblings come last.
+//! within one NUMA node as far as it reaches. Efficiency cores follow, and siblings come last.
 
-use super::{entries, value};
+use super::{entries, lasting_fix, value};
 use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::path::Path;
+
+/// Fast cores differ a little among themselves.
+const FAST_CAPACITY: u32 = 800;
 
 #[derive(Clone, Debug)]
 struct Cpu {
@@ -14,6 +17,7 @@ struct Cpu {
     /// The kernel's list of its siblings, which is the same text for each of them.
     physical_core: String,
     numa_node: usize,
+    is_efficiency_core: bool,
     governor: Option<String>,
 }
 
@@ -24,12 +28,17 @@ pub struct Cpus(Vec<Cpu>);
 impl Cpus {
     /// Looks up the CPUs with these numbers.
     pub fn read(ids: &[usize]) -> Cpus {
-        Cpus::read_in(Path::new("/sys/devices/system/cpu"), ids)
+        Cpus::read_in(Path::new("/sys/devices"), ids)
     }
 
     fn read_in(root: &Path, ids: &[usize]) -> Cpus {
+        let directory_of = |id: usize| root.join(format!("system/cpu/cpu{id}"));
+        // Intel lists its efficiency cores. Other CPUs have a capacity of at most 1,024.
+        let listed = value(&root.join("cpu_atom/cpus")).unwrap_or_default();
         let read = |&id: &usize| {
-            let directory = root.join(format!("cpu{id}"));
+            let directory = directory_of(id);
+            let capacity =
+                value(&directory.join("cpu_capacity")).and_then(|it| it.parse::<u32>().ok());
             let siblings = value(&directory.join("topology/thread_siblings_list"));
             let numa_node = entries(&directory).find_map(|link| {
                 link.file_name()
@@ -42,6 +51,8 @@ impl Cpus {
                 id,
                 physical_core: siblings.unwrap_or_else(|| id.to_string()),
                 numa_node: numa_node.unwrap_or(0),
+                is_efficiency_core: is_in(&listed, id)
+                    || capacity.is_some_and(|it| it < FAST_CAPACITY),
                 governor: value(&directory.join("cpufreq/scaling_governor")),
             }
         };
@@ -57,7 +68,10 @@ impl Cpus {
     /// node cannot know whether other nodes of its cluster run on the same machine.
     pub(crate) fn choose(&self, count: usize, node_id: usize) -> Vec<usize> {
         let mut order = best_first(self.0.iter().collect(), count);
-        order.rotate_left(node_id * count % self.0.len());
+        order.sort_by_key(|cpu| cpu.is_efficiency_core);
+        let alike =
+            order.partition_point(|cpu| cpu.is_efficiency_core == order[0].is_efficiency_core);
+        order[..alike].rotate_left(node_id * count % alike);
         let chosen = best_first(order, count).into_iter().take(count);
         chosen.map(|cpu| cpu.id).collect()
     }
@@ -86,11 +100,25 @@ impl Cpus {
             let governor = cpu.governor.as_deref().filter(|it| *it != "performance")?;
             Some(format!(
                 "CPU {} has the governor {governor}, which may lower its clock between requests; \
-                 fix: cpupower frequency-set -g performance",
-                cpu.id
+                 fix: {}",
+                cpu.id,
+                lasting_fix(
+                    "governor",
+                    "/sys/devices/system/cpu/cpufreq/policy*/scaling_governor",
+                    "performance"
+                )
             ))
         })
     }
+}
+
+/// Whether a list such as `0-3,8` has this CPU.
+fn is_in(list: &str, id: usize) -> bool {
+    list.split(',').any(|part| {
+        let (first, last) = part.split_once('-').unwrap_or((part, part));
+        let bounds = first.parse().ok().zip(last.parse().ok());
+        bounds.is_some_and(|(first, last)| (first..=last).contains(&id))
+    })
 }
 
 /// Sorts CPUs for `count` executors. Prefers the NUMA node of the first CPU, unless only another
@@ -109,7 +137,13 @@ fn best_first(cpus: Vec<&Cpu>, count: usize) -> Vec<&Cpu> {
     ranked.sort_by_key(|&(earlier_siblings, cpu)| {
         let node = cpu.numa_node;
         let is_too_small = cores_of_node[&node] < count;
-        (earlier_siblings, is_too_small, node != home, node)
+        (
+            earlier_siblings,
+            cpu.is_efficiency_core,
+            is_too_small,
+            node != home,
+            node,
+        )
     });
     ranked.into_iter().map(|(_, cpu)| cpu).collect()
 }
@@ -131,7 +165,7 @@ mod tests {
         for id in 0..16 {
             let siblings = (0..16).filter(|other| layout(*other) == layout(id));
             let siblings: Vec<_> = siblings.map(|id| id.to_string()).collect();
-            let cpu = root.path().join(format!("cpu{id}"));
+            let cpu = root.path().join(format!("system/cpu/cpu{id}"));
             put(&cpu, "topology/thread_siblings_list", &siblings.join(","));
             put(&cpu, &format!("node{}", layout(id).1), "");
             put(&cpu, "cpufreq/scaling_governor", "performance");
@@ -157,6 +191,29 @@ mod tests {
     }
 
     #[test]
+    fn every_node_gets_the_fast_cores_of_a_hybrid_cpu_first() {
+        let layout: Layout = |id| (if id < 8 { id / 2 } else { id }, 0);
+        let [listed, rated] = [layout; 2].map(machine);
+        put(listed.path(), "cpu_atom/cpus", "8,9-15");
+        for id in 0..16 {
+            put(
+                rated.path(),
+                &format!("system/cpu/cpu{id}/cpu_capacity"),
+                ["1024", "980", "446", "446"][id / 4],
+            );
+        }
+        for root in [listed, rated] {
+            let cpus = Cpus::read_in(root.path(), &Vec::from_iter(0..16));
+            for (count, node_id) in (1..=12).flat_map(|count| (1..9).map(move |id| (count, id))) {
+                let fast = cpus.choose(count, node_id).into_iter().filter(|id| *id < 8);
+                assert_eq!(fast.count(), count.min(4));
+            }
+            let cores = (1..=4).map(|node_id| layout(cpus.choose(1, node_id)[0]));
+            assert_eq!(BTreeSet::from_iter(cores).len(), 4);
+        }
+    }
+
+    #[test]
     fn a_numa_node_with_too_few_allowed_cores_comes_last() {
         let cpus = Cpus::read_in(machine(SIBLINGS_LAST).path(), &[3, 4, 5]);
         assert!((1..6).all(|node_id| !cpus.choose(2, node_id).contains(&3)));
@@ -173,7 +230,11 @@ mod tests {
     #[test]
     fn siblings_and_governors_are_reported() {
         let root = machine(SIBLINGS_LAST);
-        put(root.path(), "cpu2/cpufreq/scaling_governor", "powersave");
+        put(
+            root.path(),
+            "system/cpu/cpu2/cpufreq/scaling_governor",
+            "powersave",
+        );
         let said = |ids| Cpus::read_in(root.path(), ids).warnings().concat();
         assert_eq!(said(&[0, 1]), "");
         assert!(said(&[0, 1, 9]).starts_with("CPUs 1 and 9 are threads of one physical core"));

@@ -3,7 +3,7 @@
 //! It follows partitions, RAID and the device mapper down to the drives. btrfs and ZFS do not name
 //! their devices, so their drives are unknown.
 
-use super::{entries, value};
+use super::{entries, lasting_fix, value};
 use millrace_wire::limits::{CATCH_UP_BYTES_PER_S, CATCH_UP_MOST_BYTES_PER_S, CATCH_UP_REFILL_S};
 use rustix::fs::{major, minor, stat, statvfs};
 use std::path::Path;
@@ -65,7 +65,8 @@ impl Drives {
             let (name, scheduler) = (&drive.name, &drive.scheduler);
             format!(
                 "{name} has the scheduler {scheduler}, which passes the writes of all cores \
-                 through one lock; fix: echo none > /sys/block/{name}/queue/scheduler"
+                 through one lock; fix: {}",
+                lasting_fix(name, &format!("/sys/block/{name}/queue/scheduler"), "none")
             )
         };
         self.drives.iter().filter(is_limited).map(warning).collect()
@@ -129,7 +130,7 @@ mod tests {
         assert_eq!(raid.describe(), "none on nvme0n1, bfq on nvme1n1");
         let warnings = raid.warnings();
         assert_eq!(warnings.len(), 1);
-        assert!(warnings[0].ends_with("echo none > /sys/block/nvme1n1/queue/scheduler"));
+        assert!(warnings[0].contains("w /sys/block/nvme1n1/queue/scheduler - - - - none"));
         assert!(drives("sda", 1).warnings().is_empty());
     }
 

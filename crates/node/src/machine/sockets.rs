@@ -47,7 +47,8 @@ fn small_buffers_in(root: &Path, credit_bytes: u64) -> Option<SmallBuffers> {
     }
     let text = format!(
         "TCP buffers hold {} KiB of a link's credit of {} KiB, which is about {} MB/s at a round \
-         trip of 100 ms; fix: at both ends of a long line, run sysctl -w {}",
+         trip of 100 ms; fix: at both ends of a long line, run sudo sysctl -w {} | sudo tee -a \
+         /etc/sysctl.d/90-millrace.conf",
         window_bytes >> 10,
         credit_bytes >> 10,
         window_bytes / 100_000,
@@ -71,11 +72,11 @@ mod tests {
         put(root.path(), "tcp_rmem", "4096\t131072\t6291456");
         assert!(at_mib(3).is_none());
         let only_one = "sysctl -w net.ipv4.tcp_rmem='4096 131072 8388608'";
-        assert!(at_mib(4).unwrap().text.ends_with(only_one));
+        assert!(at_mib(4).unwrap().text.contains(only_one));
         assert!(!at_mib(32).unwrap().is_warning);
         let wan = at_mib(160).unwrap();
         assert!(wan.is_warning && wan.text.contains("hold 3072 KiB"));
         assert!(wan.text.contains("tcp_wmem='4096 16384 167772160'"));
-        assert!(at_mib(1024).unwrap().text.ends_with(" 2147483647'"));
+        assert!(at_mib(1024).unwrap().text.contains(" 2147483647'"));
     }
 }

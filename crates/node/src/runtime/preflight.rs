@@ -124,6 +124,11 @@ pub fn ring_fix(error: &io::Error) -> &'static str {
     }
 }
 
+/// The memory that the buffers of all cores may take.
+pub fn buffer_bytes(config: &Config) -> u64 {
+    (config.cores.count * super::memory::core_bytes(config, super::kernel::memory_bytes())) as u64
+}
+
 /// Whether the process may lock as much memory as its executors need.
 pub fn memlock(cores: usize) -> Result<(), ConfigError> {
     let limit = getrlimit(Resource::Memlock).current.unwrap_or(u64::MAX);
@@ -144,6 +149,13 @@ pub fn memlock(cores: usize) -> Result<(), ConfigError> {
         return Err(ConfigError::new("memlock limit", value, rule, fix));
     }
     Ok(())
+}
+
+/// The most cores that the usual limit of locked memory allows, with pages of this size.
+pub(crate) fn usually_lockable_cores(page: u64) -> usize {
+    (1..)
+        .take_while(|cores| memlock_needed(*cores, page) <= 8 << 20)
+        .count()
 }
 
 /// Locked bytes that the kernel charges for `cores` executors. It charges the I/O memory once for

@@ -25,6 +25,6 @@ fn the_need_of_locked_memory_is_counted_in_pages() {
     assert_eq!(needed(1, 4096), 512);
     assert_eq!(needed(2, 4096), 560, "536 were measured");
     assert_eq!(needed(20, 4096), 5456);
-    assert!(needed(30, 4096) <= 8192);
+    assert_eq!([4096, 65_536].map(super::usually_lockable_cores), [30, 8]);
     assert_eq!(needed(1, 65_536), 1152);
 }
