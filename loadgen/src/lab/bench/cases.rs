@@ -251,7 +251,15 @@ pub fn all() -> Vec<Case> {
         .chain(of(Group::Speed, speed()))
         .chain(of(
             Group::Used,
-            [clients(), everyday(), library(), storage(), scale()].concat(),
+            [
+                clients(),
+                everyday(),
+                rounds(),
+                library(),
+                storage(),
+                scale(),
+            ]
+            .concat(),
         ))
         .collect()
 }
@@ -382,6 +390,52 @@ fn everyday() -> Vec<Case> {
             .with(worked("workers", full, true))
             .with(worked("reader", full, false))
             .ratio("workers", "reader", HandledPerS),
+    ]
+}
+
+/// One library producer with keys. Its own buffer limits the unanswered records.
+macro_rules! keyed {
+    ($more:literal) => {
+        Load(concat!(
+            "--library --key-count 20000 --connections 1 --in-flight 2560 ",
+            $more
+        ))
+    };
+}
+
+#[rustfmt::skip]
+fn rounds() -> Vec<Case> {
+    let light = [Settle, keyed!("--batch-records 1 --rate 10000")];
+    let lingering = [Settle, keyed!("--batch-records 1 --rate 10000 --linger-ms 10")];
+    let wide = [Settle, keyed!("--batch-records 1 --rate 20000")];
+    let tasks =
+        [Load("--library --key-count 20000 --connections 1 --in-flight 1000 --batch-records 1")];
+    let distant = [keyed!("--batch-records 1 --rate 1000")];
+    let against_old = |name, about, steps: &[Step], shards, figure| {
+        case(name, about)
+            .with(variant("old", steps).shards(shards).old_with_client())
+            .with(variant("new", steps).shards(shards))
+            .ratio("new", "old", figure)
+    };
+    vec![
+        against_old("rounds", "10,000 records/s with keys on 12 shards", &light, 12, P50Ms)
+            .with(variant("linger-10", &lingering).shards(12))
+            .ratio("new", "old", CpuUsPerBlock)
+            .ratio("new", "old", CpuUsPerRecord),
+        against_old("rounds-64", "20,000 records/s with keys on 64 shards", &wide, 64, P50Ms)
+            .set(SMALL_SEGMENTS),
+        against_old("rounds-full", "full load with keys on 12 shards", &[keyed!("")], 12, MbPerS)
+            .set(FIFO)
+            .with(variant("linger-50", &[keyed!("--linger-ms 50")]).shards(12))
+            .with(variant("bulk", &[keyed!("--bulk")]).shards(12))
+            .with(variant("no-keys", &[Load("--library --connections 1 --in-flight 2560 --bulk")])
+                .shards(12))
+            .ratio("new", "linger-50", MbPerS)
+            .ratio("bulk", "no-keys", MbPerS),
+        against_old("rounds-1000", "1,000 unanswered records on 12 shards", &tasks, 12, MbPerS),
+        against_old("rounds-wan", "1,000 records/s on 12 shards, as in `wan`", &distant, 12, P50Ms)
+            .set("link.preset=wan")
+            .delay_ms(15),
     ]
 }
 

@@ -21,7 +21,8 @@ fn every_released_case_is_in_its_group() {
     );
     assert_eq!(
         names(Group::Used),
-        "reads follow read-latency awaited keys producers everyday everyday-full headline bulk \
+        "reads follow read-latency awaited keys producers everyday everyday-full rounds \
+         rounds-64 rounds-full rounds-1000 rounds-wan headline bulk \
          latency keys-64 keys-1024 fifo-1k fifo-16k zero-copy shards pool busy-shard memory cores \
          idle-cores"
     );

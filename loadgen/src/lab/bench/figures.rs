@@ -45,6 +45,8 @@ pub enum Figure {
     /// Records that failed or have an unknown outcome, warm-up included.
     Failed,
     CpuUsPerRecord,
+    /// Of all nodes together.
+    CpuUsPerBlock,
     /// CPU seconds a second, of all nodes together.
     NodeCpus,
     MachineIdlePercent,
@@ -112,6 +114,7 @@ impl Figure {
             LagP99Ms => "lag p99 ms",
             Failed => "failed or unknown records",
             CpuUsPerRecord => "node CPU us a record",
+            CpuUsPerBlock => "node CPU us a block",
             NodeCpus => "CPUs used by all nodes",
             MachineIdlePercent => "machine idle, %",
             WrittenPerByte => "bytes written a byte",
@@ -256,6 +259,7 @@ fn costs(window: &Window, record_bytes: u64) -> Figures {
     let read_mb = window.read_bytes as f64 / 1e6;
     Figures::from([
         (CpuUsPerRecord, window.cpu_s_per_million()),
+        (CpuUsPerBlock, window.cpu_s * 1e6 / blocks),
         (MachineIdlePercent, 100.0 * window.idle_share),
         (WrittenPerByte, window.written_per_byte(record_bytes)),
         (SentPerByte, window.sent_per_byte(record_bytes)),
