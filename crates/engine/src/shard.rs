@@ -31,6 +31,7 @@ mod saves;
 mod sending;
 mod stamps;
 pub mod status;
+mod timing;
 mod users;
 mod view;
 
@@ -70,6 +71,8 @@ use repair::Repair;
 use retention::Trimming;
 use saves::Saves;
 pub use status::{Counters, Following, LinkStatus, LinkView, LogStatus, Obstacle, Role, Size};
+pub use timing::BlockTimes;
+use timing::Stage;
 use view::View;
 
 /// One log on this node.
@@ -167,6 +170,11 @@ impl ReplicatedLog {
         };
         self.cx.actions.pop_front();
         Some(buffer)
+    }
+
+    /// The times of the next block of appends that this leader has committed.
+    pub fn poll_times(&mut self) -> Option<BlockTimes> {
+        self.appends.timing.poll()
     }
 
     /// When the shell must send the next [`Event::Timer`].
@@ -481,11 +489,15 @@ impl ReplicatedLog {
             Output::Failed(text) => self.close(now, text),
             Output::Sealed(header, _) => {
                 cx.counters.blocks_sealed += 1;
+                self.appends
+                    .timing
+                    .reached(Stage::Sealed, header.block.next(), now);
                 cx.replica.sealed(now, &header, &view);
             }
             Output::Durable { end, .. } => {
                 cx.replica.durable(now, &view);
                 self.appends.durable(end);
+                self.appends.timing.reached(Stage::Durable, end, now);
             }
             Output::Health(health) => Repair::on_health(cx, now, health),
             Output::Space { full } => self.disk.on_space(cx, now, full),
@@ -538,7 +550,10 @@ impl ReplicatedLog {
                 let reason = "they are damaged, and no other member can replace them";
                 self.receiving.truncate(cx, from, reason.to_owned());
             }
-            Output::Committed { end } => self.note_committed(end),
+            Output::Committed { end } => {
+                self.appends.timing.reached(Stage::Committed, end, now);
+                self.note_committed(end);
+            }
             Output::CommitNears => self.appends.commit_nears(cx, now),
             Output::Dial { peer } => cx.actions.push_back(Action::Dial { peer }),
             Output::Close { connection, code } => {

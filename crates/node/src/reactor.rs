@@ -17,5 +17,6 @@ pub(crate) mod memory;
 pub mod names;
 pub(crate) mod ring;
 pub(crate) mod socket;
+pub(crate) mod stages;
 pub(crate) mod tasks;
 pub(crate) mod timer;

@@ -47,6 +47,7 @@ mod seats;
 pub mod secret;
 mod server;
 mod signals;
+mod slowest;
 mod snapshots;
 mod star;
 mod status;

@@ -163,6 +163,10 @@ pub struct CoreReport {
     pub cpu_ns: u64,
     /// The kernel's id of its thread.
     pub thread: u32,
+    /// The durations of each stage, by its name.
+    pub stages: Vec<(&'static str, Buckets)>,
+    /// Its slowest recent appends.
+    pub slowest: Vec<status_json::SlowAppend>,
     /// Connections that are open.
     pub connections_open: usize,
     /// Those of other nodes that have no TLS.

@@ -26,7 +26,7 @@ pub use problem::{ReportedProblem, Severity, Subject};
 pub use resize::{Resize, Roster};
 pub use security::{Certificate, Denials, PlainConnections, Security};
 pub use star::{LogStar, Mirror, MirrorState, Settings, Source, Star, StarCluster, StarNode};
-pub use times::{CoreTime, Durations};
+pub use times::{CoreTime, Durations, SlowAppend};
 
 use millrace_wire::capability::Capability;
 use serde::{Deserialize, Serialize};
@@ -63,6 +63,12 @@ pub struct Status {
     /// The time of each core; empty from an older node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub core_times: Vec<CoreTime>,
+    /// The durations of each stage that has occurred, over all cores.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub stage_times: BTreeMap<String, Durations>,
+    /// The slowest appends of the last minute, at most 16.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub slowest_appends: Vec<SlowAppend>,
     /// Whether the node has begun to stop.
     pub stopping: bool,
     /// The admin port; `None` if `node.admin` is off.

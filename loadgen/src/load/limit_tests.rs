@@ -28,6 +28,7 @@ fn judged(change: impl FnOnce(&mut Report, &mut Usage, &mut SlowestLog)) -> (Cau
         },
     };
     let mut usage = Usage {
+        stages: Default::default(),
         client: busy(0.3, 0.0),
         nodes: vec![node(1), node(2), node(3)],
         round_trip_ms: Some(0.2),

@@ -408,6 +408,9 @@ impl Report {
             out.extend(round_trip_ms.map(|ms| format!("  round trip {ms:.2} ms")));
             out.push('\n');
         }
+        if let Some(text) = self.usage.as_ref().and_then(Usage::stages_text) {
+            let _ = writeln!(out, "stages      {text}");
+        }
         for node in self.nodes.iter().take(NODES_SHOWN) {
             let _ = writeln!(out, "node {:<6} {}", node.id, self.node_text(node));
         }

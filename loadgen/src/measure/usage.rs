@@ -4,6 +4,7 @@
 //! A thread reads each node's status at both ends of the measured time, and times round trips in
 //! between. So it works with nodes on other machines. `load/limit.rs` draws the conclusion.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
@@ -91,6 +92,24 @@ pub struct Usage {
     pub round_trip_ms: Option<f64>,
     /// None if no node reports the times of its appends.
     pub slowest_log: Option<SlowestLog>,
+    /// The durations of each stage on all nodes, also those of other loads.
+    #[serde(default)]
+    pub stages: BTreeMap<String, Durations>,
+}
+
+impl Usage {
+    /// The three stages of an append, each with its mean and the bound of its p99.
+    pub fn stages_text(&self) -> Option<String> {
+        let text = |name| {
+            let times = self.stages.get(name)?;
+            let p99_ms = times.percentile_us(99)?.1 as f64 / 1e3;
+            Some(format!(
+                "{name} {:.2} ms (p99 to {p99_ms:.1})",
+                mean_ms(times)?
+            ))
+        };
+        Some([text("seal")?, text("write")?, text("followers")?].join("  "))
+    }
 }
 
 /// What to observe.
@@ -152,6 +171,7 @@ fn observe(subject: &Subject, progress: &Progress, load_ends: &Receiver<()>) -> 
         nodes: spans.iter().map(|it| it.usage(&subject.stream)).collect(),
         round_trip_ms: round_trips.max().map(|it| it.as_secs_f64() * 1e3),
         slowest_log: slowest_log(&spans, subject),
+        stages: stages(&spans),
     })
 }
 
@@ -286,6 +306,18 @@ impl<'a> Span<'a> {
         lags.sort_by(|a, b| a.1.total_cmp(&b.1));
         lags.get(links.len().div_ceil(2).checked_sub(1)?).copied()
     }
+}
+
+fn stages(spans: &[Span<'_>]) -> BTreeMap<String, Durations> {
+    let mut all = BTreeMap::<String, Durations>::new();
+    for span in spans {
+        for name in span.after.stage_times.keys() {
+            all.entry(name.clone())
+                .or_default()
+                .add(&span.gained(|it| it.stage_times.get(name)));
+        }
+    }
+    all
 }
 
 fn mean_ms(durations: &Durations) -> Option<f64> {

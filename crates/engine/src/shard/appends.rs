@@ -8,6 +8,7 @@
 use super::cursors::{self, Outcome};
 use super::groups::Groups;
 use super::held::{self, Release};
+use super::timing::Timing;
 use super::{
     Context, CursorOrder, Event, Request, Role, View, confirming, error_of, retention, users,
 };
@@ -37,6 +38,7 @@ pub(super) struct Appends {
     /// The connections that have taken a reserved place, and have had no answer since.
     in_reserve: BTreeSet<ConnectionId>,
     latency: Buckets,
+    pub timing: Timing,
     stopped: bool,
     /// Whether the log was last seen to wait for space.
     is_blocked: bool,
@@ -399,6 +401,7 @@ impl Appends {
             {
                 Ok(at) => {
                     cx.counters.appends += 1;
+                    self.timing.appended(at.block, asked.arrived);
                     let answer = appended(at.base_offset, at.block, epoch);
                     self.await_level(asked, at.block, answer);
                 }
@@ -634,6 +637,7 @@ impl Appends {
     /// Ends all pending appends as `Unknown`: followers may hold their blocks and commit them.
     pub fn abandon(&mut self) {
         self.pending.end_all(Code::Unknown);
+        self.timing = Timing::default();
     }
 
     /// Refuses all waiting and future appends.

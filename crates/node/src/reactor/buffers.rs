@@ -7,12 +7,14 @@
 //! next.
 
 use super::memory::{HUGE_PAGE, Memory};
+use super::stages::Stage;
 use millrace_engine::buffers::Buffers;
 use millrace_wire::limits;
 use millrace_wire::types::BufferId;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::task::Waker;
+use std::time::Instant;
 
 const LEAST: usize = limits::DISK_ALIGNMENT;
 const CLASSES: usize = (2 * limits::MAX_BUFFER_BYTES / LEAST).ilog2() as usize + 1;
@@ -143,7 +145,11 @@ impl Pool {
 
     fn take_for(&mut self, len: usize, purpose: Use) -> Option<BufferId> {
         let class = class_of(len);
-        let buffer = self.free[class].pop().or_else(|| self.allocate(class));
+        let buffer = self.free[class].pop().or_else(|| {
+            let began = Instant::now();
+            self.allocate(class)
+                .inspect(|_| _ = Stage::PoolGrowth.ended(began))
+        });
         let Some(buffer) = buffer else {
             self.is_short = true;
             return None;
@@ -256,6 +262,16 @@ impl Pool {
         self.bytes(id)[range].as_ptr()
     }
 
+    /// Lets `write` change one buffer while it reads others.
+    pub(crate) fn fill<R>(&mut self, id: BufferId, write: impl FnOnce(&Pool, &mut [u8]) -> R) -> R {
+        let target = self.slot_mut(id);
+        assert!(target.holds == 0, "buffer {id} changed while in use");
+        let mut buffer = target.buffer.take().expect("the target is taken");
+        let result = write(self, &mut buffer);
+        self.slot_mut(id).buffer = Some(buffer);
+        result
+    }
+
     fn slot(&self, id: BufferId) -> &Slot {
         &self.slots[id.0 as usize]
     }
@@ -300,13 +316,10 @@ impl Buffers for Pool {
 
     fn copy(&mut self, from: BufferId, range: Range<usize>, to: BufferId, at: usize) {
         assert!(from != to, "a copy is between two buffers");
-        let target = self.slot_mut(to);
-        assert!(target.holds == 0, "buffer {to} changed while in use");
-        // Take the target out of its slot during the copy, so that both buffers can be borrowed.
-        let mut buffer = target.buffer.take().expect("the target is taken");
-        let source = &self.bytes(from)[range];
-        buffer[at..at + source.len()].copy_from_slice(source);
-        self.slot_mut(to).buffer = Some(buffer);
+        self.fill(to, |pool, target| {
+            let source = &pool.bytes(from)[range];
+            target[at..at + source.len()].copy_from_slice(source);
+        });
     }
 }
 

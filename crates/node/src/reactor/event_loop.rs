@@ -8,6 +8,7 @@
 
 use super::bell::Bell;
 use super::ring::{PollId, Ring};
+use super::stages::Stage;
 use super::{cpu_time, tasks, timer};
 use millrace_engine::faults::{self, Fault};
 use std::cell::{Cell, RefCell};
@@ -35,6 +36,7 @@ pub(crate) fn run<T: 'static>(
     tasks::spawn(async move { slot.set(Some(main.await)) });
     tasks::spawn(empty_eventfd(ring.clone(), bell.clone()));
     let mut worked_at = Instant::now();
+    let mut turn_began = worked_at;
     loop {
         let has_worked = tasks::any_ready();
         tasks::run_turn();
@@ -47,6 +49,7 @@ pub(crate) fn run<T: 'static>(
         }
         let now = Instant::now();
         if has_worked {
+            Stage::Turn.took_us((now - turn_began).as_micros() as u64);
             worked_at = now;
         }
         let next_timer = timer::fire(now);
@@ -56,7 +59,12 @@ pub(crate) fn run<T: 'static>(
         }
         ring.borrow_mut().enter(sleeps);
         bell.answer();
-        timer::fire(Instant::now());
+        turn_began = if has_worked && !sleeps {
+            Stage::Submit.ended(now)
+        } else {
+            Instant::now()
+        };
+        timer::fire(turn_began);
     }
 }
 

@@ -13,6 +13,7 @@ use crate::reactor::buffers::Pool;
 use crate::reactor::event_loop::SharedRing;
 use crate::reactor::local::Signal;
 use crate::reactor::ring::Transfer;
+use crate::reactor::stages::Stage;
 use millrace_engine::buffers::Buffers;
 use millrace_engine::shard::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileName};
 use millrace_wire::types::{Buckets, BufferId, FileId, Ticket};
@@ -158,8 +159,8 @@ struct Log {
     /// Queued changes for each file that has a hard link. The queue stays until it is empty, even
     /// after the file was replaced with a copy.
     change_queues: BTreeMap<FileId, ChangeQueue>,
-    /// The file being renamed.
-    naming: Option<FileId>,
+    /// The file being renamed, and since when.
+    naming: Option<(FileId, Instant)>,
 }
 
 #[derive(Clone)]
@@ -367,7 +368,7 @@ impl Disk {
         let Some(queue) = state.change_queues.get_mut(&file) else {
             return;
         };
-        if queue.is_busy || is_written || state.naming == Some(file) {
+        if queue.is_busy || is_written || state.naming.is_some_and(|it| it.0 == file) {
             return;
         }
         if let Some((ticket, change)) = queue.waiting.pop_front() {
@@ -387,7 +388,7 @@ impl Disk {
                 self.request(log, ticket, file, job, Some(write));
             }
             Change::Name(base) => {
-                state.naming = Some(file);
+                state.naming = Some((file, Instant::now()));
                 self.queue_job(log, ticket, file, Job::Name(base));
             }
             Change::Free { is_reusable } => {
@@ -490,6 +491,9 @@ impl Disk {
             let took_us = began.elapsed().as_micros() as u64;
             let log = &mut self.logs[operation.log];
             log.writes.record(took_us);
+            if operation.file == CHECKPOINT_FILE {
+                Stage::Checkpoint.took_us(took_us);
+            }
             if !log.change_queues.is_empty() {
                 self.start_next_change(operation.log, operation.file);
             }
@@ -518,8 +522,10 @@ impl Disk {
         if let Some(began) = outcome.write_began {
             state.writes.record(began.elapsed().as_micros() as u64);
         }
-        if matches!(outcome.job, Job::Name(_)) {
-            state.naming = None;
+        if matches!(outcome.job, Job::Name(_))
+            && let Some((_, began)) = state.naming.take()
+        {
+            Stage::Roll.ended(began);
         }
         if let Some(queue) = state.change_queues.get_mut(&file) {
             queue.is_busy = false;

@@ -218,6 +218,12 @@ impl Core {
         while let Some(action) = next() {
             self.carry_out(log, action);
         }
+        while let Some(times) = self.logs.poll_times(log) {
+            self.usage
+                .slowest
+                .borrow_mut()
+                .note(self.logs.ids()[log], times);
+        }
         self.deadlines.set(log, self.logs.get(log).poll_timeout());
         self.memory
             .note_spare(log, self.logs.get(log).spare_bytes());

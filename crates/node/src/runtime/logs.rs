@@ -5,7 +5,7 @@
 //! log is never visited: a thousand idle logs cost a busy one nothing.
 
 use super::memory::LogBuffers;
-use millrace_engine::shard::{Action, Event, LogStatus, Pulses, ReplicatedLog, Role};
+use millrace_engine::shard::{Action, BlockTimes, Event, LogStatus, Pulses, ReplicatedLog, Role};
 use millrace_engine::star::change;
 use millrace_wire::summary::Summary;
 use millrace_wire::topology::Version;
@@ -106,6 +106,10 @@ impl Logs {
         buffers: &mut LogBuffers<'_>,
     ) -> Option<Action> {
         self.entries.borrow_mut()[log].log.poll_action(now, buffers)
+    }
+
+    pub(super) fn poll_times(&self, log: usize) -> Option<BlockTimes> {
+        self.entries.borrow_mut()[log].log.poll_times()
     }
 
     /// A log's summary, if one is due.

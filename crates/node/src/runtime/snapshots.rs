@@ -9,6 +9,7 @@ use super::driver::Core;
 use super::{resources, seats};
 use crate::machine::threads;
 use crate::reactor::cpu_time::thread_cpu_ns;
+use crate::reactor::stages;
 use crate::status::{CoreReport, ShardUsage};
 use millrace_wire::limits::FAST_BATCH_MS;
 use millrace_wire::types::{Epoch, LogId, NodeId};
@@ -45,6 +46,8 @@ pub(super) fn publish(core: &Core) {
         stopping: core.is_stopping(),
         cpu_ns: thread_cpu_ns(),
         thread: threads::own_id(),
+        stages: stages::all(),
+        slowest: core.usage.slowest.borrow_mut().recent(core.clock.at(now)),
         connections_open: connections.len(),
         plain_nodes: plain().filter(|it| matches!(it, Kind::Peer { .. })).count(),
         plain_clients: plain().filter(|it| *it == Kind::Client).count(),

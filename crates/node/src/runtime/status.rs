@@ -84,6 +84,8 @@ fn document(
         cores: config.cores.count as u64,
         core_handoffs: node.handoffs.iter().map(|it| count(it)).collect(),
         core_times: cores.iter().map(|it| core_time(node, it)).collect(),
+        stage_times: stage_times(cores),
+        slowest_appends: slowest_appends(cores),
         stopping: cores.iter().any(|core| core.stopping),
         admin: config.node.admin.clone().map(|address| json::Admin {
             address,
@@ -116,6 +118,23 @@ fn document(
         reasons: Vec::new(),
         problems: None,
     }
+}
+
+fn stage_times(cores: &[Arc<CoreReport>]) -> BTreeMap<String, json::Durations> {
+    let mut all = BTreeMap::<String, json::Durations>::new();
+    for (name, buckets) in cores.iter().flat_map(|it| &it.stages) {
+        if let Some(own) = json::Durations::of(buckets) {
+            all.entry((*name).to_owned()).or_default().add(&own);
+        }
+    }
+    all
+}
+
+fn slowest_appends(cores: &[Arc<CoreReport>]) -> Vec<json::SlowAppend> {
+    let mut all = Vec::from_iter(cores.iter().flat_map(|it| &it.slowest).copied());
+    all.sort_unstable_by_key(|it| std::cmp::Reverse(it.total_us()));
+    all.truncate(super::slowest::KEPT);
+    all
 }
 
 fn core_time(node: &Node, core: &CoreReport) -> json::CoreTime {

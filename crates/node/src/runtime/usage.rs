@@ -4,6 +4,7 @@
 //! totals.
 
 use super::connection::{Connection, Kind};
+use super::slowest::Slowest;
 use crate::status::{LinkUsage, ShardUsage};
 use millrace_engine::shard::ReplicatedLog;
 use millrace_wire::body::Channel;
@@ -16,12 +17,16 @@ use std::time::Instant;
 /// The totals of each log of one core, in the order of the core's logs.
 pub(super) struct Usage {
     logs: RefCell<Vec<ShardUsage>>,
+    pub(super) slowest: RefCell<Slowest>,
 }
 
 impl Usage {
     pub(super) fn new(logs: usize) -> Usage {
         let logs = RefCell::new(vec![ShardUsage::default(); logs]);
-        Usage { logs }
+        Usage {
+            logs,
+            slowest: RefCell::default(),
+        }
     }
 
     pub(super) fn of(&self, log: usize) -> ShardUsage {

@@ -1,4 +1,4 @@
-//! Where a node's time goes. All figures only grow, so two readings give those of the time between.
+//! Where a node's time goes. Sums and counts only grow, so two readings give the time between.
 
 use millrace_wire::types::Buckets;
 use serde::{Deserialize, Serialize};
@@ -13,6 +13,29 @@ pub struct CoreTime {
     pub cpu_wait_s: Option<f64>,
     /// Whether it uses CPU time also without work (`cores.spin_us`).
     pub spins: bool,
+}
+
+/// The stages of one append at its leader.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct SlowAppend {
+    /// The number of its log.
+    pub shard: u16,
+    /// The node's wall clock at the commit, microseconds since 1970.
+    pub committed_at_us: u64,
+    /// From its arrival until its block was sealed.
+    pub seal_us: u64,
+    /// From then until the block was on the leader's disk.
+    pub write_us: u64,
+    /// From then until it was committed.
+    pub followers_us: u64,
+}
+
+impl SlowAppend {
+    /// From its arrival to its commit.
+    pub fn total_us(&self) -> u64 {
+        self.seal_us + self.write_us + self.followers_us
+    }
 }
 
 /// Durations, counted by size.
@@ -49,6 +72,17 @@ impl Durations {
             }
         }
         later
+    }
+
+    /// Counts those of `other` too.
+    pub fn add(&mut self, other: &Durations) {
+        self.sum_us += other.sum_us;
+        self.counts
+            .resize(self.counts.len().max(other.counts.len()), 0);
+        self.counts
+            .iter_mut()
+            .zip(&other.counts)
+            .for_each(|(own, more)| *own += more);
     }
 
     /// How many durations were counted.

@@ -1,8 +1,10 @@
 //! The metrics of the whole process: its identity, problems, counters, resources and cores.
 
 use super::{Page, Sample, seconds_of_ns};
+use crate::machine::threads;
 use crate::status::{ProcessCounters, Snapshot, problems};
 use crate::status_json::Status;
+use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
 use std::fmt;
 
@@ -55,6 +57,7 @@ pub(super) fn process(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     problems_by_kind(page, status)?;
     counters(page, status)?;
     resources(page, snapshot)?;
+    waits(page, snapshot)?;
     let cores = || snapshot.cores.iter().enumerate();
     let core = |index: usize| vec![("core", index.to_string())];
     let rows =
@@ -71,6 +74,44 @@ pub(super) fn process(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     });
     let help = "Age of the core's report: it hangs if this grows past 2";
     page.gauge("core_report_age", Some(Unit::Seconds), help, rows.collect())
+}
+
+/// What appends and cores wait for.
+fn waits(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
+    let core = |index: usize| ("core", index.to_string());
+    let rows = snapshot
+        .cores
+        .iter()
+        .enumerate()
+        .flat_map(|(index, report)| {
+            report.stages.iter().map(move |(name, times)| {
+                (
+                    vec![core(index), ("stage", (*name).to_owned())],
+                    Sample::Counts(*times),
+                )
+            })
+        });
+    let help = "Time of each stage of an append, and of the core's other work";
+    page.write(
+        MetricType::Histogram,
+        "core_stage",
+        Some(Unit::Seconds),
+        help,
+        rows.collect(),
+    )?;
+    let times = snapshot.status.core_times.iter().enumerate();
+    let rows =
+        times.filter_map(|(index, it)| Some((vec![core(index)], Sample::Real(it.cpu_wait_s?))));
+    let help = "Time in which the core had work, and its CPU ran another thread";
+    page.counter("core_cpu_wait", Some(Unit::Seconds), help, rows.collect())?;
+    let row = threads::steal_s().map(|it| (Vec::new(), Sample::Real(it)));
+    let help = "CPU time that the host has taken from this virtual machine";
+    page.counter(
+        "machine_steal",
+        Some(Unit::Seconds),
+        help,
+        Vec::from_iter(row),
+    )
 }
 
 /// Resources that the process can exhaust. Omitted without a recent measurement.
