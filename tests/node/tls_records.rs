@@ -212,6 +212,38 @@ fn read(session: &mut Encrypted, room: usize) -> Result<Vec<u8>, String> {
     Ok(to[..count.map_err(|it| it.to_string())?].to_vec())
 }
 
+proptest! {
+    #![proptest_config(ProptestConfig {
+        rng_seed: RngSeed::Fixed(1),
+        cases: 64,
+        ..Default::default()
+    })]
+
+    #[test]
+    fn records_in_a_given_buffer_fit_it_and_continue_the_session(
+        lens in prop::collection::vec(
+            prop_oneof![1..60_usize, 4000..4200_usize, 16_380..16_390_usize],
+            1..64,
+        ),
+        room in 2000..300_000_usize,
+    ) {
+        let (mut own, mut peer) = connect(suite(0), true, 4000);
+        peer.tls.refresh_traffic_keys().unwrap();
+        peer.tls.writer().write_all(b"new").unwrap();
+        peer.gives(&mut own, b"new", 100);
+        let pieces = Vec::from_iter(lens.iter().map(|len| vec![*len as u8; *len]));
+        let slices = Vec::from_iter(pieces.iter().map(|it| IoSlice::new(it)));
+        let mut to = vec![0; room];
+        let (taken, len) = own.seal_into(&slices, &mut to).unwrap();
+        let mut rest = &to[..len];
+        while !rest.is_empty() {
+            rest = &rest[wait(|| peer.send(&[IoSlice::new(rest)])).unwrap()..];
+        }
+        assert!(taken > 0 && std::mem::take(&mut peer.data) == pieces.concat()[..taken]);
+        peer.gets(&mut own, &[b"last"]);
+    }
+}
+
 #[test]
 fn padding_split_messages_and_bytes_after_the_close_are_skipped() {
     let stream = sealed(&[
@@ -278,4 +310,18 @@ fn a_record_with_a_flipped_bit_gives_no_data() {
         let data = read(&mut Encrypted::new(key(1), key(2), true, &damaged), room);
         assert!(data.unwrap_or_default().is_empty(), "bit {bit}");
     }
+}
+
+#[test]
+fn a_node_answers_the_notice_of_a_close_with_its_own() {
+    let single = crate::support::Cluster::start(1);
+    let stream = single
+        .credentials()
+        .open(&single.address(1), crate::support::PATIENCE);
+    let (mut tcp, tls) = stream.unwrap().into_parts();
+    let mut tls = tls.unwrap();
+    tls.close();
+    wait(|| tls.poll_flush(|it| Poll::Ready(tcp.write_vectored(it)))).unwrap();
+    while wait(|| tls.poll_read(&mut [0; 100], |to| Poll::Ready(tcp.read(to)))).unwrap() > 0 {}
+    assert!(tls.has_close_notice());
 }

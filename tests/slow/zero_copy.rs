@@ -5,10 +5,10 @@ use crate::support::{Cluster, wait_until};
 use millrace::blocking::Producer;
 use millrace::{NewRecord, ProducerConfig};
 
-fn set(mode: &str) -> (Cluster, Producer) {
+/// A cluster of `init` has TLS between its nodes, and a hand-written one has none.
+fn set(cluster: Cluster, mode: &str) -> (Cluster, Producer) {
     let settings = format!("link.zero_copy = '{mode}'\nlog.segment_bytes = 8388608");
-    // Only plain connections send without a copy, and `init` switches TLS on.
-    let set = Cluster::by_hand(3).shards(1).with(&settings).started();
+    let set = cluster.shards(1).with(&settings).started();
     wait_until("node 1 leads", || set.leads(1, 0));
     let producer = Producer::connect(set.addresses(), &ProducerConfig::new()).unwrap();
     (set, producer)
@@ -28,14 +28,23 @@ fn counter(set: &Cluster, node: usize, name: &str) -> u64 {
 
 #[test]
 fn a_stopped_follower_gets_the_very_bytes_that_were_written() {
-    let (set, producer) = set("on");
+    stop_a_follower(Cluster::by_hand(3));
+}
+
+#[test]
+fn a_stopped_follower_gets_the_very_bytes_that_were_encrypted() {
+    stop_a_follower(Cluster::new(3));
+}
+
+fn stop_a_follower(cluster: Cluster) {
+    let (set, producer) = set(cluster, "on");
     append(&producer, 20);
     set.node(3).signal(libc::SIGSTOP);
     // More than the leader keeps in memory, so that it uses its buffers again.
     append(&producer, 80);
     set.node(3).signal(libc::SIGCONT);
     set.wait_until_equal();
-    let damaged = counter(&set, 3, "crc_failures");
+    let damaged = counter(&set, 3, "crc_failures") + counter(&set, 3, "bad_frames");
     assert!(damaged == 0, "\nverdict: bytes_differ in {damaged} frames");
     assert!(counter(&set, 1, "zero_copy_sends_copied") >= 50);
     let [mut one, three] = [1, 3].map(|node| set.segments(node, "7-0"));
@@ -45,7 +54,7 @@ fn a_stopped_follower_gets_the_very_bytes_that_were_written() {
 
 #[test]
 fn a_follower_that_dies_during_sends_costs_its_leader_nothing() {
-    let (mut set, producer) = set("on");
+    let (mut set, producer) = set(Cluster::new(3), "on");
     for _ in 0..5 {
         std::thread::scope(|scope| {
             scope.spawn(|| append(&producer, 40));
@@ -64,7 +73,7 @@ fn a_follower_that_dies_during_sends_costs_its_leader_nothing() {
 #[test]
 fn auto_gives_up_where_the_kernel_copies_and_off_never_tries() {
     for (mode, tries) in [("auto", true), ("off", false)] {
-        let (set, producer) = set(mode);
+        let (set, producer) = set(Cluster::new(3), mode);
         append(&producer, 40);
         set.wait_until_equal();
         let copied = counter(&set, 1, "zero_copy_sends_copied");

@@ -59,9 +59,21 @@ pub(super) struct Queued {
     unsent: Range<usize>,
 }
 
-impl Queued {
-    /// Queues `len` more bytes, which the caller must fill.
-    pub fn add(&mut self, len: usize) -> &mut [u8] {
+/// Where records are written.
+pub(super) trait Room {
+    /// The next `len` bytes, which the caller must fill.
+    fn add(&mut self, len: usize) -> &mut [u8];
+}
+
+impl Room for &mut [u8] {
+    fn add(&mut self, len: usize) -> &mut [u8] {
+        self.split_off_mut(..len)
+            .expect("room was left for the records")
+    }
+}
+
+impl Room for Queued {
+    fn add(&mut self, len: usize) -> &mut [u8] {
         let start = self.unsent.end;
         self.unsent.end += len;
         if self.bytes.len() < self.unsent.end {
@@ -69,7 +81,9 @@ impl Queued {
         }
         &mut self.bytes[start..self.unsent.end]
     }
+}
 
+impl Queued {
     /// Sends all that is queued.
     pub fn poll_flush(
         &mut self,

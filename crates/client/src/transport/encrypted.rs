@@ -7,7 +7,7 @@
 //! task may read while another writes. Memory is bounded: one receive, one send, one record of
 //! small pieces and one session ticket.
 
-use super::buffers::{Count, Queued, Received};
+use super::buffers::{Count, Queued, Received, Room};
 use super::traffic_key::{CONTENT, DATA, HEADER, OVERHEAD, TAG, TrafficKey};
 use millrace_wire::limits::{TLS_EMPTY_RECORDS, TLS_SEND_BYTES, TLS_TICKET_BYTES};
 use rustls::AlertDescription as Alert;
@@ -31,10 +31,9 @@ const OWN_RECORD_BYTES: usize = 4 << 10;
 pub struct Encrypted {
     input: Input,
     output: Output,
+    queued: Queued,
     /// Plain bytes that are encrypted, but not yet reported as sent.
     sending: usize,
-    /// Pieces that will share a record.
-    small: Vec<u8>,
     failure: Option<Failure>,
 }
 
@@ -55,7 +54,9 @@ struct Input {
 
 struct Output {
     key: TrafficKey,
-    queued: Queued,
+    /// Pieces that will share a record.
+    small: Vec<u8>,
+
     is_closed: bool,
 }
 
@@ -87,11 +88,11 @@ impl Encrypted {
             },
             output: Output {
                 key: sealing,
-                queued: Queued::default(),
+                small: Vec::new(),
                 is_closed: false,
             },
+            queued: Queued::default(),
             sending: 0,
-            small: Vec::new(),
             failure: None,
         }
     }
@@ -125,7 +126,7 @@ impl Encrypted {
     fn fail(&mut self, failure: Failure) {
         self.failure = Some(failure);
         match failure {
-            Failure::Sent(alert) => self.output.close(FATAL, alert),
+            Failure::Sent(alert) => self.output.close(FATAL, alert, &mut self.queued),
             Failure::Received(_) => self.output.is_closed = true,
         }
     }
@@ -146,39 +147,54 @@ impl Encrypted {
 
     /// Encrypts a part of `pieces`, and returns its length. Flush before the next call.
     pub(super) fn queue(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
+        self.check_open()?;
+        if std::mem::take(&mut self.input.wants_update) {
+            self.output.update_key(&mut self.queued);
+        }
+        Ok(self
+            .output
+            .seal_pieces(pieces, TLS_SEND_BYTES, &mut self.queued))
+    }
+
+    /// Encrypts a part of `pieces` into `to`. Returns the length of that part, and of its records.
+    /// The caller must send all of these before anything else. No `poll_write` may be pending.
+    pub fn seal_into(
+        &mut self,
+        pieces: &[IoSlice<'_>],
+        mut to: &mut [u8],
+    ) -> io::Result<(usize, usize)> {
+        self.check_open()?;
+        assert_eq!(
+            self.sending, 0,
+            "records leave in the order of their sealing"
+        );
+        let room = to.len();
+        // Each piece may begin a record. Two key updates take less than three more.
+        let most = room.saturating_sub((room / CONTENT + pieces.len() + 3) * OVERHEAD);
+        if most > 0 && std::mem::take(&mut self.input.wants_update) {
+            self.output.update_key(&mut to);
+        }
+        let taken = self.output.seal_pieces(pieces, most, &mut to);
+        Ok((taken, room - to.len()))
+    }
+
+    fn check_open(&self) -> io::Result<()> {
         if self.output.is_closed {
             let closed = io::ErrorKind::BrokenPipe.into();
             return Err(self.failure.map_or(closed, io::Error::from));
         }
-        if std::mem::take(&mut self.input.wants_update) {
-            self.output.update_key();
-        }
-        let mut taken = 0;
-        for piece in pieces {
-            let piece = &piece[..piece.len().min(TLS_SEND_BYTES - taken)];
-            taken += piece.len();
-            let is_large = piece.len() >= OWN_RECORD_BYTES;
-            if is_large || self.small.len() + piece.len() > CONTENT {
-                self.seal_small();
-            }
-            if is_large {
-                self.output.seal_data(piece);
-            } else {
-                self.small.extend_from_slice(piece);
-            }
-        }
-        self.seal_small();
-        Ok(taken)
+        Ok(())
     }
 
-    fn seal_small(&mut self) {
-        self.output.seal_data(&self.small);
-        self.small.clear();
+    /// Whether the other side has given notice that it sends nothing more.
+    pub fn has_close_notice(&self) -> bool {
+        self.input.is_closed
     }
 
     /// Queues the notice that nothing more will be sent.
     pub fn close(&mut self) {
-        self.output.close(WARNING, Alert::CloseNotify);
+        self.output
+            .close(WARNING, Alert::CloseNotify, &mut self.queued);
     }
 
     /// Sends all that is queued.
@@ -186,34 +202,61 @@ impl Encrypted {
         &mut self,
         send: impl FnMut(&[IoSlice<'_>]) -> Count,
     ) -> Poll<io::Result<()>> {
-        self.output.queued.poll_flush(send)
+        self.queued.poll_flush(send)
     }
 }
 
 impl Output {
-    fn seal_data(&mut self, data: &[u8]) {
+    /// Encrypts up to `most` bytes, and returns how many.
+    fn seal_pieces(&mut self, pieces: &[IoSlice<'_>], most: usize, to: &mut impl Room) -> usize {
+        let mut taken = 0;
+        for piece in pieces {
+            let piece = &piece[..piece.len().min(most - taken)];
+            taken += piece.len();
+            let is_large = piece.len() >= OWN_RECORD_BYTES;
+            if is_large || self.small.len() + piece.len() > CONTENT {
+                self.seal_small(to);
+            }
+            if is_large {
+                self.seal_data(piece, to);
+            } else {
+                self.small.extend_from_slice(piece);
+            }
+        }
+        self.seal_small(to);
+        taken
+    }
+
+    fn seal_small(&mut self, to: &mut impl Room) {
+        let mut small = std::mem::take(&mut self.small);
+        self.seal_data(&small, to);
+        small.clear();
+        self.small = small;
+    }
+
+    fn seal_data(&mut self, data: &[u8], to: &mut impl Room) {
         for content in data.chunks(CONTENT) {
             if self.key.is_used_up() {
-                self.update_key();
+                self.update_key(to);
             }
-            self.seal(DATA, content);
+            self.seal(DATA, content, to);
         }
     }
 
-    fn update_key(&mut self) {
-        self.seal(HANDSHAKE, &[KEY_UPDATE, 0, 0, 1, 0]);
+    fn update_key(&mut self, to: &mut impl Room) {
+        self.seal(HANDSHAKE, &[KEY_UPDATE, 0, 0, 1, 0], to);
         self.key.update();
     }
 
-    fn close(&mut self, level: u8, alert: Alert) {
+    fn close(&mut self, level: u8, alert: Alert, to: &mut impl Room) {
         if !std::mem::replace(&mut self.is_closed, true) {
-            self.seal(ALERT, &[level, alert.into()]);
+            self.seal(ALERT, &[level, alert.into()], to);
         }
     }
 
-    fn seal(&mut self, kind: u8, content: &[u8]) {
-        let record = self.queued.add(content.len() + OVERHEAD);
-        self.key.seal(kind, content, record);
+    fn seal(&mut self, kind: u8, content: &[u8], to: &mut impl Room) {
+        self.key
+            .seal(kind, content, to.add(content.len() + OVERHEAD));
     }
 }
 

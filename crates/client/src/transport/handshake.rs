@@ -4,7 +4,7 @@
 //! `kernel` interface would derive the later keys, but has no exporter, which the proofs between
 //! nodes need. So the traffic secrets come through a key log that belongs to this one connection.
 
-use super::buffers::{Count, Queued, Received};
+use super::buffers::{Count, Queued, Received, Room};
 use super::{Encrypted, TrafficKey, failure};
 use rustls::ConnectionTrafficSecrets::{Aes128Gcm, Aes256Gcm, Chacha20Poly1305};
 use rustls::crypto::tls13::OkmBlock;

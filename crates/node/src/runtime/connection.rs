@@ -38,6 +38,8 @@ use std::time::{Duration, Instant};
 const PIECES: usize = 64;
 /// Bytes given to one `sendmsg`: more would not fit a socket's buffer anyway.
 const GATHER_BYTES: usize = 1 << 20;
+/// The largest buffer of encrypted bytes for a zero-copy send.
+const ENCRYPTED_BYTES: usize = 256 << 10;
 
 /// Frames without payload share one piece of memory, until it has this many bytes.
 const JOINED_BYTES: usize = 16 << 10;
@@ -386,12 +388,16 @@ impl Connection {
     /// Half-closes the socket after the queue has drained. Input is read and discarded for a while,
     /// because closing with unread bytes would reset the connection and lose the data just sent.
     fn end_sending(&self, now: Time) {
+        self.close_tls();
+        self.socket.shut_down(Shutdown::Write);
+        self.deadline.set(Some(now.plus_us(LINGER_US)));
+    }
+
+    fn close_tls(&self) {
         if let Some((tls, _)) = self.tls.get() {
             tls.borrow_mut().close();
             self.send_alert(&mut tls.borrow_mut());
         }
-        self.socket.shut_down(Shutdown::Write);
-        self.deadline.set(Some(now.plus_us(LINGER_US)));
     }
 
     /// TLS's last record is a courtesy, so nothing waits for room in the socket.
@@ -403,6 +409,13 @@ impl Connection {
     pub(super) fn kill(&self) {
         if self.dead.replace(true) {
             return;
+        }
+        if self
+            .tls
+            .get()
+            .is_some_and(|(tls, _)| tls.borrow().has_close_notice())
+        {
+            self.close_tls();
         }
         self.socket.shut_down(Shutdown::Both);
         self.writable.notify();
@@ -601,17 +614,54 @@ async fn wait_for_work(connection: &Connection) {
 async fn send(core: &Core, connection: &Connection) -> io::Result<usize> {
     let is_large = connection.held_bytes.get() >= limits::ZERO_COPY_FROM_BYTES;
     if is_large && zero_copy::is_wanted(core, connection) {
-        let message = {
-            let (queue, pool) = (connection.queue.borrow(), core.pool.borrow());
-            zero_copy::Message::new(pieces(&queue, &pool).collect())
+        let sent = match connection.tls.get() {
+            Some((tls, _)) => send_encrypted(core, connection, tls).await?,
+            None => {
+                let message = zero_copy::Message::new(
+                    pieces(&connection.queue.borrow(), &core.pool.borrow()).collect(),
+                );
+                zero_copy::send(core, connection, message).await?
+            }
         };
-        if let Some(message) = message
-            && let Some(count) = zero_copy::send(core, connection, message).await?
-        {
+        if let Some(count) = sent {
             return Ok(count);
         }
     }
     poll_fn(|context| gather(core, connection, context)).await
+}
+
+/// Encrypts the front of the queue into a buffer of the pool, and sends that without a copy. None
+/// if little is queued, or if memory is short.
+async fn send_encrypted(
+    core: &Core,
+    connection: &Connection,
+    tls: &RefCell<Encrypted>,
+) -> io::Result<Option<usize>> {
+    let (buffer, sealed) = {
+        let (queue, mut pool) = (connection.queue.borrow(), core.pool.borrow_mut());
+        let bytes: usize = pieces(&queue, &pool).map(|(_, it)| it.len()).sum();
+        let is_large = bytes >= limits::ZERO_COPY_FROM_BYTES;
+        let Some(buffer) = is_large
+            .then(|| pool.take_for_peer(bytes.min(ENCRYPTED_BYTES)))
+            .flatten()
+        else {
+            return Ok(None);
+        };
+        let sealed = pool.fill(buffer, |pool, to| {
+            let pieces = pieces(&queue, pool).map(|(_, it)| IoSlice::new(it));
+            tls.borrow_mut().seal_into(&Vec::from_iter(pieces), to)
+        });
+        (buffer, sealed)
+    };
+    let sent = match sealed {
+        Ok((taken, len)) => zero_copy::send_all(core, connection, buffer, len)
+            .await
+            .map(|()| Some(taken)),
+        Err(error) => Err(error),
+    };
+    core.pool.borrow_mut().release(buffer);
+    core.balance_memory();
+    sent
 }
 
 /// Sends with a plain `sendmsg`, once the socket has room.

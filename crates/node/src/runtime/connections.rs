@@ -17,6 +17,7 @@ use millrace_wire::types::{ConnectionId, LogId, NodeId};
 use socket2::{SockRef, TcpKeepalive};
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -138,6 +139,18 @@ pub(super) async fn end(
                 connection.close_after_queue(core.close_deadline());
             }
             ReadError::Ended => {}
+            // TLS finds damage before a frame's CRC can.
+            ReadError::Io(error)
+                if error.kind() == ErrorKind::InvalidData && connection.member().is_some() =>
+            {
+                core.node
+                    .counters
+                    .bad_frames
+                    .fetch_add(1, Ordering::Relaxed);
+                if throttle::may_log_remote_error(core) {
+                    tracing::warn!(%peer, "{error}");
+                }
+            }
             ReadError::Io(error) => tracing::debug!(%peer, %error, "connection lost"),
         }
     }

@@ -1,9 +1,9 @@
 //! Sends large runs of blocks to other nodes without the kernel's copy.
 //!
-//! The network card then reads the bytes from the buffers that went to the disk. It may do so until
-//! the other node has acknowledged them, so the buffers are held until the kernel's notification.
-//! That also tells whether the kernel copied after all, as it does for loopback and veth. If the
-//! kernel refuses a send, `connection.rs` makes a plain one.
+//! The network card then reads the buffers that went to the disk, or under TLS those into which
+//! they were encrypted. It may do so until the other node has acknowledged the bytes, so the
+//! buffers are held until the kernel's notification. That also tells whether the kernel copied
+//! after all, as it does for loopback and veth. If the kernel refuses a send, a plain one follows.
 
 use super::connection::{Connection, Kind, Piece};
 use super::driver::Core;
@@ -11,13 +11,16 @@ use super::memory::Share;
 use crate::config::ZeroCopy;
 use crate::reactor::local::Signal;
 use crate::reactor::ring::SendNews;
+use millrace_engine::buffers::Buffers;
 use millrace_engine::faults::{self, Fault};
 use millrace_wire::limits::ZERO_COPY_FROM_BYTES;
 use millrace_wire::types::BufferId;
 use socket2::SockRef;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
-use std::io;
+use std::future::poll_fn;
+use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::os::fd::{AsFd, AsRawFd};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -95,7 +98,10 @@ impl Message {
 
 /// Whether the connection's large sends should be zero-copy now.
 pub(super) fn is_wanted(core: &Core, connection: &Connection) -> bool {
-    let (sends, is_peer) = (&core.zero_copy, connection.kind.get() != Kind::Client);
+    let (sends, is_peer) = (
+        &core.zero_copy,
+        matches!(connection.kind.get(), Kind::Peer { .. }),
+    );
     let is_chosen = match core.node.config.link.zero_copy {
         ZeroCopy::On => true,
         ZeroCopy::Auto => !connection.zero_copy.was_copied.get(),
@@ -107,17 +113,19 @@ pub(super) fn is_wanted(core: &Core, connection: &Connection) -> bool {
             .get()
             .is_some_and(|at| Instant::now() < at)
     };
-    let is_plain = connection.session().is_none();
-    is_chosen && is_peer && is_plain && !sends.is_unsupported.get() && !is_paused()
+    is_chosen && is_peer && !sends.is_unsupported.get() && !is_paused()
 }
 
 /// Sends as much of the message as the socket takes, which is nothing if it had to wait for room.
-/// Returns that many bytes, or none if the kernel refuses zero-copy.
+/// Returns that many bytes, or none if there is no message or the kernel refuses zero-copy.
 pub(super) async fn send(
     core: &Core,
     connection: &Connection,
-    message: Box<Message>,
+    message: Option<Box<Message>>,
 ) -> io::Result<Option<usize>> {
+    let Some(message) = message else {
+        return Ok(None);
+    };
     let (state, socket) = (&connection.zero_copy, connection.socket());
     let fd = socket.as_fd().as_raw_fd();
     let name = core.ring.borrow_mut().send(fd, &raw const message.header);
@@ -151,6 +159,51 @@ pub(super) async fn send(
     let refused = &core.node.counters.sends_refused;
     refused.fetch_add(1, Ordering::Relaxed);
     Ok(None)
+}
+
+/// Sends the first `len` bytes of a buffer, with plain sends where zero-copy is not to be had.
+pub(super) async fn send_all(
+    core: &Core,
+    connection: &Connection,
+    buffer: BufferId,
+    len: usize,
+) -> io::Result<()> {
+    // A node that stops reading holds this buffer too.
+    let share = connection.share().expect("a large queue has an owner");
+    share.lend(len);
+    let mut sent = Ok(0);
+    while let Ok(at) = sent
+        && at < len
+    {
+        sent = send_some(core, connection, buffer, at..len)
+            .await
+            .map(|count| at + count);
+    }
+    share.give_back(len);
+    sent.map(drop)
+}
+
+async fn send_some(
+    core: &Core,
+    connection: &Connection,
+    buffer: BufferId,
+    rest: Range<usize>,
+) -> io::Result<usize> {
+    let message = Message::new(vec![(
+        Some(buffer),
+        &core.pool.borrow().bytes(buffer)[rest.clone()],
+    )]);
+    let message = message.filter(|_| is_wanted(core, connection));
+    if let Some(count) = send(core, connection, message).await? {
+        return Ok(count);
+    }
+    poll_fn(|context| {
+        let pool = core.pool.borrow();
+        connection
+            .socket()
+            .poll_write(context, &[IoSlice::new(&pool.bytes(buffer)[rest.clone()])])
+    })
+    .await
 }
 
 /// Passes on the results of sends, and frees the buffers that the kernel has finished with.
