@@ -295,6 +295,8 @@ pub enum Fault {
     VoteBeforeLevel,
     /// Close a replica whose last file has blocks, but neither a header nor its first block.
     CloseAtBareBlocks,
+    /// Regain a lost history with a log that is long enough, but not the leader's.
+    WholeByLength,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -452,6 +454,7 @@ impl Fault {
         (Fault::WaitForProof, "wait_for_proof"),
         (Fault::VoteBeforeLevel, "vote_before_level"),
         (Fault::CloseAtBareBlocks, "close_at_bare_blocks"),
+        (Fault::WholeByLength, "whole_by_length"),
     ];
 }
 

@@ -58,6 +58,8 @@ pub struct Follower {
     /// The leader's log end when it asked for the promise. Once the log is durable and verified up
     /// to this block, a lost history counts as whole again, and a doubt ends.
     whole_at: Option<BlockNo>,
+    /// Whether the leader's log had a block of `epoch` by then.
+    had_opened: bool,
     writing: VecDeque<Writing>,
     credit: Receiver,
     pace: Pace,
@@ -340,6 +342,10 @@ impl Follower {
         if !caught_up || state.has_failed() {
             return;
         }
+        // Committed blocks count as verified, but a forced promotion may have left them behind.
+        if self.had_opened && log.epoch_before(end) != self.epoch && !active(Fault::WholeByLength) {
+            return;
+        }
         // A candidate's log proves nothing before its epoch is open: it may lose, or copy more.
         if state.tail().is_unsure() && log.epoch_before(end) == self.epoch {
             state.caught_up();
@@ -512,6 +518,7 @@ impl Follower {
         }
         self.acked = BlockNo(0);
         self.whole_at = Some(request.body.log_end);
+        self.had_opened = request.body.last_epoch == self.epoch;
     }
 
     /// Closes the connection to the leader. Clears `whole_at`, which the next promise sets again.
