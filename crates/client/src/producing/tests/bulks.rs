@@ -1,4 +1,4 @@
-//! Bulks store what single records store, and streams to many shards linger.
+//! Bulks store what single records store.
 
 use super::*;
 use millrace_wire::record;
@@ -117,46 +117,4 @@ fn records_without_a_shard_fill_every_batch() {
     run.finish();
     let logs = run.world.logs.iter().map(|it| (it.batches.len(), it.end));
     assert_eq!(Vec::from_iter(logs), [(1, 10); 3]);
-}
-
-/// Sends so many records each millisecond, and answers all requests every third one. Returns the
-/// batches of shard 0, and the microseconds from the last record to the last outcome.
-fn stream(shards: u64, records: u64, is_eager: bool) -> (usize, u64) {
-    let mut run = Run::new(shards as usize, 1, options());
-    run.session.is_eager = is_eager;
-    let mut now = run.world.now;
-    let mut millisecond = |run: &mut Run| {
-        now = now.plus_us(1000);
-        let answers = (now.0 / 1000).is_multiple_of(3);
-        run.session.handle(now, Event::Tick);
-        loop {
-            run.settle();
-            run.world.now = now;
-            if !answers || !run.world.step(&mut run.session) {
-                break;
-            }
-        }
-    };
-    for id in 0..60 * records {
-        let record = NewRecord::new([0; 1000]).shard((id % shards) as u16);
-        run.session.push(run.world.now, &record, id).unwrap();
-        if (id + 1) % records == 0 {
-            millisecond(&mut run);
-        }
-    }
-    let end = run.world.now;
-    while run.session.held_bytes() > 0 {
-        millisecond(&mut run);
-    }
-    assert_eq!(run.acked() as u64, 60 * records);
-    (run.world.logs[0].batches.len(), run.world.now.since_us(end))
-}
-
-#[test]
-fn only_a_fast_stream_to_many_shards_lingers_and_only_while_it_lasts() {
-    let (batches, tail_us) = stream(64, 320, true);
-    assert!(batches <= 8 && tail_us <= 8000, "{batches} {tail_us}");
-    assert!(stream(8, 320, true).0 >= 18, "few shards");
-    assert!(stream(64, 64, true).0 >= 18, "a slow stream");
-    assert!(stream(64, 320, false).0 >= 18, "a linger time that was set");
 }

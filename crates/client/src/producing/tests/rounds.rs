@@ -162,3 +162,34 @@ fn a_linger_that_was_set_has_no_gate() {
     (it.run.session.is_eager, it.run.session.options.linger_us) = (false, 0);
     assert_eq!([it.push([0, 1]), it.push([2])].concat(), [0, 1, 2]);
 }
+
+/// Sends so many records in each of 60 milliseconds, to a leader that answers within one. Returns
+/// the batches of shard 0, and the milliseconds from the last record to the last outcome.
+fn stream(shards: u16, records: u16) -> (usize, u64) {
+    let (mut it, mut batches, mut ms) = (Rounds::new(), 0, 0);
+    it.run.session.options.max_in_flight_batches = 32;
+    while ms < 60 || it.run.session.held_bytes() > 0 {
+        for number in (0..records).filter(|_| ms < 60) {
+            let record = NewRecord::new([0; 4000]).shard(number % shards);
+            it.run.session.push(it.run.world.now, &record, 0).unwrap();
+        }
+        it.wait_us(0);
+        let due = Vec::from_iter(it.sent.iter().map(|it| it.0));
+        it.wait_us(900);
+        for shard in due {
+            batches += usize::from(shard == 0);
+            it.ack(shard);
+        }
+        it.run.world.now = it.run.world.now.plus_us(100);
+        ms += 1;
+    }
+    (batches, ms - 60)
+}
+
+#[test]
+fn only_a_fast_stream_to_many_shards_lingers_and_only_while_it_lasts() {
+    let (batches, tail_ms) = stream(12, 240);
+    assert!(batches <= 20 && tail_ms <= 5, "{batches} {tail_ms}");
+    assert_eq!(stream(8, 240).0, 60, "few shards");
+    assert_eq!(stream(12, 72).0, 60, "a slow stream");
+}
