@@ -28,7 +28,7 @@ pinned! {
     a_mirror_that_skipped_just_past_the_fork_is_diverged: 38000380,
     empty_nodes_do_not_outvote_the_restored_one: 39002412,
     a_replica_heals_a_damaged_header_before_an_unwritten_block: 42001449,
-    a_diverged_follower_does_not_regain_its_vote: 43000881,
+    a_diverged_follower_neither_votes_nor_holds_up_an_election: 43000881,
 }
 
 pinned! {

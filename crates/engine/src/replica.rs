@@ -54,6 +54,7 @@ use millrace_wire::code::Code;
 use millrace_wire::doubt::Doubt;
 use millrace_wire::message::Message;
 use millrace_wire::roster::{ClusterNodes, Group, Roster};
+use millrace_wire::topology::Version;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use repair::Repairs;
 use roster::Change;
@@ -697,6 +698,12 @@ impl Replica {
             self.leader.step_down("the star has another primary", state);
             state.restart_election();
         }
+    }
+
+    /// Candidates of this reign learn that the replica has no history, as if its disk were new. So
+    /// they do not wait for it to settle a doubt.
+    pub fn set_missed_reign(&mut self, reign: Option<Version>) {
+        self.follower.missed_reign = reign;
     }
 
     /// Whether the replica takes part in its set.

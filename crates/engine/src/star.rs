@@ -498,6 +498,7 @@ impl Star {
         if self.saving == 0 || replica.is_member() {
             replica.set_membership(self.standing.membership(log));
         }
+        replica.set_missed_reign(self.standing.missed_reign(log));
         if self.saving == 0 && self.is_mirror() {
             self.advance_mirror(replica, log);
         }

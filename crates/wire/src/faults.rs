@@ -297,6 +297,8 @@ pub enum Fault {
     CloseAtBareBlocks,
     /// Regain a lost history with a log that is long enough, but not the leader's.
     WholeByLength,
+    /// Let a doubt wait for a node that a forced promotion has left behind.
+    LeftBehindIsAbsent,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -455,6 +457,7 @@ impl Fault {
         (Fault::VoteBeforeLevel, "vote_before_level"),
         (Fault::CloseAtBareBlocks, "close_at_bare_blocks"),
         (Fault::WholeByLength, "whole_by_length"),
+        (Fault::LeftBehindIsAbsent, "left_behind_is_absent"),
     ];
 }
 

@@ -43,6 +43,8 @@ pub struct Follower {
     control: BTreeMap<NodeId, ConnectionId>,
     /// The reign (see `Membership`) that the peer announced on each data connection, if any.
     reigns: BTreeMap<ConnectionId, Version>,
+    /// See `Replica::set_missed_reign`.
+    pub missed_reign: Option<Version>,
     /// The stamp of the roster that the peer last sent on each data connection, if any.
     stamps: BTreeMap<ConnectionId, Stamp>,
     /// Requests that wait for recovery or for a save.
@@ -460,6 +462,13 @@ impl Follower {
             return true;
         };
         roster::tell(request.connection, state);
+        if code == Code::OtherReign
+            && self.missed_reign == Some(request.reign)
+            && let Some(position) = request.answer_without_history(state)
+        {
+            state.send(request.connection, position);
+            return false;
+        }
         let nack = state.nack(code, BlockNo(0), log.log_end());
         self.refuse(request.connection, nack, state, log);
         false

@@ -152,6 +152,13 @@ impl Standing {
         })
     }
 
+    /// The reign of this cluster, if the log has not joined it and lacks its forced promotion. It
+    /// then holds no block that it has acknowledged in that reign.
+    pub fn missed_reign(&self, log: &dyn LogView) -> Option<Version> {
+        let is_outside = self.is_primary() && !self.is_member() && !self.is_levelling();
+        (is_outside && !self.is_on_branch(log.log_end(), log)).then(|| self.reign())
+    }
+
     /// Whether the log contains the last forced promotion. If not, it may have diverged.
     pub fn is_on_branch(&self, committed: BlockNo, log: &dyn LogView) -> bool {
         // Successive leaders may each write the same promotion, after different blocks. Only one of

@@ -13,7 +13,7 @@ use millrace_wire::body::{CreditLimits, Position, ReplicaHistory, Where};
 use millrace_wire::code::Code;
 use millrace_wire::roster::Stamp;
 use millrace_wire::topology::Version;
-use millrace_wire::types::{BlockNo, ConnectionId, NodeId};
+use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId};
 
 /// A request for this replica's position (epoch 0) or promise.
 #[derive(Clone, Debug)]
@@ -96,6 +96,27 @@ impl Request {
             history,
         };
         (promise != state.promise()).then_some(promise)
+    }
+
+    /// An empty position for a candidate that only asks. A sole candidate gets none, because it
+    /// would not ask again.
+    pub fn answer_without_history(&self, state: &State) -> Option<Position> {
+        let only_asks = self.body.epoch.0 == 0 && self.body.won == 0 && state.config().electing;
+        (only_asks && !active(Fault::LeftBehindIsAbsent)).then_some(Position {
+            promised: Epoch(0),
+            last_epoch: Epoch(0),
+            last_crc: 0,
+            next: BlockNo(0),
+            durable_end: BlockNo(0),
+            committed_end: BlockNo(0),
+            log_start: BlockNo(0),
+            history: ReplicaHistory::Lost,
+            hears_leader: 0,
+            limits: CreditLimits {
+                records: 0,
+                bytes: 0,
+            },
+        })
     }
 
     pub fn answer(&self, limits: CreditLimits, state: &State, log: &dyn LogView) -> Position {
