@@ -185,10 +185,15 @@ fn prolong_faults(it: &mut Operator, least_acked: u64) -> Checked {
             format!("{} batches acknowledged at quorum", acked(it))
         })?;
         it.pass(LONGER_BY_US)?;
+        // A link with credit for one block may carry hardly more than the clients send.
+        let is_late = it.world.now_us + ACKED_WITHIN_US * 2 / 3 > until_us;
         let (options, net) = (&mut it.world.options, &mut it.world.net);
         let rarer = |every_us: u64, longest_us: u64| (every_us + every_us / 4).min(longest_us);
         options.fault_every_us = rarer(options.fault_every_us, FAULT_EVERY_US);
-        options.client_every_us = rarer(options.client_every_us, CLIENT_EVERY_US);
+        options.client_every_us = rarer(
+            options.client_every_us,
+            CLIENT_EVERY_US << u8::from(is_late),
+        );
         let late = options.network.spike;
         options.network.spike = Chance(late.0 - late.0 / 4);
         if net.options.spike == late {
