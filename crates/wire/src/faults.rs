@@ -299,6 +299,8 @@ pub enum Fault {
     WholeByLength,
     /// Let a doubt wait for a node that a forced promotion has left behind.
     LeftBehindIsAbsent,
+    /// Skip no epochs if only the copies of a restored node elect a leader.
+    CopiesReuseEpoch,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -458,6 +460,7 @@ impl Fault {
         (Fault::CloseAtBareBlocks, "close_at_bare_blocks"),
         (Fault::WholeByLength, "whole_by_length"),
         (Fault::LeftBehindIsAbsent, "left_behind_is_absent"),
+        (Fault::CopiesReuseEpoch, "copies_reuse_epoch"),
     ];
 }
 

@@ -182,6 +182,8 @@ pub struct Membership {
     pub slot: Option<u8>,
     /// Blocks from here on are never committed: the next primary writes its own there.
     pub commit_limit: Option<BlockNo>,
+    /// The cluster has left its star, as by a restore, and has not committed that yet.
+    pub is_leaving: bool,
 }
 
 impl Membership {

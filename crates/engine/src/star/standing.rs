@@ -149,6 +149,8 @@ impl Standing {
             // The successor continues at the block after the topology that names it. Later
             // elections here leave only empty blocks, which are truncated.
             commit_limit: self.closing(log).map(|it| it.block.next()),
+            is_leaving: self.is_levelling()
+                && self.known().is_some_and(|it| it.clusters.len() == 1),
         })
     }
 

@@ -639,8 +639,12 @@ fn after_lost_votes(members: &[Member], state: &State, log: &dyn LogView) -> Opt
     let all = positions.map(|at| (at.history, at.promised, at.last_epoch));
     let mut all = all.chain([own]);
     let last = all.clone().map(|(.., last)| last).max()?;
+    // Empty nodes copy the blocks of a restored node, but not the epochs that it skips.
+    let lacks_restored = state.membership().is_some_and(|it| it.is_leaving)
+        && all.clone().all(|(_, promised, _)| promised == Epoch(0))
+        && !active(Fault::CopiesReuseEpoch);
     let is_adopted = all.any(|it| it == (ReplicaHistory::Whole, Epoch(0), Epoch(0)));
-    (is_adopted && last > Epoch(0)).then(|| fresh_epoch(last, state.now()))
+    ((is_adopted || lacks_restored) && last > Epoch(0)).then(|| fresh_epoch(last, state.now()))
 }
 
 /// Whether the votes of these other members open an epoch.
