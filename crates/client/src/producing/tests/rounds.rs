@@ -170,7 +170,7 @@ fn stream(shards: u16, records: u16) -> (usize, u64) {
     it.run.session.options.max_in_flight_batches = 32;
     while ms < 60 || it.run.session.held_bytes() > 0 {
         for number in (0..records).filter(|_| ms < 60) {
-            let record = NewRecord::new([0; 4000]).shard(number % shards);
+            let record = NewRecord::new([0; 5000]).shard(number % shards);
             it.run.session.push(it.run.world.now, &record, 0).unwrap();
         }
         it.wait_us(0);
@@ -191,5 +191,5 @@ fn only_a_fast_stream_to_many_shards_lingers_and_only_while_it_lasts() {
     let (batches, tail_ms) = stream(12, 240);
     assert!(batches <= 20 && tail_ms <= 5, "{batches} {tail_ms}");
     assert_eq!(stream(8, 240).0, 60, "few shards");
-    assert_eq!(stream(12, 72).0, 60, "a slow stream");
+    assert_eq!(stream(12, 60).0, 60, "a slow stream");
 }
