@@ -90,7 +90,8 @@ impl Damage {
         done.expect("the file is ours");
         println!("{:?} at {at} of {}", self.harm, path.display());
         let after = fs::read(&path).unwrap_or_default();
-        let is_gone = |from: usize| after.iter().skip(from).all(|byte| *byte == 0);
+        let end = blocks.last()?.0.end;
+        let is_gone = |from: usize| after.iter().take(end).skip(from).all(|byte| *byte == 0);
         let is_changed =
             |bytes: &Range<usize>| after.get(bytes.clone()) != before.get(bytes.clone());
         let first = blocks.iter().position(|(bytes, _)| is_changed(bytes))?;
@@ -98,8 +99,14 @@ impl Damage {
             .iter()
             .map(|(it, _)| it.start..it.start + BLOCK_HEADER);
         let is_garbled = self.harm != Harm::FlippedBit && headers.all(|it| is_changed(&it));
-        let (bytes, offset) = &blocks[first];
-        (is_gone(bytes.start) || is_reused && is_garbled).then_some(*offset)
+        if is_reused && is_garbled {
+            return Some(blocks[first].1);
+        }
+        // A torn block is no trace of the blocks after it.
+        blocks[first..]
+            .iter()
+            .find(|(bytes, _)| is_gone(bytes.start))
+            .map(|(_, offset)| *offset)
     }
 
     fn position(&self, bytes: &[u8], blocks: &[(Range<usize>, u64)]) -> usize {
