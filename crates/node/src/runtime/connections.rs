@@ -122,15 +122,18 @@ pub(super) async fn end(
 ) {
     if let Err(error) = &ended {
         let peer = connection.address;
+        let note_bad_frame = || {
+            core.node
+                .counters
+                .bad_frames
+                .fetch_add(1, Ordering::Relaxed);
+            if throttle::may_log_remote_error(core) {
+                tracing::warn!(%peer, "{error}");
+            }
+        };
         match error {
             ReadError::Frame(why) => {
-                core.node
-                    .counters
-                    .bad_frames
-                    .fetch_add(1, Ordering::Relaxed);
-                if throttle::may_log_remote_error(core) {
-                    tracing::warn!(%peer, "{error}");
-                }
+                note_bad_frame();
                 let detail = match why {
                     millrace_wire::frame::FrameError::TooLong => limits::FRAME_PAYLOAD as u64,
                     millrace_wire::frame::FrameError::Crc => 0,
@@ -143,13 +146,7 @@ pub(super) async fn end(
             ReadError::Io(error)
                 if error.kind() == ErrorKind::InvalidData && connection.member().is_some() =>
             {
-                core.node
-                    .counters
-                    .bad_frames
-                    .fetch_add(1, Ordering::Relaxed);
-                if throttle::may_log_remote_error(core) {
-                    tracing::warn!(%peer, "{error}");
-                }
+                note_bad_frame();
             }
             ReadError::Io(error) => tracing::debug!(%peer, %error, "connection lost"),
         }
