@@ -110,17 +110,21 @@ pub fn fnv_on(mut hash: u64, bytes: &[u8]) -> u64 {
     hash
 }
 
-/// A digest that takes eight bytes at a time, to keep checking cheaper than the code under test.
+/// A digest that takes four words at a time, to keep checking cheaper than the code under test.
 pub fn digest(bytes: &[u8]) -> u64 {
-    let mut hash: u64 = 0xcbf2_9ce4_8422_2325 ^ bytes.len() as u64;
-    let mut words = bytes.chunks_exact(8);
-    for word in &mut words {
-        let word = u64::from_le_bytes(word.try_into().expect("eight bytes"));
-        hash = (hash ^ word)
+    let mix = |hash: u64, word: u64| {
+        (hash ^ word)
             .wrapping_mul(0x0000_0100_0000_01b3)
-            .rotate_left(23);
+            .rotate_left(23)
+    };
+    let mut lanes = [0xcbf2_9ce4_8422_2325; 4];
+    let (rows, rest) = bytes.as_chunks::<32>();
+    for row in rows {
+        for (lane, word) in lanes.iter_mut().zip(row.as_chunks().0) {
+            *lane = mix(*lane, u64::from_le_bytes(*word));
+        }
     }
-    fnv_on(hash, words.remainder())
+    fnv_on(lanes.into_iter().fold(bytes.len() as u64, mix), rest)
 }
 
 /// Parses the batch at the start of `bytes`; `None` if it is invalid.
