@@ -30,6 +30,7 @@ pinned! {
     a_replica_heals_a_damaged_header_before_an_unwritten_block: 42001449,
     a_diverged_follower_neither_votes_nor_holds_up_an_election: 43000881,
     the_copies_of_a_restored_node_reuse_no_epoch: 45002385,
+    a_mirror_that_joined_a_foreign_cluster_is_emptied_again: 47000007,
 }
 
 pinned! {

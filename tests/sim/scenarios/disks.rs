@@ -92,16 +92,28 @@ impl World {
         // A blank node may have joined the other set. Its operator empties it again, as
         // `docs/operating/replace.md` says.
         let foreign = self.nodes[node].standing.membership.cluster;
-        for at in self
-            .nodes
-            .iter_mut()
-            .filter(|at| at.blank && !at.is_stranger)
-        {
-            if defects::JOINED_FOREIGN.covers(at.standing.membership.cluster == foreign) {
-                at.standing = known_disks::blank(node_index(at.id), at.run);
+        for other in 0..self.nodes.len() {
+            let at = &self.nodes[other];
+            let has_joined = !at.is_stranger && at.standing.membership.cluster == foreign;
+            if defects::JOINED_FOREIGN.covers(has_joined) {
+                self.empty_again(other)?;
             }
         }
         self.put_own_disk(node, own)
+    }
+
+    /// A mirror is no longer blank: it copies blocks without meeting its own cluster.
+    fn empty_again(&mut self, node: usize) -> Checked {
+        let at = &mut self.nodes[node];
+        at.standing = known_disks::blank(node_index(at.id), at.run);
+        if at.blank {
+            return Ok(());
+        }
+        if at.process.is_some() {
+            self.crash_node(node, false);
+        }
+        self.wipe(node);
+        self.start_node(node)
     }
 
     /// Replaces the third node's disk and waits for it to catch up. Returns the old disk.
