@@ -31,6 +31,7 @@ pinned! {
     a_diverged_follower_neither_votes_nor_holds_up_an_election: 43000881,
     the_copies_of_a_restored_node_reuse_no_epoch: 45002385,
     a_mirror_that_joined_a_foreign_cluster_is_emptied_again: 47000007,
+    a_shortened_file_takes_new_blocks_after_a_truncation: 48004870,
 }
 
 pinned! {

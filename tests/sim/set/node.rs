@@ -479,7 +479,7 @@ impl Node {
             DiskOp::Free { file, .. } => {
                 if let Some(FileName::Segment(base)) = files.remove(&file) {
                     self.harm.note_held(&self.image);
-                    self.rot.freed(FileName::Segment(base));
+                    self.rot.freed(&self.disk, FileName::Segment(base));
                     self.image.freed(base.0);
                 }
             }
@@ -493,7 +493,8 @@ impl Node {
                 len,
                 ..
             } if file == CHECKPOINT_FILE => {
-                self.rot.written(FileName::Checkpoint, position, len);
+                self.rot
+                    .written(&self.disk, FileName::Checkpoint, position, len);
                 self.image.read_start(&self.disk);
                 if self.checkpoint().is_some_and(|it| it.deleting) {
                     self.image = Image::default();
@@ -506,7 +507,7 @@ impl Node {
                 ..
             } => {
                 let name = files[&file];
-                self.rot.written(name, position, len);
+                self.rot.written(&self.disk, name, position, len);
                 // The node gets new blocks only after its leader has learned of the deletion.
                 self.has_deleted = false;
                 let Some(pages) = self.rot.sound(&self.disk, name) else {

@@ -133,19 +133,29 @@ impl Rot {
     }
 
     /// Forgets the damage in a range that was rewritten.
-    pub fn written(&mut self, name: FileName, position: u64, len: usize) {
+    pub fn written(&mut self, disk: &Disk, name: FileName, position: u64, len: usize) {
         let pages = position / PAGE..(position + len as u64).div_ceil(PAGE);
         self.pages
             .retain(|(file, page), _| *file != name || !pages.contains(page));
+        if let FileName::Segment(base) = name
+            && let Some(whole) = self.gaps.get_mut(&base)
+            && let Some(file) = disk.durable_content(name)
+            && position + len as u64 <= whole.len()
+        {
+            let bytes = file.read(position, len);
+            for (number, sector) in (position / SECTOR as u64..).zip(bytes.chunks(SECTOR)) {
+                whole.set_sector(number, sector);
+            }
+        }
     }
 
-    /// Forgets the damage in a freed file.
-    pub fn freed(&mut self, name: FileName) {
+    /// Forgets the damage in a freed file, and a gap that now ends or begins the log.
+    pub fn freed(&mut self, disk: &Disk, name: FileName) {
         self.pages.retain(|(file, _), _| *file != name);
+        self.keep_inner_gaps(disk);
     }
 
-    /// Forgets the damage in pages that are gone, or that an unfinished write has replaced.
-    pub fn keep_within(&mut self, disk: &Disk) {
+    fn keep_inner_gaps(&mut self, disk: &Disk) {
         // Recovery names `next.seg` if a roll had begun.
         let next = disk
             .content(FileName::Next)
@@ -158,6 +168,11 @@ impl Rot {
                 has(Ordering::Greater) || next.is_some_and(|it| it.base_block > *base);
             has_successor && file.map_or(has(Ordering::Less), |it| it.len() < whole.len())
         });
+    }
+
+    /// Forgets the damage in pages that are gone, or that an unfinished write has replaced.
+    pub fn keep_within(&mut self, disk: &Disk) {
+        self.keep_inner_gaps(disk);
         self.pages.retain(|(file, page), (sound, damaged)| {
             let pages = disk.content(*file).and(disk.durable_content(*file));
             let Some(pages) = pages.filter(|it| *page * PAGE < it.len()) else {
