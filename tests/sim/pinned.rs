@@ -32,6 +32,7 @@ pinned! {
     the_copies_of_a_restored_node_reuse_no_epoch: 45002385,
     a_mirror_that_joined_a_foreign_cluster_is_emptied_again: 47000007,
     a_shortened_file_takes_new_blocks_after_a_truncation: 48004870,
+    the_last_scrub_begins_after_the_last_commit: 49000632,
 }
 
 pinned! {

@@ -393,6 +393,7 @@ impl World {
             self.shards()
                 .map(|it| self.checker.current(it).committed_end()),
         );
+        self.end_running_scrubs()?;
         for pass in 0..3 {
             let before = self.scrubs()?;
             for node in 0..self.nodes.len() {
@@ -424,6 +425,19 @@ impl World {
             }
             if is_clean {
                 break;
+            }
+        }
+        Ok(())
+    }
+
+    /// A pass in progress skips what was committed after it went by, so it proves nothing.
+    fn end_running_scrubs(&mut self) -> Checked {
+        for node in self.scrubbed() {
+            let before = self.observe(node)?;
+            if before.damage.running.is_some() {
+                self.wait_for("a periodic scrub to end", move |world| {
+                    Ok(world.observe(node)?.counters.scrubs > before.counters.scrubs)
+                })?;
             }
         }
         Ok(())
