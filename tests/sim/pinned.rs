@@ -33,6 +33,7 @@ pinned! {
     a_mirror_that_joined_a_foreign_cluster_is_emptied_again: 47000007,
     a_shortened_file_takes_new_blocks_after_a_truncation: 48004870,
     the_last_scrub_begins_after_the_last_commit: 49000632,
+    a_mirror_heals_a_torn_checkpoint_beside_a_damaged_one: 50001680,
 }
 
 pinned! {

@@ -11,6 +11,7 @@ use super::image::{Image, Written};
 use super::known_disks;
 use super::options::Options;
 use super::rot::Rot;
+use crate::checks::excuses;
 use crate::checks::facts::BlockFacts;
 use crate::checks::verdict::Checked;
 use crate::parts::buffers::SimBuffers;
@@ -547,6 +548,11 @@ impl Node {
             self.harm.has_rebooted = true;
         } else {
             self.disk = self.disk.kill(rng);
+        }
+        // The world has damaged one copy of the checkpoint, and torn the write of the other.
+        let has_lost_both = self.rot.is_in(FileName::Checkpoint) && self.checkpoint().is_none();
+        if excuses::MINORITY_OF_DISKS.covers(has_lost_both) {
+            self.saved = Version(0);
         }
         self.rot.keep_within(&self.disk);
         self.image = Image::scan(&self.disk, &self.rot);

@@ -5,6 +5,7 @@
 //! and `chaos.rs` has the timing.
 
 use super::image::Image;
+use super::node::Node;
 use super::rest::REST_WITHIN_US;
 use super::world::World;
 use crate::checks::excuses;
@@ -14,7 +15,7 @@ use crate::parts::disk::Disk;
 use millrace::limits::{DISK_ALIGNMENT, SECTOR};
 use millrace::shard::Event;
 use millrace::types::BlockNo;
-use millrace::wal::op::FileName;
+use millrace::wal::op::{DiskOp, FileName};
 use millrace::wire::segment;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -81,6 +82,10 @@ impl Rot {
     /// Whether nothing is damaged.
     pub fn is_empty(&self) -> bool {
         self.pages.is_empty() && self.gaps.is_empty()
+    }
+
+    pub fn is_in(&self, name: FileName) -> bool {
+        self.pages.keys().any(|(file, _)| *file == name)
     }
 
     pub fn gaps(&self) -> &BTreeMap<BlockNo, Pages> {
@@ -404,7 +409,17 @@ impl World {
                 move |world| {
                     let passes = world.scrubs()?;
                     let ended = passes.iter().zip(&before).all(|(now, then)| now.0 > then.0);
-                    Ok(ended && passes.iter().all(|(_, open, _)| *open == 0))
+                    // Damage also ends with a trim, which the disk shows only after a save.
+                    let is_saving = |it: &Node| {
+                        !it.rot.is_empty()
+                            && it
+                                .disk
+                                .in_flight()
+                                .any(|op| matches!(op, DiskOp::Write { .. }))
+                    };
+                    Ok(ended
+                        && !world.nodes.iter().any(is_saving)
+                        && passes.iter().all(|(_, open, _)| *open == 0))
                 },
             )?;
             // The second pass may have begun before the last repair.
