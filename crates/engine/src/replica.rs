@@ -59,6 +59,7 @@ use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use repair::Repairs;
 use roster::Change;
 use state::State;
+use std::collections::BTreeSet;
 
 /// One log's part in the protocol on this node.
 #[derive(Debug)]
@@ -68,6 +69,8 @@ pub struct Replica {
     leader: Leader,
     repairs: Repairs,
     damaged_blocks: u64,
+    /// The leaders that an operator named to pause this follower. The pause outlasts their lead.
+    paused_for: BTreeSet<NodeId>,
 }
 
 // Events of the log and the clock.
@@ -86,6 +89,7 @@ impl Replica {
             leader: Leader::new(&config),
             repairs: Repairs::default(),
             damaged_blocks: 0,
+            paused_for: BTreeSet::new(),
             state: State::new(config),
         }
     }
@@ -801,12 +805,18 @@ impl Replica {
         {
             member.link_mut().set_operator_pause(pause);
         }
-        // A follower's pause outlasts a change of leader, so a resume may name any candidate.
-        let paused = self.follower.pause() == Some(PauseReason::Manual);
-        let resumes = paused && !pause && self.state.config().is_candidate(peer);
-        if resumes || !self.leads() && Some(peer) == self.leader() {
-            self.set_pause(pause.then_some(PauseReason::Manual), log);
+        let follows = !self.leads() && Some(peer) == self.leader();
+        if pause && follows {
+            self.paused_for.insert(peer);
+            self.set_pause(Some(PauseReason::Manual), log);
+        } else if !pause && (follows || self.is_paused_for(peer)) {
+            self.paused_for.clear();
+            self.set_pause(None, log);
         }
+    }
+
+    fn is_paused_for(&self, peer: NodeId) -> bool {
+        self.paused_for.contains(&peer) && !active(Fault::ResumeNeedsLeader)
     }
 
     fn set_pause(&mut self, reason: Option<PauseReason>, log: &dyn LogView) {
@@ -985,6 +995,9 @@ impl Replica {
 
     /// Whether an operator has paused the link with `peer`; none if there is no such link.
     pub fn is_paused(&self, peer: NodeId) -> Option<bool> {
+        if self.is_paused_for(peer) {
+            return Some(true);
+        }
         if self.leads() {
             return Some(self.leader.member(peer)?.link().is_paused_by_operator());
         }

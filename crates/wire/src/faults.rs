@@ -301,6 +301,8 @@ pub enum Fault {
     LeftBehindIsAbsent,
     /// Skip no epochs if only the copies of a restored node elect a leader.
     CopiesReuseEpoch,
+    /// Ignore a resume that names a former leader.
+    ResumeNeedsLeader,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -461,6 +463,7 @@ impl Fault {
         (Fault::WholeByLength, "whole_by_length"),
         (Fault::LeftBehindIsAbsent, "left_behind_is_absent"),
         (Fault::CopiesReuseEpoch, "copies_reuse_epoch"),
+        (Fault::ResumeNeedsLeader, "resume_needs_leader"),
     ];
 }
 

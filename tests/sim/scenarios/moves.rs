@@ -443,3 +443,23 @@ fn the_joint_step_waits_until_the_new_voters_hold_the_committed_blocks() {
     };
     runs(script, "joint_waits_for_blocks", 3);
 }
+
+/// The named leader has handed over meanwhile, and has left the roster.
+#[test]
+fn a_pause_ends_by_the_name_that_began_it() {
+    let script = |seed, trace| {
+        let mut world = resized(4, 3, seed, trace)?;
+        world.pause_link(2, 0, true)?;
+        world.move_to(&[1, 2, 3]);
+        world.wait_until_on(&[1, 2, 3])?;
+        let is_paused = world.process(2).shard.is_link_paused(node_id(0));
+        ensure(is_paused == Some(true), Name::Stuck, || {
+            "the node would refuse the resume".to_owned()
+        })?;
+        world.pause_link(2, 0, false)?;
+        let end = world.checker.committed_end();
+        world.stop_when("node 2 catches up", |it| it.nodes[2].image.end() > end)?;
+        world.ended()
+    };
+    runs(script, "pause_outlasts_leader", 3);
+}
