@@ -194,7 +194,9 @@ impl World {
             let leaders = world
                 .shards()
                 .map(|it| world.leader_in(world.primary(), it));
-            Ok(leaders.eq(world.leaders_at_rest()))
+            // A hand-over that began on a full disk goes on when there is space again.
+            let over_us = world.chaos.handed_over_us + world.options.link.election_timeout_us;
+            Ok(leaders.eq(world.leaders_at_rest()) && world.now_us >= over_us)
         })?;
         self.connect_to_leaders()?;
         let before = self.report.acked;
