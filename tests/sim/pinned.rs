@@ -35,6 +35,7 @@ pinned! {
     the_last_scrub_begins_after_the_last_commit: 49000632,
     a_mirror_heals_a_torn_checkpoint_beside_a_damaged_one: 50001680,
     the_last_appends_wait_for_a_hand_over_from_a_full_disk: 52002479,
+    the_successor_of_a_dropped_block_begins_a_segment: 53000684,
 }
 
 pinned! {

@@ -470,6 +470,10 @@ impl Node {
             DiskOp::Name { file, base, .. } => {
                 let name = FileName::Segment(base);
                 files.insert(file, name);
+                if let Some((before, end)) = self.image.place_of(base.0).filter(|it| it.0 < base.0)
+                {
+                    self.rot.sealed(FileName::Segment(BlockNo(before)), end);
+                }
                 let pages = self
                     .rot
                     .sound(&self.disk, name)

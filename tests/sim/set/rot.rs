@@ -154,6 +154,12 @@ impl Rot {
         }
     }
 
+    /// Forgets the damaged blocks that a start dropped, and whose successors began the next file.
+    pub fn sealed(&mut self, name: FileName, end: u64) {
+        self.pages
+            .retain(|(file, page), _| *file != name || *page < end / PAGE);
+    }
+
     /// Forgets the damage in a freed file, and a gap that now ends or begins the log.
     pub fn freed(&mut self, disk: &Disk, name: FileName) {
         self.pages.retain(|(file, _), _| *file != name);
