@@ -36,6 +36,7 @@ pinned! {
     a_mirror_heals_a_torn_checkpoint_beside_a_damaged_one: 50001680,
     the_last_appends_wait_for_a_hand_over_from_a_full_disk: 52002479,
     the_successor_of_a_dropped_block_begins_a_segment: 53000684,
+    an_order_trims_ahead_for_a_full_follower_that_lost_power: 54000514,
 }
 
 pinned! {

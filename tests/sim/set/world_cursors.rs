@@ -226,11 +226,12 @@ impl World {
         }
         let now_us = self.now_us + self.chaos.leaps_us;
         self.growth.note(status.log_end.0, now_us);
-        // A link shows only one cause, so it may hide that its follower is full.
+        // A link shows only one cause, so it may hide that its follower is full. A follower that
+        // has lost power since still counts as full.
         let is_full = self
             .set_of(node)
             .into_iter()
-            .any(|it| self.nodes[it].live().is_some_and(|it| it.is_full))
+            .any(|it| self.nodes[it].status.as_ref().is_some_and(|it| it.is_full))
             || status.is_full
             || status.links.iter().any(|it| it.cause.contains("full"));
         // Until a branch has a block of its own, it has the limits of the blocks that it inherits.
