@@ -229,13 +229,22 @@ fn damage_is_never_served() {
 
 #[test]
 fn memory_holds_no_more_than_its_share() {
-    let mut rig = Rig::created(config());
-    for number in 0..1_500 {
-        rig.append_durably(&value(number, 10_000));
+    for (len, most) in [(100, 256), (40_000, RECENT_BYTES / 40_960)] {
+        let mut rig = Rig::created(crate::wal::config::Config {
+            max_block_bytes: 40_960,
+            max_batch_bytes: 40_960 - 128,
+            ..config()
+        });
+        for number in 0..600 {
+            rig.append_durably(&value(number, len));
+        }
+        assert!(
+            rig.pool.out() <= most + 1,
+            "{} buffers are out",
+            rig.pool.out()
+        );
+        assert_eq!(rig.values().len(), 600);
     }
-    let most = RECENT_BYTES / (3 * 4096) + 1;
-    assert!(rig.pool.out() <= most, "{} buffers are out", rig.pool.out());
-    assert_eq!(rig.values().len(), 1_500);
 }
 
 #[test]

@@ -12,6 +12,11 @@ use millrace_wire::limits::{CACHE_IDLE_MS, RECENT_BYTES};
 use millrace_wire::types::{BlockNo, BufferId, Offset, Time};
 use std::collections::VecDeque;
 
+/// A buffer of less than `SMALL_BYTES` stays only among the newest `SMALL_UNITS`. Thousands of them
+/// would cost page faults on every append for a minute, and one disk read replaces dozens.
+const SMALL_BYTES: usize = 32 << 10;
+const SMALL_UNITS: usize = 256;
+
 /// A buffer, and consecutive blocks with their starts in it.
 pub type InMemory<'a> = (BufferId, &'a [(BlockHeader, usize)]);
 
@@ -124,7 +129,11 @@ impl Recent {
                 self.shelf_capacity -= unit.capacity;
                 return Some(unit.buffer);
             }
-            let goes = |unit: &mut Unit| self.capacity > most && unit.end() <= durable_end;
+            let has_many = self.units.len() > SMALL_UNITS;
+            let goes = |unit: &mut Unit| {
+                let is_surplus = self.capacity > most || has_many && unit.capacity < SMALL_BYTES;
+                is_surplus && unit.end() <= durable_end
+            };
             let unit = self.units.pop_front_if(goes)?;
             self.capacity -= unit.capacity;
             Some(unit.buffer)
