@@ -12,6 +12,7 @@
 //! | disk writes do not queue up, and a core shares its CPU | node CPU |
 //! | disk writes explain the time of an append, or queue up | disk |
 //! | the lag of the follower explains it | link |
+//! | the longest stage of an append explains it | link for `followers`, otherwise disk |
 //!
 //! CPU comes first, because a busy thread also notices late that a write or a round trip has ended.
 //! `measure/usage.rs` collects the evidence.
@@ -226,13 +227,23 @@ fn longest_wait(report: &Report, usage: &Usage, log: SlowestLog) -> Limit {
         );
         return limit(Cause::Disk, why, vec![more, compress]);
     }
-    match log.follower {
-        Some((follower, lag_ms)) if lag_ms >= EXPLAINS * append_ms => {
+    match (log.follower, usage.longest_stage()) {
+        (Some((follower, lag_ms)), _) if lag_ms >= EXPLAINS * append_ms => {
             let why = format!(
                 "node {} waited {lag_ms:.1} ms for node {follower}, and a disk write took {:.1} ms",
                 log.leader, disk.write_ms
             );
             limit(Cause::Link, why, vec![more, compress])
+        }
+        (_, Some((stage, ms))) if ms >= EXPLAINS * append_ms => {
+            // A block is sealed once the writes before it have ended.
+            let cause = if stage == "followers" {
+                Cause::Link
+            } else {
+                Cause::Disk
+            };
+            let why = format!("the stage `{stage}` took {ms:.1} ms, an append {append_ms:.1} ms");
+            limit(cause, why, vec![more, compress])
         }
         _ => {
             let why = format!("no CPU, disk or link explains appends of {append_ms:.1} ms");

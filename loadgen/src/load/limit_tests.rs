@@ -161,3 +161,19 @@ fn missing_evidence_names_no_limit() {
         "node 3 did not",
     );
 }
+
+#[test]
+fn the_longest_stage_explains_what_the_mean_write_and_lag_do_not() {
+    let with = |longest, sum_us| {
+        judged(|_, usage, _| {
+            for name in ["seal", "write", "followers"] {
+                let times = usage.stages.entry(name.to_owned()).or_default();
+                times.counts = vec![1];
+                times.sum_us = if name == longest { sum_us } else { 1_000 };
+            }
+        })
+    };
+    assert_names(with("seal", 30_000), Cause::Disk, &["`seal` took 30.0 ms"]);
+    assert_names(with("followers", 30_000), Cause::Link, &["`followers`"]);
+    assert_names(with("write", 3_000), Cause::Unknown, &[]);
+}

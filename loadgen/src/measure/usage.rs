@@ -98,6 +98,15 @@ pub struct Usage {
 }
 
 impl Usage {
+    /// The stage of an append that took longest, and its mean in milliseconds.
+    pub fn longest_stage(&self) -> Option<(&'static str, f64)> {
+        let mean = |name| Some((name, mean_ms(self.stages.get(name)?)?));
+        ["seal", "write", "followers"]
+            .into_iter()
+            .filter_map(mean)
+            .max_by(|a, b| a.1.total_cmp(&b.1))
+    }
+
     /// The three stages of an append, each with its mean and the bound of its p99.
     pub fn stages_text(&self) -> Option<String> {
         let text = |name| {
