@@ -255,6 +255,7 @@ pub fn all() -> Vec<Case> {
                 clients(),
                 everyday(),
                 rounds(),
+                tuning(),
                 library(),
                 storage(),
                 scale(),
@@ -333,6 +334,7 @@ fn speed() -> Vec<Case> {
 fn clients() -> Vec<Case> {
     // So many records may be unanswered that the library's own buffer is the limit.
     let keyed = [Load("--library --key-count 20000 --connections 1 --in-flight 2560")];
+    let awaited = [Load("--shards 0 --connections 1 --in-flight 1 --batch-records 1 --library")];
     let thousand =
         [Load("--library --shards 0,1,2 --connections 1000 --in-flight 1 --batch-records 1")];
     vec![
@@ -355,8 +357,9 @@ fn clients() -> Vec<Case> {
                                              --connections 1 --in-flight 64 --readers 1")])),
         case("awaited", "one producer that awaits each record: loadgen's own and the library's")
             .with(variant("own", &[Load(AWAITED)]))
-            .with(variant("library", &[Load("--shards 0 --connections 1 --in-flight 1 \
-                                             --batch-records 1 --library")]))
+            .with(variant("library", &awaited))
+            .with(variant("old", &awaited).old_with_client())
+            .ratio("library", "old", P50Ms)
             .ratio("library", "own", P50Ms),
         case("keys", "one library producer with keys on 3, 64 and 1,024 shards; loadgen's own on 3")
             .set(SMALL_SEGMENTS)
@@ -440,6 +443,48 @@ fn rounds() -> Vec<Case> {
 }
 
 #[rustfmt::skip]
+fn tuning() -> Vec<Case> {
+    let light = |name| variant(name, &[keyed!("--batch-records 1 --rate 10000")]).shards(12);
+    let steady = |name| variant(name, &[keyed!("--rate 200000")]).shards(12);
+    let at = |name, load| variant(name, &[Settle, load]);
+    vec![
+        case("settings", "`rounds` with one setting changed at a time")
+            .in_turns()
+            .with(light("defaults"))
+            .with(light("control"))
+            .with(light("cores-2").cores(2))
+            .with(light("spin-50").set("cores.spin_us=50"))
+            .with(light("block-64k").set("log.max_block_bytes=65536"))
+            .with(light("timeout-1").set("log.batch_timeout_ms=1"))
+            .with(light("depth-1").set("log.write_depth=1")),
+        case("two-cores", "200,000 records/s with keys on 12 shards, with one core and with two")
+            .in_turns()
+            .with(steady("1"))
+            .with(steady("2").cores(2))
+            .ratio("2", "1", CpuUsPerRecord),
+        case("logs-32", "32 producers at 4,000 records/s in all: on one log, and each on its own")
+            .in_turns()
+            .with(variant("1", &[Load("--library --connections 32 --batch-records 1 --rate 4000 \
+                                       --shards 0")]).shards(32))
+            .with(variant("32", &[Load("--library --connections 32 --batch-records 1 --rate 4000 \
+                                        --shards 0,1,2,3,4,5,6,7,8,9,10,11,12,13,14,15,16,17,18,\
+                                        19,20,21,22,23,24,25,26,27,28,29,30,31")]).shards(32))
+            .ratio("32", "1", P50Ms),
+        case("loads", "latency against load: keys on 12 shards, and 16 producers on 3 shards")
+            .set(FIFO)
+            .with(at("keys-1k", keyed!("--batch-records 1 --rate 1000")).shards(12))
+            .with(at("keys-10k", keyed!("--batch-records 1 --rate 10000")).shards(12))
+            .with(at("keys-100k", keyed!("--rate 100000")).shards(12))
+            .with(at("keys-max", keyed!("")).shards(12))
+            .with(at("plain-1k", Load("--library --batch-records 1 --rate 1000")))
+            .with(at("plain-10k", Load("--library --batch-records 1 --rate 10000")))
+            .with(at("plain-100k", Load("--library --rate 100000")))
+            .with(at("plain-max", Load("--library")))
+            .ratio("keys-max", "plain-max", RecordsPerS),
+    ]
+}
+
+#[rustfmt::skip]
 fn library() -> Vec<Case> {
     let case = |name, about| case(name, about).set(FIFO).warm_up_until_trimmed();
     let single = [Load("--library --readers 1")];
@@ -472,11 +517,13 @@ fn library() -> Vec<Case> {
             .with(variant("old-100b", &single).old_with_client())
             .with(variant("100b", &[Load("--library --readers 1 --bulk --batch-records 8000 \
                                           --connections 3 --in-flight 2")]))
+            .with(variant("old-1k", &large).old_with_client())
             .with(variant("1k", &large))
             .with(variant("1k-tls", &large).tls())
             .with(variant("16k", &[Load("--library --readers 1 --bulk --record-bytes 16384 \
                                          --batch-records 63 --connections 3 --in-flight 2")]))
             .ratio("100b", "old-100b", RecordsPerS)
+            .ratio("1k", "old-1k", RecordsPerS)
             .ratio("1k-tls", "1k", RecordsPerS),
         case("latency", "`headline` at 450,000 records/s of 100 B")
             .with(variant("old", &paced).old_with_client())

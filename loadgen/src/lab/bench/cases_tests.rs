@@ -22,9 +22,9 @@ fn every_released_case_is_in_its_group() {
     assert_eq!(
         names(Group::Used),
         "reads follow read-latency awaited keys producers everyday everyday-full rounds \
-         rounds-64 rounds-full rounds-1000 rounds-wan headline bulk \
-         latency keys-64 keys-1024 fifo-1k fifo-16k zero-copy shards pool busy-shard memory cores \
-         idle-cores"
+         rounds-64 rounds-full rounds-1000 rounds-wan settings two-cores logs-32 loads headline \
+         bulk latency keys-64 keys-1024 fifo-1k fifo-16k zero-copy shards pool busy-shard memory \
+         cores idle-cores"
     );
 }
 
