@@ -247,6 +247,49 @@ fn the_four_statuses_can_be_told_apart_and_links_paused() {
 }
 
 #[test]
+fn a_follower_resumes_by_the_name_of_a_former_leader() {
+    let set = led_by_node_1(3).started();
+    for peer in [2, 3] {
+        wait_for_link(&set, peer, "replicating", |link| {
+            link["status"] == "replicating"
+        });
+    }
+    let (code, said) = order_link(&set, 2, "pause", 1);
+    assert!(code == Some(0) && said.contains("1 of 1 links"), "{said}");
+    wait_until("node 3 leads", || {
+        let mut command = set.operator();
+        command.args(["promote", "0", "3", "--node", &set.address(1)]);
+        finish(command);
+        set.node(2).status()["shards"][0]["leader"] == 3
+    });
+    let (code, said) = order_link(&set, 2, "resume", 1);
+    assert!(code == Some(0) && said.contains("1 of 1 links"), "{said}");
+}
+
+#[test]
+fn every_node_counts_the_padding_of_small_blocks() {
+    let set = led_by_node_1(2).started();
+    append_lines(&set, 1);
+    for node in [1, 2] {
+        let log = || set.node(node).status()["shards"][0].take();
+        wait_until("the record", || log()["committed_offset"] == 1);
+        let mut command = set.operator();
+        command.args(["status", "--detail", "--node", &set.address(node)]);
+        let table = text(&finish(command).stdout);
+        let mut lines = table.lines().skip_while(|it| !it.contains("padding %"));
+        let at = lines
+            .next()
+            .and_then(|it| it.find("padding %"))
+            .expect(&table);
+        let cell = lines
+            .next()
+            .and_then(|it| it[at..].split_whitespace().next());
+        let percent: u64 = cell.and_then(|it| it.parse().ok()).expect(&table);
+        assert!((70..100).contains(&percent), "{table}");
+    }
+}
+
+#[test]
 fn what_each_link_takes_is_told() {
     let set = led_by_node_1(2).started();
     let even = |link: &Value| link["status"] == "replicating" && link["lag"]["records"] == 0;

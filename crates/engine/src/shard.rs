@@ -489,6 +489,7 @@ impl ReplicatedLog {
             Output::Failed(text) => self.close(now, text),
             Output::Sealed(header, _) => {
                 cx.counters.blocks_sealed += 1;
+                cx.counters.count_padding(&header);
                 self.appends
                     .timing
                     .reached(Stage::Sealed, header.block.next(), now);

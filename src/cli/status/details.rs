@@ -18,6 +18,7 @@ const LOGS: &[Column<Log>] = &[
     ("durable block", |log| cell(log.durable_end)),
     ("end block", |log| cell(log.log_end)),
     ("committed offset", |log| cell(log.committed_offset)),
+    ("padding %", |log| cell(padding_percent(log))),
     ("from leader", |log| {
         cell(log.following.as_ref().map(|it| &it.status))
     }),
@@ -64,6 +65,12 @@ const FEEDS: &[Column<Link>] = &[
     ("lag bytes", |feed| cell(feed.lag.bytes)),
     ("lag s", |feed| cell(feed.lag.seconds)),
 ];
+
+/// Of the bytes written since the node's start. A block's padding counts just before its write.
+fn padding_percent(log: &Log) -> Option<u64> {
+    let percent = (100 * log.counters.padding_bytes?).checked_div(log.counters.bytes_written)?;
+    Some(percent.min(100))
+}
 
 fn source(log: &Log) -> Option<Source> {
     log.mirror()?.source

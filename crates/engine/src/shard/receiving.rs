@@ -57,6 +57,7 @@ impl Receiving {
                     spoil_padding(buffers.bytes_mut(buffer), &headers);
                 }
                 cx.counters.blocks_admitted += headers.len() as u64;
+                headers.iter().for_each(|it| cx.counters.count_padding(it));
                 return cx.log.write_run(buffer, &headers, buffers);
             }
             Verdict::Repair { committed_end } => {

@@ -5,6 +5,7 @@
 
 pub use crate::link::{LinkStatus, PEER_FULL};
 pub use crate::replica::{Account, Following, LinkView, Obstacle, PAUSED_THERE, Refused};
+use millrace_wire::block::BlockHeader;
 use millrace_wire::cursors::Name;
 use millrace_wire::streams::{DEFAULT_ID, Label, Tag};
 use millrace_wire::types::{BlockNo, Buckets, Epoch, LogId, NodeId, Offset};
@@ -184,6 +185,7 @@ macro_rules! with_log_counters {
             blocks_cut: u64, Some("blocks_cut"), "Blocks cut off, torn or truncated";
             resets: u64, None, "Times that the log was reset to the leader's log start";
             bytes_written: u64, Some("written_bytes"), "Bytes handed to the disk, padding included";
+            padding_bytes: Option<u64>, Some("padding_bytes"), "Bytes of padding in new blocks";
             damage_found: u64, Some("damage_found"), "Damage found in the log's files";
             blocks_repaired: u64, Some("blocks_repaired"), "Damaged blocks repaired";
             rewritten: u64, Some("rewritten"), "Damaged headers and checkpoint copies rewritten";
@@ -204,3 +206,9 @@ macro_rules! counters {
 }
 
 with_log_counters!(counters);
+
+impl Counters {
+    pub(super) fn count_padding(&mut self, header: &BlockHeader) {
+        self.padding_bytes += header.padded_len() as u64 - u64::from(header.used_len);
+    }
+}

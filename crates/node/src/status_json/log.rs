@@ -268,13 +268,17 @@ pub struct Granted {
     pub held: Units,
 }
 
+fn is_absent(count: &(impl Copy + Into<Option<u64>>)) -> bool {
+    (*count).into().is_none()
+}
+
 macro_rules! log_counters {
     ($($name:ident: $type:ty, $metric:expr, $help:literal;)*) => {
         /// The counters of a log, since the start of the process.
         #[derive(Clone, Copy, Debug, PartialEq, Deserialize, Serialize)]
         #[non_exhaustive]
         pub struct LogCounters {
-            $(#[doc = $help] pub $name: $type,)*
+            $(#[doc = $help] #[serde(skip_serializing_if = "is_absent")] pub $name: $type,)*
         }
 
         impl From<millrace_engine::shard::status::Counters> for LogCounters {
