@@ -448,12 +448,16 @@ fn tuning() -> Vec<Case> {
     let steady = |name| variant(name, &[keyed!("--rate 200000")]).shards(12);
     let at = |name, load| variant(name, &[Settle, load]);
     vec![
-        case("settings", "`rounds` with one setting changed at a time")
+        case("core-tuning", "`rounds` with one setting of the cores changed at a time")
             .in_turns()
             .with(light("defaults"))
             .with(light("control"))
             .with(light("cores-2").cores(2))
-            .with(light("spin-50").set("cores.spin_us=50"))
+            .with(light("spin-50").set("cores.spin_us=50")),
+        case("batch-tuning", "`rounds` with one setting of the blocks changed at a time")
+            .in_turns()
+            .with(light("defaults"))
+            .with(light("records-1k").set("log.max_block_records=1000"))
             .with(light("block-64k").set("log.max_block_bytes=65536"))
             .with(light("timeout-1").set("log.batch_timeout_ms=1"))
             .with(light("depth-1").set("log.write_depth=1")),

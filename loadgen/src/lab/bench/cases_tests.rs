@@ -22,9 +22,9 @@ fn every_released_case_is_in_its_group() {
     assert_eq!(
         names(Group::Used),
         "reads follow read-latency awaited keys producers everyday everyday-full rounds \
-         rounds-64 rounds-full rounds-1000 rounds-wan settings two-cores logs-32 loads headline \
-         bulk latency keys-64 keys-1024 fifo-1k fifo-16k zero-copy shards pool busy-shard memory \
-         cores idle-cores"
+         rounds-64 rounds-full rounds-1000 rounds-wan core-tuning batch-tuning two-cores logs-32 \
+         loads headline bulk latency keys-64 keys-1024 fifo-1k fifo-16k zero-copy shards pool \
+         busy-shard memory cores idle-cores"
     );
 }
 
@@ -36,6 +36,10 @@ fn loads_have_valid_flags_and_variants_name_each_other() {
         _run: RunArgs,
     }
     for case in all() {
+        assert!(
+            !case.in_turns || case.variants.len() <= 5,
+            "there are ports for five clusters"
+        );
         let index_of = |name| case.variants.iter().position(|it| it.name == name);
         for (variant, over, _) in &case.ratios {
             assert!(index_of(*variant).and(index_of(*over)).is_some());
