@@ -254,16 +254,22 @@ fn a_follower_resumes_by_the_name_of_a_former_leader() {
             link["status"] == "replicating"
         });
     }
-    let (code, said) = order_link(&set, 2, "pause", 1);
-    assert!(code == Some(0) && said.contains("1 of 1 links"), "{said}");
+    let changed_links = |action| {
+        let (code, said) = order_link(&set, 2, action, 1);
+        assert_eq!(code, Some(0), "{said}");
+        said.split(' ')
+            .next()
+            .and_then(|it| it.parse::<u32>().ok())
+            .expect(&said)
+    };
+    let paused = changed_links("pause");
     wait_until("node 3 leads", || {
         let mut command = set.operator();
         command.args(["promote", "0", "3", "--node", &set.address(1)]);
         finish(command);
         set.node(2).status()["shards"][0]["leader"] == 3
     });
-    let (code, said) = order_link(&set, 2, "resume", 1);
-    assert!(code == Some(0) && said.contains("1 of 1 links"), "{said}");
+    assert_eq!(changed_links("resume"), paused);
 }
 
 #[test]

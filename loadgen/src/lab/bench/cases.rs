@@ -358,8 +358,6 @@ fn clients() -> Vec<Case> {
         case("awaited", "one producer that awaits each record: loadgen's own and the library's")
             .with(variant("own", &[Load(AWAITED)]))
             .with(variant("library", &awaited))
-            .with(variant("old", &awaited).old_with_client())
-            .ratio("library", "old", P50Ms)
             .ratio("library", "own", P50Ms),
         case("keys", "one library producer with keys on 3, 64 and 1,024 shards; loadgen's own on 3")
             .set(SMALL_SEGMENTS)
