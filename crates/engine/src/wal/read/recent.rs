@@ -4,7 +4,7 @@
 //! the newest `RECENT_BYTES`. While the log has readers, more blocks stay. So links and readers
 //! that keep up never touch the disk. Committed blocks that were loaded for one reader lie on the
 //! *shelf* for the others. When memory is short, both are evicted early, which slows readers but
-//! stops nothing. Read `loads.rs` for older blocks.
+//! stops nothing. Read `loads.rs` for older blocks. Small blocks go sooner: see `SMALL_UNITS`.
 
 use crate::wal::output::Loaded;
 use millrace_wire::block::BlockHeader;
@@ -12,8 +12,8 @@ use millrace_wire::limits::{CACHE_IDLE_MS, RECENT_BYTES};
 use millrace_wire::types::{BlockNo, BufferId, Offset, Time};
 use std::collections::VecDeque;
 
-/// A buffer of less than `SMALL_BYTES` stays only among the newest `SMALL_UNITS`. Thousands of them
-/// would cost page faults on every append for a minute, and one disk read replaces dozens.
+/// Beyond `SMALL_UNITS` buffers, the oldest one goes if it has less than `SMALL_BYTES`. A growing
+/// cache costs page faults on every append. A larger buffer keeps all newer ones until it goes.
 const SMALL_BYTES: usize = 32 << 10;
 const SMALL_UNITS: usize = 256;
 
