@@ -229,13 +229,18 @@ fn damage_is_never_served() {
 
 #[test]
 fn memory_holds_no_more_than_its_share() {
-    for (len, most) in [(100, 256), (40_000, RECENT_BYTES / 40_960)] {
+    for (first, len, most) in [
+        (100, 100, 256),
+        (40_000, 100, 256),
+        (40_000, 40_000, RECENT_BYTES / 40_960),
+    ] {
         let mut rig = Rig::created(crate::wal::config::Config {
             max_block_bytes: 40_960,
             max_batch_bytes: 40_960 - 128,
             ..config()
         });
-        for number in 0..600 {
+        rig.append_durably(&value(0, first));
+        for number in 1..600 {
             rig.append_durably(&value(number, len));
         }
         assert!(

@@ -12,8 +12,8 @@ use millrace_wire::limits::{CACHE_IDLE_MS, RECENT_BYTES};
 use millrace_wire::types::{BlockNo, BufferId, Offset, Time};
 use std::collections::VecDeque;
 
-/// Beyond `SMALL_UNITS` buffers, the oldest one goes if it has less than `SMALL_BYTES`. A growing
-/// cache costs page faults on every append. A larger buffer keeps all newer ones until it goes.
+/// The cache reaches back over at most `SMALL_UNITS` buffers of less than `SMALL_BYTES`, because a
+/// growing cache costs page faults on every append.
 const SMALL_BYTES: usize = 32 << 10;
 const SMALL_UNITS: usize = 256;
 
@@ -53,6 +53,8 @@ impl Unit {
 pub(crate) struct Recent {
     units: VecDeque<Unit>,
     capacity: usize,
+    /// How many of `units` are small.
+    small: usize,
     shelf: VecDeque<Unit>,
     shelf_capacity: usize,
     /// The log counts as having readers until this time.
@@ -68,6 +70,7 @@ impl Recent {
     ) {
         assert!(!blocks.is_empty(), "a unit holds a block");
         self.capacity += capacity;
+        self.small += usize::from(capacity < SMALL_BYTES);
         self.units.push_back(Unit {
             buffer,
             capacity,
@@ -129,14 +132,10 @@ impl Recent {
                 self.shelf_capacity -= unit.capacity;
                 return Some(unit.buffer);
             }
-            let has_many = self.units.len() > SMALL_UNITS;
-            let goes = |unit: &mut Unit| {
-                let is_surplus = self.capacity > most || has_many && unit.capacity < SMALL_BYTES;
-                is_surplus && unit.end() <= durable_end
-            };
+            let is_surplus = self.capacity > most || self.small > SMALL_UNITS;
+            let goes = |unit: &mut Unit| is_surplus && unit.end() <= durable_end;
             let unit = self.units.pop_front_if(goes)?;
-            self.capacity -= unit.capacity;
-            Some(unit.buffer)
+            Some(self.uncount(&unit))
         })
     }
 
@@ -169,9 +168,7 @@ impl Recent {
             if !unit.blocks.is_empty() {
                 break;
             }
-            released.push(unit.buffer);
-            self.capacity -= unit.capacity;
-            self.units.pop_back();
+            released.extend(self.units.pop_back().map(|unit| self.uncount(&unit)));
         }
         released
     }
@@ -181,7 +178,13 @@ impl Recent {
         let goes = |unit: &Unit| unit.end() > block && unit.end() <= durable_end;
         let gone: VecDeque<Unit>;
         (gone, self.units) = self.units.drain(..).partition(goes);
-        self.capacity -= gone.iter().map(|unit| unit.capacity).sum::<usize>();
-        gone.into_iter().map(|unit| unit.buffer).collect()
+        gone.iter().map(|unit| self.uncount(unit)).collect()
+    }
+
+    /// Returns the buffer of a unit that was taken out of `units`.
+    fn uncount(&mut self, unit: &Unit) -> BufferId {
+        self.capacity -= unit.capacity;
+        self.small -= usize::from(unit.capacity < SMALL_BYTES);
+        unit.buffer
     }
 }
