@@ -48,6 +48,9 @@ pub struct Window {
     pub scrub_bytes: u64,
     /// Blocks that retention removed.
     pub trimmed_blocks: u64,
+    /// Requests that a core has handed to another.
+    #[serde(default)]
+    pub handoffs: u64,
 }
 
 impl Window {
@@ -68,6 +71,16 @@ impl Window {
     pub fn sent_per_byte(&self, record_bytes: u64) -> f64 {
         let followers = self.nodes.saturating_sub(1);
         self.link_bytes as f64 / (followers * self.acked * record_bytes) as f64
+    }
+
+    /// Blocks that each node added, if all nodes have all logs.
+    pub fn blocks_of_node(&self) -> f64 {
+        self.blocks as f64 / self.nodes as f64
+    }
+
+    /// The mean size of those blocks, without padding.
+    pub fn block_bytes(&self) -> f64 {
+        self.link_bytes as f64 / self.nodes.saturating_sub(1) as f64 / self.blocks_of_node()
     }
 
     /// The costs in one line.
@@ -175,6 +188,7 @@ impl Reading {
                 log.counters.scrub_bytes + log.damage.running.map_or(0, |pass| pass.bytes)
             }),
             trimmed_blocks: of_logs(|log| log.log_start),
+            handoffs: of_nodes(&|status| status.counters.handoffs),
         }
     }
 }

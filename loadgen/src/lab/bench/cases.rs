@@ -21,8 +21,8 @@ pub enum Step {
     BriefLoad(&'static str),
     /// A closed loop that finds the highest rate.
     HighestRate(&'static str),
-    /// A measured load at half of the highest rate that the case's first variant found.
-    HalfLoad(&'static str),
+    /// A measured load at this share of the highest rate that the case's first variant found.
+    PartLoad(&'static str, f64),
     /// A measured load on a new stream, which a group of workers reads, or else one plain reader.
     Worked { flags: &'static str, is_group: bool },
     /// A load that writes this many bytes to each shard.
@@ -145,7 +145,7 @@ impl Group {
 /// The same work without millrace, measured beside a load.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Baseline {
-    /// The least latency of a durable, replicated append at the rate of the load.
+    /// The least latency of a durable, replicated append, at the size and rate of the blocks.
     Floor,
     /// The rate of `benches/limit.rs`. It runs only if the CPU limited the load.
     Reference,
@@ -243,6 +243,8 @@ const RANDOM_1K: &str = "--payload random --record-bytes 1024";
 const SINGLE_100B: &str = "--rate 1000 --batch-records 1";
 const SINGLE_1K: &str = "--rate 1000 --batch-records 1 --payload random --record-bytes 1024";
 const AWAITED: &str = "--shards 0 --connections 1 --in-flight 1 --batch-records 1";
+const LIBRARY_AWAITED: &str =
+    "--shards 0 --connections 1 --in-flight 1 --batch-records 1 --library";
 
 /// All cases, in the order in which they run.
 pub fn all() -> Vec<Case> {
@@ -324,8 +326,8 @@ fn speed() -> Vec<Case> {
         case("idle", "nodes without load")
             .with(variant("", &[BriefLoad(SINGLE_1K), Idle(0)])),
         case("half", "1 KiB at half of the highest rate, without and with background work")
-            .with(variant("defaults", &[HighestRate(RANDOM_1K), HalfLoad(RANDOM_1K)]))
-            .with(variant("background", &[HalfLoad(RANDOM_1K)]).set(BACKGROUND_WORK))
+            .with(variant("defaults", &[HighestRate(RANDOM_1K), PartLoad(RANDOM_1K, 0.5)]))
+            .with(variant("background", &[PartLoad(RANDOM_1K, 0.5)]).set(BACKGROUND_WORK))
             .ratio("background", "defaults", P999Ms),
     ]
 }
@@ -334,7 +336,6 @@ fn speed() -> Vec<Case> {
 fn clients() -> Vec<Case> {
     // So many records may be unanswered that the library's own buffer is the limit.
     let keyed = [Load("--library --key-count 20000 --connections 1 --in-flight 2560")];
-    let awaited = [Load("--shards 0 --connections 1 --in-flight 1 --batch-records 1 --library")];
     let thousand =
         [Load("--library --shards 0,1,2 --connections 1000 --in-flight 1 --batch-records 1")];
     vec![
@@ -357,7 +358,7 @@ fn clients() -> Vec<Case> {
                                              --connections 1 --in-flight 64 --readers 1")])),
         case("awaited", "one producer that awaits each record: loadgen's own and the library's")
             .with(variant("own", &[Load(AWAITED)]))
-            .with(variant("library", &awaited))
+            .with(variant("library", &[Load(LIBRARY_AWAITED)]))
             .ratio("library", "own", P50Ms),
         case("keys", "one library producer with keys on 3, 64 and 1,024 shards; loadgen's own on 3")
             .set(SMALL_SEGMENTS)
@@ -433,6 +434,7 @@ fn rounds() -> Vec<Case> {
                 .shards(12))
             .ratio("new", "linger-50", MbPerS)
             .ratio("bulk", "no-keys", MbPerS),
+        against_old("rounds-1", "`awaited` with the library", &[Load(LIBRARY_AWAITED)], 3, P50Ms),
         against_old("rounds-1000", "1,000 unanswered records on 12 shards", &tasks, 12, MbPerS),
         against_old("rounds-wan", "1,000 records/s on 12 shards, as in `wan`", &distant, 12, P50Ms)
             .set("link.preset=wan")
@@ -444,6 +446,7 @@ fn rounds() -> Vec<Case> {
 fn tuning() -> Vec<Case> {
     let light = |name| variant(name, &[keyed!("--batch-records 1 --rate 10000")]).shards(12);
     let steady = |name| variant(name, &[keyed!("--rate 200000")]).shards(12);
+    let full = |name| variant(name, &[keyed!("")]).shards(12);
     let at = |name, load| variant(name, &[Settle, load]);
     vec![
         case("core-tuning", "`rounds` with one setting of the cores changed at a time")
@@ -451,7 +454,8 @@ fn tuning() -> Vec<Case> {
             .with(light("defaults"))
             .with(light("control"))
             .with(light("cores-2").cores(2))
-            .with(light("spin-50").set("cores.spin_us=50")),
+            .with(light("spin-50").set("cores.spin_us=50"))
+            .with(light("one-cpu").set("cores.cpus=[0]")),
         case("batch-tuning", "`rounds` with one setting of the blocks changed at a time")
             .in_turns()
             .with(light("defaults"))
@@ -459,6 +463,12 @@ fn tuning() -> Vec<Case> {
             .with(light("block-64k").set("log.max_block_bytes=65536"))
             .with(light("timeout-1").set("log.batch_timeout_ms=1"))
             .with(light("depth-1").set("log.write_depth=1")),
+        case("size-tuning", "`rounds-full` with one limit of a block changed at a time")
+            .set(FIFO)
+            .with(full("defaults"))
+            .with(full("records-100").set("log.max_block_records=100"))
+            .with(full("block-64k").set("log.max_block_bytes=65536"))
+            .with(full("batch-16k").set("link.max_batch_bytes=16384")),
         case("two-cores", "200,000 records/s with keys on 12 shards, with one core and with two")
             .in_turns()
             .with(steady("1"))
@@ -492,6 +502,7 @@ fn library() -> Vec<Case> {
     let single = [Load("--library --readers 1")];
     let large = [Load("--library --readers 1 --bulk --record-bytes 1024 --batch-records 1000 \
                        --connections 3 --in-flight 2")];
+    let bulks = "--library --readers 1 --bulk";
     let paced = [Load("--library --readers 1 --rate 450000")];
     let keyed = [Load("--library --readers 1 --key-count 20000 --connections 1 --in-flight 2560")];
     let keyed_bulk =
@@ -509,7 +520,7 @@ fn library() -> Vec<Case> {
         case("headline", "16 library producers, retention, and one following reader a shard")
             .with(variant("old-100b", &single).old_with_client())
             .with(variant("100b", &single))
-            .with(variant("100b-bulk", &[Load("--library --readers 1 --bulk")]))
+            .with(variant("100b-bulk", &[Load(bulks)]))
             .with(variant("1k", &[Load("--library --readers 1 --record-bytes 1024")]))
             .with(variant("16k", &[Load("--library --readers 1 --record-bytes 16384 \
                                          --batch-records 8")]))
@@ -533,6 +544,9 @@ fn library() -> Vec<Case> {
             .with(variant("bulk", &[Load("--library --readers 1 --rate 450000 --bulk")]))
             .ratio("send", "old", P50Ms)
             .ratio("bulk", "old", P50Ms),
+        case("quarter", "a quarter of the rate of `headline` in bulks, beside the least latency")
+            .beside(Baseline::Floor)
+            .with(variant("", &[HighestRate(bulks), PartLoad(bulks, 0.25)])),
         spread("keys-64", "one producer with keys on 64 shards, retention and readers", 64),
         spread("keys-1024", "the same on 1,024 shards", 1024),
     ]

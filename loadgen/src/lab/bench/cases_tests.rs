@@ -22,9 +22,9 @@ fn every_released_case_is_in_its_group() {
     assert_eq!(
         names(Group::Used),
         "reads follow read-latency awaited keys producers everyday everyday-full rounds \
-         rounds-64 rounds-full rounds-1000 rounds-wan core-tuning batch-tuning two-cores logs-32 \
-         loads headline bulk latency keys-64 keys-1024 fifo-1k fifo-16k zero-copy shards pool \
-         busy-shard memory cores idle-cores"
+         rounds-64 rounds-full rounds-1 rounds-1000 rounds-wan core-tuning batch-tuning \
+         size-tuning two-cores logs-32 loads headline bulk latency quarter keys-64 keys-1024 \
+         fifo-1k fifo-16k zero-copy shards pool busy-shard memory cores idle-cores"
     );
 }
 
@@ -52,7 +52,7 @@ fn loads_have_valid_flags_and_variants_name_each_other() {
                     Load(flags)
                     | BriefLoad(flags)
                     | HighestRate(flags)
-                    | HalfLoad(flags)
+                    | PartLoad(flags, _)
                     | Worked { flags, .. } => {
                         let line = format!("run --nodes a --ledger b {flags}");
                         let parsed = Flags::try_parse_from(line.split_whitespace());

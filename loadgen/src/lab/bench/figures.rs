@@ -49,6 +49,7 @@ pub enum Figure {
     CpuUsPerBlock,
     /// CPU seconds a second, of all nodes together.
     NodeCpus,
+    Handoffs,
     MachineIdlePercent,
     WrittenPerByte,
     /// A node's blocks with their padding, for each value byte.
@@ -116,6 +117,7 @@ impl Figure {
             CpuUsPerRecord => "node CPU us a record",
             CpuUsPerBlock => "node CPU us a block",
             NodeCpus => "CPUs used by all nodes",
+            Handoffs => "requests handed on",
             MachineIdlePercent => "machine idle, %",
             WrittenPerByte => "bytes written a byte",
             KeptPerByte => "bytes kept a byte",
@@ -254,16 +256,15 @@ impl Run {
 }
 
 fn costs(window: &Window, record_bytes: u64) -> Figures {
-    let log_bytes = window.link_bytes as f64 / (NODES - 1) as f64;
-    let blocks = window.blocks as f64 / NODES as f64;
     let read_mb = window.read_bytes as f64 / 1e6;
     Figures::from([
         (CpuUsPerRecord, window.cpu_s_per_million()),
-        (CpuUsPerBlock, window.cpu_s * 1e6 / blocks),
+        (CpuUsPerBlock, window.cpu_s * 1e6 / window.blocks_of_node()),
         (MachineIdlePercent, 100.0 * window.idle_share),
         (WrittenPerByte, window.written_per_byte(record_bytes)),
         (SentPerByte, window.sent_per_byte(record_bytes)),
-        (BlockBytes, log_bytes / blocks),
+        (BlockBytes, window.block_bytes()),
+        (Handoffs, window.handoffs as f64),
         (Rolls, window.rolls as f64),
         (ScrubbedMb, window.scrub_bytes as f64 / 1e6),
         (TrimmedBlocks, window.trimmed_blocks as f64),

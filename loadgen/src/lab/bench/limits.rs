@@ -27,8 +27,6 @@ const DISK_SECONDS: u64 = 2;
 /// Length of one measurement in memory.
 const BRIEF: Duration = Duration::from_millis(200);
 const CHUNK_BYTES: usize = 256 << 10;
-/// The floor needs a few thousand samples for its p99, and no more.
-const FLOOR_SECONDS_MOST: f64 = 5.0;
 const ROUND_TRIPS: u32 = 1000;
 /// Time that a measuring program may take beyond its own.
 const GRACE: Duration = Duration::from_secs(60);
@@ -195,22 +193,23 @@ pub fn reference(
     })
 }
 
-/// The latency of the disk and of loopback at `rate` operations a second.
-pub fn floor(work: &Path, rate: f64, record_bytes: u64, seconds: f64) -> Result<Floor, Failure> {
+/// The latency of the disk and of loopback, for `rate` blocks a second of `bytes` each.
+pub fn floor(work: &Path, rate: f64, bytes: usize, seconds: f64) -> Result<Floor, Failure> {
     Ok(Floor {
-        write_us: small_writes(work, rate, seconds.min(FLOOR_SECONDS_MOST))?,
-        round_trip_us: round_trips(rate, record_bytes as usize)?,
+        write_us: paced_writes(work, rate, bytes.next_multiple_of(4096), seconds)?,
+        round_trip_us: round_trips(rate, bytes)?,
     })
 }
 
-fn small_writes(work: &Path, rate: f64, seconds: f64) -> Result<[f64; 2], Failure> {
+fn paced_writes(work: &Path, rate: f64, bytes: usize, seconds: f64) -> Result<[f64; 2], Failure> {
     let mut command = Command::new("fio");
     command
         .current_dir(work)
         .args(["--name=floor", "--size=32m", "--overwrite=1", "--unlink=1"])
-        .args(["--rw=write", "--bs=4k", "--direct=1", "--sync=dsync"])
+        .args(["--rw=write", "--direct=1", "--sync=dsync"])
         .args(["--time_based", "--group_reporting", "--output-format=json"])
         .arg(format!("--numjobs={NODES}"))
+        .arg(format!("--bs={bytes}"))
         .arg(format!("--rate_iops={rate:.0}"))
         .arg(format!("--runtime={:.0}ms", seconds * 1000.0));
     let pick = |output: &Value| {

@@ -180,8 +180,10 @@ impl<'a> Runner<'a> {
         let (work, seconds, report) = (&self.paths.work, self.args.seconds, &run.report);
         match baseline {
             Baseline::Floor => {
-                let rate = report.rate.parse().map_err(Failure::failed)?;
-                match limits::floor(work, rate, report.record_bytes, seconds) {
+                let window = report.window.filter(|it| it.blocks > 0);
+                let window = window.ok_or_else(|| Failure::failed("the nodes report no block"))?;
+                let rate = window.blocks_of_node() / window.seconds;
+                match limits::floor(work, rate, window.block_bytes() as usize, seconds) {
                     Ok(floor) => run.floor = Some(floor),
                     Err(why) => say(&format!("no floor: {why}; scripts/setup installs fio")),
                 }

@@ -33,6 +33,8 @@ use crate::net::{credentials, exchange, port};
 
 /// Time limit of a load that fills the shards.
 const FILL_S: f64 = 120.0;
+/// Time limit of a load that only finds the highest rate.
+const HIGHEST_S: f64 = 10.0;
 /// Time limit for the nodes to stop writing, and for a restart to elect all leaders.
 const PATIENCE: Duration = Duration::from_secs(120);
 /// Nodes that write nothing for this long count as idle.
@@ -166,14 +168,15 @@ impl Steps<'_> {
                 round.run = Some(self.measure(nodes, Load::new(flags, 0.0, 1.0))?);
             }
             Step::HighestRate(flags) => {
-                let highest = self.measure(nodes, full(flags))?.rates()[0];
+                let load = Load::new(flags, warmup_s, self.seconds.min(HIGHEST_S));
+                let highest = self.measure(nodes, load)?.rates()[0];
                 figures.insert(HighestRecordsPerS, highest);
             }
-            Step::HalfLoad(flags) => {
+            Step::PartLoad(flags, share) => {
                 let own = figures.get(&HighestRecordsPerS).copied();
                 let highest = own.or(self.earlier[0].latest(HighestRecordsPerS));
                 let highest = highest.ok_or_else(|| Failure::failed("no load gave a rate"))?;
-                let rate = format!("--rate={}", (highest / 2.0).ceil().max(1.0));
+                let rate = format!("--rate={}", (highest * share).ceil().max(1.0));
                 round.run = Some(self.measure(nodes, full(flags).flag(rate))?);
             }
             Step::Worked { flags, is_group } => {
