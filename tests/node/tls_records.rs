@@ -1,6 +1,6 @@
 //! Our TLS records against those of rustls, in memory, and the answers to invalid records.
 
-use millrace::transport::{Encrypted, Handshake, PROVIDER, TrafficKey, VERSIONS, host_of};
+use millrace::transport::{Encrypted, Handshake, PROVIDER, Stream, TrafficKey, VERSIONS, host_of};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use rustls::crypto::{CipherSuiteCommon, CryptoProvider};
@@ -9,6 +9,7 @@ use rustls::{ClientConfig, ClientConnection, Connection, RootCertStore, ServerCo
 use rustls::{ServerConnection, Tls13CipherSuite};
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Read, Write};
+use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -258,7 +259,7 @@ fn padding_split_messages_and_bytes_after_the_close_are_skipped() {
         &[1, 0, 21],
         &[3, 23],
     ]);
-    let mut client = Encrypted::new(key(1), key(2), true, &stream);
+    let mut client = Encrypted::from_keys(key(1), key(2), true, &stream);
     assert_eq!(read(&mut client, 100), Ok(vec![1, 0, 2]));
     assert_eq!(read(&mut client, 100), Ok(vec![]));
 }
@@ -283,7 +284,10 @@ fn an_invalid_record_ends_the_session_with_its_alert() {
         (sealed(&[&[23][..]; 65]), unexpected),
     ];
     for (stream, alert) in cases {
-        let (mut server, mut sent) = (Encrypted::new(key(1), key(2), false, &stream), Vec::new());
+        let (mut server, mut sent) = (
+            Encrypted::from_keys(key(1), key(2), false, &stream),
+            Vec::new(),
+        );
         for _ in 0..2 {
             assert!(
                 read(&mut server, 100).unwrap_err().ends_with(alert),
@@ -293,7 +297,7 @@ fn an_invalid_record_ends_the_session_with_its_alert() {
         let mut send = |pieces: &[IoSlice<'_>]| Poll::Ready(sent.write_vectored(pieces));
         wait(|| server.poll_write(&[IoSlice::new(b"a")], &mut send)).unwrap_err();
         wait(|| server.poll_flush(&mut send)).unwrap();
-        let told = read(&mut Encrypted::new(key(2), key(1), true, &sent), 100);
+        let told = read(&mut Encrypted::from_keys(key(2), key(1), true, &sent), 100);
         assert_eq!(
             told,
             Err(format!("TLS failed: received fatal alert: {alert}"))
@@ -307,7 +311,10 @@ fn a_record_with_a_flipped_bit_gives_no_data() {
     for (bit, room) in (0..8 * stream.len()).flat_map(|bit| [(bit, 1), (bit, 100)]) {
         let mut damaged = stream.clone();
         damaged[bit / 8] ^= 1 << (bit % 8);
-        let data = read(&mut Encrypted::new(key(1), key(2), true, &damaged), room);
+        let data = read(
+            &mut Encrypted::from_keys(key(1), key(2), true, &damaged),
+            room,
+        );
         assert!(data.unwrap_or_default().is_empty(), "bit {bit}");
     }
 }
@@ -325,3 +332,50 @@ fn a_node_answers_the_notice_of_a_close_with_its_own() {
     while wait(|| tls.poll_read(&mut [0; 100], |to| Poll::Ready(tcp.read(to)))).unwrap() > 0 {}
     assert!(tls.has_close_notice());
 }
+
+#[test]
+fn sessions_that_stay_in_rustls_shake_hands_carry_data_and_close() {
+    let (client, server) = configs(suite(0));
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let dialed = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+    let (mut tcp, _) = listener.accept().unwrap();
+    let data = Vec::from_iter((0..200_000_u32).flat_map(u32::to_le_bytes));
+    let sent = data.clone();
+    let sender = std::thread::spawn(move || {
+        let mut stream = Stream::with_rustls(dialed, client.into(), "node:1").unwrap();
+        stream.write_all(&sent).unwrap();
+        let (mut tcp, tls) = stream.into_parts();
+        let mut tls = tls.unwrap();
+        tls.close();
+        wait(|| tls.poll_flush(|it| Poll::Ready(tcp.write_vectored(it)))).unwrap();
+        tcp
+    });
+    let mut tls = Encrypted::from_rustls(ServerConnection::new(server.into()).unwrap(), &[]);
+    while tls.rustls().unwrap().is_handshaking() {
+        assert!(wait(|| tls.poll_receive(|to| Poll::Ready(tcp.read(to)))).unwrap() > 0);
+        tls.shake().unwrap();
+        wait(|| tls.poll_flush(|it| Poll::Ready(tcp.write_vectored(it)))).unwrap();
+    }
+    let (mut received, mut to) = (Vec::new(), [0; 5_000]);
+    while let count @ 1.. = wait(|| tls.poll_read(&mut to, |to| Poll::Ready(tcp.read(to)))).unwrap()
+    {
+        received.extend_from_slice(&to[..count]);
+    }
+    assert!(received == data && tls.has_close_notice());
+    sender.join().unwrap();
+}
+
+// The released signatures. The lints build with the feature, and the tests without it.
+#[cfg(feature = "rustls-sessions")]
+const _: () = {
+    let _: fn(TcpStream, Arc<ClientConfig>, &str) -> io::Result<Stream> = Stream::encrypt;
+    let _: fn(&Stream) -> Option<&ClientConnection> = Stream::tls;
+    let _: fn(ServerConnection, &[u8]) -> Encrypted = Encrypted::new;
+    let _: fn(&Encrypted) -> &Connection = Encrypted::tls;
+};
+#[cfg(not(feature = "rustls-sessions"))]
+const _: () = {
+    type Inspect = fn(&Connection);
+    let _: fn(TcpStream, &ClientConfig, &str, Inspect) -> io::Result<Stream> = Stream::encrypt;
+    let _: fn(TrafficKey, TrafficKey, bool, &[u8]) -> Encrypted = Encrypted::new;
+};

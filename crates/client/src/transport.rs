@@ -4,6 +4,7 @@
 //! [`Credentials`]. An event loop takes the stream apart, and moves its bytes through
 //! [`Encrypted`]. `security.rs` decides whom a node trusts.
 
+mod buffered;
 mod buffers;
 mod credentials;
 mod encrypted;
@@ -11,6 +12,8 @@ mod encrypted;
 mod flags;
 mod handshake;
 pub mod pem;
+mod records;
+mod released;
 mod stream;
 mod traffic_key;
 

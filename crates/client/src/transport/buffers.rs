@@ -1,6 +1,6 @@
 //! The bytes between a TLS session and its socket, in each direction.
 //!
-//! Both buffers grow with the traffic, so a quiet connection stays small. Read `encrypted.rs` next.
+//! Both buffers grow with the traffic, so a quiet connection stays small. Read `records.rs` next.
 
 use super::traffic_key::HEADER;
 use millrace_wire::limits::TLS_RECEIVE_BYTES;

@@ -151,7 +151,10 @@ impl Credentials {
     #[doc(hidden)]
     pub fn secure(&self, tcp: TcpStream, address: &str) -> io::Result<Stream> {
         match &self.tls {
-            Some(tls) => Stream::encrypt(tcp, &tls.renewed(), address, |_| ()),
+            Some(tls) if cfg!(feature = "rustls-sessions") => {
+                Stream::with_rustls(tcp, tls.renewed(), address)
+            }
+            Some(tls) => Stream::with_tls(tcp, &tls.renewed(), address, |_| ()),
             None => Ok(Stream::plain(tcp)),
         }
     }

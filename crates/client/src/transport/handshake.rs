@@ -1,4 +1,4 @@
-//! A TLS handshake, which rustls carries out, and the handover of its keys to `encrypted.rs`.
+//! A TLS handshake, which rustls carries out, and the handover of its keys to `records.rs`.
 //!
 //! rustls gets one record at a time, so it never holds a byte that follows the handshake. Its
 //! `kernel` interface would derive the later keys, but has no exporter, which the proofs between
@@ -134,7 +134,7 @@ impl Handshake {
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         };
         let received = self.received.unread();
-        Ok(Encrypted::new(sealing, opening, is_client, received))
+        Ok(Encrypted::from_keys(sealing, opening, is_client, received))
     }
 }
 

@@ -3,11 +3,12 @@
 //! Every outgoing connection of a client starts as a [`Stream`], so the handshake is written once.
 //! Read `credentials.rs` next.
 
-use super::{Encrypted, Handshake, host_of};
-use rustls::{ClientConfig, Connection};
+use super::{Encrypted, Handshake, failure, host_of};
+use rustls::{ClientConfig, ClientConnection, Connection};
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::panic::{RefUnwindSafe, UnwindSafe};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -41,7 +42,7 @@ pub fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
 #[derive(Debug)]
 pub struct Stream {
     tcp: TcpStream,
-    tls: Option<Box<Encrypted>>,
+    pub(super) tls: Option<Encrypted>,
 }
 
 // A session that a panic has interrupted can only fail, as a broken connection does.
@@ -56,35 +57,48 @@ impl Stream {
 
     /// Completes a TLS handshake with the host of `address`, in about the socket's read timeout.
     /// `inspect` gets the complete handshake.
-    pub fn encrypt(
-        mut tcp: TcpStream,
+    pub fn with_tls(
+        tcp: TcpStream,
         config: &ClientConfig,
         address: &str,
         inspect: impl FnOnce(&Connection),
     ) -> io::Result<Stream> {
         let mut handshake = Handshake::dial(config, host_of(address)?)?;
-        let (began, longest) = (Instant::now(), tcp.read_timeout()?);
+        let began = Instant::now();
         loop {
             done(handshake.poll_flush(|pieces| send(&tcp, pieces)))?;
             if !handshake.tls().is_handshaking() {
                 inspect(handshake.tls());
-                let tls = Some(Box::new(handshake.finish()?));
+                let tls = Some(handshake.finish()?);
                 return Ok(Stream { tcp, tls });
             }
-            if longest.is_some_and(|longest| began.elapsed() > longest) {
-                return Err(io::ErrorKind::TimedOut.into());
-            }
-            if done(handshake.poll_receive(|to| block(|| tcp.read(to))))? == 0 {
-                let text = "the other side closed the connection during the TLS handshake";
-                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, text));
-            }
+            done(handshake.poll_receive(|to| receive_handshake(&tcp, began, to)))?;
             handshake.shake()?;
+        }
+    }
+
+    /// Like [`Stream::with_tls`], but the session stays in rustls, which copies each record.
+    pub fn with_rustls(
+        tcp: TcpStream,
+        config: Arc<ClientConfig>,
+        address: &str,
+    ) -> io::Result<Stream> {
+        let tls = ClientConnection::new(config, host_of(address)?).map_err(failure)?;
+        let (mut tls, began) = (Encrypted::from_rustls(tls, &[]), Instant::now());
+        loop {
+            done(tls.poll_flush(|pieces| send(&tcp, pieces)))?;
+            if tls.rustls().is_some_and(|it| !it.is_handshaking()) {
+                let tls = Some(tls);
+                return Ok(Stream { tcp, tls });
+            }
+            done(tls.poll_receive(|to| receive_handshake(&tcp, began, to)))?;
+            tls.shake()?;
         }
     }
 
     /// The socket, which still blocks, and the TLS session.
     pub fn into_parts(self) -> (TcpStream, Option<Encrypted>) {
-        (self.tcp, self.tls.map(|tls| *tls))
+        (self.tcp, self.tls)
     }
 }
 
@@ -118,6 +132,27 @@ impl Write for Stream {
             None => Ok(()),
         }
     }
+}
+
+/// Receives a part of a handshake. The read timeout also limits the whole of it.
+fn receive_handshake(
+    mut tcp: &TcpStream,
+    began: Instant,
+    to: &mut [u8],
+) -> Poll<io::Result<usize>> {
+    block(|| {
+        if tcp
+            .read_timeout()?
+            .is_some_and(|longest| began.elapsed() > longest)
+        {
+            return Err(io::ErrorKind::TimedOut.into());
+        }
+        let text = "the other side closed the connection during the TLS handshake";
+        match tcp.read(to)? {
+            0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, text)),
+            count => Ok(count),
+        }
+    })
 }
 
 /// Writes only the first piece. The standard library's write of several pieces raises SIGPIPE on a

@@ -1,7 +1,7 @@
 //! The key of one direction of a TLS 1.3 session (RFC 8446, sections 5.2, 5.3, 7.2 and 7.3).
 //!
 //! It seals and opens single records. It also counts them, so no caller can repeat a nonce. The
-//! ciphers are those of aws-lc-rs, which rustls uses too. Read `encrypted.rs` next.
+//! ciphers are those of aws-lc-rs, which rustls uses too. Read `records.rs` next.
 
 use aws_lc_rs::aead::{self, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
 use rustls::crypto::tls13::OkmBlock;

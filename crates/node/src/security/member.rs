@@ -38,7 +38,7 @@ pub fn dial(
     if let Some(keys) = security.keys() {
         let mut session = None;
         let judge = |tls: &_| session = Some(keys.judge_either(tls));
-        match Stream::encrypt(connect(address, timeout)?, &keys.dialing, address, judge) {
+        match Stream::with_tls(connect(address, timeout)?, &keys.dialing, address, judge) {
             Ok(stream) => return Ok((stream, session)),
             Err(error) if error.kind() == io::ErrorKind::InvalidData && !requires(security) => {}
             Err(error) => return Err(error),

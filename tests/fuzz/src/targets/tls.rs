@@ -16,7 +16,7 @@ pub fn play(bytes: &[u8]) {
     let choice = usize::from(input.u8());
     let suite = PROVIDER.cipher_suites[choice % 3].tls13().expect("TLS 1.3");
     let key = |byte| TrafficKey::new(suite, &[byte; 32], 0);
-    let session = || Encrypted::new(key(1), key(2), choice % 2 == 0, &[]);
+    let session = || Encrypted::from_keys(key(1), key(2), choice % 2 == 0, &[]);
     let [receive_len, read_len] = [input.u8(), input.u8()].map(|it| usize::from(it) + 1);
     let (mut sealing, mut stream, mut data) = (key(2), Vec::new(), Vec::new());
     // Bytes of `data` before the first record that may end the session.
