@@ -44,6 +44,7 @@ mod rolling;
 mod runbooks;
 mod secret;
 mod security;
+mod shortcut;
 mod slow_lines;
 mod small_files;
 mod space;

@@ -46,6 +46,7 @@ mod retention;
 mod seats;
 pub mod secret;
 mod server;
+mod shortcut;
 mod signals;
 mod slowest;
 mod snapshots;

@@ -10,6 +10,7 @@ use super::arrivals::Arrival;
 use super::driver::Core;
 use super::meeting::Agreed;
 use super::memory::Share;
+use super::shortcut::Shortcut;
 use super::traffic::Traffic;
 use super::zero_copy;
 use crate::reactor::buffers::Pool;
@@ -41,7 +42,9 @@ const GATHER_BYTES: usize = 1 << 20;
 /// The largest buffer of encrypted bytes for a zero-copy send.
 const ENCRYPTED_BYTES: usize = 256 << 10;
 
-/// Frames without payload share one piece of memory, until it has this many bytes.
+/// Room for a usual frame without payload.
+const SMALL_FRAME_BYTES: usize = 128;
+/// Small frames share one piece of memory, until it has this many bytes.
 const JOINED_BYTES: usize = 16 << 10;
 
 /// How long the remote end may take to close after this side has sent its reason for closing.
@@ -90,6 +93,7 @@ pub(super) struct Connection {
     /// The last frame with a buffer waited long for the socket.
     was_slow: Cell<bool>,
     pub(super) zero_copy: Rc<zero_copy::State>,
+    pub(super) shortcut: RefCell<Shortcut>,
     /// The member list that both nodes had when they made the connection.
     pub(super) agreed: Cell<Agreed>,
     /// The client wants the metadata again whenever the node list changes.
@@ -124,8 +128,8 @@ pub(super) enum Recipient {
     Owner(usize, LogId),
 }
 
-/// A frame on its way out: header and body, then its payload, copied or in buffers. Several frames
-/// without payload may count as one.
+/// A frame on its way out: header and body, then its payload, copied or in buffers. Several small
+/// frames may count as one.
 #[derive(Debug)]
 struct Frame {
     head: Vec<u8>,
@@ -147,6 +151,10 @@ impl Connection {
             Kind::Peer { node, channel, .. } if channel != Channel::Star => Some(node),
             _ => None,
         }
+    }
+
+    pub(super) fn is_of(&self, wanted: Channel) -> bool {
+        matches!(self.kind.get(), Kind::Peer { channel, .. } if channel == wanted)
     }
 
     pub(super) fn new(
@@ -173,6 +181,7 @@ impl Connection {
             share: OnceCell::new(),
             was_slow: Cell::new(false),
             zero_copy: Rc::default(),
+            shortcut: RefCell::default(),
             agreed: Cell::new(None),
             watches_nodes: Cell::new(false),
             using: Default::default(),
@@ -291,15 +300,19 @@ impl Connection {
 
     /// Queues a body without payload.
     pub(super) fn send_body(&self, body: impl Into<Body>, correlation: u64, log: LogId) {
+        self.send_joined(|to| body.into().encode_to(to, correlation, log, 0));
+    }
+
+    /// Queues the small frame that `write` appends. It may share its memory with the one before.
+    pub(super) fn send_joined(&self, write: impl FnOnce(&mut Vec<u8>)) {
         if !self.accepts_frames() {
             return;
         }
-        let body = body.into();
         if let Some(last) = self.queue.borrow_mut().back_mut()
             && last.total == last.head.len()
             && last.total < JOINED_BYTES
         {
-            body.encode_to(&mut last.head, correlation, log, 0);
+            write(&mut last.head);
             let added = last.head.len() - last.total;
             last.total += added;
             last.held += added;
@@ -307,7 +320,9 @@ impl Connection {
             self.core_queued_bytes.update(|all| all + added);
             return;
         }
-        self.send(body.encode(correlation, log, 0));
+        let mut head = Vec::with_capacity(SMALL_FRAME_BYTES);
+        write(&mut head);
+        self.send(head);
     }
 
     /// Queues a refusal.

@@ -20,6 +20,7 @@ use super::node::Node;
 use super::pulses::CorePulses;
 use super::resize;
 use super::seats::Seats;
+use super::shortcut::Shortcuts;
 use super::throttle::Throttle;
 use super::usage::Usage;
 use super::zero_copy::{self, Sends};
@@ -63,6 +64,7 @@ pub(super) struct Core {
     pub(super) handoffs: Handoffs,
     pub(super) dials: Dials,
     pub(super) pulses: CorePulses,
+    pub(super) shortcuts: Shortcuts,
     pub(super) zero_copy: Sends,
     pub(super) followed: resize::Followed,
     /// When the core was built, just before its port opened.
@@ -105,6 +107,7 @@ impl Core {
             handoffs: Handoffs::default(),
             dials: Dials::default(),
             pulses: CorePulses::new(),
+            shortcuts: Shortcuts::new(),
             zero_copy: Sends::default(),
             started: Instant::now(),
             followed: resize::Followed::default(),
@@ -216,7 +219,7 @@ impl Core {
                 .poll_action(log, now, &mut LogBuffers::new(self, log))
         };
         while let Some(action) = next() {
-            self.carry_out(log, action);
+            self.carry_out(log, now, action);
         }
         while let Some(times) = self.logs.poll_times(log) {
             self.usage
@@ -231,7 +234,7 @@ impl Core {
         self.usage.note_shard(log, began);
     }
 
-    fn carry_out(&self, log: usize, action: Action) {
+    fn carry_out(&self, log: usize, now: Time, action: Action) {
         match action {
             Action::Disk(operation) => {
                 let mut pool = self.pool.borrow_mut();
@@ -241,7 +244,7 @@ impl Core {
                 connection,
                 body,
                 parts,
-            } => self.send(log, connection, &body, parts),
+            } => self.send(log, now, connection, &body, parts),
             Action::Reply {
                 request,
                 body,
@@ -265,14 +268,31 @@ impl Core {
         }
     }
 
-    fn send(&self, log: usize, connection: ConnectionId, body: &Body, parts: Vec<Part>) {
+    fn send(&self, log: usize, now: Time, connection: ConnectionId, body: &Body, parts: Vec<Part>) {
         if let Some(connection) = self.connections.get(connection) {
             let began = Instant::now();
             let payload: usize = parts.iter().map(|part| part.len).sum();
-            let head = body.encode(0, self.logs.ids()[log], payload);
+            let head = body.encode(
+                self.shortcuts.label(&connection),
+                self.logs.ids()[log],
+                payload,
+            );
             let bytes = head.len() + payload;
-            let pool = &mut self.pool.borrow_mut();
-            connection.send_parts(head, parts, Some(Recipient::Log(log)), pool);
+            let is_copied =
+                self.shortcuts
+                    .send(&connection, body, &head, &parts, &self.pool.borrow());
+            if !is_copied {
+                let pool = &mut self.pool.borrow_mut();
+                connection.send_parts(head, parts, Some(Recipient::Log(log)), pool);
+            } else if payload > 0 {
+                // The log's actions are being collected, so this needs no visit.
+                let sent = Event::Sent {
+                    connection: connection.id,
+                    bytes: payload,
+                };
+                self.logs
+                    .handle(log, now, sent, &mut LogBuffers::new(self, log));
+            }
             self.usage.note_sent(log, &connection, bytes, began);
         }
     }

@@ -17,6 +17,7 @@ use millrace_wire::limits;
 use millrace_wire::types::{LogId, Time};
 use socket2::SockRef;
 use std::rc::Rc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 /// Shortest and longest time between two rounds. The heartbeat interval lies between.
@@ -67,9 +68,16 @@ fn check_connections(core: &Core, now: Time) {
             connection.kill();
         }
     }
+    let mut heard = Vec::new();
     for connection in connections.values().filter(|one| !one.is_ending()) {
+        if connection.is_of(Channel::Control) && connection.traffic.has_received() {
+            heard.push(connection);
+        }
         follow_traffic(core, connection, now);
     }
+    core.shortcuts.end_period(&heard);
+    let frames = &core.node.counters.shortcut_frames;
+    frames.fetch_add(core.shortcuts.frames.take(), Ordering::Relaxed);
     core.lines.borrow_mut().end_round(now);
 }
 

@@ -84,7 +84,7 @@ impl Logs {
         self.ready.borrow_mut().push(log);
     }
 
-    /// Passes an event to a log. Only `Visit::deliver` calls this.
+    /// Passes an event to a log. The log must be ready, or its actions are being polled.
     pub(super) fn handle(&self, log: usize, now: Time, event: Event, buffers: &mut LogBuffers<'_>) {
         let log = &mut self.entries.borrow_mut()[log].log;
         log.handle(now, event, buffers);

@@ -1,9 +1,9 @@
 //! Serves a connection between two nodes: passes its frames to the logs.
 //!
 //! A data connection carries one log. A control connection joins two cores and carries the
-//! heartbeats of all logs that both own. So they share a write, and never queue behind blocks. The
-//! node with the lower id dials it (`dial.rs`). No frame reaches a log before the nodes have passed
-//! `hello.rs` and `meeting.rs`.
+//! heartbeats of all logs that both own. So they share a write, and queue behind no large block
+//! (`shortcut.rs`). The node with the lower id dials it (`dial.rs`). No frame reaches a log before
+//! the nodes have passed `hello.rs` and `meeting.rs`.
 
 use super::connection::{Connection, Kind};
 use super::driver::Core;
@@ -12,7 +12,7 @@ use super::meeting;
 use super::reader::{Incoming, ReadError, Reader};
 use super::throttle::{self, Stage};
 use super::trust::HandshakeError;
-use super::{connections, duplicate_ids};
+use super::{connections, duplicate_ids, shortcut};
 use crate::reactor::tasks::yield_if_needed;
 use crate::reactor::timer::sleep;
 use millrace_engine::shard::Event;
@@ -277,6 +277,11 @@ async fn handle(
         reader.skip(header.payload_len).await?;
         return Ok(true);
     }
+    if shortcut::has_carried(connection, &header, &body) {
+        return take_carried(core, connection, reader, &header, body)
+            .await
+            .map(|()| true);
+    }
     if !may_send(connection, &body) {
         if throttle::may_log_remote_error(core) {
             let frame = body.name();
@@ -291,6 +296,18 @@ async fn handle(
         core.pulses.note_received(now, connection.id);
         return reader.skip(header.payload_len).await.map(|()| true);
     }
+    take_for_log(core, connection, reader, header, body).await
+}
+
+/// Reads the payload of a log's frame, and delivers both; false if that ends the connection.
+async fn take_for_log(
+    core: &Rc<Core>,
+    connection: &Rc<Connection>,
+    reader: &mut Reader,
+    header: FrameHeader,
+    body: Body,
+) -> Result<bool, ReadError> {
+    let log = header.log;
     note_progress(core, connection, &body, log);
     let Some(local) = core.logs.index_of(log) else {
         reader.skip(header.payload_len).await?;
@@ -319,8 +336,55 @@ async fn handle(
         connection.refuse(Code::UnknownLog, [0, 0], header.correlation, log);
         return Ok(true);
     }
-    deliver(core, connection, local, &header, body, payload);
+    if core.shortcuts.takes(connection, &header, false) {
+        deliver(core, connection, local, &header, body, payload);
+    } else {
+        drop_payload(core, payload);
+    }
     Ok(true)
+}
+
+/// Handles a frame that came by the shortcut. Heartbeats follow it, so this waits for no memory.
+/// A frame that is dropped comes again on its own connection, which also refuses a bad one.
+async fn take_carried(
+    core: &Core,
+    control: &Connection,
+    reader: &mut Reader,
+    header: &FrameHeader,
+    body: Body,
+) -> Result<(), ReadError> {
+    let payload = match run_of(&body) {
+        Some((count, room)) => {
+            let take = || core.pool.borrow_mut().take_for_peer(room);
+            let Some(buffer) = is_whole(room).then(take).flatten() else {
+                return reader.skip(header.payload_len).await;
+            };
+            Some(
+                fill_run(
+                    core,
+                    control,
+                    reader,
+                    (buffer, room),
+                    count,
+                    header.payload_len,
+                )
+                .await?,
+            )
+        }
+        None => reader.skip(header.payload_len).await.map(|()| None)?,
+    };
+    if let Some(link) = core.shortcuts.link_of(control, header)
+        && let Some(local) = core.logs.index_of(header.log)
+        && !(link.is_ending() || link.is_send_queue_full() || meeting::is_outdated(core, &link))
+        && link.attached_logs.borrow().contains(&local)
+        && may_send(&link, &body)
+        && core.shortcuts.takes(&link, header, true)
+    {
+        deliver(core, &link, local, header, body, payload);
+    } else {
+        drop_payload(core, payload);
+    }
+    Ok(())
 }
 
 /// Hands a frame to its shard.
@@ -386,8 +450,7 @@ async fn read_run(
     room: usize,
     payload: usize,
 ) -> Result<Option<(BufferId, usize)>, ReadError> {
-    let whole = room > 0 && room.is_multiple_of(limits::DISK_ALIGNMENT);
-    if !whole || room > limits::MAX_BUFFER_BYTES || count == 0 {
+    if !is_whole(room) {
         core.node
             .counters
             .bad_frames
@@ -399,11 +462,30 @@ async fn read_run(
     let Some(buffer) = reader.run_buffer(room).await else {
         return Ok(None);
     };
+    fill_run(core, connection, reader, (buffer, room), count, payload)
+        .await
+        .map(Some)
+}
+
+/// Whether a run of blocks can have so many padded bytes.
+fn is_whole(room: usize) -> bool {
+    (1..=limits::MAX_BUFFER_BYTES).contains(&room) && room.is_multiple_of(limits::DISK_ALIGNMENT)
+}
+
+/// Reads a run into its buffer, which is released if that fails.
+async fn fill_run(
+    core: &Core,
+    connection: &Connection,
+    reader: &mut Reader,
+    (buffer, room): (BufferId, usize),
+    count: u32,
+    payload: usize,
+) -> Result<(BufferId, usize), ReadError> {
     connection.traffic.begin_payload(core.clock.now());
     match reader.read_run(buffer, count, payload, room).await {
         Ok(()) => {
             connection.traffic.end_payload();
-            Ok(Some((buffer, room)))
+            Ok((buffer, room))
         }
         Err(error) => {
             core.pool.borrow_mut().release(buffer);

@@ -75,6 +75,11 @@ impl Traffic {
         self.payload_deadline.set(None);
     }
 
+    /// Whether any byte has arrived since the last sample.
+    pub fn has_received(&self) -> bool {
+        self.received.get() > 0
+    }
+
     /// Whether a payload is on its way in.
     pub fn has_payload(&self) -> bool {
         self.payload_deadline.get().is_some()

@@ -80,7 +80,7 @@ impl Usage {
         let Kind::Peer { node, channel, .. } = connection.kind.get() else {
             return;
         };
-        // A control connection serves many logs and carries negligible traffic.
+        // A control connection serves many logs with each write.
         if channel != Channel::Data {
             return;
         }

@@ -30,6 +30,7 @@ macro_rules! process_counters {
 process_counters! {
     bad_frames: AtomicU64, "bad_frames", "Frames refused for their CRC or lengths";
     unknown_frames: AtomicU64, "unknown_frames", "Frames of a type not known here";
+    shortcut_frames: AtomicU64, "shortcut_frames", "Small frames of logs that shared a connection";
     refused_peers: AtomicU64, "refused_peers", "Nodes refused at their first frame";
     accepted: AtomicU64, "connections_accepted", "Connections accepted";
     refused: AtomicU64, "connections_refused",
