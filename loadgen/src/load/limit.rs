@@ -255,6 +255,8 @@ fn longest_wait(report: &Report, usage: &Usage, log: SlowestLog) -> Limit {
 fn more_in_flight(report: &Report) -> String {
     let records = report.connections * report.in_flight * report.batch_records;
     let flag = match larger_batches(report) {
+        // Other batches would be another load.
+        _ if report.rate != "max" => format!("--in-flight {}", 2 * report.in_flight),
         Some(_) => format!("--batch-records {LARGE_BATCH}"),
         None => format!("--connections {}", 2 * report.connections),
     };

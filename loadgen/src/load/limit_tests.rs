@@ -145,6 +145,15 @@ fn the_offered_rate_is_the_limit_only_if_it_was_reached() {
 }
 
 #[test]
+fn a_fixed_rate_that_waits_needs_more_in_flight_and_keeps_its_batches() {
+    let behind = judged(|report, _, log| {
+        (report.rate, report.unsent) = ("1000".to_owned(), 5_000);
+        log.disk.write_ms = 15.0;
+    });
+    assert_names(behind, Cause::Disk, &["--in-flight 16"]);
+}
+
+#[test]
 fn missing_evidence_names_no_limit() {
     let unknown = |judged, words| assert_names(judged, Cause::Unknown, &["cannot tell", words]);
     unknown(judged(|_, _, _| ()), "explains appends of 40.0 ms");
