@@ -18,10 +18,10 @@ const SMALL: &[u8] = b"a small record";
 /// The large records earn a window, however slow the machine is.
 fn append(producer: &Producer) {
     for value in [&[7; 20_000], SMALL, SMALL] {
-        for shard in 0..SHARDS {
-            producer.send(NewRecord::new(value).shard(shard)).unwrap();
+        let send = |shard| producer.send(NewRecord::new(value).shard(shard)).unwrap();
+        for pending in Vec::from_iter((0..SHARDS).map(send)) {
+            pending.wait().unwrap();
         }
-        producer.flush().unwrap();
     }
 }
 
