@@ -9,7 +9,6 @@ use super::buffers::{Count, Queued, Received, Room};
 use super::traffic_key::{CONTENT, DATA, HEADER, OVERHEAD, TAG, TrafficKey};
 use millrace_wire::limits::{TLS_EMPTY_RECORDS, TLS_SEND_BYTES, TLS_TICKET_BYTES};
 use rustls::AlertDescription as Alert;
-
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::task::{Poll, ready};

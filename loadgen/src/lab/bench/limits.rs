@@ -68,7 +68,7 @@ impl Machine {
 /// The parts of the least latency of a durable, replicated append, each at p50 and p99.
 #[derive(Clone, Copy, Debug, Serialize)]
 pub struct Floor {
-    /// A durable write of 4 KiB, with three writers.
+    /// A durable write of one block, with three writers.
     pub write_us: [f64; 2],
     /// A round trip over loopback.
     pub round_trip_us: [f64; 2],
