@@ -15,8 +15,9 @@ use millrace::wire::record::{BatchBuilder, Record};
 
 const GOLDEN: &str = include_str!("../../data/wire/frames.txt");
 const CRC: usize = 8;
-/// The correlation id of the frame under attack.
-pub const NUMBER: u64 = 0x1122_3344_5566_7700;
+/// The correlation id of the frame under attack. Between nodes, a higher one would number the
+/// frame, and every further frame with it would be dropped as a repeat.
+pub const NUMBER: u64 = 0x44_5566_7700;
 
 /// A sound frame: header, typed body, payload.
 #[derive(Clone, Debug)]
