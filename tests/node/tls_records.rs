@@ -365,6 +365,15 @@ fn sessions_that_stay_in_rustls_shake_hands_carry_data_and_close() {
     sender.join().unwrap();
 }
 
+#[test]
+fn a_session_in_rustls_tells_a_timeout_from_a_full_socket() {
+    let tls = ClientConnection::new(configs(suite(0)).0.into(), host_of("node").unwrap());
+    let mut tls = Encrypted::from_rustls(tls.unwrap(), &[]);
+    assert!(tls.poll_flush(|_| Poll::Pending).is_pending());
+    let timed_out = tls.poll_flush(|_| Poll::Ready(Err(io::ErrorKind::WouldBlock.into())));
+    assert!(matches!(timed_out, Poll::Ready(Err(_))));
+}
+
 // The released signatures. The lints build with the feature, and the tests without it.
 #[cfg(feature = "rustls-sessions")]
 const _: () = {

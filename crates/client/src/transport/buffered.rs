@@ -80,11 +80,14 @@ impl Buffered {
         &mut self,
         send: impl FnMut(&[IoSlice<'_>]) -> Count,
     ) -> Poll<io::Result<()>> {
-        let mut socket = Sending(send);
+        let mut socket = Sending {
+            send,
+            is_pending: false,
+        };
         while self.tls.wants_write() {
             match self.tls.write_tls(&mut socket) {
                 Ok(0) => return Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Poll::Pending,
+                Err(_) if socket.is_pending => return Poll::Pending,
                 written => drop(written?),
             }
         }
@@ -93,13 +96,20 @@ impl Buffered {
 }
 
 /// A socket's send, as rustls wants it.
-struct Sending<F>(F);
+struct Sending<F> {
+    send: F,
+    /// `WouldBlock` alone may also be the timeout of a blocking socket.
+    is_pending: bool,
+}
 
 impl<F: FnMut(&[IoSlice<'_>]) -> Count> Write for Sending<F> {
     fn write_vectored(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        match (self.0)(pieces) {
+        match (self.send)(pieces) {
             Poll::Ready(sent) => sent,
-            Poll::Pending => Err(io::ErrorKind::WouldBlock.into()),
+            Poll::Pending => {
+                self.is_pending = true;
+                Err(io::ErrorKind::WouldBlock.into())
+            }
         }
     }
 
