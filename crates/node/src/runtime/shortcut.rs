@@ -1,6 +1,6 @@
 //! Lets the small blocks and the acks of busy logs share the control connection of two cores.
 //!
-//! A small block costs less than the system calls that carry it. On this *shortcut*, the frames of
+//! System calls are a large part of a small block's cost. On this *shortcut*, the frames of
 //! all logs share one send and one receive. Each link keeps its own data connection, for large
 //! frames and for whatever the shortcut has not delivered. So a log sees one ordered connection,
 //! and never waits behind another's catch-up. `shortcut/sequence.rs` keeps the order.

@@ -10,8 +10,8 @@ use std::mem::take;
 
 /// The most that a link may have unconfirmed on the shortcut.
 const WINDOW_BYTES: usize = 16 << 10;
-/// Nor may it have more than a quarter of what was confirmed in the last period. So a heartbeat
-/// waits only for bytes that the line has lately carried in a quarter of a period.
+/// Nor may it have more than a quarter of what was confirmed in the last period. So a slow line
+/// gets a small window, and few bytes in front of its heartbeats.
 const WINDOWS_IN_PERIOD: usize = 4;
 /// Periods for which a link avoids the shortcut after a block was late there.
 const REST_PERIODS: u8 = 50;
