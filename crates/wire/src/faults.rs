@@ -303,6 +303,30 @@ pub enum Fault {
     CopiesReuseEpoch,
     /// Ignore a resume that names a former leader.
     ResumeNeedsLeader,
+    /// Pack a segment before a later block is known to be committed.
+    PackUncommitted,
+    /// Pack a segment without checking its batches.
+    PackUnchecked,
+    /// Replace a segment with a copy that is not durable.
+    SwapBeforeSync,
+    /// Swap in the copy of a segment that has left the log.
+    SwapAfterFree,
+    /// Give up the padded file while a load reads it.
+    SwapDuringRead,
+    /// Write to a packed file without unpacking it.
+    WriteToPacked,
+    /// Count segments that wait to be packed against the limit.
+    CountUnpacked,
+    /// Provide the next file, however many segments wait to be packed.
+    OutrunPacking,
+    /// Reuse the old file of a packed segment with its header.
+    ReuseLiveHeader,
+    /// Take the leftovers of a packed segment for blocks of the file that they lie in.
+    SearchBelowBase,
+    /// Reuse a file whose leftovers lie past the end of the log.
+    ReuseAhead,
+    /// Write a block where zeros are still being written.
+    WriteUnderZeros,
     /// Use 5 percent more CPU time for the same work.
     Slow5,
 }
@@ -464,6 +488,18 @@ impl Fault {
         (Fault::LeftBehindIsAbsent, "left_behind_is_absent"),
         (Fault::CopiesReuseEpoch, "copies_reuse_epoch"),
         (Fault::ResumeNeedsLeader, "resume_needs_leader"),
+        (Fault::PackUncommitted, "pack_uncommitted"),
+        (Fault::PackUnchecked, "pack_unchecked"),
+        (Fault::SwapBeforeSync, "swap_before_sync"),
+        (Fault::SwapAfterFree, "swap_after_free"),
+        (Fault::SwapDuringRead, "swap_during_read"),
+        (Fault::WriteToPacked, "write_to_packed"),
+        (Fault::CountUnpacked, "count_unpacked"),
+        (Fault::OutrunPacking, "outrun_packing"),
+        (Fault::ReuseLiveHeader, "reuse_live_header"),
+        (Fault::SearchBelowBase, "search_below_base"),
+        (Fault::ReuseAhead, "reuse_ahead"),
+        (Fault::WriteUnderZeros, "write_under_zeros"),
     ];
 }
 

@@ -31,6 +31,7 @@ pub mod frame;
 pub mod message;
 pub mod node_facts;
 pub mod node_list;
+pub mod packed;
 pub mod producers;
 pub mod record;
 pub mod roster;

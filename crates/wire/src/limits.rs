@@ -482,13 +482,33 @@ pub const FREE_BUFFER_MS: u64 = 5_000;
 /// whole stop 10 s.
 pub const STOP_ZERO_MS: u64 = 4_000;
 
-/// Zeroed segment files that a node keeps ahead of need for each of its logs, besides the one in
-/// use and the next one.
+/// Zeroed segment files that a node keeps ahead of need for each log with records, besides the one
+/// in use and the next one.
 pub const SPARES_PER_LOG: usize = 1;
 
-/// Zeroed segment files that a blank node creates per log. Two are used immediately, as the current
-/// and the next segment.
+/// Zeroed segment files that a blank node creates per log.
 pub const FIRST_SPARES_PER_LOG: usize = 2 + SPARES_PER_LOG;
+
+/// A log without records gets its space in steps of this size, always `CONTROL_ROOM` ahead.
+pub const UNUSED_LOG_BYTES: u64 = 2 * CONTROL_ROOM;
+
+/// A sealed segment is packed if it has a block for each this many bytes. Padding averages half a
+/// page, so larger blocks would shrink by less than a sixth.
+pub const THIN_BLOCK_BYTES: u64 = 12 << 10;
+
+/// Packing shrinks a segment at most so many times, and a disk then holds so many more files.
+pub const THINNEST_RATIO: u64 = 15;
+
+/// Padded bytes of a frame of a packed segment, which is the least that a read fetches. This is a
+/// format constant: replicas must make identical files.
+pub const PACKED_FRAME_BYTES: u64 = 256 << 10;
+
+/// Sealed segments of a log that may wait to be packed. Retention does not count them, and the log
+/// gets no next file at this number. A disk needs room for them, and for one copy.
+pub const UNPACKED_SEGMENTS: usize = 3;
+
+/// The first and the longest pause after a segment could not be packed. Each attempt reads it all.
+pub const PACK_RETRY_S: core::ops::RangeInclusive<u64> = 5..=3_600;
 
 /// Limit on the total bytes of a node's spares (segment files that are zeroed in advance).
 pub const SPARE_BYTES: u64 = 1 << 30;

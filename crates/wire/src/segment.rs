@@ -18,7 +18,7 @@
 //!
 //! Blocks follow at 4096-aligned positions. Nothing in a segment depends on the node, so all
 //! replicas have identical files. The file name repeats `base_block`, and recovery checks that the
-//! two agree.
+//! two agree. A packed segment has version 2, and one more field: see `packed.rs`.
 
 use super::bytes::{
     all_zero, crc_with_zeroed, epoch_fits, position_fits, put, u16_at, u32_at, u64_at,
@@ -28,6 +28,7 @@ use crate::types::{BlockNo, Epoch, LogId, Offset, OriginId, ShardId};
 
 const MAGIC: [u8; 4] = *b"MRSG";
 const VERSION: u8 = 1;
+const PACKED_VERSION: u8 = 2;
 const HEADER_CRC: usize = 8;
 const ZEROS: usize = 44;
 
@@ -74,14 +75,38 @@ pub fn write(bytes: &mut [u8], header: &SegmentHeader) {
 
 /// Reads the header block. Returns `None` if it is invalid or has an unknown version.
 pub fn read(bytes: &[u8]) -> Option<SegmentHeader> {
+    read_version(bytes, VERSION, ZEROS)
+}
+
+/// As [`write()`], for a packed segment whose blocks would reach `end` with their padding.
+pub fn write_packed(bytes: &mut [u8], header: &SegmentHeader, end: u64) {
+    write(bytes, header);
+    bytes[4] = PACKED_VERSION;
+    put(bytes, ZEROS, &end.to_le_bytes());
+    let crc = crc_with_zeroed(&bytes[..SEGMENT_HEADER], HEADER_CRC);
+    put(bytes, HEADER_CRC, &crc.to_le_bytes());
+}
+
+/// Reads what [`write_packed`] wrote.
+pub fn read_packed(bytes: &[u8]) -> Option<(SegmentHeader, u64)> {
+    let header = read_version(bytes, PACKED_VERSION, ZEROS + size_of::<u64>())?;
+    let (end, page) = (u64_at(bytes, ZEROS), SEGMENT_HEADER as u64);
+    let is_possible = end.is_multiple_of(page) && (2..=u32::MAX.into()).contains(&(end / page));
+    is_possible.then_some((header, end))
+}
+
+/// Whether a page has the magic and the CRC of a segment header.
+pub(crate) fn is_of_any_version(page: &[u8]) -> bool {
+    page[..4] == MAGIC && crc_with_zeroed(page, HEADER_CRC) == u32_at(page, HEADER_CRC)
+}
+
+fn read_version(bytes: &[u8], version: u8, fields_end: usize) -> Option<SegmentHeader> {
     let bytes = bytes.get(..SEGMENT_HEADER)?;
-    if bytes[..4] != MAGIC || bytes[4] != VERSION {
+    if bytes[4] != version || !is_of_any_version(bytes) {
         return None;
     }
-    if crc_with_zeroed(bytes, HEADER_CRC) != u32_at(bytes, HEADER_CRC) {
-        return None;
-    }
-    let zeros = all_zero(&bytes[5..8]) && all_zero(&bytes[18..20]) && all_zero(&bytes[ZEROS..]);
+    let zeros =
+        all_zero(&bytes[5..8]) && all_zero(&bytes[18..20]) && all_zero(&bytes[fields_end..]);
     if !zeros {
         return None;
     }

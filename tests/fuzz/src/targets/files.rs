@@ -15,6 +15,7 @@ use millrace::limits::{BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HE
 use millrace::types::{BlockNo, Epoch};
 use millrace::wal::op::FileName;
 use millrace::wire::batch::ClientHalf;
+use millrace::wire::packed::Table;
 use millrace::wire::{checkpoint, crc_with_zeroed, sealed, segment, summary};
 use std::collections::BTreeMap;
 
@@ -29,6 +30,7 @@ pub fn play(bytes: &[u8]) {
     headers(&checksums::segment(bytes));
     headers(&checksums::checkpoint(bytes));
     summary_file(bytes);
+    packed_file(bytes);
     let mut input = Input::new(bytes);
     let mut files = Files::new(input.u8());
     while !input.is_empty() {
@@ -47,6 +49,47 @@ fn summary_file(bytes: &[u8]) {
             let written = summary::encode(&read);
             assert!(written == bytes || bytes[4] == 1);
             assert_eq!(summary::decode(&written), Some(read));
+        }
+    }
+}
+
+/// The bytes as the body and the table of a packed segment, under a right CRC. A read of a part
+/// must agree with a read of the whole.
+fn packed_file(bytes: &[u8]) {
+    let mut input = Input::new(bytes);
+    let end = (2 + usize::from(input.u8() % 100)) * DISK_ALIGNMENT;
+    let (frames, from) = (
+        usize::from(input.u8() % 4),
+        usize::from(input.u8()) * end / 256,
+    );
+    let mut file = vec![0; SEGMENT_HEADER];
+    segment::write_packed(&mut file, &Default::default(), end as u64);
+    file.extend(bytes);
+    let (body_end, table_len) = (file.len() as u64, 12 * frames + 32);
+    file.resize(
+        (file.len() + table_len).next_multiple_of(DISK_ALIGNMENT) - table_len,
+        0,
+    );
+    let mut table = Vec::new();
+    for frame in 0..frames as u32 {
+        table.extend((1 + frame * u32::from(input.u8())).to_le_bytes());
+        table.extend(u64::from(4096 + frame * u32::from(input.u8())).to_le_bytes());
+    }
+    table.extend(b"MRPK\0\0\0\0");
+    table.extend(
+        [end as u64, body_end, frames as u64]
+            .map(u64::to_le_bytes)
+            .concat(),
+    );
+    let crc = crc_with_zeroed(&table, 12 * frames + 4);
+    table[12 * frames + 4..][..4].copy_from_slice(&crc.to_le_bytes());
+    file.extend(table);
+    for file in [file, bytes.to_vec()] {
+        if let Some(table) = Table::open(&file).unwrap() {
+            let (mut whole, mut part) = (vec![1; end], vec![2; end - from]);
+            table.read(&file, 0, &mut whole).unwrap();
+            table.read(&file, from as u64, &mut part).unwrap();
+            assert!(whole[from..] == part);
         }
     }
 }

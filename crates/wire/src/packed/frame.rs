@@ -1,0 +1,56 @@
+//! Finds the blocks of one frame, and their places in the padded file.
+//!
+//! Each header tells where the next block begins. After a damaged header, the blocks that lead to
+//! the frame's end are placed backwards from there. So one damaged spot costs only its own blocks,
+//! as in a padded file. Between two damaged headers of a frame, all blocks are lost.
+
+use crate::block;
+use crate::types::padded;
+
+/// The used bytes of each block that is found, with its position among the frame's `padded_len`
+/// bytes. Ascending.
+pub(super) fn blocks(frame: &[u8], padded_len: u64) -> Vec<(u64, &[u8])> {
+    let mut first = Chain::follow(frame, padded_len);
+    let mut at = first.used + 1;
+    while at < frame.len() {
+        let later = Chain::follow(&frame[at..], padded_len - first.padded);
+        if at + later.used == frame.len() {
+            let start = padded_len - later.padded;
+            let placed = later
+                .blocks
+                .iter()
+                .map(|(position, bytes)| (start + position, *bytes));
+            first.blocks.extend(placed);
+            break;
+        }
+        at += later.used.max(1);
+    }
+    first.blocks
+}
+
+/// Blocks with sound headers that continue each other.
+#[derive(Default)]
+struct Chain<'a> {
+    blocks: Vec<(u64, &'a [u8])>,
+    /// Their bytes without padding, and with it.
+    used: usize,
+    padded: u64,
+}
+
+impl<'a> Chain<'a> {
+    /// The chain at the start of `bytes`, as far as it fits into `room` padded bytes.
+    fn follow(bytes: &'a [u8], room: u64) -> Chain<'a> {
+        let (mut chain, mut last_crc) = (Chain::default(), None);
+        while let Ok(header) = block::read_header(&bytes[chain.used..])
+            && last_crc.is_none_or(|crc| crc == header.prev_header_crc)
+            && chain.padded + header.padded_len() as u64 <= room
+            && let Some(used) = bytes[chain.used..].get(..header.used_len as usize)
+        {
+            chain.blocks.push((chain.padded, used));
+            chain.used += used.len();
+            chain.padded += padded(used.len()) as u64;
+            last_crc = Some(header.header_crc);
+        }
+        chain
+    }
+}
