@@ -186,7 +186,8 @@ fn files(data: &Path) -> Files {
     let segments = names.filter(|name| segment::base_of(name).is_some());
     segments
         .map(|name| {
-            let bytes = fs::read(data.join(LOG.to_string()).join(&name)).expect("readable");
+            let bytes = crate::support::copies::padded(&data.join(LOG.to_string()).join(&name))
+                .expect("readable");
             (name, bytes)
         })
         .collect()

@@ -1,8 +1,10 @@
 //! Reads the files of a node, and copies them by hard links (`cp -al`).
 
 use super::{finish, wait_until};
+use loadgen::verify::reader::{Progress, Reader};
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::SystemTime;
@@ -67,7 +69,22 @@ pub fn digests(directory: &Path) -> BTreeMap<PathBuf, (u64, SystemTime, u32)> {
     found
 }
 
-/// The segment files in a log's folder, by name, without the zeros after the last block.
+/// A segment file in its padded form. Replicas pack at different moments.
+pub fn padded(path: &Path) -> std::io::Result<Vec<u8>> {
+    loop {
+        let before = fs::metadata(path)?.ino();
+        let bytes = Reader::open(path, &Progress::default())?
+            .view(0, u64::MAX)?
+            .to_vec();
+        // Otherwise a running node has packed it meanwhile, and may have reused the old file.
+        if fs::metadata(path)?.ino() == before {
+            return Ok(bytes);
+        }
+    }
+}
+
+/// The segment files in a log's folder, by name, in their padded form, without the zeros after
+/// the last block.
 pub fn segments(log: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(log).expect("the log's folder") {
@@ -77,7 +94,7 @@ pub fn segments(log: &Path) -> BTreeMap<String, Vec<u8>> {
             .into_string()
             .expect("a name");
         if millrace::wire::segment::base_of(&name).is_some() {
-            let mut bytes = match fs::read(log.join(&name)) {
+            let mut bytes = match padded(&log.join(&name)) {
                 // A running node has trimmed it.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
                 read => read.expect("readable"),

@@ -1,7 +1,8 @@
 //! Reads a file through a sliding window and reports progress.
 //!
 //! Memory use is one window, whatever the file's size. A read past the end is short. Any other read
-//! error ends the verification. Read `walk.rs` next.
+//! error ends the verification. A packed segment reads as if it were padded. It is expanded from
+//! its block headers alone, without the table and the code that the node uses. Read `walk.rs` next.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -11,6 +12,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use millrace_wire::limits::{BLOCK_HEADER, SEGMENT_HEADER};
+use millrace_wire::{block, segment};
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
 
@@ -59,6 +62,8 @@ pub struct Reader<'p> {
     len: u64,
     start: u64,
     bytes: Vec<u8>,
+    /// None unless the file is a packed segment.
+    packed: Option<Packed>,
     progress: &'p Progress,
 }
 
@@ -69,9 +74,11 @@ impl<'p> Reader<'p> {
             |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", path.display()));
         let file = File::open(path).map_err(named)?;
         let len = file.metadata().map_err(named)?.len();
+        let packed = Packed::of(&file);
         Ok(Reader {
             file,
-            len,
+            len: packed.as_ref().map_or(len, |it| it.end),
+            packed,
             start: 0,
             bytes: Vec::new(),
             progress,
@@ -90,7 +97,7 @@ impl<'p> Reader<'p> {
 
     /// Whether the file has nothing but a hole from `position` on, as a free log of the pool has.
     pub fn is_hole_from(&self, position: u64) -> bool {
-        seek(&self.file, SeekFrom::Data(position)) == Err(Errno::NXIO)
+        self.packed.is_none() && seek(&self.file, SeekFrom::Data(position)) == Err(Errno::NXIO)
     }
 
     /// `len` bytes at `position`, fewer at the end of the file.
@@ -102,14 +109,72 @@ impl<'p> Reader<'p> {
         let held = self.start..self.start + self.bytes.len() as u64;
         if !(held.contains(&position) && end <= held.end) {
             // Reading ahead into a hole gains nothing.
-            let hole = seek(&self.file, SeekFrom::Hole(position)).unwrap_or(self.len);
+            let hole = match self.packed {
+                Some(_) => self.len,
+                None => seek(&self.file, SeekFrom::Hole(position)).unwrap_or(self.len),
+            };
             let load = end.max(hole.min(position + WINDOW).min(self.len)) - position;
             self.bytes.resize(load as usize, 0);
-            self.file.read_exact_at(&mut self.bytes, position)?;
+            match &mut self.packed {
+                Some(packed) => packed.read(&self.file, &mut self.bytes, position)?,
+                None => self.file.read_exact_at(&mut self.bytes, position)?,
+            }
             self.start = position;
             self.progress.add(load);
         }
         let from = (position - self.start) as usize;
         Ok(&self.bytes[from..from + (end - position) as usize])
+    }
+}
+
+#[derive(Debug)]
+struct Packed {
+    header: segment::SegmentHeader,
+    end: u64,
+    /// The boundaries of the blocks found so far: with padding, and in the file.
+    places: Vec<(u64, u64)>,
+}
+
+impl Packed {
+    fn of(file: &File) -> Option<Packed> {
+        let mut page = [0; SEGMENT_HEADER];
+        file.read_exact_at(&mut page, 0).ok()?;
+        let (header, end) = segment::read_packed(&page)?;
+        Some(Packed {
+            header,
+            end,
+            places: vec![(page.len() as u64, page.len() as u64)],
+        })
+    }
+
+    /// Everything from the first damaged block header on reads as zeros.
+    fn read(&mut self, file: &File, bytes: &mut [u8], position: u64) -> io::Result<()> {
+        let (end, size) = (position + bytes.len() as u64, file.metadata()?.len());
+        let mut head = [0; BLOCK_HEADER];
+        while let Some(&(padded, at)) = self.places.last().filter(|(padded, _)| *padded < end)
+            && file.read_exact_at(&mut head, at).is_ok()
+            && let Ok(header) = block::read_header(&head)
+            && at + u64::from(header.used_len) <= size
+        {
+            self.places.push((
+                padded + header.padded_len() as u64,
+                at + u64::from(header.used_len),
+            ));
+        }
+        bytes.fill(0);
+        if position == 0 {
+            segment::write(bytes, &self.header);
+        }
+        for pair in self.places.windows(2) {
+            let ((padded, at), used) = (pair[0], pair[1].1 - pair[0].1);
+            let (from, to) = (padded.max(position), (padded + used).min(end));
+            if from < to {
+                file.read_exact_at(
+                    &mut bytes[(from - position) as usize..(to - position) as usize],
+                    at + from - padded,
+                )?;
+            }
+        }
+        Ok(())
     }
 }
