@@ -309,15 +309,23 @@ impl ReplicatedLog {
             cursors: held::applied(&self.cx, log.cursors().sealed()),
             tag: log.tag().copied(),
             workers: self.cx.groups.sizes(now),
-            size: Size {
-                record_bytes: log.record_bytes(),
-                bookkeeping_bytes: log.bookkeeping_bytes(),
-                refuse_bytes: self.cx.config.wal.retention.refuse_bytes,
-            },
+            size: self.size(now),
             links: replica.links(now, &view),
             roster: replica.roster().cloned(),
             obstacle: replica.obstacle(),
             star: self.cx.star.status(now, replica, &view),
+        }
+    }
+
+    fn size(&self, now: Time) -> Size {
+        let log = &self.cx.log;
+        Size {
+            record_bytes: log.record_bytes(),
+            bookkeeping_bytes: log.bookkeeping_bytes(),
+            refuse_bytes: self.cx.config.wal.retention.refuse_bytes,
+            unpacked_segments: log.unpacked_segments() as u64,
+            since_packing_wait_us: log.waited_for_packing_at().map(|at| now.since_us(at)),
+            is_sparse: log.is_sparse(),
         }
     }
 
@@ -389,6 +397,7 @@ impl ReplicatedLog {
             Event::Promote { to } => _ = cx.replica.promote(now, to, &view),
             Event::ClusterNodes(nodes) => cx.set_cluster_nodes(nodes),
             Event::TrimLimits(limits) => self.trimming.set_limits(limits),
+            Event::Pack => cx.log.start_packing(),
             Event::Move(target) => _ = cx.replica.move_to(target),
             Event::CatchUp { bytes_per_s } => cx.replica.set_catch_up(bytes_per_s),
             Event::Scrub { read } => {

@@ -11,6 +11,7 @@
 //! | `write` | takes blocks to the disk |
 //! | `read` | finds blocks in memory or in the files |
 //! | `retention` | decides what is trimmed |
+//! | `packing.rs` | replaces sealed segments with copies without padding |
 //! | `recovery` | finds the end of the log at a start |
 //! | `scrub` | finds and repairs damage |
 //! | `job` | runs recovery, truncation and scrub one at a time, and has their shared tools |
@@ -24,6 +25,7 @@ pub mod output;
 mod disk;
 mod files;
 mod job;
+mod packing;
 mod read;
 mod recovery;
 pub mod retention;

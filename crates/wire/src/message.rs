@@ -268,6 +268,9 @@ messages! {
     CommitsHeld 89 Warn
         "the leader writes commits of cursors late; if it fails, readers get some records again",
         "free space if a disk is full; otherwise let the readers commit less often";
+    SegmentNotCopied 98 Warn
+        "a segment could not be packed, or unpacked for a repair; it stays as it is for now",
+        "apply the fix in the log line; the node tries again by itself";
 }
 
 impl Message {

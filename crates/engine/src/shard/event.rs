@@ -226,6 +226,8 @@ pub enum Event {
     ClusterNodes(ClusterNodes),
     /// The log trims by these limits from now on, instead of the configured ones.
     TrimLimits(TrimLimits),
+    /// The cluster is finalized, so the log packs its sealed segments from now on.
+    Pack,
     /// An operator wants the log on these nodes. Only the leader of an open epoch acts on it.
     Move(Group),
     /// Sets this log's share of the node's catch-up rate.

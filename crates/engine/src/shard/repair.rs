@@ -89,6 +89,8 @@ impl Repair {
                 cx.counters.rewritten += 1;
                 cx.notice(Message::Rewritten, format!("rewrote {what}"));
             }
+            Health::Packed => cx.counters.segments_packed += 1,
+            Health::NotCopied(text) => cx.notice(Message::SegmentNotCopied, text),
             Health::Scrubbed(report) => {
                 cx.counters.scrubs += 1;
                 cx.counters.scrub_bytes += report.bytes;

@@ -136,6 +136,12 @@ pub struct Size {
     pub bookkeeping_bytes: u64,
     /// With `hard` retention, the `record_bytes` at which this node refuses appends as leader.
     pub refuse_bytes: Option<u64>,
+    /// Sealed segments that wait to be packed.
+    pub unpacked_segments: u64,
+    /// Time since blocks last waited for their file because packing was behind.
+    pub since_packing_wait_us: Option<u64>,
+    /// Whether the log has yet to get whole files, because it has no records.
+    pub is_sparse: bool,
 }
 
 /// Damage in the files of a log. Times in microseconds.
@@ -191,6 +197,7 @@ macro_rules! with_log_counters {
             rewritten: u64, Some("rewritten"), "Damaged headers and checkpoint copies rewritten";
             scrubs: u64, Some("scrubs"), "Passes of the scrub that ended";
             scrub_bytes: u64, Some("scrubbed_bytes"), "Bytes read by the scrub";
+            segments_packed: Option<u64>, Some("segments_packed"), "Sealed segments packed";
         }
     };
 }

@@ -55,6 +55,10 @@ pub struct Config {
     pub writes_survive: bool,
     /// Whether trimmed files may come back without being zeroed, if `writes_survive`.
     pub reuses_files: bool,
+    /// Whether sealed segments of small blocks are packed.
+    pub packs: bool,
+    /// Whether the log gets whole files only once it has records (`write/prepare.rs`).
+    pub prepares_late: bool,
     /// Whether other nodes hold the log too, so that damage can be repaired from them. Otherwise
     /// recovery refuses a damaged log, and a read that finds damage closes the log.
     pub repairs: bool,
@@ -116,6 +120,8 @@ impl Config {
             boot_id: [0; 16],
             writes_survive: true,
             reuses_files: true,
+            packs: false,
+            prepares_late: false,
             repairs: false,
             is_mesh: false,
             scrub_bytes_per_s: limits::SCRUB_BYTES_PER_S,

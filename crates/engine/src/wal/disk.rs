@@ -15,6 +15,7 @@ use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use core::ops::Range;
 use millrace_wire::limits::{DISK_REPEAT_MS, DISK_REPEAT_PAUSE_MS};
+use millrace_wire::segment::SegmentHeader;
 use millrace_wire::types::{BufferId, FileId, Ticket, Time};
 use std::collections::{BTreeMap, VecDeque};
 
@@ -28,6 +29,9 @@ pub(crate) enum Purpose {
     SegmentHeader,
     Leftovers,
     Provide,
+    Allocate,
+    ZeroAhead,
+    Pack,
     Name,
     Write(u64),
     Load(u64),
@@ -46,6 +50,9 @@ pub(crate) enum Work {
     Trim,
     Scrub,
     Repair,
+    /// Unpacks a file whose header or table is damaged.
+    Rewrite,
+    Swap,
 }
 
 impl Purpose {
@@ -56,6 +63,9 @@ impl Purpose {
             Purpose::SegmentHeader => "writing a segment's header",
             Purpose::Leftovers => "zeroing the end of a reused segment",
             Purpose::Provide => "bringing in the next segment file",
+            Purpose::Allocate => "allocating a segment file",
+            Purpose::ZeroAhead => "zeroing the end of a new segment",
+            Purpose::Pack | Purpose::Background(Work::Swap) => "packing a segment",
             Purpose::Name => "naming a segment file",
             Purpose::Write(_) => "writing blocks",
             Purpose::Load(_) => "reading blocks",
@@ -66,7 +76,7 @@ impl Purpose {
             Purpose::Background(Work::Skip) => "writing the first block after a gap",
             Purpose::Background(Work::Trim) => "freeing a trimmed segment file",
             Purpose::Background(Work::Scrub) => "reading for the scrub",
-            Purpose::Background(Work::Repair) => "repairing a segment",
+            Purpose::Background(Work::Repair | Work::Rewrite) => "repairing a segment",
         }
     }
 }
@@ -111,6 +121,8 @@ pub(crate) struct Disk {
     retry_at: Option<Time>,
     /// Size of the largest buffer request that the pool refused.
     short_bytes: usize,
+    /// The open files that are packed, with their headers.
+    packed: BTreeMap<FileId, SegmentHeader>,
 }
 
 impl Disk {
@@ -143,6 +155,10 @@ impl Disk {
         buffer: BufferId,
         bytes: Range<usize>,
     ) {
+        assert!(
+            !self.is_packed(file) || faults::active(Fault::WriteToPacked),
+            "a file is unpacked before a write"
+        );
         self.submit(purpose, |ticket| DiskOp::Write {
             ticket,
             file,
@@ -153,8 +169,26 @@ impl Disk {
         });
     }
 
-    pub(crate) fn purpose_of(&self, ticket: Ticket) -> Purpose {
-        self.in_flight[&ticket].purpose
+    pub(crate) fn in_flight(&self, ticket: Ticket) -> (Purpose, DiskOp) {
+        let one = &self.in_flight[&ticket];
+        (one.purpose, one.op)
+    }
+
+    pub(crate) fn note_packed(&mut self, file: FileId, header: SegmentHeader) {
+        self.packed.insert(file, header);
+    }
+
+    pub(crate) fn is_packed(&self, file: FileId) -> bool {
+        self.packed.contains_key(&file)
+    }
+
+    pub(crate) fn unpack(&mut self, purpose: Purpose, file: FileId) {
+        let header = self.packed[&file];
+        self.submit(purpose, |ticket| DiskOp::Unpack {
+            ticket,
+            file,
+            header,
+        });
     }
 
     /// Handles a completion. Returns `None` for an operation that will be retried.
@@ -165,8 +199,10 @@ impl Disk {
         may_retry: bool,
     ) -> Option<(Purpose, DiskResult)> {
         let mut one = self.in_flight.remove(&ticket).expect("it is in flight");
-        // `Free` closes its file even if it fails, so it cannot be repeated.
-        if result.is_err_and(DiskError::passes) && !matches!(one.op, DiskOp::Free { .. }) {
+        // `Free` and `Swap` use up their files even if they fail, so they cannot be repeated.
+        if result.is_err_and(DiskError::passes)
+            && !matches!(one.op, DiskOp::Free { .. } | DiskOp::Swap { .. })
+        {
             let since = *one.failing_since.get_or_insert(self.clock);
             let failing_ms = self.clock.since_us(since) / 1000;
             if failing_ms < DISK_REPEAT_MS {
@@ -181,14 +217,18 @@ impl Disk {
             if result.is_ok_and(|count| count < len) && !faults::active(Fault::IgnoreShortWrite) {
                 result = Err(DiskError::NoSpace);
             }
-            if result == Err(DiskError::NoSpace) && may_retry {
-                if !one.is_retry {
-                    (one.is_retry, one.since) = (true, self.clock);
-                }
-                self.parked.push(one);
-                self.found_no_space();
-                return None;
+        }
+        let may_park = may_retry && matches!(one.op, DiskOp::Write { .. } | DiskOp::Unpack { .. });
+        if result == Err(DiskError::NoSpace) && may_park {
+            if !one.is_retry {
+                (one.is_retry, one.since) = (true, self.clock);
             }
+            self.parked.push(one);
+            self.found_no_space();
+            return None;
+        }
+        if let (DiskOp::Unpack { file, .. } | DiskOp::Free { file, .. }, Ok(_)) = (one.op, result) {
+            self.packed.remove(&file);
         }
         if one.is_retry && result.is_ok() && !self.unfinished().any(|other| other.is_retry) {
             self.found_space();
@@ -243,9 +283,13 @@ impl Disk {
             .any(|one| matches!(one.purpose, Purpose::Background(_)))
     }
 
-    pub(crate) fn is_reading(&self, wanted: FileId) -> bool {
-        self.unfinished()
-            .any(|one| matches!(one.op, DiskOp::Read { file, .. } if file == wanted))
+    /// Whether a read or a preparation of the file is under way.
+    pub(crate) fn is_using(&self, wanted: FileId) -> bool {
+        self.unfinished().any(|one| match (one.op, one.purpose) {
+            (DiskOp::Read { file, .. } | DiskOp::Allocate { file, .. }, _)
+            | (DiskOp::Write { file, .. }, Purpose::ZeroAhead) => file == wanted,
+            _ => false,
+        })
     }
 
     pub(crate) fn found_no_space(&mut self) {

@@ -13,10 +13,12 @@ use super::output::{Health, Loaded, Output, SaveId};
 use super::read::index::{Index, Tail};
 use super::read::recent::Recent;
 use super::retention::bookkeeping;
+use super::retention::sizes::Sizes;
 use super::scrub::damage::Damages;
+use super::write::prepare::Preparer;
 use super::write::producers::Producers;
 use super::write::saver::Saver;
-use super::write::segments::{Segment, Segments};
+use super::write::segments::{NextFile, Segment, Segments, Wish};
 use super::write::writer::{Job, Writer};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
@@ -24,7 +26,7 @@ use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
 use millrace_wire::limits::SEGMENT_HEADER;
 use millrace_wire::streams::LogKind;
-use millrace_wire::types::{BlockNo, BufferId, Tick, Time};
+use millrace_wire::types::{BlockNo, BufferId, FileId, Tick, Time};
 
 /// The block with which a mirror continues after a gap. It begins its buffer.
 #[derive(Clone, Copy, Debug)]
@@ -49,11 +51,17 @@ pub(crate) struct Files {
     pub(crate) damage: Damages,
     pub(crate) steps: Steps,
     pub(crate) reader: Reader,
+    pub(crate) sizes: Sizes,
+    pub(crate) preparer: Preparer,
+    /// The file that is being replaced with its packed copy. No load starts a read of it.
+    pub(crate) swapping: Option<FileId>,
     /// Set while a skip is under way.
     pub(crate) after_gap: Option<AfterGap>,
     committed: BlockNo,
-    /// Bytes of bookkeeping in the sealed segments.
-    sealed_bookkeeping: u64,
+    /// Whether the log holds records, or has had any since it was started or last free.
+    has_load: bool,
+    /// The leftovers in the files that this log has given away lie below this block.
+    given_end: BlockNo,
     /// The checkpoint save that lists the newest damage. The durable end does not advance until
     /// this save is done.
     damage_save: SaveId,
@@ -79,7 +87,11 @@ impl Files {
             reader: Reader::default(),
             after_gap: None,
             committed: BlockNo(0),
-            sealed_bookkeeping: 0,
+            sizes: Sizes::default(),
+            preparer: Preparer::default(),
+            swapping: None,
+            has_load: false,
+            given_end: BlockNo(0),
             damage_save: SaveId(0),
             reuse_save: None,
             frees_next: false,
@@ -102,7 +114,7 @@ impl Files {
                     bookkeeping::claim_unused_end(&self.segments, &mut self.index);
                 }
                 self.segments.roll(tail.segment(self.config.log), tick, now);
-                self.count_bookkeeping();
+                self.measure();
             }
             let len = header.padded_len();
             let (segment, position) = self.segments.place(&bytes[start..start + len]);
@@ -119,8 +131,10 @@ impl Files {
                 done: false,
             });
             placed.push((*header, start));
+            self.has_load |= header.record_count > 0;
             start += len;
         }
+        self.preparer.note_write(start);
         self.recent.push(buffer, bytes.len(), placed);
         self.index
             .forget_oldest(self.config.held_blocks, self.committed_end());
@@ -128,19 +142,33 @@ impl Files {
     }
 
     /// Call it whenever the sealed segments have changed.
-    pub(crate) fn count_bookkeeping(&mut self) {
-        let of_sealed = |(one, next)| bookkeeping::of_sealed(one, next, &self.index);
-        self.sealed_bookkeeping = self.segments.sealed().map(of_sealed).sum();
+    pub(crate) fn measure(&mut self) {
+        self.sizes = Sizes::of(self);
+    }
+
+    /// The segment that begins with `base` is a packed file of `len` bytes now, unless it was
+    /// trimmed during the swap.
+    pub(crate) fn note_packed(&mut self, base: BlockNo, len: u64) {
+        if let Some(one) = self.segments.get_mut(base) {
+            one.packed_len = Some(len);
+            self.disk.note_packed(one.place().file, one.header);
+            self.measure();
+        }
+    }
+
+    /// The used part of the newest file.
+    pub(crate) fn newest_bytes(&self) -> u64 {
+        self.segments.last().map_or(0, |one| one.end)
     }
 
     /// See `Log::bookkeeping_bytes`.
     pub(crate) fn bookkeeping_bytes(&self) -> u64 {
-        self.sealed_bookkeeping + bookkeeping::of_newest(&self.segments, &self.index)
+        self.sizes.counted().bookkeeping + bookkeeping::of_newest(&self.segments, &self.index)
     }
 
     /// The bytes that retention counts: the used part of the files, without the bookkeeping.
     pub(crate) fn record_bytes(&self) -> u64 {
-        let used = self.segments.used_bytes();
+        let used = self.sizes.counted().all + self.newest_bytes();
         if faults::active(Fault::CountBookkeeping) {
             return used;
         }
@@ -254,7 +282,10 @@ impl Files {
 
     /// Whether a write or a background operation is queued or under way.
     pub fn works(&self) -> bool {
-        !self.writer.is_idle() || !self.steps.is_empty() || self.disk.has_background_op()
+        !self.writer.is_idle()
+            || !self.preparer.is_idle()
+            || !self.steps.is_empty()
+            || self.disk.has_background_op()
     }
 
     /// Saves the checkpoint of a clean stop. Until `zero_until`, a call zeroes leftovers instead:
@@ -324,8 +355,44 @@ impl Files {
         }
     }
 
+    /// Whether the log rolls into sparse files, and keeps none ahead.
+    pub(crate) fn is_sparse(&self) -> bool {
+        self.is_light() || self.config.prepares_late && !self.has_load
+    }
+
+    /// The log needs whole files from now on.
+    pub(crate) fn note_load(&mut self) {
+        self.has_load = true;
+    }
+
+    /// Prepares the newest file. Returns whether it still lacks its space.
+    pub(crate) fn prepare(&mut self, buffers: &mut dyn Buffers) -> bool {
+        if self.is_light() {
+            self.has_load = false;
+            return false;
+        }
+        self.preparer
+            .poll(self.has_load, &mut self.segments, &mut self.disk, buffers)
+    }
+
+    /// `Allocate` has ended, with none for lack of space.
+    pub(crate) fn on_allocated(&mut self, had_holes: Option<bool>) {
+        self.preparer.on_allocated(had_holes, &mut self.segments);
+        if had_holes.is_none() {
+            self.disk.found_no_space();
+            // The file in use comes first. And only a new next file ends a full disk.
+            let next = self.segments.take_next();
+            self.free_next(next);
+        }
+    }
+
+    fn free_next(&mut self, next: Option<FileId>) {
+        self.frees_next |= next.is_some();
+        self.steps.push(Work::Trim, next.map(Step::Free));
+    }
+
     /// Continues a roll. A node that does not hold the log keeps no file for the next one.
-    pub(crate) fn poll_segments(&mut self, buffers: &mut dyn Buffers) {
+    pub(crate) fn poll_segments(&mut self, when: NextFile, buffers: &mut dyn Buffers) {
         let saved = self.saver.checkpoint();
         let has_moved = saved.roster.is_some() || saved.members.is_empty();
         let is_awaited = self.after_gap.is_some();
@@ -334,22 +401,22 @@ impl Files {
             && !saved.members.contains(&self.config.node)
             && self.segments.is_quiet()
         {
-            let unused = self.segments.take_next().map(Step::Free);
-            self.frees_next |= unused.is_some();
-            return self.steps.push(Work::Trim, unused);
+            let unused = self.segments.take_next();
+            return self.free_next(unused);
         }
-        let is_light = self.is_light();
-        if let Some(unfit) = self.segments.take_unfit_next(is_light) {
-            self.frees_next = true;
-            self.steps.push(Work::Trim, [Step::Free(unfit)]);
-        }
+        let wish = Wish {
+            when,
+            may_reuse: self.may_reuse(),
+            is_sparse: self.is_sparse(),
+            is_awaited,
+        };
+        let unfit = self.segments.take_unfit_next(wish);
+        self.free_next(unfit);
         self.frees_next &= !self.steps.is_empty() || self.disk.has_background_op();
         if self.frees_next {
             return;
         }
-        let may_reuse = self.may_reuse();
-        self.segments
-            .poll(may_reuse, is_light, is_awaited, &mut self.disk, buffers);
+        self.segments.poll(wish, &mut self.disk, buffers);
     }
 
     /// Queues the steps that delete all blocks. The first save decides it, even across a crash.
@@ -421,8 +488,8 @@ impl Files {
         );
         self.index.trim(start);
         self.damage.keep(start.block..self.index.tail().next);
-        // If a power loss can drop completed writes, it could bring back leftovers anywhere.
-        let reuses = self.config.reuses_files && self.config.writes_survive;
+        let reuses = self.reuses_files();
+        self.given_end = self.given_end.max(start.block);
         self.saver.save(|saved| {
             saved.log_start = start;
             saved.has_leftovers |= reuses;
@@ -431,7 +498,7 @@ impl Files {
         self.reuse_save = self.reuse_save.or(reuses.then_some(saved));
         self.steps.push(Work::Trim, [Step::Saved(saved)]);
         self.free_below(start.block, reuses);
-        self.count_bookkeeping();
+        self.measure();
     }
 
     fn free_below(&mut self, start: BlockNo, reuses: bool) {
@@ -446,15 +513,44 @@ impl Files {
             .push(Work::Trim, self.segments.trim(start).map(free));
     }
 
+    fn reuses_files(&self) -> bool {
+        // If a power loss can drop completed writes, it could bring back leftovers anywhere.
+        self.config.reuses_files && self.config.writes_survive
+    }
+
+    /// The segment that begins with `base` gives up its padded file. Returns whether that file may
+    /// be reused. Leftovers hide some traces of lost writes, so only a log that trims accepts them.
+    pub(crate) fn give_away(&mut self, base: BlockNo) -> bool {
+        let is_reusable = self
+            .segments
+            .get_mut(base)
+            .is_some_and(|one| core::mem::take(&mut one.is_reusable));
+        let retention = self.config.retention;
+        let trims =
+            retention.trim_bytes.or(retention.age_us).is_some() || self.reuse_save.is_some();
+        if !(is_reusable && trims && self.reuses_files()) {
+            return false;
+        }
+        self.given_end = self.given_end.max(self.segments.end_of(base));
+        if self.reuse_save.is_none() {
+            self.reuse_save = Some(self.saver.save(|saved| saved.has_leftovers = true));
+        }
+        true
+    }
+
     /// Whether the next segment may be a reused file.
     fn may_reuse(&self) -> bool {
-        self.reuse_save.is_some_and(|id| self.saver.is_saved(id))
+        // A copy that was deleted and comes back is shorter than the files that it gave away.
+        let is_past_leftovers =
+            self.committed_end() >= self.given_end || faults::active(Fault::ReuseAhead);
+        is_past_leftovers && self.reuse_save.is_some_and(|id| self.saver.is_saved(id))
     }
 
     /// Cancels unstarted writes and rolls from `from` on. On a full disk they might never finish.
     pub(crate) fn drop_unwritten(&mut self, from: BlockNo) {
         self.writer.drop_from(from);
         self.segments.drop_waiting(from);
+        self.measure();
     }
 
     /// See `Log::owed_since`. The durable end last moved at `quiet_since`.
@@ -469,8 +565,10 @@ impl Files {
             }
             // These may be slow without a hung disk: a drive can retry a bad sector for 30 s.
             Purpose::Background(_) | Purpose::Load(_) => None,
+            // These queue behind the work of other logs.
+            Purpose::Pack | Purpose::Allocate => None,
             Purpose::Save | Purpose::SegmentHeader | Purpose::Leftovers => Some(since),
-            Purpose::Name | Purpose::Write(_) => Some(since),
+            Purpose::Name | Purpose::Write(_) | Purpose::ZeroAhead => Some(since),
         };
         self.disk.purposes().filter_map(owed).min()
     }
@@ -479,14 +577,14 @@ impl Files {
     pub(crate) fn is_quiet(&self) -> bool {
         let mut purposes = self.disk.purposes();
         let loads = purposes.any(|(purpose, _)| matches!(purpose, Purpose::Load(_)));
-        self.writer.is_idle() && self.segments.is_quiet() && !loads
+        self.writer.is_idle() && self.segments.is_quiet() && self.preparer.is_idle() && !loads
     }
 
     /// Updates memory once the blocks after `tail` are erased. The last block ends at byte `end`.
     pub(crate) fn truncate(&mut self, tail: Tail, end: u64) {
         self.index.truncate(tail);
         self.segments.truncate(tail.next, end);
-        self.count_bookkeeping();
+        self.measure();
         self.writer.restart_at(&tail);
         self.disk.release(self.recent.truncate(tail.next));
         self.committed = self.committed.min(tail.next);

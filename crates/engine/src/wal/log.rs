@@ -14,9 +14,10 @@ use super::job::truncate::Truncation;
 use super::job::{Job, Progress};
 use super::op::{DiskError, DiskOp, DiskResult, FileEntry};
 use super::output::{
-    AppendRefusal, Appended, Common, From, Held, Load, Loaded, Output, RepairRefusal, SaveId,
-    ScrubReport, State, Wanted,
+    AppendRefusal, Appended, Common, From, Health, Held, Load, Loaded, Output, RepairRefusal,
+    SaveId, ScrubReport, State, Wanted,
 };
+use super::packing::Packer;
 use super::read::loads::{Goal, Loads};
 use super::read::recent::InMemory;
 use super::recovery::Recovery;
@@ -24,11 +25,12 @@ use super::recovery::arrange::DAMAGE_FIX;
 use super::retention;
 use super::retention::summary::Summaries;
 use super::scrub::Scrub;
-use super::scrub::damage::Range;
+use super::scrub::damage::{Range, Site};
 use super::write::cursors::{Cursors, Mark};
 use super::write::hints::HintTimer;
 use super::write::open::{BlockSize, News, OpenBlock};
 use super::write::producers::Sequence;
+use super::write::segments::NextFile;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use millrace_wire::batch::{self, ClientHalf, Kind};
@@ -40,6 +42,7 @@ use millrace_wire::limits::{
     BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER, STOP_ZERO_MS,
 };
 use millrace_wire::producers::{KnownBatch, Producer};
+use millrace_wire::segment::file_name;
 use millrace_wire::streams::{LogKind, Tag};
 use millrace_wire::summary::Summary;
 use millrace_wire::topology::Topology;
@@ -55,6 +58,9 @@ pub struct Log {
     job: Job,
     scrub: Scrub,
     summaries: Summaries,
+    packer: Packer,
+    /// When blocks last waited for their file because of packing.
+    waited_for_packing_at: Option<Time>,
     /// The save of the first checkpoint; none while the log is blank.
     created: Option<SaveId>,
     hints: HintTimer,
@@ -81,6 +87,8 @@ impl Log {
             job: Job::Recover(Box::new(Recovery::new(entries))),
             scrub: Scrub::new(now, &config),
             summaries: Summaries::new(now),
+            packer: Packer::default(),
+            waited_for_packing_at: None,
             created: None,
             hints: HintTimer::default(),
             quiet_since: now,
@@ -137,21 +145,21 @@ impl Log {
             return;
         }
         self.advance_time(now);
-        // The first block after a gap must not wait for the space that its own skip will free.
-        let is_optional = self.job.truncation().is_some_and(Truncation::frees_space)
-            && self.files.disk.purpose_of(ticket) == Purpose::Background(Work::Skip);
+        let (purpose, op) = self.files.disk.in_flight(ticket);
+        let is_optional = self.is_optional(purpose, op);
         // A stopping log does not retry on a full disk: the write was never reported as durable.
         let may_retry = self.state != State::Stopping && !is_optional;
         let files = &mut self.files;
         match files.disk.complete(ticket, result, may_retry) {
             None => {}
-            Some((_, Err(DiskError::NoSpace))) if is_optional => {}
             Some((Purpose::Load(id), result)) => self.loads.on_read(id, result, files, buffers),
-            Some((Purpose::Provide | Purpose::Name, Err(DiskError::NoSpace))) => {
-                files.segments.on_done(false);
-                files.disk.found_no_space();
+            Some((Purpose::Pack, result)) => self.on_packing(result),
+            // Another error closes the log, because it is unknown which file has the name then.
+            Some((Purpose::Background(Work::Swap), result @ (Ok(_) | Err(DiskError::NoSpace)))) => {
+                self.on_packing(result);
             }
-            Some((purpose, Err(error))) => {
+            Some((_, Err(DiskError::NoSpace))) if is_optional => self.on_no_space(purpose, op),
+            Some((_, Err(error))) => {
                 return self.fail(format!("{}: {}", purpose.text(), error.text()));
             }
             Some((Purpose::Write(number), Ok(_))) => {
@@ -161,28 +169,107 @@ impl Log {
             Some((Purpose::Save, Ok(_))) => files.saver.on_written(&mut files.disk),
             Some((Purpose::SegmentHeader, Ok(_))) => files.segments.on_done(true),
             Some((Purpose::Leftovers, Ok(_))) => files.segments.on_zeroed(),
-            Some((purpose @ (Purpose::Provide | Purpose::Name), Ok(reused))) => {
+            Some((Purpose::ZeroAhead, Ok(_))) => files.preparer.on_zeroed(),
+            Some((Purpose::Allocate, Ok(holes))) => files.on_allocated(Some(holes > 0)),
+            Some((Purpose::Provide | Purpose::Name, Ok(answer))) => {
                 files.segments.on_done(true);
                 files.disk.found_space();
                 if purpose == Purpose::Name {
                     self.advance();
                     self.raise_hints();
                 } else {
-                    files.segments.on_provided(reused > 0);
+                    files
+                        .segments
+                        .on_provided(answer, files.config.prepares_late);
                 }
             }
             Some((Purpose::Background(work), Ok(count))) => {
                 files.reader.on_done(count, buffers);
-                match work {
-                    Work::Trim => files.disk.retry_now(),
-                    Work::Keep if let Job::Truncate(it) = &mut self.job => it.on_kept(count > 0),
-                    Work::Scrub => self.scrub.on_read(now, count as u64, &files.config),
-                    _ => {}
-                }
+                self.on_background(now, work, op, count as u64);
             }
         }
         self.advance();
         self.pump(buffers);
+    }
+
+    fn on_packing(&mut self, result: DiskResult) {
+        if let Some(damaged) = self.packer.on_done(result, &mut self.files) {
+            self.suspect(damaged);
+        }
+    }
+
+    /// Whether the log goes on without an operation that finds no space.
+    fn is_optional(&self, purpose: Purpose, op: DiskOp) -> bool {
+        match purpose {
+            // The first block after a gap must not wait for the space that its own skip will free.
+            Purpose::Background(Work::Skip) => {
+                self.job.truncation().is_some_and(Truncation::frees_space)
+            }
+            // A repair that waited for space would hold up the trims that make some.
+            Purpose::Background(Work::Repair | Work::Rewrite) => {
+                matches!(op, DiskOp::Unpack { .. })
+            }
+            Purpose::Provide | Purpose::Name | Purpose::Allocate | Purpose::ZeroAhead => true,
+            _ => false,
+        }
+    }
+
+    fn on_no_space(&mut self, purpose: Purpose, op: DiskOp) {
+        let files = &mut self.files;
+        match (purpose, op) {
+            (
+                _,
+                DiskOp::Provide {
+                    leaves_room: true, ..
+                },
+            ) => {
+                files.segments.on_done(false);
+                self.packer.found_tight();
+            }
+            (Purpose::Provide | Purpose::Name, _) => {
+                files.segments.on_done(false);
+                files.disk.found_no_space();
+            }
+            (Purpose::Allocate, _) => files.on_allocated(None),
+            (Purpose::ZeroAhead, _) => files.preparer.on_zeroed(),
+            (Purpose::Background(work), DiskOp::Unpack { header, .. }) => {
+                files.steps.give_up(work, &mut files.disk);
+                self.packer.found_no_room(files.disk.clock());
+                if work == Work::Repair {
+                    self.scrub.interrupt();
+                }
+                let text = format!(
+                    "{} is damaged, and the disk has no room to unpack it; fix: free {} bytes, \
+                     then run `millrace scrub`",
+                    file_name(header.base_block),
+                    files.config.segment_bytes
+                );
+                files.disk.say(Output::Health(Health::NotCopied(text)));
+            }
+            _ => {}
+        }
+    }
+
+    /// A background operation has succeeded.
+    fn on_background(&mut self, now: Time, work: Work, op: DiskOp, count: u64) {
+        let files = &mut self.files;
+        match (work, op, &mut self.job) {
+            (_, DiskOp::Open { .. }, Job::Recover(it)) if count > 0 => it.on_packed(count, files),
+            (_, DiskOp::Unpack { header, .. }, _) => {
+                files.measure();
+                if work == Work::Rewrite {
+                    let what = format!(
+                        "the header and the table of {}",
+                        file_name(header.base_block)
+                    );
+                    files.disk.say(Output::Health(Health::Rewritten(what)));
+                }
+            }
+            (Work::Trim, ..) => files.disk.retry_now(),
+            (Work::Keep, _, Job::Truncate(it)) => it.on_kept(count > 0),
+            (Work::Scrub, ..) => self.scrub.on_read(now, count, &files.config),
+            _ => {}
+        }
     }
 
     fn advance(&mut self) {
@@ -197,10 +284,18 @@ impl Log {
             return;
         }
         self.files.disk.retry_writes();
+        if self.files.sizes.is_full() != self.is_full() {
+            self.files.measure();
+        }
         if self.state == State::Stopping {
             self.seal_open(buffers);
         }
-        self.run_background(buffers);
+        // A swap goes before the scrub, and after the queued steps.
+        self.pack();
+        if self.files.swapping.is_none() {
+            self.run_background(buffers);
+            self.pack();
+        }
         if let Some(reason) = self.files.take_failure() {
             return self.fail(reason);
         }
@@ -210,18 +305,22 @@ impl Log {
         if self.is_closed() {
             return;
         }
+        let next_file = self.prepare(buffers);
         let files = &mut self.files;
         self.hints.watch(files.disk.clock(), files.hints_lag());
         files.saver.poll(&mut files.disk, buffers);
         if self.created.is_some_and(|id| files.saver.is_saved(id)) {
-            files.poll_segments(buffers);
-            if files.config.kind == LogKind::Pool && !files.disk.has_background_op() {
+            files.poll_segments(next_file, buffers);
+            let may_be_unfit = files.config.kind == LogKind::Pool || files.config.prepares_late;
+            if may_be_unfit && !files.disk.has_background_op() {
                 // A roll may wait for the removal of an unfit file, and no other event need follow.
                 files
                     .steps
                     .start_next(&mut files.disk, &files.saver, buffers);
             }
-            files.writer.poll(&mut files.disk, &files.segments);
+            files
+                .writer
+                .poll(&mut files.disk, &files.segments, &files.preparer);
             if let Job::Scrub = self.job {
                 self.loads.poll(files, buffers);
             }
@@ -230,6 +329,45 @@ impl Log {
         files.relieve(short_bytes);
         if faults::active(Fault::AckEarly) {
             self.advance();
+        }
+    }
+
+    fn pack(&mut self) {
+        if self.is_ready() {
+            self.packer.poll(&mut self.files);
+        } else {
+            self.packer.pause(&mut self.files);
+        }
+    }
+
+    /// Prepares the newest file, and tells whether the next one may follow.
+    fn prepare(&mut self, buffers: &mut dyn Buffers) -> NextFile {
+        if self.is_truncating() || !self.serves() || self.has_saved_stop {
+            return NextFile::Any;
+        }
+        // A stopping log needs space only for the block that is still open.
+        if (self.is_ready() || self.open.is_some()) && self.files.prepare(buffers) {
+            return NextFile::Waits;
+        }
+        let files = &self.files;
+        if !self.is_ready() || !files.segments.lacks_next() {
+            return NextFile::Any;
+        }
+        let next_file = self.packer.next_file(files);
+        let is_stuck = |open: &OpenBlock| files.writer.is_idle() && !open.may_seal(files);
+        if next_file == NextFile::Waits
+            && (files.segments.needs_file() || self.open.as_ref().is_some_and(is_stuck))
+        {
+            self.waited_for_packing_at = Some(files.disk.clock());
+        }
+        next_file
+    }
+
+    /// Packs sealed segments from now on.
+    pub fn start_packing(&mut self) {
+        if !core::mem::replace(&mut self.files.config.packs, true) {
+            self.files.measure();
+            self.packer.begin(&self.files);
         }
     }
 
@@ -269,6 +407,10 @@ impl Log {
             Progress::Recovered(recovered) => {
                 self.state = State::Open;
                 self.summaries.restore(files);
+                self.packer.begin(files);
+                if recovered.end_offset > recovered.log_start.offset {
+                    files.note_load();
+                }
                 self.scrub.plan(files.disk.clock(), &files.config);
                 self.created = (recovered.history != ReplicaHistory::Blank).then_some(SaveId(0));
                 files.disk.say(Output::Recovered(recovered));
@@ -295,7 +437,13 @@ impl Log {
         let open = self.open.as_ref().filter(|open| open.may_seal(&self.files));
         let seal = open.map(|open| open.due(&self.files.config));
         let hints = self.hints.due(&self.files.config);
-        let times = [retry, seal, hints, self.scrub.timeout()];
+        let times = [
+            retry,
+            seal,
+            hints,
+            self.scrub.timeout(),
+            self.packer.timeout(),
+        ];
         times.into_iter().flatten().min()
     }
 
@@ -308,6 +456,7 @@ impl Log {
         }
         self.seal_if_due(now, buffers);
         self.scrub.on_time(now, &self.files.config);
+        self.packer.on_time(now);
         self.hints.watch(now, self.files.hints_lag());
         if self.hints.fires(now, &self.files.config) {
             self.raise_hints();
@@ -435,6 +584,7 @@ impl Log {
         let len = range.len();
         assert!(len <= self.files.config.max_batch_bytes, "checked before");
         let records = half.record_count;
+        self.files.note_load();
         // A batch that follows room for a block header needs no copy, if it starts a block.
         let brings_buffer = range.start > 0;
         let size = BlockSize {
@@ -848,6 +998,7 @@ impl Log {
         );
         let tag = Tag::in_block(buffers.bytes(buffer), &header);
         let has_stream = tag.is_some_and(|it| it.label.is_some());
+        self.files.note_load();
         self.files.after_gap = Some(AfterGap {
             buffer,
             header,
@@ -964,8 +1115,8 @@ impl Log {
         (held >= most).then_some([held, most])
     }
 
-    /// The bytes that count against a limit: [`Log::bytes`] and the open block, without the
-    /// bookkeeping.
+    /// The bytes that count against a limit (`retention/sizes.rs`), with the open block, and
+    /// without the bookkeeping.
     pub fn record_bytes(&self) -> u64 {
         let open = self.open.as_ref().map(OpenBlock::header);
         let open = open.filter(|header| header.record_count > 0);
@@ -1027,11 +1178,18 @@ impl Log {
     pub fn wanted(&self) -> impl Iterator<Item = Wanted> {
         let sites =
             (self.is_ready() && self.scrub.takes_repair()).then(|| self.files.damage.sites());
-        sites.into_iter().flatten().map(|site| Wanted {
-            from: site.walk.tail.next,
-            prev_epoch: site.walk.tail.epoch,
-            max_bytes: self.files.config.block_bytes() as u64,
-        })
+        let is_writable = |site: &&Site| {
+            !(self.packer.lacks_room() && self.files.disk.is_packed(site.walk.place.file))
+        };
+        sites
+            .into_iter()
+            .flatten()
+            .filter(is_writable)
+            .map(|site| Wanted {
+                from: site.walk.tail.next,
+                prev_epoch: site.walk.tail.epoch,
+                max_bytes: self.files.config.block_bytes() as u64,
+            })
     }
 
     /// Overwrites damage with checked blocks from a member whose high watermark is `committed_end`.
@@ -1080,7 +1238,24 @@ impl Log {
 
     /// Whether the disk is full, and an accepted block may have to wait for the next file.
     pub fn waits_for_space(&self) -> bool {
-        self.is_full() && (self.open.is_some() || self.files.segments.needs_file())
+        let segments = &self.files.segments;
+        let lacks_space = || !self.is_light() && !segments.is_allocated(DISK_ALIGNMENT);
+        self.is_full() && (self.open.is_some() || segments.needs_file() || lacks_space())
+    }
+
+    /// Whether the log has yet to get whole files.
+    pub fn is_sparse(&self) -> bool {
+        self.files.is_sparse()
+    }
+
+    /// How many sealed segments wait to be packed.
+    pub fn unpacked_segments(&self) -> usize {
+        self.files.sizes.unpacked().len()
+    }
+
+    /// When blocks last waited for their file because packing was behind.
+    pub fn waited_for_packing_at(&self) -> Option<Time> {
+        self.waited_for_packing_at
     }
 
     /// Start time of the oldest pending disk operation that appends, votes or elections wait for.
@@ -1091,7 +1266,8 @@ impl Log {
     /// Start time of the oldest pending disk operation that a load may wait for.
     pub fn loads_wait_since(&self) -> Option<Time> {
         let holds_up = |(purpose, _): &(Purpose, Time)| {
-            matches!(purpose, Purpose::Load(_)) || self.is_truncating()
+            matches!(purpose, Purpose::Load(_) | Purpose::Background(Work::Swap))
+                || self.is_truncating()
         };
         self.files
             .disk
@@ -1203,7 +1379,7 @@ impl Log {
 
     /// Total size of the segment files. Only the used part of the newest file counts.
     pub fn bytes(&self) -> u64 {
-        self.files.segments.used_bytes()
+        self.files.sizes.stored() + self.files.newest_bytes()
     }
 
     /// The checkpoint as it will be after every save asked for so far.

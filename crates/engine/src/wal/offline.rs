@@ -29,12 +29,12 @@ pub struct Offline<S> {
 }
 
 impl<S: Shell> Offline<S> {
-    /// Reads a file of `len` bytes that the shell has open.
-    pub fn new(shell: S, log: LogId, file: FileId, len: u64) -> Offline<S> {
+    /// Reads a file of `len` bytes that the shell has open, and that begins with block `base`.
+    pub fn new(shell: S, log: LogId, file: FileId, len: u64, base: BlockNo) -> Offline<S> {
         Offline {
             shell,
             log,
-            place: ReadableFile { file, len },
+            place: ReadableFile { file, len, base },
             reader: Reader::default(),
         }
     }

@@ -5,6 +5,7 @@
 //! exactly one completion, with its ticket. The shell never retries. "Durably" means that the
 //! effect survives a power loss once the operation has completed.
 
+use millrace_wire::segment::SegmentHeader;
 use millrace_wire::types::{BlockNo, BufferId, Epoch, FileId, Offset, Ticket};
 
 /// A file in the directory of one log.
@@ -32,6 +33,11 @@ pub struct FileEntry {
 /// The checkpoint file's id: it is open from the start.
 pub const CHECKPOINT_FILE: FileId = FileId(0);
 
+/// `Provide` has brought a file that still holds old blocks.
+pub const REUSED: usize = 1;
+/// `Provide` has brought a file that reads as zeros, but is only allocated.
+pub const COLD: usize = 2;
+
 /// Records that leave a log, and that an operator may still want.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Kept {
@@ -48,7 +54,8 @@ pub struct Kept {
 /// One operation. Positions, lengths and buffer ranges are multiples of 4096.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskOp {
-    /// Opens an existing file of the log's directory as `file`.
+    /// Opens an existing file of the log's directory as `file`. A packed segment completes with
+    /// the padded position after its last block. It reads as if it were padded, and takes no write.
     Open {
         /// Names the operation.
         ticket: Ticket,
@@ -59,7 +66,7 @@ pub enum DiskOp {
     },
     /// Puts a preallocated, zeroed file of `segment_bytes` into the log's directory as `next.seg`,
     /// makes the name durable, and opens it as `file`. No `next.seg` exists beforehand, so no file
-    /// is replaced. Completes with 1 if the file is a reused one, which is not zeroed.
+    /// is replaced. Completes with 0, [`REUSED`] or [`COLD`].
     Provide {
         /// Names the operation.
         ticket: Ticket,
@@ -69,6 +76,55 @@ pub enum DiskOp {
         may_reuse: bool,
         /// The file will stay nearly empty, so no space is allocated for it.
         is_sparse: bool,
+        /// It finds no space unless one more segment would fit as well.
+        leaves_room: bool,
+    },
+    /// Gives the start of a file its space, and changes no byte. Completes with 1 if it lacked any.
+    Allocate {
+        /// Names the operation.
+        ticket: Ticket,
+        /// The file, open.
+        file: FileId,
+        /// How many bytes, or more than the file has for all of it.
+        len: u64,
+    },
+    /// Makes a durable, packed copy of a sealed segment, outside the log's directory. Completes
+    /// with its length, or with 0 if a block is damaged. The file may be freed meanwhile. A log has
+    /// one copy at a time, until its `Swap` or `Discard`.
+    Pack {
+        /// Names the operation.
+        ticket: Ticket,
+        /// The file, open.
+        file: FileId,
+        /// The segment's header.
+        header: SegmentHeader,
+        /// The header of the segment after it.
+        next: SegmentHeader,
+    },
+    /// Durably replaces a file with its packed copy, and frees the old one, which no operation
+    /// uses. The id stays. If it finds no space, only the copy is gone.
+    Swap {
+        /// Names the operation.
+        ticket: Ticket,
+        /// The file, open.
+        file: FileId,
+        /// Whether the shell may provide the old file again, with only its header zeroed.
+        is_reusable: bool,
+    },
+    /// Deletes the packed copy.
+    Discard {
+        /// Names the operation.
+        ticket: Ticket,
+    },
+    /// Durably replaces a packed file with a padded copy. The id stays, and reads may go on
+    /// meanwhile. If it finds no space, nothing has changed.
+    Unpack {
+        /// Names the operation.
+        ticket: Ticket,
+        /// The file, open.
+        file: FileId,
+        /// The header of the copy.
+        header: SegmentHeader,
     },
     /// Renames `next.seg` to the segment name for `base`, durably. The id stays.
     Name {
@@ -161,6 +217,11 @@ impl DiskOp {
             | DiskOp::Read { ticket, .. }
             | DiskOp::Sync { ticket, .. }
             | DiskOp::Keep { ticket, .. }
+            | DiskOp::Allocate { ticket, .. }
+            | DiskOp::Pack { ticket, .. }
+            | DiskOp::Swap { ticket, .. }
+            | DiskOp::Discard { ticket }
+            | DiskOp::Unpack { ticket, .. }
             | DiskOp::SyncDirectory { ticket } => ticket,
         }
     }

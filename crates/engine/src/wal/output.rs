@@ -111,7 +111,7 @@ pub struct ScrubReport {
     pub found: u64,
 }
 
-/// A report about damage, repair or the scrub.
+/// A report about damage, repair, the scrub or packing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
     /// Damage was found.
@@ -127,6 +127,10 @@ pub enum Health {
     Rewritten(String),
     /// A pass of the scrub ended.
     Scrubbed(ScrubReport),
+    /// A segment was packed.
+    Packed,
+    /// A segment could not be packed or unpacked. The text gives the cause and the fix.
+    NotCopied(String),
 }
 
 /// Damaged blocks to fetch from another member.
@@ -307,7 +311,7 @@ pub enum Output {
         /// Whether the disk is full.
         full: bool,
     },
-    /// A report about damage, repair or the scrub.
+    /// A report about damage, repair, the scrub or packing.
     Health(Health),
     /// Every save up to this one is durable, in both copies of the checkpoint.
     Saved(SaveId),

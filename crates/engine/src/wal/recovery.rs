@@ -131,6 +131,19 @@ impl Recovery {
         Err(Halt::Wait)
     }
 
+    /// The file that was just opened is packed, and its blocks reach `end` with their padding.
+    pub(crate) fn on_packed(&mut self, end: u64, files: &mut Files) {
+        let Stage::Headers(_, open) = self.stage else {
+            panic!("files are opened in one stage only");
+        };
+        let found = &mut self.found[open - 1];
+        found.packed_len = Some(found.entry.len);
+        // With its real length it would pass for a file that was cut short.
+        found.entry.len = end.max(files.config.segment_bytes);
+        // The right header is known only after the scan.
+        files.disk.note_packed(found.file, Default::default());
+    }
+
     fn past(&self, config: &Config, bytes: &[u8]) -> Result<Past, RecoveryError> {
         for at in [0, CHECKPOINT_COPY] {
             refuse_version(&bytes[at..], b"MRCP", "checkpoint", at as u64, BlockNo(0))?;
@@ -192,11 +205,23 @@ fn check_identity(config: &Config, checkpoint: &Checkpoint) -> Result<(), Recove
 
 /// Reads the header of a segment file and that of its first block.
 fn read_headers(found: &mut Found, files: &mut Files, buffers: &dyn Buffers) -> Result<(), Halt> {
-    let (file, len) = (found.file, 2 * SEGMENT_HEADER as u64);
-    let bytes = files.reader.get_all(ReadableFile { file, len }, buffers);
+    let len = 2 * SEGMENT_HEADER as u64;
+    let bytes = files.reader.get_all(
+        ReadableFile {
+            len,
+            ..found.place()
+        },
+        buffers,
+    );
     let bytes = bytes.ok_or(Halt::Wait)?;
-    refuse_version(bytes, b"MRSG", &found.name(), 0, BlockNo(0))?;
-    found.header = segment::read(bytes);
+    if found.packed_len.is_some()
+        && let Some((header, _)) = segment::read_packed(bytes)
+    {
+        (found.header, found.has_bad_table) = (Some(header), true);
+    } else {
+        refuse_version(bytes, b"MRSG", &found.name(), 0, BlockNo(0))?;
+        found.header = segment::read(bytes);
+    }
     found.first = sound_header(&bytes[SEGMENT_HEADER..], files.config.log);
     Ok(())
 }

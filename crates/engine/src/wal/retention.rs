@@ -12,6 +12,7 @@
 //! cancel out. `summary.rs` carries the ages over a restart.
 
 pub(super) mod bookkeeping;
+pub(super) mod sizes;
 pub(super) mod summary;
 
 #[cfg(test)]
@@ -116,7 +117,8 @@ fn first_due(next: &Segment, mark: Option<Mark>, files: &Files) -> Option<Time> 
 /// The new log start that retention calls for, or `None` if there is nothing to trim.
 pub(crate) fn trim_point(now: Time, mark: Option<Mark>, files: &Files) -> Option<BlockNo> {
     let (retention, segment_bytes) = (files.config.retention, files.config.segment_bytes);
-    let (mut bytes, mut record_bytes) = (files.segments.bytes(), files.record_bytes());
+    let mut bytes = files.sizes.counted().all + files.segments.last()?.len;
+    let mut record_bytes = files.record_bytes();
     let mut point = None;
     for (one, next) in trimmable(files) {
         let is_young = first_due(next, mark, files).is_none_or(|due| due > now);
@@ -128,9 +130,9 @@ pub(crate) fn trim_point(now: Time, mark: Option<Mark>, files: &Files) -> Option
         if is_young && !(is_over && may_go) {
             break;
         }
-        bytes -= one.len;
-        let records = one.len - bookkeeping::of_sealed(one, next, &files.index);
-        record_bytes = record_bytes.saturating_sub(records);
+        let counted = files.sizes.of_one(one, next, &files.index);
+        bytes -= counted.all;
+        record_bytes = record_bytes.saturating_sub(counted.all - counted.bookkeeping);
         point = Some(next.base());
     }
     point

@@ -390,6 +390,7 @@ impl Rig {
             }
             DiskOp::Keep { .. } => 1,
             DiskOp::Open { .. } | DiskOp::Sync { .. } | DiskOp::SyncDirectory { .. } => 0,
+            other => panic!("only the simulator's disk carries out {other:?}"),
         }
     }
 

@@ -48,6 +48,8 @@ struct Inspection {
     stage: Stage,
     /// True for a walk of the rate-limited pass; false for a suspected or just repaired segment.
     is_paced: bool,
+    /// The length of the file on the disk.
+    stored_len: u64,
 }
 
 #[derive(Debug)]
@@ -116,6 +118,7 @@ impl Scrub {
     }
 
     pub(crate) fn on_read(&mut self, now: Time, bytes: u64, config: &Config) {
+        let bytes = self.stored(bytes);
         if let Some((report, _)) = &mut self.pass {
             report.bytes += bytes;
             if config.scrub_budget.is_none() {
@@ -126,6 +129,13 @@ impl Scrub {
         }
     }
 
+    /// What a read of so many padded bytes takes from the disk, on average.
+    fn stored(&self, bytes: u64) -> u64 {
+        self.inspection
+            .as_ref()
+            .map_or(bytes, |one| bytes * one.stored_len / one.walk.place.len)
+    }
+
     /// Puts off a read of the pass until the node's budget has paid for it. Reads for a repair run
     /// at full speed, and must not delay the other logs.
     fn pay_for_read(&mut self, files: &mut Files) {
@@ -134,7 +144,7 @@ impl Scrub {
             && let Some(budget) = &files.config.scrub_budget
             && let Some(bytes) = files.reader.put_off()
         {
-            let cost_us = cost_us(bytes as u64, &files.config);
+            let cost_us = cost_us(self.stored(bytes as u64), &files.config);
             self.rest_until = cost_us.map(|us| budget.charge(files.disk.clock(), us));
             self.has_paid = true;
         }
@@ -278,6 +288,7 @@ impl Inspection {
             end: files.segments.end_of(base).min(most),
             stage: Stage::Header,
             is_paced,
+            stored_len: one.least_len(),
         }
     }
 
@@ -294,10 +305,7 @@ impl Inspection {
                     segment::write(&mut expected, &self.segment);
                     self.stage = Stage::Blocks;
                     if bytes != expected {
-                        let step = Step::Header(walk.place.file, self.segment);
-                        files.steps.push(Work::Repair, [step]);
-                        let what = format!("the header of {}", file_name(base));
-                        files.disk.say(Output::Health(Health::Rewritten(what)));
+                        self.rewrite_header(files);
                         *found += 1;
                         return None;
                     }
@@ -323,6 +331,18 @@ impl Inspection {
         }
         files.damage.clear(base, self.end);
         Some(())
+    }
+
+    fn rewrite_header(&self, files: &mut Files) {
+        let file = self.walk.place.file;
+        if files.disk.is_packed(file) {
+            return files.steps.push(Work::Rewrite, [Step::Unpack(file)]);
+        }
+        files
+            .steps
+            .push(Work::Repair, [Step::Header(file, self.segment)]);
+        let what = format!("the header of {}", file_name(self.segment.base_block));
+        files.disk.say(Output::Health(Health::Rewritten(what)));
     }
 
     fn check_block(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {

@@ -7,7 +7,7 @@
 use crate::buffers::Buffers;
 use crate::wal::disk::{Disk, Purpose, Work};
 use crate::wal::op::DiskOp;
-use millrace_wire::types::{BufferId, FileId, padded};
+use millrace_wire::types::{BlockNo, BufferId, FileId, padded};
 
 /// Bytes of one read at least, unless the file ends earlier.
 const PIECE: u64 = 1 << 20;
@@ -17,6 +17,8 @@ const PIECE: u64 = 1 << 20;
 pub(crate) struct ReadableFile {
     pub(crate) file: FileId,
     pub(crate) len: u64,
+    /// The segment's first block; 0 if it is not known.
+    pub(crate) base: BlockNo,
 }
 
 /// Caches one span of one file.

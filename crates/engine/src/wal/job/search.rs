@@ -87,7 +87,12 @@ impl Search {
             let page = reader.get(place, position, DISK_ALIGNMENT, buffers)?;
             // An earlier block is a leftover. New blocks may lie within the bytes that it claims.
             let any = sound_header(page, self.log);
-            let header = any.filter(|header| header.block >= self.from);
+            let first = if faults::active(Fault::SearchBelowBase) {
+                self.from
+            } else {
+                self.from.max(place.base)
+            };
+            let header = any.filter(|header| header.block >= first);
             let skipped = if faults::active(Fault::TrustLeftovers) {
                 any
             } else {

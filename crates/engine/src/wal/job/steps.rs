@@ -1,9 +1,12 @@
 //! Background changes to the files of a log, carried out one after the other.
 //!
 //! Recovery, truncation, trimming and repair queue their changes here. A step starts only when the
-//! step before is durable, so a crash leaves a prefix of the queue done. Read `truncate.rs` next.
+//! step before is durable, so a crash leaves a prefix of the queue done.
+//!
+//! A packed file is unpacked before the first step that writes to it. Read `truncate.rs` next.
 
 use crate::buffers::Buffers;
+use crate::faults::{self, Fault};
 use crate::wal::disk::{Disk, Purpose, Work};
 use crate::wal::op::{DiskOp, Kept};
 use crate::wal::output::SaveId;
@@ -25,6 +28,8 @@ pub(crate) enum Step {
     /// Write a segment's first block, and keep its buffer: file, buffer, length.
     FirstBlock(FileId, BufferId, usize),
     Keep(Kept),
+    /// Unpack a file, if it is packed.
+    Unpack(FileId),
     Name(FileId, BlockNo),
     Free(FileId),
     /// Free a file that may be reused as it is.
@@ -55,13 +60,24 @@ impl Steps {
     ) -> Option<()> {
         // A file cannot be freed while a load reads it. Later steps may overtake that one.
         let is_read = |step: &Step| match step {
-            Step::Free(file) | Step::Recycle(file) => disk.is_reading(*file),
+            Step::Free(file) | Step::Recycle(file) => disk.is_using(*file),
             _ => false,
         };
         let at = self.0.iter().position(|(_, step)| !is_read(step))?;
         let (work, step) = self.0[at];
         let purpose = Purpose::Background(work);
+        if let Step::Unpack(file)
+        | Step::Zero(file, ..)
+        | Step::Write(file, ..)
+        | Step::Header(file, _) = step
+            && disk.is_packed(file)
+            && !faults::active(Fault::WriteToPacked)
+        {
+            disk.unpack(purpose, file);
+            return Some(());
+        }
         match step {
+            Step::Unpack(_) => {}
             Step::Saved(id) if saver.is_saved(id) => {}
             Step::Saved(_) => return None,
             Step::Zero(file, position, len) => {
@@ -91,6 +107,18 @@ impl Steps {
             Step::SyncDirectory => disk.submit(purpose, |ticket| DiskOp::SyncDirectory { ticket }),
         }
         self.0.remove(at).map(drop)
+    }
+
+    /// Drops the first step of `work`, whose file found no room to be unpacked.
+    pub(crate) fn give_up(&mut self, work: Work, disk: &mut Disk) {
+        let at = self
+            .0
+            .iter()
+            .position(|(own, _)| *own == work)
+            .expect("it waits for its file");
+        if let Some((_, Step::Write(_, _, buffer, _))) = self.0.remove(at) {
+            disk.release([buffer]);
+        }
     }
 
     pub(crate) fn close(&mut self, disk: &mut Disk) {

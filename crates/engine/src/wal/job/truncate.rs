@@ -22,7 +22,7 @@ use super::steps::Step;
 use super::walk::{Seen, Walk};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
-use crate::wal::disk::Work;
+use crate::wal::disk::{Disk, Work};
 use crate::wal::files::Files;
 use crate::wal::op::Kept;
 use crate::wal::output::Output;
@@ -194,14 +194,7 @@ impl Truncation {
                 }
                 Stage::Search(search) => {
                     search.run(&mut files.reader, buffers)?;
-                    let marks = search.marks().iter().map(|mark| (mark.file, mark.position));
-                    let gone = files.segments.iter().filter(|one| one.base() >= self.from);
-                    let frees: Vec<_> = gone.filter_map(|one| one.file).collect();
-                    let sweep = self.kept.is_some().then_some(&*search);
-                    let steps = erase(marks.collect(), sweep, &frees);
-                    let saved = Step::Saved(files.saver.lower(self.from));
-                    files.steps.push(Work::Truncate, [saved]);
-                    files.steps.push(Work::Truncate, steps);
+                    queue_erasure(self.from, search, self.kept.is_some(), files);
                     self.write_block_after_gap(files);
                     Stage::Erase
                 }
@@ -238,7 +231,7 @@ impl Truncation {
             files.drop_block_after_gap();
         }
         let lacks_file =
-            files.after_gap.is_some() && files.segments.fit_next(files.is_light()).is_none();
+            files.after_gap.is_some() && files.segments.fit_next(files.is_sparse()).is_none();
         if lacks_file || !files.is_quiet() {
             return None;
         }
@@ -284,7 +277,7 @@ impl Truncation {
         }
         let file = files
             .segments
-            .fit_next(files.is_light())
+            .fit_next(files.is_sparse())
             .expect("the skip has waited for it");
         let header = Tail::at_start(&start).segment(files.config.log);
         files.steps.push(Work::Skip, [Step::Header(file, header)]);
@@ -345,24 +338,56 @@ impl Truncation {
     }
 }
 
+/// Queues step 3. Unless the log is reset, the last file that is kept `takes_blocks` again.
+fn queue_erasure(from: BlockNo, search: &Search, takes_blocks: bool, files: &mut Files) {
+    let marks = search.marks().iter().map(|mark| (mark.file, mark.position));
+    let gone = files.segments.iter().filter(|one| one.base() >= from);
+    let frees: Vec<_> = gone.filter_map(|one| one.file).collect();
+    let mut steps = vec![Step::Saved(files.saver.lower(from))];
+    steps.extend(erase(
+        marks.collect(),
+        takes_blocks.then_some(search),
+        &frees,
+        &files.disk,
+    ));
+    if takes_blocks && let Some(newest) = files.segments.before(from) {
+        steps.push(Step::Unpack(newest.place().file));
+    }
+    files.steps.push(Work::Truncate, steps);
+}
+
 /// The steps that zero the pages at `marks`, zero the other data that `sweep` found, and free
-/// files. `marks` and `frees` are in log order.
+/// files. `marks` and `frees` are in log order. A packed file is not unpacked only to be erased: it
+/// is freed in its turn, after the files behind it.
 pub(crate) fn erase(
     mut marks: Vec<(FileId, u64)>,
     sweep: Option<&Search>,
     frees: &[FileId],
+    disk: &Disk,
 ) -> Vec<Step> {
     if !faults::active(Fault::EraseFirstFirst) {
         marks.reverse();
     }
-    let zero = |(file, position)| Step::Zero(file, position, DISK_ALIGNMENT);
-    let mut steps: Vec<Step> = marks.into_iter().map(zero).collect();
+    let (mut steps, mut unfreed) = (Vec::new(), frees.to_vec());
+    for in_file in marks.chunk_by(|one, other| one.0 == other.0) {
+        let file = in_file[0].0;
+        match unfreed.iter().position(|it| *it == file) {
+            Some(at) if disk.is_packed(file) => {
+                steps.extend(unfreed.drain(at..).rev().map(Step::Free))
+            }
+            _ => steps.extend(
+                in_file
+                    .iter()
+                    .map(|(_, at)| Step::Zero(file, *at, DISK_ALIGNMENT)),
+            ),
+        }
+    }
     if let Some((file, dirty)) = sweep.and_then(Search::dirty)
         && !frees.contains(&file)
     {
         steps.extend(zero_range(file, dirty));
     }
-    steps.extend(frees.iter().rev().copied().map(Step::Free));
+    steps.extend(unfreed.into_iter().rev().map(Step::Free));
     steps
 }
 

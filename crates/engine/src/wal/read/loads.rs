@@ -222,6 +222,9 @@ impl Job {
             .ok_or(ReadError::NotHeld)?;
         let segment = files.segments.starting_at(at.segment);
         let place = segment.ok_or(ReadError::NotHeld)?.place();
+        if files.swapping == Some(place.file) {
+            return Ok(());
+        }
         let rest = place.len.saturating_sub(at.position) as usize;
         let len = padded(self.need.max(self.piece(&at, files).min(rest)));
         let disk = &mut files.disk;

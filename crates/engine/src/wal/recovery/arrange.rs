@@ -40,6 +40,10 @@ pub(crate) struct Found {
     /// The segment header and the first block are both damaged, so the header must be derived from
     /// the last block of the previous file.
     pub(crate) is_unknown: bool,
+    /// The real length of a packed file. `entry` then has the padded one.
+    pub(crate) packed_len: Option<u64>,
+    /// It is packed, and what follows its blocks is damaged or cut off.
+    pub(crate) has_bad_table: bool,
 }
 
 impl Found {
@@ -51,6 +55,8 @@ impl Found {
             first: None,
             is_rebuilt: false,
             is_unknown: false,
+            packed_len: None,
+            has_bad_table: false,
         }
     }
 
@@ -64,7 +70,11 @@ impl Found {
 
     pub(crate) fn place(&self) -> ReadableFile {
         let (file, len) = (self.file, self.entry.len);
-        ReadableFile { file, len }
+        let base = match self.entry.name {
+            FileName::Segment(base) => base,
+            _ => self.header.unwrap_or_default().base_block,
+        };
+        ReadableFile { file, len, base }
     }
 
     pub(crate) fn refuse(

@@ -238,7 +238,7 @@ impl Scan {
         let before = at.checked_sub(1).and_then(blocks);
         let usual = before.max(blocks(at + 1)).unwrap_or_default();
         let many = own.saturating_mul(2) >= usual.saturating_mul(3);
-        len < least || many || self.is_short(at)
+        len < least || many || self.is_short(at) || chain[at].0.has_bad_table
     }
 
     /// Whether the previous or the next file is longer than file `at`.

@@ -15,6 +15,7 @@ use crate::wal::job::truncate::{erase, zero_range};
 use crate::wal::op::FileName;
 use crate::wal::output::{Recovered, Torn};
 use crate::wal::retention::Age;
+use crate::wal::write::prepare::Prepared;
 use crate::wal::write::saver::Saver;
 use crate::wal::write::segments::{Segment, Segments};
 use millrace_wire::body::ReplicaHistory;
@@ -26,18 +27,7 @@ pub(crate) fn install((layout, mut found, producers): Scanned, files: &mut Files
     let (saved, tail, history) = (&layout.checkpoint, found.index.tail(), layout.past.history);
     let (kept, segment_bytes) = (&layout.chain[..found.kept], files.config.segment_bytes);
     let now = files.disk.clock();
-    let segment = |(one, header): &(Found, SegmentHeader)| Segment {
-        header: *header,
-        file: Some(one.file),
-        end: one.entry.len,
-        // A file that was cut short grows again when it is repaired.
-        len: one.entry.len.max(segment_bytes),
-        named: true,
-        first_tick: one.first.map_or(Tick(0), |first| first.last_tick),
-        age_before: Age::new(now),
-        leftovers_end: 0,
-        is_reusable: false,
-    };
+    let segment = |(one, header): &(Found, SegmentHeader)| segment(one, header, files);
     files.segments = Segments::new(kept.iter().map(segment).collect(), segment_bytes);
     files.segments.truncate(tail.next, found.end);
     // A log that is known to be free never has a reused file, and zeros would fill its sparse one.
@@ -96,11 +86,32 @@ pub(crate) fn install((layout, mut found, producers): Scanned, files: &mut Files
     }
 }
 
+fn segment(one: &Found, header: &SegmentHeader, files: &Files) -> Segment {
+    Segment {
+        header: *header,
+        file: Some(one.file),
+        end: one.entry.len,
+        // A file that was cut short grows again when it is repaired.
+        len: one.entry.len.max(files.config.segment_bytes),
+        named: true,
+        packed_len: one.packed_len,
+        prepared: if files.config.prepares_late {
+            Prepared::UNKNOWN
+        } else {
+            Prepared::WHOLLY
+        },
+        first_tick: one.first.map_or(Tick(0), |first| first.last_tick),
+        age_before: Age::new(files.disk.clock()),
+        leftovers_end: 0,
+        is_reusable: false,
+    }
+}
+
 /// Names the damaged headers that recovery writes again.
 fn rewritten(layout: &Layout, kept: usize) -> Vec<String> {
     let rebuilt = layout.chain[..kept]
         .iter()
-        .filter(|(one, _)| one.is_rebuilt);
+        .filter(|(one, _)| one.is_rebuilt && one.packed_len.is_none());
     let headers = rebuilt.map(|(_, one)| format!("the header of {}", file_name(one.base_block)));
     let copy = layout.past.rotten_copy.map(|at| {
         format!("both copies of the checkpoint: the one at {at} was damaged, or cut off by a crash")
@@ -113,7 +124,12 @@ fn queue_steps(layout: &Layout, found: &Findings, files: &mut Files) {
     let gone = gone.iter().map(|(one, _)| one).chain(&layout.suspect);
     let mut frees = layout.frees.clone();
     frees.extend(gone.map(|one| one.file));
-    let mut steps = erase(found.torn.clone(), found.sweep.as_ref(), &frees);
+    let mut steps = erase(
+        found.torn.clone(),
+        found.sweep.as_ref(),
+        &frees,
+        &files.disk,
+    );
     if let Some((file, range)) = found.unsealed.clone().filter(|it| !frees.contains(&it.0)) {
         steps.extend(zero_range(file, range));
     }
@@ -126,7 +142,10 @@ fn queue_steps(layout: &Layout, found: &Findings, files: &mut Files) {
         steps.insert(0, Step::Saved(files.saver.lower(files.index.tail().next)));
     }
     for (at, (one, header)) in kept.iter().enumerate() {
-        if one.is_rebuilt {
+        if one.packed_len.is_some() {
+            files.disk.note_packed(one.file, *header);
+            steps.extend((at + 1 == kept.len()).then_some(Step::Unpack(one.file)));
+        } else if one.is_rebuilt {
             steps.push(Step::Header(one.file, *header));
         }
         // A dead process may have left new blocks or a repair in the device's cache.
@@ -141,6 +160,11 @@ fn queue_steps(layout: &Layout, found: &Findings, files: &mut Files) {
     }
     steps.push(Step::SyncDirectory);
     files.steps.push(Work::Settle, steps);
+    for (one, _) in kept {
+        if one.packed_len.is_some() && (one.is_rebuilt || one.has_bad_table) {
+            files.steps.push(Work::Rewrite, [Step::Unpack(one.file)]);
+        }
+    }
 }
 
 /// Saves the checkpoint of this run. A blank log has none until it is created.

@@ -50,6 +50,6 @@ pub(crate) fn claim_unused_end(segments: &Segments, index: &mut Index) {
     }
 }
 
-fn scaled(bytes: u64, to: u64, from: u64) -> u64 {
+pub(super) fn scaled(bytes: u64, to: u64, from: u64) -> u64 {
     (u128::from(bytes) * u128::from(to) / u128::from(from.max(1))) as u64
 }

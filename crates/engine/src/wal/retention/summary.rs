@@ -54,7 +54,7 @@ impl Summaries {
             None => self.ages_from_ticks(files),
         };
         files.segments.restore(ages, self.started);
-        files.count_bookkeeping();
+        files.measure();
         files.index.cap_ticks(Tick(self.started.0));
     }
 

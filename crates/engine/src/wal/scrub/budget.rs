@@ -15,7 +15,7 @@ pub struct ScrubBudget {
 
 impl ScrubBudget {
     /// Charges a read that takes `cost_us` at the node's rate. Returns when the read may start.
-    pub(super) fn charge(&self, now: Time, cost_us: u64) -> Time {
+    pub(crate) fn charge(&self, now: Time, cost_us: u64) -> Time {
         // Time in which no log scrubbed earns nothing.
         self.paid_at_us.fetch_max(now.0, Relaxed);
         Time(self.paid_at_us.fetch_add(cost_us, Relaxed)).plus_us(cost_us)

@@ -282,7 +282,7 @@ impl OpenBlock {
         } else {
             len
         };
-        files.writer.may_write(len) && (files.segments.takes_records(needed) || files.is_light())
+        files.writer.may_write(len) && (files.segments.takes_records(needed) || files.is_sparse())
     }
 
     pub(crate) fn seal(self, files: &mut Files, buffers: &mut dyn Buffers) {

@@ -18,6 +18,7 @@ use millrace_wire::types::{BlockNo, BufferId};
 pub(crate) const CHECKPOINT: ReadableFile = ReadableFile {
     file: CHECKPOINT_FILE,
     len: 2 * CHECKPOINT_COPY as u64,
+    base: BlockNo(0),
 };
 
 #[derive(Debug, Default)]
@@ -29,6 +30,8 @@ pub(crate) struct Saver {
     /// Which copy is written first: the older or damaged one.
     first_copy: u64,
     writing: Option<Writing>,
+    /// [`recorded_end`] of the last save that is done.
+    recorded_end: BlockNo,
 }
 
 #[derive(Debug)]
@@ -36,6 +39,7 @@ struct Writing {
     id: SaveId,
     buffer: BufferId,
     copies_done: u64,
+    recorded_end: BlockNo,
     in_flight: bool,
 }
 
@@ -81,6 +85,11 @@ impl Saver {
         })
     }
 
+    /// The checkpoint on the disk says that the blocks below this one are durable and committed.
+    pub(crate) fn recorded_end(&self) -> BlockNo {
+        self.recorded_end.min(recorded_end(&self.checkpoint))
+    }
+
     pub(crate) fn last_wanted(&self) -> SaveId {
         self.wanted
     }
@@ -102,6 +111,7 @@ impl Saver {
                 id: self.wanted,
                 buffer,
                 copies_done: 0,
+                recorded_end: recorded_end(&self.checkpoint),
                 in_flight: false,
             });
         }
@@ -125,6 +135,7 @@ impl Saver {
         writing.copies_done += 1;
         if writing.copies_done == 2 || faults::active(Fault::OneCheckpointCopy) {
             self.saved = writing.id;
+            self.recorded_end = writing.recorded_end;
             disk.release(self.release());
             disk.say(Output::Saved(self.saved));
         }
@@ -134,6 +145,10 @@ impl Saver {
     pub(crate) fn release(&mut self) -> Option<BufferId> {
         self.writing.take().map(|writing| writing.buffer)
     }
+}
+
+fn recorded_end(checkpoint: &Checkpoint) -> BlockNo {
+    checkpoint.scan_from.min(checkpoint.high_watermark)
 }
 
 /// Returns the newer valid copy, and which copy to write first. `None` if neither is valid.

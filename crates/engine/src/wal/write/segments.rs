@@ -10,14 +10,18 @@
 //! leftovers at the end of a segment are zeroed before the next segment gets its name, and at a
 //! stop.
 //!
+//! The old file of a packed segment may come back too. Its leftovers are live blocks, but they lie
+//! below the first block of their new segment.
+//!
 //! A *light* log (the catalog, or a free log of the pool) keeps no `next.seg`, and rolls into
-//! sparse files. Read `writer.rs` next.
+//! sparse files. So does any log until its first record (`prepare.rs`). Read `writer.rs` next.
 
+use super::prepare::Prepared;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::wal::disk::{Disk, Purpose};
 use crate::wal::job::reader::ReadableFile;
-use crate::wal::op::DiskOp;
+use crate::wal::op::{COLD, DiskOp, REUSED};
 use crate::wal::retention::Age;
 use millrace_wire::block;
 use millrace_wire::limits::{CONTROL_ROOM, DISK_ALIGNMENT, SEGMENT_HEADER};
@@ -25,8 +29,8 @@ use millrace_wire::segment::{self, SegmentHeader};
 use millrace_wire::types::{BlockNo, FileId, Offset, Tick, Time};
 use std::collections::VecDeque;
 
-/// Most bytes of leftovers that one write zeroes.
-const ZERO_BYTES: u64 = 1 << 20;
+/// Most bytes that one write zeroes.
+pub(super) const ZERO_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Segment {
@@ -35,8 +39,11 @@ pub(crate) struct Segment {
     pub(crate) file: Option<FileId>,
     /// Byte position after the last block. For older segments found by recovery, the file length.
     pub(crate) end: u64,
-    /// Length of the file.
+    /// Length of the file, with padding.
     pub(crate) len: u64,
+    /// Length of its packed form, once it has been packed.
+    pub(crate) packed_len: Option<u64>,
+    pub(crate) prepared: Prepared,
     /// Whether its header and its name are durable.
     pub(crate) named: bool,
     /// Last tick of its first block, but no later than when this node got the block.
@@ -52,12 +59,40 @@ pub(crate) struct Segment {
 impl Segment {
     pub(crate) fn place(&self) -> ReadableFile {
         let (file, len) = (self.file.expect("durable blocks have a file"), self.len);
-        ReadableFile { file, len }
+        ReadableFile {
+            file,
+            len,
+            base: self.base(),
+        }
+    }
+
+    /// The shorter of its lengths.
+    pub(crate) fn least_len(&self) -> u64 {
+        self.packed_len.map_or(self.len, |len| len.min(self.len))
     }
 
     pub(crate) fn base(&self) -> BlockNo {
         self.header.base_block
     }
+}
+
+/// Whether the log may ask for its next file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NextFile {
+    Any,
+    /// Only if a packed copy would still find room.
+    LeavesRoom,
+    Waits,
+}
+
+/// What the next file should be like.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wish {
+    pub(crate) when: NextFile,
+    pub(crate) may_reuse: bool,
+    pub(crate) is_sparse: bool,
+    /// A skip needs it, even if no block does.
+    pub(crate) is_awaited: bool,
 }
 
 /// The file that the next roll will use.
@@ -80,6 +115,7 @@ pub(crate) struct Segments {
     segment_bytes: u64,
     is_next_reused: bool,
     is_next_sparse: bool,
+    next_prepared: Prepared,
     /// Whether zeros are being written over leftovers.
     is_zeroing: bool,
 }
@@ -92,6 +128,7 @@ impl Segments {
             segment_bytes,
             is_next_reused: false,
             is_next_sparse: false,
+            next_prepared: Prepared::WHOLLY,
             is_zeroing: false,
         }
     }
@@ -131,6 +168,16 @@ impl Segments {
         self.list.back()
     }
 
+    pub(crate) fn last_mut(&mut self) -> Option<&mut Segment> {
+        self.list.back_mut()
+    }
+
+    /// As [`Segments::starting_at`].
+    pub(crate) fn get_mut(&mut self, base: BlockNo) -> Option<&mut Segment> {
+        let at = self.list.binary_search_by_key(&base, Segment::base).ok()?;
+        self.list.get_mut(at)
+    }
+
     /// Whether a segment begins after the record at `from`, and no later than the one at `to`.
     pub(crate) fn begins_between(&self, from: Offset, to: Offset) -> bool {
         let list = &self.list;
@@ -162,23 +209,21 @@ impl Segments {
     /// the newest file is reserved, so that a leader can open an epoch on a full disk.
     pub(crate) fn takes_records(&self, padded: usize) -> bool {
         let is_next_there = matches!(self.next, Next::Ready(_)) && !self.needs_file();
-        is_next_there || self.fits(padded + self.reserved_bytes())
+        let with_reserve = padded + self.reserved_bytes();
+        (is_next_there || self.fits(with_reserve)) && self.is_allocated(with_reserve)
+    }
+
+    /// Whether the next `padded` bytes of the newest file have their space.
+    pub(crate) fn is_allocated(&self, padded: usize) -> bool {
+        self.list
+            .back()
+            .is_none_or(|last| last.end + padded as u64 <= last.prepared.allocated)
     }
 
     /// Bytes of that reserve.
     pub(crate) fn reserved_bytes(&self) -> usize {
         let an_eighth = self.segment_bytes / 8 / DISK_ALIGNMENT as u64 * DISK_ALIGNMENT as u64;
         an_eighth.min(CONTROL_ROOM) as usize
-    }
-
-    pub(crate) fn bytes(&self) -> u64 {
-        self.list.iter().map(|one| one.len).sum()
-    }
-
-    /// Total size of the files, without the unused part of the newest file.
-    pub(crate) fn used_bytes(&self) -> u64 {
-        let unused = self.list.back().map_or(0, |last| last.len - last.end);
-        self.bytes() - unused
     }
 
     /// Gives the recovered sealed segments their ages, the oldest first. Caps the ticks at `now`.
@@ -203,6 +248,8 @@ impl Segments {
             file: None,
             end: SEGMENT_HEADER as u64,
             len: self.segment_bytes,
+            packed_len: None,
+            prepared: Prepared::WHOLLY,
             named: false,
             first_tick,
             age_before: Age::new(now),
@@ -222,30 +269,30 @@ impl Segments {
         (last.base(), position)
     }
 
-    /// Starts the next operation of a roll, or asks for the next file, which `is_awaited` by a
-    /// skip.
+    /// Starts the next operation of a roll, or asks for the next file.
     pub(crate) fn poll(
         &mut self,
-        may_reuse: bool,
-        is_light: bool,
-        is_awaited: bool,
+        wish: Wish,
         disk: &mut Disk,
         buffers: &mut dyn Buffers,
     ) -> Option<()> {
         self.next = match self.next {
             _ if disk.retry_at().is_some() => return None,
             // Only a new file shows that a full disk has space again.
-            Next::Missing if is_light && !is_awaited && !self.needs_file() && !disk.is_full() => {
+            Next::Missing
+                if wish.is_sparse && !wish.is_awaited && !self.needs_file() && !disk.is_full() =>
+            {
                 return None;
             }
-            Next::Missing => {
-                self.is_next_sparse = is_light;
+            Next::Missing if wish.when != NextFile::Waits => {
+                self.is_next_sparse = wish.is_sparse;
                 let file = disk.new_file();
                 disk.submit(Purpose::Provide, |ticket| DiskOp::Provide {
                     ticket,
                     file,
-                    may_reuse: may_reuse && !is_light,
-                    is_sparse: is_light,
+                    may_reuse: wish.may_reuse && !wish.is_sparse,
+                    is_sparse: wish.is_sparse,
+                    leaves_room: wish.when == NextFile::LeavesRoom && !wish.is_sparse,
                 });
                 Next::Providing(file)
             }
@@ -254,6 +301,7 @@ impl Segments {
                 let buffer = disk.take(SEGMENT_HEADER, buffers)?;
                 segment::write(buffers.bytes_mut(buffer), &waiting.header);
                 waiting.file = Some(file);
+                waiting.prepared = self.next_prepared;
                 waiting.leftovers_end = self.segment_bytes * u64::from(self.is_next_reused);
                 disk.write(Purpose::SegmentHeader, file, 0, buffer, 0..SEGMENT_HEADER);
                 Next::WritingHeader(file)
@@ -311,10 +359,10 @@ impl Segments {
         }
     }
 
-    /// The file that is ready for the next roll, if it suits a log that `is_light` or not.
-    pub(crate) fn fit_next(&self, is_light: bool) -> Option<FileId> {
+    /// The file that is ready for the next roll, if it suits a log that `is_sparse` or not.
+    pub(crate) fn fit_next(&self, is_sparse: bool) -> Option<FileId> {
         match self.next {
-            Next::Ready(file) if self.is_next_sparse == is_light => Some(file),
+            Next::Ready(file) if self.is_next_sparse == is_sparse => Some(file),
             _ => None,
         }
     }
@@ -328,16 +376,29 @@ impl Segments {
         Some(file)
     }
 
-    /// Gives up the file that is ready, if the log has become light since, or is no longer.
-    pub(crate) fn take_unfit_next(&mut self, is_light: bool) -> Option<FileId> {
-        if self.is_next_sparse == is_light {
+    /// Gives up the file that is ready, if it no longer suits the log.
+    pub(crate) fn take_unfit_next(&mut self, wish: Wish) -> Option<FileId> {
+        let is_stale = self.is_next_reused && !wish.may_reuse && !wish.is_awaited;
+        if self.is_next_sparse == wish.is_sparse && !is_stale {
             return None;
         }
         self.take_next()
     }
 
-    pub(crate) fn on_provided(&mut self, is_reused: bool) {
-        self.is_next_reused = is_reused;
+    /// `Provide` has completed with `answer`.
+    pub(crate) fn on_provided(&mut self, answer: usize, prepares_late: bool) {
+        self.is_next_reused = answer == REUSED;
+        self.next_prepared = match answer {
+            _ if !prepares_late => Prepared::WHOLLY,
+            _ if self.is_next_sparse => Prepared::UNKNOWN,
+            COLD => Prepared::COLD,
+            _ => Prepared::WHOLLY,
+        };
+    }
+
+    /// Whether the log has yet to ask for its next file.
+    pub(crate) fn lacks_next(&self) -> bool {
+        self.next == Next::Missing
     }
 
     fn with_file(&mut self, file: FileId) -> &mut Segment {
@@ -363,7 +424,8 @@ impl Segments {
 
     /// Whether no roll is under way.
     pub(crate) fn is_quiet(&self) -> bool {
-        self.list.iter().all(|one| one.named)
+        // Segments are named in order.
+        self.list.back().is_none_or(|one| one.named)
     }
 
     /// Drops the segments that start at or after `from` and have no file yet.
@@ -376,7 +438,7 @@ impl Segments {
     pub(crate) fn truncate(&mut self, from: BlockNo, end: u64) {
         self.list.retain(|one| one.base() < from);
         if let Some(last) = self.list.back_mut() {
-            last.end = end;
+            (last.end, last.packed_len) = (end, None);
         }
     }
 

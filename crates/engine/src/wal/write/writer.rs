@@ -4,6 +4,7 @@
 //! the durable end, so recovery knows that a torn tail is never longer than that. Writes complete
 //! in any order, but the durable end advances in log order.
 
+use super::prepare::Preparer;
 use super::segments::Segments;
 use crate::faults::{self, Fault};
 use crate::wal::disk::{Disk, Purpose};
@@ -111,10 +112,12 @@ impl Writer {
     }
 
     /// Starts the queued writes, until one has to wait for room or for the file of its segment.
-    pub(crate) fn poll(&mut self, disk: &mut Disk, segments: &Segments) {
+    pub(crate) fn poll(&mut self, disk: &mut Disk, segments: &Segments, preparer: &Preparer) {
         while let Some(job) = self.jobs.get(self.issued)
             && let Some(file) = segments.starting_at(job.segment).and_then(|one| one.file)
             && self.has_room(job.bytes.len())
+            && (!preparer.is_zeroing(file, job.position..job.position + job.bytes.len() as u64)
+                || faults::active(Fault::WriteUnderZeros))
         {
             let len = job.bytes.len();
             let purpose = Purpose::Write(self.first + self.issued as u64);

@@ -1,0 +1,141 @@
+//! Prepares the newest segment file while it is in use, if nobody did so before.
+//!
+//! A log without records has a sparse file, and only a little of it is allocated: enough to open
+//! epochs on a full disk. The first record has the whole file allocated.
+//!
+//! A small write is much faster over zeros than in space that is only allocated. So in such a
+//! *cold* file, small writes earn writes of zeros that run ahead of them. Those lie past every
+//! block, and a later block waits until they have ended. They replace zeros, so no crash shows
+//! them.
+
+use super::segments::{Segments, ZERO_BYTES};
+use crate::buffers::Buffers;
+use crate::wal::disk::{Disk, Purpose};
+use crate::wal::op::DiskOp;
+use core::ops::Range;
+use millrace_wire::limits::{CONTROL_ROOM, UNUSED_LOG_BYTES, ZERO_FOR_WRITES_BELOW, ZERO_SHARE};
+use millrace_wire::types::FileId;
+
+/// How far a file is prepared.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Prepared {
+    /// The bytes before this position are known to have their space.
+    pub(crate) allocated: u64,
+    /// In a cold file, the end of the zeros that were written ahead.
+    pub(crate) zeroed: Option<u64>,
+}
+
+impl Prepared {
+    pub(crate) const WHOLLY: Prepared = Prepared {
+        allocated: u64::MAX,
+        zeroed: None,
+    };
+    pub(crate) const COLD: Prepared = Prepared {
+        zeroed: Some(0),
+        ..Prepared::WHOLLY
+    };
+    pub(crate) const UNKNOWN: Prepared = Prepared {
+        allocated: 0,
+        zeroed: None,
+    };
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct Preparer {
+    /// The file that is being allocated, and up to where.
+    allocating: Option<(FileId, u64)>,
+    zeroing: Option<(FileId, Range<u64>)>,
+    /// Bytes of zeros that small writes have earned.
+    earned: u64,
+}
+
+impl Preparer {
+    /// The log has queued a write of `len` bytes.
+    pub(crate) fn note_write(&mut self, len: usize) {
+        self.earned = if len < ZERO_FOR_WRITES_BELOW {
+            (self.earned + ZERO_SHARE * len as u64).min(ZERO_BYTES)
+        } else {
+            0
+        };
+    }
+
+    /// Starts the next operation. Returns whether the newest file still lacks its space.
+    pub(crate) fn poll(
+        &mut self,
+        has_load: bool,
+        segments: &mut Segments,
+        disk: &mut Disk,
+        buffers: &mut dyn Buffers,
+    ) -> bool {
+        let least_zeros = segments.reserved_bytes() as u64;
+        let Some(newest) = segments.last_mut().filter(|one| one.named) else {
+            return false;
+        };
+        let file = newest.place().file;
+        let len = if has_load {
+            u64::MAX
+        } else {
+            (newest.end + CONTROL_ROOM).next_multiple_of(UNUSED_LOG_BYTES)
+        };
+        if newest.prepared.allocated < len {
+            if self.allocating.is_none() && disk.retry_at().is_none() {
+                self.allocating = Some((file, len));
+                disk.submit(Purpose::Allocate, |ticket| DiskOp::Allocate {
+                    ticket,
+                    file,
+                    len,
+                });
+            }
+            return true;
+        }
+        if has_load
+            && self.zeroing.is_none()
+            && let Some(zeroed) = &mut newest.prepared.zeroed
+        {
+            // Each write of zeros delays an append, so they grow rarer as their lead grows.
+            let start = newest.end.max(*zeroed);
+            let len = (start - newest.end)
+                .clamp(least_zeros, ZERO_BYTES)
+                .min(newest.len - start);
+            if (1..=self.earned).contains(&len)
+                && let Some(buffer) = buffers.take(len as usize)
+            {
+                buffers.bytes_mut(buffer)[..len as usize].fill(0);
+                disk.write(Purpose::ZeroAhead, file, start, buffer, 0..len as usize);
+                *zeroed = start + len;
+                self.earned -= len;
+                self.zeroing = Some((file, start..*zeroed));
+            }
+        }
+        false
+    }
+
+    /// `had_holes` is none if the file found no space.
+    pub(crate) fn on_allocated(&mut self, had_holes: Option<bool>, segments: &mut Segments) {
+        let (file, allocated) = self.allocating.take().expect("it was in flight");
+        if let Some(had_holes) = had_holes
+            && let Some(newest) = segments.last_mut().filter(|one| one.file == Some(file))
+        {
+            newest.prepared.allocated = allocated;
+            if had_holes {
+                newest.prepared.zeroed.get_or_insert(0);
+            }
+        }
+    }
+
+    pub(crate) fn on_zeroed(&mut self) {
+        self.zeroing = None;
+    }
+
+    /// Whether zeros are being written within these bytes of a file.
+    pub(crate) fn is_zeroing(&self, file: FileId, bytes: Range<u64>) -> bool {
+        let overlaps = |zeros: &Range<u64>| zeros.start < bytes.end && bytes.start < zeros.end;
+        self.zeroing
+            .as_ref()
+            .is_some_and(|(own, zeros)| *own == file && overlaps(zeros))
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.allocating.is_none() && self.zeroing.is_none()
+    }
+}
