@@ -6,6 +6,11 @@
 use crate::runs::{long, runs_exactly, seed};
 use crate::workers;
 
+const WITH_WHOLE_FILES: seed::Wanted = seed::Wanted {
+    saves_space: Some(false),
+    ..long::WANTED
+};
+
 macro_rules! pinned {
     ($run:expr; $($name:ident: $seed:literal,)*) => {$(
         #[test]
@@ -17,7 +22,7 @@ macro_rules! pinned {
 }
 
 pinned! {
-    |number, trace| seed::run(long::WANTED, number, trace);
+    |number, trace| seed::run(WITH_WHOLE_FILES, number, trace);
     a_promoted_node_waits_for_no_source_without_blocks: 21002659,
     a_diverged_mirror_keeps_what_the_primary_never_had: 22001041,
     a_fork_is_found_in_a_damaged_block: 22002612,

@@ -28,6 +28,12 @@ fn swarm_of_seeds() {
     let script = |seed, trace| seed::run(SET, seed, trace);
     if let Some(sum) = swarm(script, "swarm_of_seeds", 8, 300) {
         assert_none(&sum.missing());
+        assert_none(&sum.missing_among(&[
+            "packing",
+            "unpacked",
+            "damaged_packed_file",
+            "late_files",
+        ]));
         let kept = [sum.freed, sum.resets, sum.below_start, sum.finds];
         assert!(kept.iter().all(|times| *times > 0), "never happened: {sum}");
     }
@@ -109,7 +115,11 @@ fn swarm_of_resized_stars() {
 /// whole. If a change makes the seed miss that moment, `scripts/mutants` fails.
 #[test]
 fn a_damaged_voter_settles_no_roster() {
-    let script = |_, trace| seed::run(Wanted::ANY, 3144, trace);
+    const WANTED: Wanted = Wanted {
+        saves_space: Some(false),
+        ..Wanted::ANY
+    };
+    let script = |_, trace| seed::run(WANTED, 3144, trace);
     runs_exactly(script, "a_damaged_voter_settles_no_roster", 1);
 }
 

@@ -31,11 +31,13 @@ pub enum Kind {
     Roll,
     /// A segment file is freed for reuse.
     Recycle,
+    /// A copy replaces a segment file.
+    Swap,
 }
 
 impl Kind {
     /// Every kind, as the tallies count them.
-    pub const ALL: [Kind; 8] = [
+    pub const ALL: [Kind; 9] = [
         Kind::Append,
         Kind::Vote,
         Kind::Trim,
@@ -44,11 +46,12 @@ impl Kind {
         Kind::Cut,
         Kind::Roll,
         Kind::Recycle,
+        Kind::Swap,
     ];
 
     /// Whether it is a write, which may be torn.
     pub fn tears(self) -> bool {
-        !matches!(self, Kind::Roll | Kind::Recycle)
+        !matches!(self, Kind::Roll | Kind::Recycle | Kind::Swap)
     }
 
     /// What this operation in flight is for; none if it changes nothing.
@@ -65,6 +68,7 @@ impl Kind {
             }
             DiskOp::Provide { .. } | DiskOp::Name { .. } => Some(Kind::Roll),
             DiskOp::Free { .. } => Some(Kind::Recycle),
+            DiskOp::Swap { .. } | DiskOp::Unpack { .. } => Some(Kind::Swap),
             _ => None,
         }
     }

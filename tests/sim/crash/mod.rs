@@ -11,6 +11,7 @@ mod kinds;
 mod maker;
 mod model;
 mod model_red;
+mod packing;
 mod released;
 mod reuse;
 mod rig;

@@ -82,6 +82,8 @@ pub struct Model {
     pub saved: Promise,
     /// A block that the test damaged: it is not compared.
     pub damaged: Option<u64>,
+    /// The test damages a file, so the log may report that.
+    pub may_rot: bool,
     /// The test took the checkpoint away: recovery must say that history is lost.
     pub expect_lost: bool,
     /// Promises asked for and not yet reported saved, oldest first.
@@ -420,6 +422,7 @@ fn segment_files(disk: &Disk, side: Side) -> BTreeMap<u64, &Pages> {
         let pages = pages.expect("the name is there");
         if name != FileName::Checkpoint
             && let Some(header) = segment::read(pages.page(0))
+                .or_else(|| Some(segment::read_packed(pages.page(0))?.0))
         {
             found.insert(header.base_block.0, pages);
         }

@@ -31,7 +31,7 @@ fn append(rig: &mut Rig, body_len: usize) {
     rig.settle();
 }
 
-fn restart(rig: &Rig, disk: Disk) -> Rig {
+pub fn restart(rig: &Rig, disk: Disk) -> Rig {
     let now = START.plus_us(1_000_000_000);
     let mut again = Rig::start(&rig.config, disk, rig.model.clone(), now, 1);
     again.boot();
@@ -60,7 +60,7 @@ fn is_announced(disk: &Disk) -> bool {
 
 /// Fails with a line that `scripts/mutants` takes for a checker's verdict.
 #[track_caller]
-fn require(holds: bool, verdict: &str) {
+pub fn require(holds: bool, verdict: &str) {
     assert!(holds, "\nverdict: {verdict}");
 }
 

@@ -16,8 +16,8 @@ use millrace::limits::SEGMENT_HEADER;
 use millrace::types::{BlockNo, Epoch, NodeId, Offset, Tick, Ticket, Time};
 use millrace::wal::op::DiskResult;
 use millrace::wal::{
-    AppendRefusal, Config, From, Load, Loaded, Log, Output, ReadError, Recovered, RecoveryError,
-    SaveId, State,
+    AppendRefusal, Config, From, Health, Load, Loaded, Log, Output, ReadError, Recovered,
+    RecoveryError, SaveId, State,
 };
 use millrace::wire::batch::ClientHalf;
 use millrace::wire::body::ReplicaHistory;
@@ -58,6 +58,8 @@ pub struct Rig {
     pub last_saved: Option<SaveId>,
     /// End block (exclusive) of the last completed load from disk.
     pub loaded_end: Option<u64>,
+    /// What the log has said about damage.
+    pub health: Vec<Health>,
     next_request: u64,
 }
 
@@ -79,6 +81,7 @@ impl Rig {
             stopped: false,
             last_saved: None,
             loaded_end: None,
+            health: Vec::new(),
             next_request: 1,
         };
         rig.pump();
@@ -141,7 +144,9 @@ impl Rig {
             }
             Output::Found { .. } => panic!("nobody searches here"),
             Output::Space { .. } | Output::Truncating { .. } | Output::Kept { .. } => {}
-            Output::Health(_) => panic!("nothing rots here"),
+            Output::Health(Health::Packed) => {}
+            Output::Health(health) if self.model.may_rot => self.health.push(health),
+            Output::Health(health) => panic!("nothing rots here: {health:?}"),
             Output::Failed(what) => self.failed = Some(what),
             Output::Release(buffer) => self.buffers.release(buffer),
             Output::Stopped => self.stopped = true,

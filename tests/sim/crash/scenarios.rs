@@ -20,7 +20,7 @@ const SEGMENT_BYTES: u64 = 64 << 10;
 pub const START: Time = Time(1_700_000_000_000_000);
 
 /// A log that was created and leads epoch 1.
-fn leading(config: &Config, seed: u64) -> Rig {
+pub fn leading(config: &Config, seed: u64) -> Rig {
     let disk = Disk::new(DiskOptions::sound(config.segment_bytes), seed);
     let mut rig = Rig::start(config, disk, Model::default(), START, seed);
     rig.boot();

@@ -73,7 +73,8 @@ impl Pages {
         Rc::make_mut(page)[at..at + SECTOR].copy_from_slice(bytes);
     }
 
-    fn set_pages(&mut self, position: u64, bytes: &[u8]) {
+    /// Overwrites whole pages.
+    pub fn set_pages(&mut self, position: u64, bytes: &[u8]) {
         let first = position as usize / DISK_ALIGNMENT;
         for (index, page) in bytes.chunks_exact(DISK_ALIGNMENT).enumerate() {
             let copy = || Rc::<[u8]>::from(page).try_into().expect("a whole page");

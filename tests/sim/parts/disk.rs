@@ -13,13 +13,16 @@
 //! Read `content.rs` for the bytes, `disk_crash.rs` for the states after a crash.
 
 use super::buffers::SimBuffers;
-use super::content::{Content, Pages, is_zero, sectors};
+use super::content::{Content, Pages, sectors};
 pub use super::disk_options::{DiskCounts, DiskFault, DiskOptions};
+use super::disk_packed::{PackedFile, require};
 use super::rng::{Chance, Rng};
 use millrace::buffers::Buffers as _;
 use millrace::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, SECTOR};
 use millrace::types::{BlockNo, FileId, Ticket};
-use millrace::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName};
+use millrace::wal::op::{
+    CHECKPOINT_FILE, COLD, DiskError, DiskOp, DiskResult, FileEntry, FileName, REUSED,
+};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -43,7 +46,11 @@ pub(super) struct InFlight {
     pub(super) bytes: Rc<[u8]>,
     /// Sectors that a sync will make durable: those that were dirty when it began.
     dirty: BTreeSet<u64>,
-    fault: Option<DiskFault>,
+    pub(super) fault: Option<DiskFault>,
+    /// The copy that takes the file's place.
+    pub(super) successor: Option<Node>,
+    /// Whether a `Provide` brings a used file.
+    is_reused: bool,
 }
 
 /// A change of the directory.
@@ -53,6 +60,8 @@ pub(super) enum NameChange {
     /// From, to, and which file.
     Rename(FileName, FileName, Node),
     Unlink(FileName),
+    /// The old file, and the new one.
+    Replace(Node, Node),
 }
 
 /// The directory of one log.
@@ -71,6 +80,11 @@ pub struct Disk {
     pub(super) injected: Vec<(u64, DiskFault)>,
     /// Files that this process has freed as reusable.
     pub(super) used: Vec<Content>,
+    pub(super) packed: BTreeMap<Node, PackedFile>,
+    /// A file, and its packed copy that waits for the swap.
+    pub(super) copy: Option<(Node, Content)>,
+    /// Files that lack their space.
+    sparse: BTreeSet<Node>,
     reuses: u64,
     next_node: u64,
     counts: DiskCounts,
@@ -92,6 +106,9 @@ impl Disk {
             in_flight: Vec::new(),
             injected: Vec::new(),
             used: Vec::new(),
+            packed: BTreeMap::new(),
+            copy: None,
+            sparse: BTreeSet::new(),
             reuses: 0,
             next_node: 1,
             counts: DiskCounts::default(),
@@ -134,13 +151,24 @@ impl Disk {
     /// What a reader of this file sees.
     pub fn content(&self, name: FileName) -> Option<&Pages> {
         let node = self.names.get(&name)?;
-        Some(self.nodes[node].current())
+        Some(self.padded(node, Content::current))
+    }
+
+    fn padded(&self, node: &Node, side: fn(&Content) -> &Pages) -> &Pages {
+        self.packed
+            .get(node)
+            .map_or_else(|| side(&self.nodes[node]), |file| &file.view)
+    }
+
+    pub(super) fn new_node(&mut self) -> Node {
+        self.next_node += 1;
+        Node(self.next_node - 1)
     }
 
     /// The bytes of this file that are guaranteed to survive a power loss.
     pub fn durable_content(&self, name: FileName) -> Option<&Pages> {
         let node = self.durable_names.get(&name)?;
-        Some(self.nodes[node].durable())
+        Some(self.padded(node, Content::durable))
     }
 
     /// Operations in flight, oldest first.
@@ -168,6 +196,7 @@ impl Disk {
             return false;
         }
         content.flip_bit(position, bit);
+        self.renew_view(*node);
         true
     }
 
@@ -176,15 +205,17 @@ impl Disk {
         let node = self.names[&name];
         let content = self.nodes.get_mut(&node).expect("named files are kept");
         content.write_durably(position, bytes);
+        self.renew_view(node);
     }
 
     /// Durably creates, replaces or removes a file, bypassing the log.
     pub fn put_file(&mut self, name: FileName, content: Option<Content>) {
         self.names.remove(&name);
         if let Some(content) = content {
-            self.nodes.insert(Node(self.next_node), content);
-            self.names.insert(name, Node(self.next_node));
-            self.next_node += 1;
+            let node = self.new_node();
+            self.nodes.insert(node, content);
+            self.names.insert(name, node);
+            self.reopen(name);
         }
         self.durable_names = self.names.clone();
     }
@@ -206,7 +237,16 @@ impl Disk {
         );
         let node = self.node_of(&op);
         self.check(&op, node);
+        self.check_packing(&op, node);
         self.count(&op);
+        let is_reused = matches!(
+            op,
+            DiskOp::Provide {
+                may_reuse: true,
+                ..
+            }
+        ) && !self.used.is_empty();
+        let successor = self.make_successor(&op, node);
         let (bytes, dirty) = self.begin(&op, node, buffers);
         let fault = self.draw_fault(&op);
         self.in_flight.push(InFlight {
@@ -215,6 +255,8 @@ impl Disk {
             bytes,
             dirty,
             fault,
+            successor,
+            is_reused,
         });
         if self.rng.happens(self.options.slow) {
             return self.options.slow_us;
@@ -251,27 +293,30 @@ impl Disk {
 
     fn node_of(&mut self, op: &DiskOp) -> Node {
         match *op {
-            DiskOp::Provide { .. } => {
-                let node = Node(self.next_node);
-                self.next_node += 1;
-                node
-            }
+            DiskOp::Provide { .. } => self.new_node(),
             DiskOp::Open { name, .. } => self.names.get(&name).copied().unwrap_or(Node(u64::MAX)),
-            DiskOp::SyncDirectory { .. } | DiskOp::Keep { .. } => Node(u64::MAX),
+            DiskOp::SyncDirectory { .. } | DiskOp::Keep { .. } | DiskOp::Discard { .. } => {
+                Node(u64::MAX)
+            }
             DiskOp::Name { file, .. }
             | DiskOp::Free { file, .. }
             | DiskOp::Write { file, .. }
             | DiskOp::Read { file, .. }
+            | DiskOp::Allocate { file, .. }
+            | DiskOp::Pack { file, .. }
+            | DiskOp::Swap { file, .. }
+            | DiskOp::Unpack { file, .. }
             | DiskOp::Sync { file, .. } => {
-                let node = self.open.get(&file);
-                *node.unwrap_or_else(|| panic!("{op:?}: the file is not open"))
+                require(self.open.contains_key(&file), op, "the file is not open");
+                self.open[&file]
             }
         }
     }
 
     /// Asserts that the operation obeys the disk contract.
     fn check(&self, op: &DiskOp, node: Node) {
-        let busy = || self.in_flight.iter().any(|other| other.node == node);
+        let uses =
+            |other: &InFlight| other.node == node && !matches!(other.op, DiskOp::Pack { .. });
         match *op {
             DiskOp::Open { file, name, .. } => {
                 assert!(self.names.contains_key(&name), "{op:?}: no such file");
@@ -291,7 +336,9 @@ impl Disk {
                 let taken = self.names.contains_key(&FileName::Segment(base));
                 assert!(!taken, "{op:?}: the name is taken");
             }
-            DiskOp::Free { .. } => assert!(!busy(), "{op:?}: the file is in use"),
+            DiskOp::Free { .. } => {
+                require(!self.in_flight.iter().any(uses), op, "the file is in use")
+            }
             DiskOp::Write { position, len, .. } => {
                 let end = position + len as u64;
                 let is_segment = node != Node(0);
@@ -311,11 +358,7 @@ impl Disk {
                     } = other.op
                     {
                         let apart = end <= at || at + other_len as u64 <= position;
-                        assert!(
-                            other.node != node || apart,
-                            "{op:?} overlaps {:?}",
-                            other.op
-                        );
+                        require(other.node != node || apart, op, "it overlaps another write");
                     }
                 }
             }
@@ -325,13 +368,14 @@ impl Disk {
                     && len > 0;
                 assert!(aligned, "{op:?}: not aligned");
             }
-            DiskOp::Sync { .. } | DiskOp::SyncDirectory { .. } => {}
+
             DiskOp::Keep { kept, .. } => {
                 assert!(
                     self.names.contains_key(&FileName::Segment(kept.segment)),
                     "{op:?}: no such file"
                 );
             }
+            _ => {}
         }
     }
 
@@ -352,7 +396,12 @@ impl Disk {
             DiskOp::Open { .. } => &mut counts.open,
             DiskOp::Provide { .. } => &mut counts.provide,
             DiskOp::Name { .. } => &mut counts.name,
-            DiskOp::Free { .. } => &mut counts.free,
+            DiskOp::Free { .. }
+            | DiskOp::Swap {
+                is_reusable: true, ..
+            } => &mut counts.free,
+            DiskOp::Swap { .. } | DiskOp::Unpack { .. } => &mut counts.name,
+            DiskOp::Allocate { .. } | DiskOp::Pack { .. } | DiskOp::Discard { .. } => return,
             DiskOp::Write { file, .. } if *file == CHECKPOINT_FILE => &mut counts.checkpoint,
             DiskOp::Write { .. } => &mut counts.write,
             DiskOp::Read { .. } => &mut counts.read,
@@ -387,7 +436,12 @@ impl Disk {
                 (Rc::new([]), BTreeSet::new())
             }
             DiskOp::Sync { .. } => (Rc::new([]), self.nodes[&node].dirty().clone()),
-            DiskOp::Provide { may_reuse, .. } => {
+            DiskOp::Provide {
+                may_reuse,
+                is_sparse,
+                ..
+            } => {
+                self.sparse.extend(is_sparse.then_some(node));
                 let used = self.used.pop_if(|_| may_reuse);
                 let new = || Content::zeros(self.options.segment_bytes);
                 self.nodes.insert(node, used.unwrap_or_else(new));
@@ -401,7 +455,11 @@ impl Disk {
         let options = &self.options;
         let (short, error, no_space) = match op {
             DiskOp::Write { .. } => (options.short_write, options.write_error, options.no_space),
-            DiskOp::Provide { .. } => (Chance::NEVER, options.write_error, options.no_space),
+            DiskOp::Provide { .. }
+            | DiskOp::Allocate { .. }
+            | DiskOp::Pack { .. }
+            | DiskOp::Swap { .. }
+            | DiskOp::Unpack { .. } => (Chance::NEVER, options.write_error, options.no_space),
             DiskOp::Read { .. } => (Chance::NEVER, options.read_error, Chance::NEVER),
             DiskOp::Open { .. } => (Chance::NEVER, Chance::NEVER, Chance::NEVER),
             _ => (Chance::NEVER, options.write_error, Chance::NEVER),
@@ -416,10 +474,7 @@ impl Disk {
                 fault = Some(kind);
             }
         }
-        let is_at_limit = |most| self.segments().count() >= most;
-        if let DiskOp::Provide { is_sparse, .. } = op
-            && (self.options.full || !is_sparse && self.options.most_files.is_some_and(is_at_limit))
-        {
+        if self.lacks_room(op) {
             fault = Some(DiskFault::NoSpace);
         }
         if matches!(op, DiskOp::Write { file, .. } if *file != CHECKPOINT_FILE) {
@@ -431,6 +486,29 @@ impl Disk {
         }
         self.counts.faults += u64::from(fault.is_some());
         fault
+    }
+
+    fn lacks_room(&mut self, op: &DiskOp) -> bool {
+        let DiskOptions {
+            full, most_files, ..
+        } = self.options;
+        match *op {
+            DiskOp::Provide {
+                is_sparse,
+                leaves_room,
+                ..
+            } => {
+                let files = self.segments().count() + usize::from(leaves_room);
+                full || !is_sparse && most_files.is_some_and(|most| files >= most)
+            }
+            DiskOp::Allocate { file, len, .. } => {
+                full && len == u64::MAX && self.sparse.contains(&self.open[&file])
+            }
+            // A packed copy may fit where a segment does not.
+            DiskOp::Pack { .. } => full && self.rng.flip(),
+            DiskOp::Unpack { .. } => full,
+            _ => false,
+        }
     }
 
     fn end(&mut self, entry: &InFlight, buffers: &mut SimBuffers) -> DiskResult {
@@ -461,20 +539,18 @@ impl Disk {
             DiskOp::Open { file, .. } => {
                 failed(entry.fault)?;
                 self.open.insert(file, entry.node);
-                Ok(0)
+                Ok(self.padded_end(entry.node))
             }
             DiskOp::SyncDirectory { .. } => {
                 failed(entry.fault)?;
                 self.sync_names();
                 Ok(0)
             }
-            DiskOp::Provide { file, .. } => {
-                self.end_name_change(entry)?;
-                self.open.insert(file, entry.node);
-                let is_reused = !is_zero(self.nodes[&entry.node].current().page(0));
-                self.reuses += u64::from(is_reused);
-                Ok(is_reused.into())
-            }
+            DiskOp::Provide { .. } | DiskOp::Allocate { .. } => self.end_preparing(entry),
+            DiskOp::Pack { .. }
+            | DiskOp::Swap { .. }
+            | DiskOp::Discard { .. }
+            | DiskOp::Unpack { .. } => self.end_packing(entry),
             DiskOp::Keep { .. } => {
                 failed(entry.fault)?;
                 Ok((self.options.may_keep && !self.options.full).into())
@@ -491,6 +567,26 @@ impl Disk {
                 self.open.remove(&file);
                 Ok(0)
             }
+        }
+    }
+
+    fn end_preparing(&mut self, entry: &InFlight) -> DiskResult {
+        match entry.op {
+            DiskOp::Provide { file, .. } => {
+                self.end_name_change(entry)?;
+                self.open.insert(file, entry.node);
+                self.reuses += u64::from(entry.is_reused);
+                Ok(match entry.node {
+                    _ if entry.is_reused => REUSED,
+                    Node(number) if number % 3 == 2 => COLD,
+                    _ => 0,
+                })
+            }
+            _ if entry.fault == Some(DiskFault::NoSpace) => Err(DiskError::NoSpace),
+            DiskOp::Allocate { len: u64::MAX, .. } => {
+                failed(entry.fault).map(|()| self.sparse.remove(&entry.node).into())
+            }
+            _ => failed(entry.fault).map(|()| 0),
         }
     }
 
@@ -528,6 +624,9 @@ impl Disk {
     /// A read that overlaps a write in flight sees a random subset of the write's sectors.
     fn read(&mut self, entry: &InFlight, position: u64, len: usize) -> Result<Vec<u8>, DiskError> {
         failed(entry.fault)?;
+        if let Some(bytes) = self.read_packed(entry.node, position, len) {
+            return Ok(bytes);
+        }
         let mut bytes = self.nodes[&entry.node].current().read(position, len);
         let end = position + bytes.len() as u64;
         for other in self
@@ -549,7 +648,7 @@ impl Disk {
         Ok(bytes)
     }
 
-    fn end_name_change(&mut self, entry: &InFlight) -> DiskResult {
+    pub(super) fn end_name_change(&mut self, entry: &InFlight) -> DiskResult {
         let change = self
             .name_change(entry)
             .expect("the operation changes a name");
@@ -569,14 +668,20 @@ impl Disk {
         Ok(0)
     }
 
-    pub(super) fn sync_names(&mut self) {
+    /// Makes all names durable.
+    pub fn sync_names(&mut self) {
         self.durable_names = self.names.clone();
         self.late_names.clear();
         let named: BTreeSet<Node> = self.names.values().copied().collect();
         let open: BTreeSet<Node> = self.open.values().copied().collect();
-        let busy: BTreeSet<Node> = self.in_flight.iter().map(|entry| entry.node).collect();
+        let busy: BTreeSet<Node> = self
+            .in_flight
+            .iter()
+            .flat_map(|entry| entry.successor.into_iter().chain([entry.node]))
+            .collect();
         self.nodes
             .retain(|node, _| named.contains(node) || open.contains(node) || busy.contains(node));
+        self.packed.retain(|node, _| self.nodes.contains_key(node));
     }
 
     /// How an operation changes the directory, if it does.
@@ -592,14 +697,14 @@ impl Disk {
                 let named = self.names.iter().find(|(_, node)| **node == entry.node);
                 named.map(|(name, _)| NameChange::Unlink(*name))
             }
-            _ => None,
+            _ => Some(NameChange::Replace(entry.node, entry.successor?)),
         }
     }
 
     /// The segment files, by first block, with what a reader sees of them.
     pub fn segments(&self) -> impl Iterator<Item = (BlockNo, &Pages)> {
         self.names.iter().filter_map(|(name, node)| match name {
-            FileName::Segment(base) => Some((*base, self.nodes[node].current())),
+            FileName::Segment(base) => Some((*base, self.padded(node, Content::current))),
             FileName::Checkpoint | FileName::Next => None,
         })
     }
@@ -618,6 +723,11 @@ impl NameChange {
                     names.insert(to, node);
                 }
             }
+            NameChange::Replace(old, new) => {
+                if let Some(node) = names.values_mut().find(|node| **node == old) {
+                    *node = new;
+                }
+            }
             NameChange::Unlink(name) => {
                 names.remove(&name);
             }
@@ -625,7 +735,7 @@ impl NameChange {
     }
 }
 
-fn failed(fault: Option<DiskFault>) -> Result<(), DiskError> {
+pub(super) fn failed(fault: Option<DiskFault>) -> Result<(), DiskError> {
     match fault {
         None => Ok(()),
         Some(_) => Err(EIO),

@@ -90,6 +90,7 @@ impl Disk {
         }
         after.names = after.durable_names.clone();
         after.sync_names();
+        after.reopen_changed();
         after
     }
 
@@ -108,6 +109,7 @@ impl Disk {
                 _ => after.happen(entry, outcome),
             }
         }
+        after.reopen_changed();
         after
     }
 
@@ -116,6 +118,7 @@ impl Disk {
         let in_flight = std::mem::take(&mut self.in_flight);
         self.injected.clear();
         self.used.clear();
+        self.copy = None;
         assert!(
             outcomes.len() == in_flight.len(),
             "one outcome for each operation in flight"

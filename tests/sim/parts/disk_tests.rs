@@ -96,6 +96,7 @@ fn names_are_durable_once_given_and_open_before() {
     disk.submit(
         DiskOp::Provide {
             is_sparse: false,
+            leaves_room: false,
             may_reuse: false,
             ticket: Ticket(1),
             file,
@@ -148,6 +149,7 @@ fn faults_hit_the_write_they_were_set_for() {
     disk.submit(
         DiskOp::Provide {
             is_sparse: false,
+            leaves_room: false,
             may_reuse: false,
             ticket: Ticket(1),
             file,

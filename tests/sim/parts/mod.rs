@@ -8,6 +8,7 @@ pub mod content;
 pub mod disk;
 pub mod disk_crash;
 pub mod disk_options;
+mod disk_packed;
 pub mod framing;
 pub mod network;
 pub mod network_parts;

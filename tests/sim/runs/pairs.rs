@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 /// The length of a slice, microseconds.
 pub const SLICE_US: u64 = 500_000;
 
-pub const FEATURES: [&str; 17] = [
+pub const FEATURES: [&str; 19] = [
     "retries",
     "cursors",
     "marks",
@@ -18,6 +18,8 @@ pub const FEATURES: [&str; 17] = [
     "confirmed",
     "retention",
     "reused_files",
+    "packing",
+    "late_files",
     "resting_logs",
     "moves",
     "replace",

@@ -140,10 +140,12 @@ pub const UNDECIDABLE: &str = "undecidable";
 pub const LEFT_BEHIND: &str = "left_behind";
 
 /// What follows from damage and power losses. No run needs to reach these.
-pub const AFTERMATH: [&str; 7] = [
+pub const AFTERMATH: [&str; 9] = [
     UNDECIDABLE,
     LEFT_BEHIND,
     "log_rebuilt",
+    "damaged_packed_file",
+    "unpacked",
     "lost_state",
     "gap",
     "bare_majority_waits",

@@ -49,6 +49,8 @@ pub struct Wanted {
     pub has_cursors: Option<bool>,
     /// Whether a log is in the pool, with streams and groups.
     pub has_pool: Option<bool>,
+    /// Whether files are packed and prepared late. Otherwise all files are whole from the start.
+    pub saves_space: Option<bool>,
     /// The faults go on until so many batches are acknowledged at `quorum`.
     pub least_acked: u64,
 }
@@ -60,6 +62,7 @@ impl Wanted {
         is_resized: None,
         has_cursors: None,
         has_pool: None,
+        saves_space: None,
         least_acked: 0,
     };
 
@@ -106,6 +109,13 @@ pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> 
         options.has_pool = true;
     }
     options.draw_cursors(wanted.has_cursors.unwrap_or(rng.flip()), &mut rng);
+    // A separate stream keeps the other draws unchanged.
+    let mut files = Rng::new(!seed);
+    if wanted.saves_space.unwrap_or(files.below(4) > 0) {
+        options.prepares_late = true;
+        options.packs_from_us =
+            *files.pick(&[None, Some(1_000_000), Some(0), Some(0), Some(0), Some(0)]);
+    }
     options.mesh = shape == Shape::Mesh;
     options.electing &= !options.mesh;
     let note = format_args!("seed {seed}: {shape:?}, resized: {is_resized}");

@@ -13,7 +13,7 @@ use super::options::Options;
 use super::rot::Rot;
 use crate::checks::excuses;
 use crate::checks::facts::BlockFacts;
-use crate::checks::verdict::Checked;
+use crate::checks::verdict::{Checked, Name, ensure};
 use crate::parts::buffers::SimBuffers;
 use crate::parts::disk::Disk;
 use crate::parts::disk_crash::Outcome;
@@ -349,6 +349,7 @@ impl Node {
         self.note_recovery(now_us);
         let mut config = self.config(options);
         config.star = star;
+        config.wal.packs = options.packs_from_us.is_some_and(|us| us <= now_us);
         self.wall_clock.at_start_us = self.wall_clock.error_us;
         self.ages.started(config.wal.retention);
         self.ages
@@ -450,6 +451,7 @@ impl Node {
         config.wal.write_depth = options.write_depth;
         config.wal.batch_timeout_us = options.batch_timeout_us;
         config.wal.boot_id = [self.boot & 0x3F; 16];
+        config.wal.prepares_late = options.prepares_late;
         config.wal.retention = options.retention;
         config.wal.bookkeeping_allowance = options.bookkeeping_allowance;
         config.wal.scrub_bytes_per_s = options.scrub_bytes_per_s;
@@ -488,7 +490,7 @@ impl Node {
                     self.image.freed(base.0);
                 }
             }
-            DiskOp::Sync { .. } | DiskOp::SyncDirectory { .. } => {
+            DiskOp::Sync { .. } | DiskOp::SyncDirectory { .. } | DiskOp::Unpack { .. } => {
                 self.rot.keep_within(&self.disk);
                 self.image = Image::scan(&self.disk, &self.rot);
             }
@@ -525,9 +527,30 @@ impl Node {
                     _ => Image::default().take_in(0, &pages, position, end),
                 };
             }
-            DiskOp::Read { .. } | DiskOp::Keep { .. } => {}
+            _ => {}
         }
         Vec::new()
+    }
+
+    /// Checks that the copy which has replaced a file holds every block of it, undamaged.
+    pub fn check_swap(&mut self, file: FileId) -> Checked {
+        let name = self.process.as_ref().expect("it runs").files[&file];
+        let FileName::Segment(base) = name else {
+            panic!("only a segment is packed")
+        };
+        let (end, pages) = (
+            self.image.end(),
+            self.disk.durable_content(name).expect("it is named"),
+        );
+        self.rot.freed(&self.disk, name);
+        self.image.take_in(base.0, pages, 0, pages.len());
+        ensure(self.image.end() >= end, Name::AckedLost, || {
+            format!(
+                "node {} has packed {name:?} without block {}",
+                self.index,
+                self.image.end()
+            )
+        })
     }
 
     /// Crashes the process. Disk operations in flight get random outcomes. Returns the counts of

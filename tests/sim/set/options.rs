@@ -156,6 +156,10 @@ pub struct Options {
     pub cursors: bool,
     /// Whether cursors get marks.
     pub marks: bool,
+    /// When the cluster is finalized and begins to pack its segments, if ever. Microseconds.
+    pub packs_from_us: Option<u64>,
+    /// Whether the logs get whole files only with their first record.
+    pub prepares_late: bool,
     /// Seed for election timeouts.
     pub election_seed: u64,
     /// Whether the log is one of a mesh, and the leader its origin.
@@ -224,6 +228,8 @@ impl Options {
             pulses: false,
             cursors: false,
             marks: false,
+            packs_from_us: None,
+            prepares_late: false,
             election_seed: 0,
             mesh: false,
             fault_phase_us: 2_000_000,

@@ -76,6 +76,9 @@ pub struct Rot {
     /// The contents of removed or shortened segments that are not the last. A node may notice such
     /// a gap only when it reads there.
     gaps: BTreeMap<BlockNo, Pages>,
+    /// The undamaged contents of damaged packed files: as stored, and as read. Which pages they
+    /// have lost follows from those, and may change when a file is opened again.
+    packed: BTreeMap<FileName, [Pages; 2]>,
 }
 
 impl Rot {
@@ -113,8 +116,46 @@ impl Rot {
         }
     }
 
+    /// Keeps the contents of a packed file that is about to be damaged.
+    fn note_packed(&mut self, disk: &Disk, name: FileName) {
+        let sides = [disk.stored(name).map(Content::current), disk.content(name)];
+        self.packed
+            .entry(name)
+            .or_insert_with(|| sides.map(|it| it.expect("it is there").clone()));
+    }
+
+    /// Notes the pages of damaged packed files that no longer read as they were written.
+    fn compare_packed(&mut self, disk: &Disk) {
+        self.packed.retain(|&name, [_, sound]| {
+            let (FileName::Segment(base), Some(now)) =
+                (name, disk.content(name).and(disk.durable_content(name)))
+            else {
+                return false;
+            };
+            self.pages.retain(|(file, _), _| *file != name);
+            for page in 0..now.len().min(sound.len()) / PAGE {
+                let [sound, now] = [&*sound, now].map(|it| it.page(page as usize));
+                if sound != now {
+                    self.pages
+                        .insert((name, page), (sound.to_vec(), Some(now.to_vec())));
+                }
+            }
+            if now.len() < sound.len() {
+                self.gaps.insert(base, sound.clone());
+            }
+            disk.is_packed(name) || disk.is_half_swapped(name)
+        });
+    }
+
     /// Replaces a page. Returns false if that changes nothing.
     fn spoil(&mut self, disk: &mut Disk, name: FileName, page: u64, bytes: Vec<u8>) -> bool {
+        if self.packed.contains_key(&name) {
+            let changes = disk
+                .stored(name)
+                .is_some_and(|it| it.current().page(page as usize)[..] != bytes);
+            disk.overwrite(name, page * PAGE, &bytes);
+            return changes;
+        }
         let pages = disk.durable_content(name).expect("the file is there");
         if pages.read(page * PAGE, DISK_ALIGNMENT) == bytes {
             return false;
@@ -132,13 +173,26 @@ impl Rot {
 
     /// Whether a segment's header is damaged, and some other page too.
     fn has_header_and_more(&self) -> bool {
-        let is_header =
-            |(name, page): &(FileName, u64)| *page == 0 && *name != FileName::Checkpoint;
-        self.pages.len() > 1 && self.pages.keys().any(is_header)
+        let is_header = |((name, page), (_, damaged)): (&(FileName, u64), &Versions)| {
+            let is_table = damaged.as_deref().and_then(segment::read_packed).is_some();
+            *page == 0 && *name != FileName::Checkpoint && !is_table
+        };
+        self.pages.len() > 1 && self.pages.iter().any(is_header)
+    }
+
+    /// Whether a packed file is damaged at both ends, so that nothing tells its form.
+    fn has_header_and_trailer(&self, disk: &Disk, name: FileName) -> bool {
+        let (Some([sound, _]), Some(now)) = (self.packed.get(&name), disk.stored(name)) else {
+            return false;
+        };
+        [0, sound.len() - PAGE]
+            .into_iter()
+            .all(|at| sound.read(at, DISK_ALIGNMENT) != now.current().read(at, DISK_ALIGNMENT))
     }
 
     /// Forgets the damage in a range that was rewritten.
     pub fn written(&mut self, disk: &Disk, name: FileName, position: u64, len: usize) {
+        self.packed.remove(&name);
         let pages = position / PAGE..(position + len as u64).div_ceil(PAGE);
         self.pages
             .retain(|(file, page), _| *file != name || !pages.contains(page));
@@ -162,6 +216,7 @@ impl Rot {
 
     /// Forgets the damage in a freed file, and a gap that now ends or begins the log.
     pub fn freed(&mut self, disk: &Disk, name: FileName) {
+        self.packed.remove(&name);
         self.pages.retain(|(file, _), _| *file != name);
         self.keep_inner_gaps(disk);
     }
@@ -183,6 +238,7 @@ impl Rot {
 
     /// Forgets the damage in pages that are gone, or that an unfinished write has replaced.
     pub fn keep_within(&mut self, disk: &Disk) {
+        self.compare_packed(disk);
         self.keep_inner_gaps(disk);
         self.pages.retain(|(file, page), (sound, damaged)| {
             let pages = disk.content(*file).and(disk.durable_content(*file));
@@ -306,6 +362,28 @@ impl World {
         lone.clone().any(is_in_file) && (at.process.is_some() || !is_in_file(lone.end - 1))
     }
 
+    /// The bytes of a file that is about to be damaged, and the place in them. A packed file has
+    /// other positions, so its place is drawn anew.
+    fn place_of_damage(&mut self, node: usize, name: FileName, position: u64) -> (Pages, u64) {
+        let at = &mut self.nodes[node];
+        if at.disk.is_half_swapped(name) {
+            // The kernel has written the directory by now.
+            at.disk.sync_names();
+            at.rot.keep_within(&at.disk);
+            at.image = Image::scan(&at.disk, &at.rot);
+        }
+        if !at.disk.is_packed(name) {
+            let file = at.disk.durable_content(name).expect("it is there");
+            return (file.clone(), position.min(file.len() - 1));
+        }
+        self.report.count("damaged_packed_file", 1);
+        at.rot.note_packed(&at.disk, name);
+        let file = at.disk.stored(name).expect("it is there").current().clone();
+        let among_last = *self.chaos.rng.pick(&[64, file.len(), file.len()]);
+        let drawn = file.len() - 1 - self.chaos.rng.below(among_last);
+        (file, if position < PAGE { position } else { drawn })
+    }
+
     /// Damages a file at this byte, and enters that in the account.
     pub fn damage_at(&mut self, node: usize, damage: Damage, name: FileName, position: u64) {
         self.note(format_args!(
@@ -317,8 +395,8 @@ impl World {
             // Nobody copies what a promotion has left behind, so this may be its last disk.
             self.keep_disk_aside(node);
         }
+        let (file, position) = self.place_of_damage(node, name, position);
         let at = &mut self.nodes[node];
-        let file = at.disk.durable_content(name).expect("it is there").clone();
         let (page, within) = (position / PAGE, (position % PAGE) as usize);
         let mut bytes = file.page(page as usize).to_vec();
         let mut pages = page..page + 1;
@@ -352,7 +430,9 @@ impl World {
         if removes {
             assert!(at.process.is_none(), "an open file stays as it is");
             let cut = page * PAGE * u64::from(damage == Damage::Shortened);
-            at.rot.note_gap(&at.disk, &at.image, name, cut);
+            if cut == 0 || !at.disk.is_packed(name) {
+                at.rot.note_gap(&at.disk, &at.image, name, cut);
+            }
             let mut rest = Content::zeros(0);
             rest.write_durably(0, &file.read(0, (page * PAGE) as usize));
             at.disk
@@ -360,7 +440,15 @@ impl World {
             at.rot.keep_within(&at.disk);
             at.image = Image::scan(&at.disk, &at.rot);
         }
-        at.harm.may_close |= removes || at.rot.has_header_and_more();
+        self.enter_damage(node, damage, name, page);
+    }
+
+    fn enter_damage(&mut self, node: usize, damage: Damage, name: FileName, page: u64) {
+        let at = &mut self.nodes[node];
+        at.harm.may_close |= at.rot.has_header_and_trailer(&at.disk, name);
+        at.rot.compare_packed(&at.disk);
+        at.harm.may_close |=
+            matches!(damage, Damage::Shortened | Damage::Missing) || at.rot.has_header_and_more();
         // In a reused file, noise or an old page looks like a leftover.
         let looks_old = matches!(damage, Damage::Misdirected | Damage::NoisySector)
             && at.disk.counts().free > 0;
@@ -478,6 +566,18 @@ impl World {
             let others = others.filter(|it| it.shard == self.nodes[node].shard);
             let shared_from = others.map(|it| it.image.start()).min().unwrap_or(0);
             let at = &mut self.nodes[node];
+            for (&name, [stored, _]) in at
+                .rot
+                .packed
+                .range(..FileName::Segment(BlockNo(shared_from)))
+            {
+                if excuses::LAST_COPY_DAMAGED.covers(at.rot.is_in(name)) {
+                    at.disk
+                        .overwrite(name, 0, &stored.read(0, stored.len() as usize));
+                    at.disk.reopen(name);
+                }
+            }
+            at.rot.compare_packed(&at.disk);
             at.rot.pages.retain(|&(name, page), (sound, _)| {
                 let is_last =
                     matches!(name, FileName::Segment(base) if base.0 < shared_from && page > 0);

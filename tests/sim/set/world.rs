@@ -286,6 +286,9 @@ impl World {
                 // Its tail may be corrupt. Unreplicated blocks from that point on are lost.
                 self.may_lose_leader_acks(node);
             }
+            if let Some(from_us) = options.packs_from_us.filter(|us| *us > self.now_us) {
+                self.deliver_after(from_us - self.now_us, node, Event::Pack);
+            }
             self.net.started(self.now_us, node);
             self.pump(node)?;
         }

@@ -349,6 +349,9 @@ impl World {
             if matches!(op, DiskOp::Write { file, .. } if file == CHECKPOINT_FILE) {
                 self.check_skip(node)?;
             }
+            if let DiskOp::Swap { file, .. } = op {
+                self.nodes[node].check_swap(file)?;
+            }
             let found = self.nodes[node].disk_changed(&op);
             if matches!(op, DiskOp::Write { file, .. } if file == CHECKPOINT_FILE) {
                 self.check_checkpoint(node, last_epoch)?;
@@ -380,6 +383,9 @@ impl World {
             (DiskOp::Free { .. }, Ok(_)) if self.options.retention != Default::default() => {
                 self.report.count("retention", 1);
             }
+            (DiskOp::Swap { .. }, Ok(_)) => self.report.count("packing", 1),
+            (DiskOp::Unpack { .. }, Ok(_)) => self.report.count("unpacked", 1),
+            (DiskOp::Allocate { .. }, Ok(1)) => self.report.count("late_files", 1),
             (_, Ok(_)) => {}
             (DiskOp::Provide { .. }, Err(DiskError::NoSpace)) => self.report.count("full_disk", 1),
             (_, Err(DiskError::NoSpace)) => self.report.count("no_space", 1),

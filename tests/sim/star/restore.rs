@@ -8,6 +8,7 @@ use super::scenarios::sites;
 use crate::checks::ledger::Key;
 use crate::checks::verdict::{Checked, Name, ensure};
 use crate::parts::content::Content;
+use crate::parts::disk::Disk;
 use crate::runs::runs;
 use crate::set::known_disks;
 use crate::set::node::{listed, node_index};
@@ -18,7 +19,7 @@ use millrace::types::{BlockNo, ShardId};
 use millrace::wal::op::FileName;
 use millrace::wire::checkpoint::{self, LogStart};
 use millrace::wire::topology::Topology;
-use millrace::wire::{block, segment};
+use millrace::wire::{block, packed, segment};
 use std::collections::BTreeMap;
 
 /// The committed blocks of a site's logs.
@@ -89,6 +90,21 @@ fn file(bytes: &[u8]) -> Option<Content> {
     Some(content)
 }
 
+impl Copied {
+    fn write_files(&self, disk: &mut Disk, packs: bool) {
+        let header = |bytes: &[u8]| segment::read(bytes).expect("the copy is sound");
+        for (base, bytes) in &self.files {
+            let mut copy = bytes.clone();
+            if packs && let Some((_, next)) = self.files.range(base + 1..).next() {
+                copy.clear();
+                let table = packed::pack(bytes, &header(bytes), &header(next), &mut copy);
+                assert!(table.is_ok_and(|it| it.is_some()), "the copy is sound");
+            }
+            disk.put_file(FileName::Segment(BlockNo(*base)), file(&copy));
+        }
+    }
+}
+
 impl Backup {
     /// None if some log has no running, sound copy in this site.
     pub fn take(world: &World, site: usize) -> Option<Backup> {
@@ -109,6 +125,7 @@ impl Backup {
         let chosen = machines.start + world.options_of(self.site).leader;
         let copies = copies_after_restore(world, self.site);
         world.crash_machines(machines.clone(), true);
+        let packs = world.options.packs_from_us.is_some();
         let mut empty = Vec::new();
         for node in world.nodes_of(self.site) {
             world.wipe(node);
@@ -125,10 +142,7 @@ impl Backup {
             change(&mut restored);
             let holds = restored.roster.voters.has(at.id);
             if holds {
-                for (base, bytes) in &copied.files {
-                    let name = FileName::Segment(BlockNo(*base));
-                    at.disk.put_file(name, file(bytes));
-                }
+                copied.write_files(&mut at.disk, packs);
             }
             let mut bytes = vec![0; CHECKPOINT_COPY];
             let saved = if holds {
