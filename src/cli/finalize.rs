@@ -14,6 +14,7 @@ use super::nodes::{Nodes, status};
 use super::table::{Column, cell, table};
 use super::{Failure, say};
 use clap::Args;
+use millrace::limits::THINNEST_RATIO;
 use millrace::status_json::{self, Status};
 use millrace::wire::capability::Capability;
 use std::collections::BTreeSet;
@@ -119,6 +120,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         say(format_args!("finalized with {has}: nothing is left to do"))?;
         return Ok(ExitCode::SUCCESS);
     }
+    for warning in members.iter().filter_map(few_descriptors) {
+        say(format_args!("warning: {warning}"))?;
+    }
     let obstacle = members.iter().find_map(|one| obstacle(one, &wanted));
     match (obstacle, arguments.yes) {
         (Some(why), true) => return Err(Failure::Failed(why)),
@@ -169,6 +173,30 @@ fn compact_note(members: &[Member], with_compact: bool) -> Option<String> {
             "{name} stays off: add --compact-records once all readers are upgraded"
         ))
     }
+}
+
+/// Warns if a node could not keep all the packed segments open that fit its disk.
+fn few_descriptors(member: &Member) -> Option<String> {
+    let (status, name) = (
+        member.status.as_ref().ok()?,
+        Capability::PackedSegments.name(),
+    );
+    let begins = member.capabilities().contains(name) && !member.finalized().contains(name);
+    let segments = status
+        .resources?
+        .disk_bytes
+        .checked_div(status.resize.as_ref()?.segment_bytes?)?;
+    let (node, files, limit) = (
+        member.node,
+        segments * THINNEST_RATIO,
+        status.resources?.open_files_limit,
+    );
+    (begins && files > limit).then(|| {
+        format!(
+            "with {name}, the disk of node {node} can hold {files} segments, and appends fail at \
+             {limit} open files; fix: raise that limit (LimitNOFILE in the service)"
+        )
+    })
 }
 
 /// Sends the finalize request to all nodes, after checking that every node accepts admin requests.

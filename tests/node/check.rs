@@ -151,6 +151,6 @@ fn check_warns_if_the_disk_holds_more_segments_than_the_node_may_open() {
     };
     assert!(warns(""));
     assert!(!warns(
-        "log = { retention = 'fifo', retention_bytes = 33554432 }"
+        "log = { retention = 'fifo', retention_bytes = 8388608 }"
     ));
 }

@@ -202,6 +202,8 @@ pub struct Log {
     pub scrub_bytes_per_s: u64,
     /// Time between the starts of two scrub passes, seconds.
     pub scrub_interval_s: u64,
+    /// Whether sealed segments of small blocks are packed, once the cluster is finalized.
+    pub pack: bool,
 }
 
 /// `log.retention` and its limits. Whole segments are trimmed, and only if no node keeps them.

@@ -13,6 +13,7 @@ pub mod hard_links;
 pub mod identity;
 pub mod kept;
 pub(crate) mod members;
+pub(crate) mod packed;
 pub mod removal;
 pub(crate) mod spares;
 pub(crate) mod summaries;

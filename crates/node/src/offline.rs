@@ -7,6 +7,7 @@
 //! Start with `offline/scan.rs`: all of them read segments through it, with the WAL's own checks.
 
 pub mod backup;
+mod padded;
 pub mod restore;
 pub mod salvage;
 mod scan;

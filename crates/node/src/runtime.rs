@@ -101,8 +101,6 @@ const IO_MEMORY: usize = 64 << 10;
 const PREEMPT_TIMER: Duration = Duration::from_secs(365 * 86_400);
 /// How long a clean stop may take.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a start may zero spare segments before the port opens.
-const PREPARE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Interval between checks for readiness or a failed start.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -257,10 +255,7 @@ fn prepare_node(
         let rule = "its spare segments must be readable and writable";
         files::refused_file(&directory, &error, rule)
     })?;
-    if let Err(error) = spares.prepare(PREPARE_TIMEOUT) {
-        // Start anyway: a node with a full disk can still serve reads.
-        tracing::warn!(%error, "no spare segment could be prepared");
-    }
+
     let cores = config.cores.count;
     let bells: Result<Vec<_>, _> = (0..cores).map(|_| Bell::new().map(Arc::new)).collect();
     let bells = bells.map_err(|error| {
@@ -285,6 +280,7 @@ fn prepare_node(
         lock,
         spares: Arc::new(spares),
         blocking: threads(&|core, bell| Blocking::for_files(core, per_core, bell))?,
+        packers: threads(&Blocking::for_packing)?,
         handshakes: handshakes.transpose()?.unwrap_or_default(),
         bells,
         must_stop: AtomicBool::new(false),

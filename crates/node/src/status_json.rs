@@ -199,6 +199,19 @@ pub struct Counters {
 }
 
 impl Status {
+    /// Whether the node packs its sealed segments.
+    pub fn packs(&self) -> bool {
+        let is_off = self
+            .resize
+            .as_ref()
+            .is_some_and(|it| it.shared_settings.contains_key("log.pack"));
+        !is_off
+            && self
+                .finalized
+                .iter()
+                .any(|it| it == Capability::PackedSegments.name())
+    }
+
     /// Refuses a node whose pool differs from `stream_shards`, for a command that needs all logs.
     pub fn check_pool(&self, stream_shards: u16) -> Result<(), String> {
         let (node, cluster, own) = (self.node, self.cluster, self.stream_shards());

@@ -68,6 +68,8 @@ capabilities! {
         "the node tells its peers its retention and what it has finalized, and refuses stale plans";
     MarkedEpochs "marked_epochs" bit 12 since "0.3.0"
         "the node understands Marked: it keeps records that an election after a crash has dropped";
+    PackedSegments "packed_segments" bit 13 since "0.3.0"
+        "the node reads segments without padding; once finalized, nodes and backups write them";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.
@@ -202,9 +204,10 @@ mod tests {
             (10, "doubts", "0.3.0"),
             (11, "shared_facts", "0.3.0"),
             (12, "marked_epochs", "0.3.0"),
+            (13, "packed_segments", "0.3.0"),
         ];
         assert_eq!(rows, published);
-        assert_eq!(Capabilities::HERE.bits(), 0b1_1111_1111_1110);
+        assert_eq!(Capabilities::HERE.bits(), 0b11_1111_1111_1110);
     }
 
     #[test]
@@ -242,6 +245,7 @@ mod tests {
                 "doubts",
                 "shared_facts",
                 "marked_epochs",
+                "packed_segments",
                 "resize",
                 "cursors",
                 "star",

@@ -486,9 +486,6 @@ pub const STOP_ZERO_MS: u64 = 4_000;
 /// in use and the next one.
 pub const SPARES_PER_LOG: usize = 1;
 
-/// Zeroed segment files that a blank node creates per log.
-pub const FIRST_SPARES_PER_LOG: usize = 2 + SPARES_PER_LOG;
-
 /// A log without records gets its space in steps of this size, always `CONTROL_ROOM` ahead.
 pub const UNUSED_LOG_BYTES: u64 = 2 * CONTROL_ROOM;
 

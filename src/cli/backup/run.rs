@@ -6,8 +6,8 @@
 
 use super::copying::{OneLog, Outcome, PAUSE, Pace, Stopped};
 use super::{Arguments, damaged, print};
-use crate::cli::Failure;
 use crate::cli::credentials::credentials;
+use crate::cli::{Failure, nodes};
 use millrace::client::driver::blocking::Client;
 use millrace::limits::STAR_START_MS;
 use millrace::offline::backup::Backup;
@@ -107,7 +107,7 @@ impl<'a> Run<'a> {
             if !asked.insert((cluster.cluster, cluster.node)) {
                 continue;
             }
-            self.open(&cluster, shards)?;
+            self.open(&cluster, shards, &address)?;
             let others = cluster.nodes.iter();
             let others = others.filter(|it| !asked.contains(&(cluster.cluster, it.node)));
             self.learn(others.map(|it| &it.address));
@@ -156,7 +156,7 @@ impl<'a> Run<'a> {
     }
 
     /// Opens the backup with the first node that answers; the others must be of the same cluster.
-    fn open(&mut self, cluster: &MetadataOk, shards: u16) -> Result<(), Failure> {
+    fn open(&mut self, cluster: &MetadataOk, shards: u16, address: &str) -> Result<(), Failure> {
         // Identify a set's backup by the origin of its logs. All clusters of a star share that
         // origin, so any of them can extend the backup.
         let is_set = cluster.default_read_level == ReadLevel::Committed.number();
@@ -168,7 +168,19 @@ impl<'a> Run<'a> {
         // If the backup is already open, only check that the cluster matches.
         let backup = match self.backup.take() {
             Some(backup) => backup.of(id, shards)?,
-            None => Backup::create(self.directory, id, shards)?,
+            None => {
+                let mut backup = Backup::create(self.directory, id, shards)?;
+                if !backup.is_packed() {
+                    match nodes::status(address) {
+                        Ok(status) if status.packs() => backup.start_packing()?,
+                        Ok(_) => {}
+                        Err(why) => self.warn(format!(
+                            "the backup keeps its padding, for lack of the node's status: {why}"
+                        )),
+                    }
+                }
+                backup
+            }
         };
         // A node may have a larger pool than those before it.
         let known = self.logs.keys().map(|it| it.shard.0 + 1).max().unwrap_or(0);

@@ -4,7 +4,7 @@
 use crate::cli::cluster::joined;
 use crate::cli::nodes::status;
 use crate::cli::star::decode;
-use millrace::limits::SPACE_RESERVE;
+use millrace::limits::{SPACE_RESERVE, THINNEST_RATIO, UNPACKED_SEGMENTS};
 use millrace::placement::{self, Machine};
 use millrace::plans::cluster::{Node, Wanted};
 use millrace::star::change;
@@ -238,21 +238,13 @@ impl Plan {
                  number of nodes, or switch the bucket off"
             ));
         }
-        let held = |shard: usize| status.shard(shard as u16).map_or(0, |it| it.damage.bytes);
-        let shards = self.shards.iter().enumerate();
-        let lacking = shards.filter(|(_, it)| !it.is_light && it.gains().any(|to| to == id));
-        // A log takes whole segment files, and makes the next one in advance.
         let segment = status
             .resize
             .as_ref()
             .and_then(|it| it.segment_bytes)
             .unwrap_or(1)
             .max(1);
-        let on_disk = |bytes: u64| (bytes.div_ceil(segment).max(1) + 1) * segment;
-        let taken = |bytes: u64| if bytes == 0 { 0 } else { on_disk(bytes) };
-        let needed: u64 = lacking
-            .map(|(at, it)| on_disk(it.bytes).saturating_sub(taken(held(at))))
-            .sum();
+        let needed = self.needed_bytes(status, segment);
         let spare_bytes = status.counters.segments_ready * segment;
         match status
             .resources
@@ -266,6 +258,49 @@ impl Plan {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// The space that a node needs for the copies that it gains, and for its logs without records.
+    fn needed_bytes(&self, status: &Status, segment: u64) -> u64 {
+        let id = status.node;
+        let held = |shard: usize| {
+            status
+                .shard(shard as u16)
+                .filter(|it| !it.is_sparse())
+                .map_or(0, |it| it.damage.bytes)
+        };
+        let shards = self.shards.iter().enumerate();
+        let lacking = shards.filter(|(_, it)| !it.is_light && it.gains().any(|to| to == id));
+        // A log takes whole segment files, and makes the next one in advance.
+        let on_disk = |bytes: u64| (bytes.div_ceil(segment).max(1) + 1) * segment;
+        let taken = |bytes: u64| if bytes == 0 { 0 } else { on_disk(bytes) };
+        // A copy arrives with its padding, and is packed a few segments later.
+        let for_packing = |bytes: u64| {
+            if status.packs() {
+                (bytes * THINNEST_RATIO / segment).min(UNPACKED_SEGMENTS as u64 + 1) * segment
+            } else {
+                0
+            }
+        };
+        let mut needed: u64 = lacking
+            .map(|(at, it)| {
+                (on_disk(it.bytes) + for_packing(it.bytes)).saturating_sub(taken(held(at)))
+            })
+            .sum();
+        if needed > 0 {
+            let stays = |log: &&Log| {
+                self.shards
+                    .get(usize::from(log.shard))
+                    .is_some_and(|it| it.from.has(NodeId(id)) && it.to.has(NodeId(id)))
+            };
+            let unused = status
+                .shards
+                .iter()
+                .filter(stays)
+                .filter(|it| it.is_sparse() && !it.is_light());
+            needed += unused.count() as u64 * on_disk(0);
+        }
+        needed
     }
 
     pub(super) fn summary(&self) -> String {

@@ -490,6 +490,7 @@ fn log(file: &file::Log, link: &file::Link) -> Checked<Log> {
         dsync,
         scrub_bytes_per_s,
         scrub_interval_s,
+        pack: file.pack.unwrap_or(true),
     })
 }
 

@@ -162,6 +162,7 @@ pub(super) struct Log {
     pub(super) retention_age_s: Option<Whole>,
     pub(super) scrub_bytes_per_s: Option<Whole>,
     pub(super) scrub_interval_s: Option<Whole>,
+    pub(super) pack: Option<bool>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

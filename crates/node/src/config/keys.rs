@@ -72,6 +72,7 @@ keys! {
         "scrub rate of this node over all logs, bytes a second; 0: only on request";
     "log.scrub_interval_s", limits::SCRUB_INTERVAL_S,
         "time between the starts of two scrubs, seconds";
+    "log.pack", true, "whether sealed segments of small blocks lose their padding";
     "link.preset", "none", "values for a way of use: shanghai, throughput, latency, wan or edge";
     "link.initial_credit", limits::INITIAL_CREDIT, "credit of a link, records";
     "link.initial_credit_bytes", limits::INITIAL_CREDIT_BYTES, "credit of a link, bytes";

@@ -42,6 +42,7 @@ impl Config {
         let numbers = numbers.into_iter();
         let set = numbers.filter_map(|(key, value)| Some((key.to_owned(), value?.to_string())));
         set.chain([("log.retention".to_owned(), kind.to_owned())])
+            .chain((!self.log.pack).then(|| ("log.pack".to_owned(), "false".to_owned())))
             .collect()
     }
 

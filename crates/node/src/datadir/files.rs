@@ -20,7 +20,7 @@ use rustix::fs::{CWD, FallocateFlags, RenameFlags, renameat_with};
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 
@@ -31,7 +31,9 @@ pub(crate) enum Job {
     Provide {
         may_reuse: bool,
         is_sparse: bool,
+        leaves_room: bool,
     },
+    Allocate(FileName, u64),
     Name(BlockNo),
     /// Frees a file, which may be reused as it is if the flag is set.
     Free(FileName, bool),
@@ -52,7 +54,9 @@ impl Job {
     /// The name of the job's file in the log's directory. Empty for the directory itself.
     fn file(self) -> String {
         match self {
-            Job::Open(name) | Job::Free(name, _) | Job::Separate(name) => file_name(name),
+            Job::Open(name) | Job::Free(name, _) | Job::Allocate(name, _) | Job::Separate(name) => {
+                file_name(name)
+            }
             Job::Provide { .. } | Job::Name(_) => file_name(FileName::Next),
             Job::Keep(_) | Job::SyncDirectory => String::new(),
         }
@@ -73,46 +77,56 @@ impl LogDirectory {
         settled_bytes(file)
     }
 
-    /// Carries out a job. Returns the file that the job opened, if any, and its answer: whether
-    /// that file is a reused one, or whether kept records found room.
+    /// Carries out a job. Returns the file that the job opened, if any, and the answer for the
+    /// log.
     pub(crate) fn carry_out(
         &self,
         job: Job,
         spares: &Spares,
-    ) -> Result<(Option<File>, bool), DiskError> {
-        let mut answer = false;
+    ) -> Result<(Option<File>, usize), DiskError> {
+        let mut answer = 0;
         let done = match job {
             Job::Open(name) => open_direct(&self.path(name), false, self.dsync).map(Some),
             Job::Provide {
                 may_reuse,
                 is_sparse,
+                leaves_room,
             } => {
                 let target = self.path(FileName::Next);
                 let provided = if is_sparse {
-                    spares.provide_sparse(&target).map(|()| false)
+                    spares.provide_sparse(&target).map(|()| 0)
+                } else if leaves_room {
+                    spares
+                        .check_room_for_two()
+                        .and_then(|()| spares.provide(&target, may_reuse))
                 } else {
                     spares.provide(&target, may_reuse)
                 };
-                provided.and_then(|reused| {
-                    answer = reused;
-                    let opened = open_direct(&target, false, self.dsync);
-                    if opened.is_err() {
-                        // Provisioning failed. Free the name for the next attempt.
-                        let _ = fs::remove_file(&target);
-                    }
-                    opened.map(Some)
+                provided.and_then(|kind| {
+                    answer = kind;
+                    // If it does not open, free the name for the next attempt.
+                    open_direct(&target, false, self.dsync)
+                        .inspect_err(|_| _ = fs::remove_file(&target))
+                        .map(Some)
                 })
             }
+            Job::Allocate(name, len) => self.allocate(name, len, spares).map(|had_holes| {
+                answer = had_holes.into();
+                None
+            }),
             Job::Free(name, is_reusable) => self.free(name, is_reusable, spares).map(|()| None),
             Job::Name(base) => self.name(base).map(|()| None),
             Job::Separate(name) => self.separate(name, spares).map(Some),
             Job::Keep(kept) => super::kept::link(&self.directory, kept).map(|had_room| {
-                answer = had_room;
+                answer = had_room.into();
                 None
             }),
             Job::SyncDirectory => sync_directory(&self.directory).map(|()| None),
         };
-        let can_wait = matches!(job, Job::Provide { .. } | Job::Name(_) | Job::Separate(_));
+        let can_wait = matches!(
+            job,
+            Job::Provide { .. } | Job::Name(_) | Job::Separate(_) | Job::Allocate(..)
+        );
         if done.is_ok() && can_wait {
             spares.out_of_descriptors.store(false, Ordering::Relaxed);
         }
@@ -136,6 +150,23 @@ impl LogDirectory {
             }
             failed
         })
+    }
+
+    /// Carries out `DiskOp::Allocate`. Only a part of a file may take the space that is reserved.
+    fn allocate(&self, name: FileName, len: u64, spares: &Spares) -> io::Result<bool> {
+        let found = fs::metadata(self.path(name))?;
+        let missing = len.min(found.len()).saturating_sub(found.blocks() * 512);
+        if missing == 0 {
+            return Ok(false);
+        }
+        if len >= found.len() {
+            spares.make_room(missing)?;
+        }
+        allocate(
+            &open_direct(&self.path(name), false, false)?,
+            len.min(found.len()),
+        )?;
+        Ok(true)
     }
 
     /// Reclaims a file. A foreign file that is only named like a segment is renamed and kept.
@@ -293,7 +324,7 @@ pub(crate) fn refused_file(path: &Path, error: &io::Error, rule: &str) -> Config
     ConfigError::new("node.data_dir", value, rule, fix)
 }
 
-fn is_out_of_descriptors(error: &io::Error) -> bool {
+pub(crate) fn is_out_of_descriptors(error: &io::Error) -> bool {
     matches!(error.raw_os_error(), Some(libc::EMFILE | libc::ENFILE))
 }
 

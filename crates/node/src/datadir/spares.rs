@@ -1,4 +1,4 @@
-//! Keeps zeroed segment files ready in `data/spare/`.
+//! Keeps zeroed segment files ready in `data/spare/`, for the logs that have records.
 //!
 //! Overwriting written space changes no metadata, so a small write is up to four times faster than
 //! in space that is only allocated. One thread zeroes new files and *dirty* files (freed segments).
@@ -15,7 +15,10 @@ use super::files::{self, sync_directory};
 use super::filesystem::check_same_mount;
 use super::hard_links::is_linked;
 use crate::counter::SplitCounter;
+use millrace_engine::wal::op::{COLD, REUSED};
 use millrace_wire::limits;
+use rustix::io::Errno;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io;
 use std::os::unix::fs::{FileExt, MetadataExt};
@@ -40,10 +43,8 @@ const CREDIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) struct Spares {
     directory: PathBuf,
     segment_bytes: u64,
-    /// Number of spares to prepare during startup.
-    first: usize,
-    /// Number of spares to keep ready after startup.
-    target: usize,
+    /// Most spares to keep ready.
+    most: usize,
     state: Mutex<State>,
     wanted: Condvar,
     /// Writes that logs have begun.
@@ -70,12 +71,13 @@ struct State {
     dirty: Vec<PathBuf>,
     used: Vec<PathBuf>,
     next_number: u64,
+    /// The directories of the logs that have asked for a whole file.
+    loaded: BTreeSet<PathBuf>,
 }
 
 impl Spares {
     /// Opens the pool of spares in `directory`, sized for `logs` logs. Creates a missing directory.
     pub(crate) fn open(directory: &Path, segment_bytes: u64, logs: usize) -> io::Result<Spares> {
-        let is_blank = !directory.exists();
         files::create_directory(directory)?;
         check_same_mount(directory)?;
         files::prefer_in_place(directory);
@@ -104,18 +106,12 @@ impl Spares {
                 state.dirty.push(path);
             }
         }
-        let first_per_log = if is_blank {
-            limits::FIRST_SPARES_PER_LOG
-        } else {
-            limits::SPARES_PER_LOG
-        };
+
         let affordable = (limits::SPARE_BYTES / segment_bytes).max(1) as usize;
         Ok(Spares {
             directory: directory.to_owned(),
             segment_bytes,
-            // Spares for a small part of the logs are not worth a later start.
-            first: affordable.min(logs * first_per_log) * usize::from(logs <= affordable),
-            target: affordable.min(logs * limits::SPARES_PER_LOG),
+            most: affordable.min(logs * limits::SPARES_PER_LOG),
             state: Mutex::new(state),
             wanted: Condvar::new(),
             begun_writes: SplitCounter::default(),
@@ -161,13 +157,13 @@ impl Spares {
         self.state().ready.len()
     }
 
-    /// Zeroes files at full rate until there are enough for a start or the time is over.
-    pub(crate) fn prepare(&self, longest: Duration) -> io::Result<()> {
-        let end = Instant::now() + longest;
-        while self.ready() < self.first && Instant::now() < end {
-            self.zero_one(&mut || SLICE)?;
-        }
-        Ok(())
+    pub(crate) fn segment_bytes(&self) -> u64 {
+        self.segment_bytes
+    }
+
+    /// Number of spares to keep ready.
+    fn target(&self, state: &State) -> usize {
+        self.most.min(state.loaded.len() * limits::SPARES_PER_LOG)
     }
 
     /// The zeroing thread: never returns.
@@ -177,7 +173,7 @@ impl Spares {
         loop {
             {
                 let mut state = self.state();
-                while state.ready.len() >= self.target {
+                while state.ready.len() >= self.target(&state) {
                     state = self.wanted.wait(state).expect("the lock is not poisoned");
                 }
             }
@@ -221,7 +217,7 @@ impl Spares {
         if let Some(dirty) = self.take(|state| &mut state.dirty)? {
             return Ok(dirty);
         }
-        let has_surplus = self.state().used.len() > self.target;
+        let has_surplus = self.state().used.len() > self.most;
         if has_surplus && let Some(used) = self.take(|state| &mut state.used)? {
             return Ok(used);
         }
@@ -248,14 +244,41 @@ impl Spares {
         file.sync_all().map(|()| true)
     }
 
-    /// A temporary path for a copy that will replace a hard-linked file. Fails if space is short,
-    /// unless `takes_reserve` lets a small file use `SPACE_RESERVE`. Startup removes leftover
-    /// copies.
+    /// A temporary path for a copy that will replace a file. Fails if space is short,
+    /// unless `takes_reserve` leaves that check to the caller. Startup removes leftover copies.
     pub(super) fn scratch(&self, takes_reserve: bool) -> io::Result<PathBuf> {
         if !takes_reserve {
             self.check_space()?;
         }
         Ok(self.new_path("cold"))
+    }
+
+    /// Deletes spares until `bytes` more fit beside the reserve.
+    pub(super) fn make_room(&self, bytes: u64) -> io::Result<()> {
+        while files::available(&self.directory)? < bytes + limits::SPACE_RESERVE {
+            let spare = {
+                let State {
+                    dirty, ready, used, ..
+                } = &mut *self.state();
+                dirty.pop().or_else(|| ready.pop()).or_else(|| used.pop())
+            };
+            // An operator may have deleted it already.
+            let _ = fs::remove_file(spare.ok_or(Errno::NOSPC)?);
+            // Some file systems count the space as free only after a commit.
+            sync_directory(&self.directory)?;
+        }
+        Ok(())
+    }
+
+    /// Whether spares and free space are enough for two more segments.
+    pub(super) fn check_room_for_two(&self) -> io::Result<()> {
+        let free = files::available(&self.directory)?.saturating_sub(limits::SPACE_RESERVE);
+        let state = self.state();
+        let spares = state.dirty.len() + state.ready.len() + state.used.len();
+        if free / self.segment_bytes + (spares as u64) < 2 {
+            return Err(Errno::NOSPC.into());
+        }
+        Ok(())
     }
 
     /// Whether a new file may be made.
@@ -290,9 +313,9 @@ impl Spares {
         }
     }
 
-    /// Puts a file at `target`, which must not exist, and syncs the directory. Returns whether it
-    /// is a used file. Any other is zeroed.
-    pub(crate) fn provide(&self, target: &Path, may_reuse: bool) -> io::Result<bool> {
+    /// Puts a file at `target`, which must not exist, and syncs the directory. Returns the answer
+    /// to `DiskOp::Provide`.
+    pub(crate) fn provide(&self, target: &Path, may_reuse: bool) -> io::Result<usize> {
         // Open the directories first. Otherwise the rename could succeed and its sync then fail for
         // lack of a file descriptor.
         let directory = target.parent().expect("a segment lies in a directory");
@@ -304,8 +327,11 @@ impl Spares {
             (|state| &mut state.ready, &self.provided_ready)
         };
         let found = self.take(list)?;
-        let is_reused = is_reused && found.is_some();
-        self.wanted.notify_one();
+        let kind = match found {
+            None => COLD,
+            Some(_) if is_reused => REUSED,
+            Some(_) => 0,
+        };
         match found {
             Some(path) => {
                 if let Err(error) = files::rename_new(&path, target) {
@@ -324,7 +350,9 @@ impl Spares {
             // Provisioning failed. Free the name for the next attempt.
             let _ = fs::remove_file(target);
         }
-        synced.map(|()| is_reused)
+        self.state().loaded.insert(directory.to_owned());
+        self.wanted.notify_one();
+        synced.map(|()| kind)
     }
 
     /// As `provide`, for a file that takes no space until it is written. It needs no room beside
@@ -368,9 +396,12 @@ impl Spares {
             if needs_no_zeros {
                 // Trims come in bursts, so used files may take the room of missing zeroed ones,
                 // except for the file that is being zeroed.
-                state.used.len() >= self.target + self.target.saturating_sub(others + 1)
+                state.used.len() >= self.most + self.most.saturating_sub(others + 1)
+            } else if path.ends_with("next.seg") {
+                // A start frees these files before any log has asked for one.
+                others >= 2 * self.most
             } else {
-                others >= 2 * self.target
+                others >= 2 * self.target(&state).max(1)
             }
         };
         let found = fs::metadata(path)?;

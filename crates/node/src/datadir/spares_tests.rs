@@ -26,6 +26,10 @@ impl DataDirectory {
     }
 }
 
+fn zero_three(spares: &Spares) {
+    (0..3).for_each(|_| spares.zero_one(&mut || SLICE).unwrap());
+}
+
 fn is_zero(path: &Path) -> bool {
     let bytes = fs::read(path).unwrap();
     bytes.len() as u64 == SEGMENT && bytes.iter().all(|byte| *byte == 0)
@@ -35,10 +39,10 @@ fn is_zero(path: &Path) -> bool {
 fn files_are_ready_before_they_are_needed_and_survive_a_restart() {
     let data = DataDirectory::new();
     let spares = data.spares();
-    spares.prepare(Duration::from_secs(10)).unwrap();
-    assert_eq!(spares.ready(), limits::FIRST_SPARES_PER_LOG);
+    zero_three(&spares);
+    assert_eq!(spares.ready(), 3);
     let again = data.spares();
-    assert_eq!(again.ready(), limits::FIRST_SPARES_PER_LOG);
+    assert_eq!(again.ready(), 3);
     again.provide(&data.segment("a"), false).unwrap();
     assert!(is_zero(&data.segment("a")));
     assert_eq!(again.provided_ready.load(Ordering::Relaxed), 1);
@@ -58,7 +62,7 @@ fn an_empty_pool_provides_all_the_same() {
 fn files_that_were_deleted_are_not_missed() {
     let data = DataDirectory::new();
     let spares = data.spares();
-    spares.prepare(Duration::from_secs(10)).unwrap();
+    zero_three(&spares);
     for file in fs::read_dir(data.directory.path().join("spare")).unwrap() {
         fs::remove_file(file.unwrap().path()).unwrap();
     }
@@ -78,7 +82,7 @@ fn a_file_that_was_used_is_zeros_when_it_comes_again() {
         spares.reclaim(&path, false).unwrap();
         assert!(!path.exists());
     }
-    spares.prepare(Duration::from_secs(10)).unwrap();
+    zero_three(&spares);
     for name in ["a", "b", "c"] {
         spares.provide(&data.segment(name), false).unwrap();
         assert!(is_zero(&data.segment(name)));
@@ -112,7 +116,7 @@ fn a_file_with_a_hard_link_is_never_used_again() {
     fs::write(&path, vec![7; SEGMENT as usize]).unwrap();
     spares.reclaim(&path, false).unwrap();
     let dirty = link(&spares.state().dirty[0], "dirty");
-    spares.prepare(Duration::from_secs(10)).unwrap();
+    zero_three(&spares);
     let ready = link(spares.state().ready.last().unwrap(), "ready");
     for name in ["a", "b", "c", "d"] {
         spares.provide(&data.segment(name), false).unwrap();
@@ -189,7 +193,7 @@ fn a_burst_of_trimmed_files_takes_the_room_of_missing_spares() {
         spares.reclaim(&path, true).unwrap();
     }
     assert_eq!(spares.state().used.len(), 5);
-    (0..3).for_each(|_| spares.zero_one(&mut || SLICE).unwrap());
+    zero_three(&spares);
     assert!(spares.state().ready.iter().all(|path| is_zero(path)));
     assert_eq!(fs::read_dir(&directory).unwrap().count(), 6);
 }

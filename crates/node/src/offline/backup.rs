@@ -7,14 +7,16 @@
 //! DIR/7-0.offsets-0-4711/         what was copied before a gap
 //! ```
 //!
-//! A segment equals the node's byte for byte, without the unused space at its end. Each block is
+//! A segment equals the node's byte for byte, without the unused space at its end. If the
+//! cluster packs its segments, so does the backup, once a later block is saved. Each block is
 //! checked before it is written. If a run is killed, the next run keeps the complete blocks and
 //! truncates the rest. If the node trimmed blocks before they were copied, the backup moves its
 //! older part aside and continues after the gap. Read `cli/backup.rs` and `restore.rs` next.
 
 mod manifest;
 
-use super::scan::{Damage, Headers, Segment, Stop, after, segments, walk};
+use super::padded::{Padded, pack, unpack};
+use super::scan::{Damage, Headers, Segment, Stop, after, header_at, segments, walk};
 use crate::atomic_file;
 use crate::datadir::files::{create_directory, parse_log_directory};
 use crate::datadir::hard_links::open_unshared;
@@ -23,7 +25,8 @@ use manifest::Manifest;
 use millrace_wire::checkpoint::{self, Checkpoint, LogStart};
 use millrace_wire::limits::MAX_NODES;
 use millrace_wire::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
-use millrace_wire::segment::{self, SegmentHeader, file_name};
+use millrace_wire::packed::is_thin;
+use millrace_wire::segment::{self, file_name};
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{BlockNo, LogId, Offset, OriginId};
 use millrace_wire::{batch, block};
@@ -87,6 +90,11 @@ pub struct Copy {
     file: Option<(File, u64)>,
     unsaved: u64,
     sequence: u64,
+    /// The segments that wait to be packed, each with the start of the next one. None if the backup
+    /// is not packed.
+    unpacked: Option<Vec<[LogStart; 2]>>,
+    /// Where the newest segment begins.
+    newest: Option<LogStart>,
 }
 
 /// The result of scanning a log's files.
@@ -161,6 +169,24 @@ impl Backup {
             found.shards
         );
         Err(io::Error::new(io::ErrorKind::InvalidInput, text))
+    }
+
+    /// Whether finished segments are packed.
+    pub fn is_packed(&self) -> bool {
+        self.manifest.is_packed()
+    }
+
+    /// Lets each later [`Backup::copy`] pack its finished segments. Older versions refuse the
+    /// backup from now on.
+    pub fn start_packing(&mut self) -> io::Result<()> {
+        if self.is_packed() {
+            return Ok(());
+        }
+        self.manifest.set_packed();
+        atomic_file::write(
+            &self.directory.join(MANIFEST),
+            self.manifest.text().as_bytes(),
+        )
     }
 
     /// How many shards the stream `default` has.
@@ -246,10 +272,15 @@ impl Backup {
             .collect()
     }
 
-    /// The total size of a log's segment files.
+    /// The total size of a log's segment files, with padding. A packed file that is cut short
+    /// counts for nothing.
     fn bytes(&self, log: LogId) -> io::Result<u64> {
         let segments = segments(&self.directory.join(log.to_string()), log)?;
-        Ok(segments.iter().map(|one| one.len).sum())
+        Ok(segments
+            .iter()
+            .filter(|one| !one.is_packed || one.start.is_some())
+            .map(|one| one.len)
+            .sum())
     }
 
     /// Reads every block of a log, and of its parts before gaps. Checks its CRCs, and that it
@@ -300,11 +331,16 @@ impl Backup {
                 fs::remove_file(&one.path)?;
                 continue;
             }
+            if let Some(start) = &one.start {
+                unpack(&one.path, &header_at(log, start))?;
+            }
             let open = open_unshared(&one.path)?;
             open.set_len(position)?;
             file = Some((open, position));
         }
         Ok(Ok(Copy {
+            unpacked: self.is_packed().then(|| unpacked(&scan)),
+            newest: scan.stop.last_start,
             held: scan.held,
             directory,
             file,
@@ -450,17 +486,17 @@ impl Copy {
 
     /// Begins the next segment file.
     fn roll(&mut self) -> io::Result<()> {
-        if let Some((file, _)) = self.file.take() {
+        let end = self.held.end;
+        let finished = self.newest.replace(end);
+        if let Some((file, len)) = self.file.take() {
             file.sync_all()?;
+            if let Some((unpacked, start)) = self.unpacked.as_mut().zip(finished)
+                && is_thin(end.block.0 - start.block.0, len)
+            {
+                unpacked.push([start, end]);
+            }
         }
-        let end = &self.held.end;
-        let header = SegmentHeader {
-            log: self.held.log,
-            base_block: end.block,
-            base_offset: end.offset,
-            prev_epoch: end.prev_epoch,
-            prev_crc: end.prev_crc,
-        };
+        let header = header_at(self.held.log, &end);
         let mut bytes = vec![0; SEGMENT_HEADER];
         segment::write(&mut bytes, &header);
         let path = self.directory.join(file_name(end.block));
@@ -516,8 +552,26 @@ impl Copy {
         let Held {
             log, start, end, ..
         } = &self.held;
-        save(&self.directory, *log, self.sequence, start, end)
+        save(&self.directory, *log, self.sequence, start, end)?;
+        for [start, next] in self.unpacked.iter_mut().flat_map(std::mem::take) {
+            let path = self.directory.join(file_name(start.block));
+            pack(&path, &header_at(*log, &start), &header_at(*log, &next))?;
+        }
+        Ok(())
     }
+}
+
+/// The finished segments that are worth packing, each with the start of the next one.
+fn unpacked(scan: &Scan) -> Vec<[LogStart; 2]> {
+    let pairs = scan.segments.iter().zip(scan.segments.iter().skip(1));
+    pairs
+        .filter(|(one, next)| {
+            !one.is_packed
+                && next.named < scan.held.end.block
+                && is_thin(next.named.0 - one.named.0, one.len)
+        })
+        .filter_map(|(one, next)| Some([one.start?, next.start?]))
+        .collect()
 }
 
 /// The directory of the offsets that were copied before a gap.
@@ -536,16 +590,14 @@ fn newest_topology(scan: &Scan) -> io::Result<Option<Topology>> {
     let Some(segment) = scan.segments.iter().rfind(|one| one.named < end) else {
         return Ok(None);
     };
-    let file = File::open(&segment.path)?;
+    let mut file = Padded::open(&segment.path)?;
     let (mut position, mut newest) = (SEGMENT_HEADER as u64, None);
     for _ in segment.named.0..end.0 {
-        let mut bytes = vec![0; DISK_ALIGNMENT];
-        file.read_exact_at(&mut bytes, position)?;
-        let header = block::read_header(&bytes).map_err(|_| io::ErrorKind::InvalidData)?;
-        bytes.resize(header.padded_len(), 0);
-        file.read_exact_at(&mut bytes, position)?;
+        let header = block::read_header(file.view(position, DISK_ALIGNMENT)?)
+            .map_err(|_| io::ErrorKind::InvalidData)?;
+        let bytes = file.view(position, header.padded_len())?;
         position += bytes.len() as u64;
-        for (batch, prefix) in block::walk(&bytes, &header) {
+        for (batch, prefix) in block::walk(bytes, &header) {
             if prefix.kind == batch::Kind::Config.number() {
                 let body = &batch[usize::from(prefix.header_len)..prefix.total_len()];
                 newest = Topology::decode(body).map(|it| it.0).or(newest);

@@ -24,7 +24,7 @@ use crate::datadir::files::{create_directory, sync_directory};
 use crate::datadir::identity;
 use millrace_engine::shard::restored::{self, Restored};
 use millrace_engine::star::change::Planned;
-use millrace_wire::capability::Capabilities;
+use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::checkpoint::LogStart;
 use millrace_wire::roster::ClusterNodes;
 use millrace_wire::topology::{Node, Topology, Version};
@@ -141,7 +141,10 @@ fn fill(backup: &Backup, logs: &[LogId], config: &Config) -> Result<Vec<Held>, R
     } else {
         fs::remove_file(&identity)?;
     }
-    identity::check(config, true)?;
+    let finalized = identity::check(config, true)?;
+    if backup.is_packed() {
+        identity::finalize(config, finalized.with(Capability::PackedSegments.into()))?;
+    }
     Ok(all)
 }
 
@@ -215,7 +218,9 @@ fn standalone_topology(config: &Config, after: Version) -> Result<Topology, Conf
 fn copy(scan: &Scan, directory: &Path) -> io::Result<()> {
     let whole = scan.segments.iter().enumerate();
     for (at, one) in whole.take(scan.stop.at + 1) {
-        let len = if at == scan.stop.at {
+        let len = if one.is_packed {
+            u64::MAX
+        } else if at == scan.stop.at {
             scan.stop.position
         } else {
             one.len

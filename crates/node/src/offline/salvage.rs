@@ -12,8 +12,9 @@
 pub mod folder;
 pub mod tails;
 
+use super::padded::unpack;
 pub use super::scan::Damage;
-use super::scan::{Headers, Segment, dry_run, search, segments, walk};
+use super::scan::{Headers, Segment, dry_run, header_at, search, segments, walk};
 use crate::atomic_file;
 use crate::datadir::files::{create_directory, rename_new, sync_directory};
 use crate::datadir::hard_links::open_unshared;
@@ -182,6 +183,9 @@ fn cut(
     }
     // An interrupted run may have renamed a copy without syncing the directory.
     sync_directory(aside)?;
+    if let Some((cut, start)) = cut.zip(stop.last_start) {
+        unpack(&cut.path, &header_at(log, &start))?;
+    }
     if let Some(known) = &known {
         write_checkpoint(directory, &checkpoint_during_cut(known, from, lost))?;
     }

@@ -4,8 +4,8 @@
 //! [`dry_run`] runs a whole recovery and discards its writes, to learn whether a node would accept
 //! the log. All reads use buffered, blocking I/O. Read `salvage.rs` and `backup.rs` next.
 
+use super::padded::Padded;
 use crate::datadir::files::{disk_error, parse_name};
-use crate::datadir::unreadable::read_at;
 use millrace_engine::buffers::Buffers;
 use millrace_engine::wal::offline::{Offline, Shell};
 use millrace_engine::wal::op::{
@@ -15,10 +15,10 @@ use millrace_engine::wal::{Config, Log, Output, Recovered, RecoveryError};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::LogStart;
 use millrace_wire::limits::SEGMENT_HEADER;
-use millrace_wire::segment::{self, file_name};
+use millrace_wire::segment::{self, SegmentHeader, file_name};
 use millrace_wire::types::{BlockNo, BufferId, FileId, LogId, Time, padded};
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs;
 use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -40,7 +40,9 @@ pub struct Damage {
 #[derive(Debug)]
 pub(super) struct Segment {
     pub(super) path: PathBuf,
+    /// Its length with padding.
     pub(super) len: u64,
+    pub(super) is_packed: bool,
     /// The first block according to the file name.
     pub(super) named: BlockNo,
     /// Where it starts according to its header; none if the header is damaged.
@@ -54,6 +56,8 @@ pub(super) struct Stop {
     /// The index of the segment that contains this place, or the number of segments if none does.
     pub(super) at: usize,
     pub(super) position: u64,
+    /// Where the last segment begins of which the walk has taken a block.
+    pub(super) last_start: Option<LogStart>,
     rule: &'static str,
 }
 
@@ -98,9 +102,10 @@ fn path_of(directory: &Path, name: FileName) -> PathBuf {
 /// The segments of a log, ascending. `next.seg` counts if its header is sound.
 pub(super) fn segments(directory: &Path, log: LogId) -> io::Result<Vec<Segment>> {
     let mut found = Vec::new();
-    for FileEntry { name, len } in entries(directory)? {
+    for FileEntry { name, .. } in entries(directory)? {
         let (path, mut bytes) = (path_of(directory, name), [0; SEGMENT_HEADER]);
-        let read = read_at(&File::open(&path)?, &mut bytes, 0);
+        let file = Padded::open(&path)?;
+        let read = file.read(0, &mut bytes);
         let header = read.ok().and_then(|()| segment::read(&bytes));
         let header = header.filter(|header| header.log == log);
         let start = header.map(|header| LogStart {
@@ -116,7 +121,8 @@ pub(super) fn segments(directory: &Path, log: LogId) -> io::Result<Vec<Segment>>
         };
         found.push(Segment {
             path,
-            len,
+            len: file.len(),
+            is_packed: file.is_packed(),
             named,
             start,
         });
@@ -137,6 +143,7 @@ pub(super) fn walk(
         end: start,
         at: segments.partition_point(|one| one.named < start.block),
         position: 0,
+        last_start: None,
         rule: "the segment file that begins with this block is missing",
     };
     for (at, one) in segments.iter().enumerate().skip(stop.at) {
@@ -146,7 +153,11 @@ pub(super) fn walk(
         (stop.at, stop.position) = (at, 0);
         let continues = |own: LogStart| own.block == one.named && own.prev_crc == stop.end.prev_crc;
         if !one.start.map_or(headers == Headers::Optional, continues) {
-            stop.rule = "the segment's header is damaged or belongs to another file";
+            stop.rule = if one.is_packed {
+                "the packed segment is cut short, or its header or its table is damaged"
+            } else {
+                "the segment's header is damaged or belongs to another file"
+            };
             break;
         }
         stop.position = SEGMENT_HEADER as u64;
@@ -155,6 +166,9 @@ pub(super) fn walk(
         while let Some(header) = file.block(stop.position, &stop.end).map_err(io_error)? {
             if !take(&header) {
                 return Ok(stop);
+            }
+            if header.block == one.named {
+                stop.last_start = Some(stop.end);
             }
             stop.position += header.padded_len() as u64;
             stop.end = after(&header);
@@ -170,6 +184,17 @@ pub(super) fn after(header: &BlockHeader) -> LogStart {
         offset: header.end_offset,
         prev_epoch: header.epoch,
         prev_crc: header.header_crc,
+    }
+}
+
+/// The header of a segment that begins at `start`.
+pub(super) fn header_at(log: LogId, start: &LogStart) -> SegmentHeader {
+    SegmentHeader {
+        log,
+        base_block: start.block,
+        base_offset: start.offset,
+        prev_epoch: start.prev_epoch,
+        prev_crc: start.prev_crc,
     }
 }
 
@@ -223,7 +248,7 @@ pub(super) fn dry_run(
 fn open(segment: &Segment, log: LogId) -> io::Result<Offline<ReadOnly>> {
     let (mut shell, file) = (ReadOnly::default(), FileId(1));
     shell.open(file, &segment.path)?;
-    Ok(Offline::new(shell, log, file, segment.len))
+    Ok(Offline::new(shell, log, file, segment.len, segment.named))
 }
 
 fn io_error(error: DiskError) -> io::Error {
@@ -236,16 +261,13 @@ fn io_error(error: DiskError) -> io::Error {
 /// A disk that carries out reads, and only pretends to carry out everything else.
 #[derive(Default)]
 struct ReadOnly {
-    /// Each with its length.
-    files: BTreeMap<FileId, (File, u64)>,
+    files: BTreeMap<FileId, Padded>,
     buffers: Vec<Vec<u8>>,
 }
 
 impl ReadOnly {
     fn open(&mut self, id: FileId, path: &Path) -> io::Result<()> {
-        let file = File::open(path)?;
-        let len = file.metadata()?.len();
-        self.files.insert(id, (file, len));
+        self.files.insert(id, Padded::open(path)?);
         Ok(())
     }
 }
@@ -260,11 +282,15 @@ impl Shell for ReadOnly {
                 len,
                 ..
             } => {
-                let (file, file_len) = &self.files[&file];
-                let len = file_len.saturating_sub(position).min(len as u64) as usize;
+                let file = &self.files[&file];
+                let len = file.len().saturating_sub(position).min(len as u64) as usize;
                 let bytes = &mut self.buffers[buffer.0 as usize][..len];
-                read_at(file, bytes, position).map_err(|error| disk_error(&error))?;
+                file.read(position, bytes)
+                    .map_err(|error| disk_error(&error))?;
                 Ok(len)
+            }
+            DiskOp::Open { file, .. } if self.files[&file].is_packed() => {
+                Ok(self.files[&file].len() as usize)
             }
             DiskOp::Write { len, .. } => Ok(len),
             _ => Ok(0),

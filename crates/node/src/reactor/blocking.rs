@@ -43,6 +43,16 @@ impl Blocking {
         })
     }
 
+    /// Starts the thread that packs segments. It keeps its share of a busy CPU, because appends
+    /// wait if it falls behind.
+    pub(crate) fn for_packing(core: usize, bell: &Arc<Bell>) -> io::Result<Blocking> {
+        let bell = bell.clone();
+        Blocking::start(&format!("packing-{core}"), 1, move |jobs| {
+            run_in_background(0);
+            jobs.for_each(|job| carry_out(job, &bell));
+        })
+    }
+
     /// Starts the threads for TLS handshakes. Strangers can cause any number of them, so those
     /// beyond their share run at a low priority. The others must not: on a busy machine such a
     /// thread waits for seconds, and commands and new connections between nodes would time out.

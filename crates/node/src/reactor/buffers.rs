@@ -262,6 +262,13 @@ impl Pool {
         self.bytes(id)[range].as_ptr()
     }
 
+    /// The buffer of a read, for the operation that holds it.
+    pub(crate) fn held_bytes_mut(&mut self, id: BufferId) -> &mut [u8] {
+        let slot = self.slot_mut(id);
+        assert!(slot.holds == 1, "only its read holds buffer {id}");
+        slot.buffer.as_mut().expect("a held buffer is taken")
+    }
+
     /// Lets `write` change one buffer while it reads others.
     pub(crate) fn fill<R>(&mut self, id: BufferId, write: impl FnOnce(&Pool, &mut [u8]) -> R) -> R {
         let target = self.slot_mut(id);

@@ -3,10 +3,14 @@
 //! Writes, reads and syncs go to io_uring (`reactor/ring.rs`). Opening, renaming and freeing go to
 //! blocking threads (`datadir/files.rs`). An operation holds its file and buffer until it
 //! completes. A file with a hard link is copied before it is written (`datadir/hard_links.rs`).
-//! Only reads are retried, to get around bad sectors (`datadir/unreadable.rs`).
+//! Only reads are retried, to get around bad sectors (`datadir/unreadable.rs`). Packed segments
+//! take another way: see `disk/packing.rs`.
+
+mod packing;
 
 use crate::datadir::files::{Job, LogDirectory, disk_error, file_name};
 use crate::datadir::hard_links::{Change, ChangeQueue, OwnedWrite, is_linked};
+use crate::datadir::packed::{PackedCopy, Pages};
 use crate::datadir::spares::Spares;
 use crate::datadir::unreadable::{ReadRetry, is_unreadable};
 use crate::reactor::buffers::Pool;
@@ -16,7 +20,9 @@ use crate::reactor::ring::Transfer;
 use crate::reactor::stages::Stage;
 use millrace_engine::buffers::Buffers;
 use millrace_engine::shard::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileName};
+use millrace_wire::packed::Table;
 use millrace_wire::types::{Buckets, BufferId, FileId, Ticket};
+use packing::{Errands, Finished};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::fs::File;
@@ -30,6 +36,8 @@ use std::time::Instant;
 
 /// The file of a job that concerns the log's directory.
 const NO_FILE: FileId = FileId(u64::MAX);
+/// More writes than a log ever has in flight.
+const MOST_UNSETTLED: usize = 1024;
 
 /// An operation that has ended, and the log that it belongs to.
 #[derive(Clone, Copy, Debug)]
@@ -61,29 +69,32 @@ pub(super) struct Outcome {
     job: Job,
     opened: Result<Option<File>, DiskError>,
     settled: u64,
+    table: Option<Table>,
     written: DiskResult,
     write_began: Option<Instant>,
-}
-
-fn provide_job(may_reuse: bool, is_sparse: bool) -> Job {
-    Job::Provide {
-        may_reuse,
-        is_sparse,
-    }
 }
 
 impl Request {
     /// Runs the job, blocking the calling thread.
     pub(super) fn carry_out(self) -> Outcome {
         let done = self.log_dir.carry_out(self.job, &self.spares);
-        let answer = done.as_ref().is_ok_and(|(_, answer)| *answer);
+        let answer = done.as_ref().map_or(0, |(_, answer)| *answer);
+        let mut table = None;
         let opened = done.map(|(file, _)| file);
         let written = match (&opened, &self.write) {
             (Ok(Some(file)), Some(write)) => {
                 let written = file.write_at(write.bytes.bytes(), write.position);
                 written.map_err(|error| disk_error(&error))
             }
-            _ => Ok(usize::from(answer)),
+            (Ok(Some(file)), None) if matches!(self.job, Job::Open(FileName::Segment(_))) => {
+                Table::open(&Pages::of(file))
+                    .map_err(|error| disk_error(&error))
+                    .map(|found| {
+                        table = found;
+                        table.as_ref().map_or(0, Table::end) as usize
+                    })
+            }
+            _ => Ok(answer),
         };
         let settled = match &opened {
             Ok(Some(file)) => self.log_dir.settled(file),
@@ -92,6 +103,7 @@ impl Request {
         Outcome {
             opened,
             settled,
+            table,
             written,
             write_began: self.write.map(|write| write.began),
             log: self.log,
@@ -149,6 +161,7 @@ pub(super) struct Disk {
     unused: Vec<usize>,
     logs: Vec<Log>,
     requests: Rc<Requests>,
+    errands: Rc<Errands>,
     spares: Arc<Spares>,
 }
 
@@ -161,14 +174,30 @@ struct Log {
     change_queues: BTreeMap<FileId, ChangeQueue>,
     /// The file being renamed, and since when.
     naming: Option<(FileId, Instant)>,
+    copy: Option<PackedCopy>,
+    /// Durable writes that have ended past the settled prefix of their file: start and end.
+    unsettled: BTreeMap<(FileId, u64), u64>,
 }
 
 #[derive(Clone)]
 struct OpenFile {
-    file: Rc<File>,
+    file: Arc<File>,
     name: FileName,
     /// Length of the file prefix in which writes need no sync flag.
     settled: u64,
+    /// None unless the file is packed.
+    table: Option<Arc<Table>>,
+}
+
+impl OpenFile {
+    fn new(file: File, name: FileName, settled: u64, table: Option<Table>) -> OpenFile {
+        OpenFile {
+            file: Arc::new(file),
+            name,
+            settled,
+            table: table.map(Arc::new),
+        }
+    }
 }
 
 struct Operation {
@@ -243,23 +272,23 @@ impl Disk {
             unused: Vec::new(),
             logs: Vec::new(),
             requests: Rc::default(),
+            errands: Rc::default(),
             spares,
         }
     }
 
     /// Adds a log whose checkpoint is open.
     pub(super) fn add_log(&mut self, log_dir: LogDirectory, checkpoint: File) {
-        let open = OpenFile {
-            settled: log_dir.settled(&checkpoint),
-            file: Rc::new(checkpoint),
-            name: FileName::Checkpoint,
-        };
+        let settled = log_dir.settled(&checkpoint);
+        let open = OpenFile::new(checkpoint, FileName::Checkpoint, settled, None);
         self.logs.push(Log {
             log_dir,
             writes: Buckets::default(),
             files: BTreeMap::from([(CHECKPOINT_FILE, open)]),
             change_queues: BTreeMap::new(),
             naming: None,
+            copy: None,
+            unsettled: BTreeMap::new(),
         });
     }
 
@@ -272,6 +301,20 @@ impl Disk {
         self.requests.clone()
     }
 
+    pub(super) fn errands(&self) -> Rc<Errands> {
+        self.errands.clone()
+    }
+
+    fn start_errand(&mut self, log: usize, operation: DiskOp) {
+        self.errands
+            .start(log, &mut self.logs[log], operation, self.spares.clone());
+    }
+
+    pub(super) fn end_errand(&mut self, finished: Finished, pool: &mut Pool) -> Done {
+        let log = &mut self.logs[finished.log];
+        finished.apply(log, pool)
+    }
+
     /// Starts an operation of a log. Its buffer is held from now on.
     pub(super) fn start(&mut self, log: usize, operation: DiskOp, pool: &mut Pool) {
         let ticket = operation.ticket();
@@ -281,8 +324,24 @@ impl Disk {
                 file,
                 may_reuse,
                 is_sparse,
+                leaves_room,
                 ..
-            } => self.queue_job(log, ticket, file, provide_job(may_reuse, is_sparse)),
+            } => {
+                let job = Job::Provide {
+                    may_reuse,
+                    is_sparse,
+                    leaves_room,
+                };
+                self.queue_job(log, ticket, file, job);
+            }
+            DiskOp::Allocate { file, len, .. } => {
+                let job = Job::Allocate(self.open_file(log, file).name, len);
+                self.queue_job(log, ticket, NO_FILE, job);
+            }
+            DiskOp::Pack { .. }
+            | DiskOp::Swap { .. }
+            | DiskOp::Discard { .. }
+            | DiskOp::Unpack { .. } => self.start_errand(log, operation),
             DiskOp::Name { file, base, .. } => self.change(log, ticket, file, Change::Name(base)),
             DiskOp::Free {
                 file, is_reusable, ..
@@ -291,6 +350,15 @@ impl Disk {
             DiskOp::SyncDirectory { .. } => {
                 self.queue_job(log, ticket, NO_FILE, Job::SyncDirectory)
             }
+            DiskOp::Write { .. } | DiskOp::Read { .. } | DiskOp::Sync { .. } => {
+                self.start_transfer(log, operation, pool)
+            }
+        }
+    }
+
+    fn start_transfer(&mut self, log: usize, operation: DiskOp, pool: &mut Pool) {
+        let ticket = operation.ticket();
+        match operation {
             DiskOp::Write {
                 file,
                 position,
@@ -300,6 +368,7 @@ impl Disk {
                 ..
             } => {
                 let open = self.open_file(log, file);
+                assert!(open.table.is_none(), "a packed file takes no write");
                 if self.logs[log].change_queues.contains_key(&file) || is_linked(&open.file) {
                     let bytes = &pool.bytes(buffer)[start..start + len];
                     let write = OwnedWrite::new(bytes, position);
@@ -327,6 +396,9 @@ impl Disk {
                 let to = pool.bytes_mut(buffer)[..len].as_mut_ptr();
                 pool.hold(buffer);
                 let open = self.open_file(log, file);
+                if open.table.is_some() {
+                    return self.start_errand(log, operation);
+                }
                 let transfer = Transfer::Read {
                     fd: open.file.as_raw_fd(),
                     to,
@@ -340,6 +412,7 @@ impl Disk {
                 let fd = open.file.as_raw_fd();
                 self.transfer(log, ticket, file, None, open, Transfer::Sync { fd });
             }
+            _ => panic!("{operation:?} is no transfer"),
         }
     }
 
@@ -491,6 +564,15 @@ impl Disk {
             let took_us = began.elapsed().as_micros() as u64;
             let log = &mut self.logs[operation.log];
             log.writes.record(took_us);
+            if let Transfer::Write {
+                durable: true,
+                position,
+                ..
+            } = operation.transfer
+                && count > 0
+            {
+                log.settle(operation.file, position, count as u64);
+            }
             if operation.file == CHECKPOINT_FILE {
                 Stage::Checkpoint.took_us(took_us);
             }
@@ -515,7 +597,7 @@ impl Disk {
         let (log, file) = (outcome.log, outcome.file);
         let is_copied = outcome.opened.is_ok();
         let result = outcome.opened.and_then(|opened| {
-            self.logs[log].apply(file, outcome.job, opened, outcome.settled);
+            self.logs[log].apply(file, outcome.job, opened, outcome.settled, outcome.table);
             outcome.written
         });
         let state = &mut self.logs[log];
@@ -545,8 +627,39 @@ impl Disk {
 }
 
 impl Log {
+    /// A write with the sync flag has ended, so later writes over its bytes need none.
+    fn settle(&mut self, file: FileId, position: u64, len: u64) {
+        // The checkpoint shows whether this file system settles anything.
+        if self.files[&CHECKPOINT_FILE].settled == 0 {
+            return;
+        }
+        let Some(open) = self.files.get_mut(&file) else {
+            return;
+        };
+        if self.unsettled.len() >= MOST_UNSETTLED {
+            self.unsettled.clear();
+        }
+        let end = self.unsettled.entry((file, position)).or_default();
+        *end = (position + len).max(*end);
+        while let Some((&start, &end)) = self
+            .unsettled
+            .range((file, 0)..=(file, open.settled))
+            .next()
+        {
+            self.unsettled.remove(&start);
+            open.settled = open.settled.max(end);
+        }
+    }
+
     /// Updates the table of open files after a successful job.
-    fn apply(&mut self, id: FileId, job: Job, opened: Option<File>, settled: u64) {
+    fn apply(
+        &mut self,
+        id: FileId,
+        job: Job,
+        opened: Option<File>,
+        settled: u64,
+        table: Option<Table>,
+    ) {
         let name = match job {
             Job::Open(name) | Job::Separate(name) => name,
             Job::Provide { .. } => FileName::Next,
@@ -555,14 +668,14 @@ impl Log {
                 open.name = FileName::Segment(base);
                 return;
             }
-            Job::Free(..) | Job::Keep(_) | Job::SyncDirectory => return,
+            Job::Free(..) | Job::Allocate(..) | Job::Keep(_) | Job::SyncDirectory => return,
         };
-        let file = Rc::new(opened.expect("these jobs open a file"));
-        let open = OpenFile {
-            file,
+        let open = OpenFile::new(
+            opened.expect("these jobs open a file"),
             name,
             settled,
-        };
+            table,
+        );
         let before = self.files.insert(id, open);
         let replaces = matches!(job, Job::Separate(_));
         assert!(

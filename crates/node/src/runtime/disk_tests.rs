@@ -120,6 +120,7 @@ impl Rig {
         assert_eq!(
             self.run(DiskOp::Provide {
                 is_sparse: false,
+                leaves_room: false,
                 ticket,
                 file,
                 may_reuse: false
@@ -325,6 +326,7 @@ fn naming_a_segment_does_not_wait_for_other_file_operations() {
     let mut rig = Rig::new();
     let provide = Job::Provide {
         is_sparse: false,
+        leaves_room: false,
         may_reuse: true,
     };
     let name = Job::Name(BlockNo(0));

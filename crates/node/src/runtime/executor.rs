@@ -5,7 +5,7 @@
 //! set before the first I/O, and the port opens last.
 
 use super::dial;
-use super::disk::Disk;
+use super::disk::{Disk, Done};
 use super::driver::Core;
 use super::logs::Logs;
 use super::node::Node;
@@ -24,7 +24,7 @@ use crate::reactor::timer::sleep;
 use crate::reactor::{bell, blocking};
 use futures_lite::future::zip;
 use millrace_engine::shard::{
-    FileEntry, FileName, LinkConfig, LogSettings, ReplicatedLog, Retention, WalConfig,
+    Event, FileEntry, FileName, LinkConfig, LogSettings, ReplicatedLog, Retention, WalConfig,
 };
 use millrace_wire::limits;
 use millrace_wire::streams::LogKind;
@@ -40,7 +40,9 @@ use std::time::Duration;
 const RING_DEPTH: u32 = 256;
 /// Blocking threads beyond those for any file operation: one names segments, and one saves
 /// summaries. So a roll finds a free thread while other files are being freed and provided.
-pub(super) const RESERVED_THREADS: usize = 2;
+pub(super) const RESERVED_THREADS: usize = 2 + PACKED_THREADS;
+/// Those of them that read and swap packed segments.
+const PACKED_THREADS: usize = 2;
 /// Connections that wait to be accepted.
 const BACKLOG: i32 = 4096;
 /// How long a stopping node waits for its queued answers to be sent.
@@ -135,18 +137,7 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
     let (config, shards) = (&node.config, &node.options.new_shards);
     let place = usize::from(log.shard.0) / config.cores.count;
     let kind = config.cluster.kind_of(log);
-    let link = LinkConfig {
-        initial_credit: config.link.initial_credit,
-        initial_credit_bytes: config.link.initial_credit_bytes,
-        catch_up_bytes_per_s: node.rate_limit_per_log(config.link.catch_up_bytes_per_s),
-        rpc_timeout_us: config.link.rpc_timeout_ms * 1000,
-        retry_backoff_us: config.link.retry_backoff_ms * 1000,
-        election_timeout_us: config.cluster.election_timeout_ms * 1000,
-        crash_wait_us: config.cluster.crash_wait_s * 1_000_000,
-        first_election_us: place.saturating_sub(limits::CROWDED_LOGS) as u64
-            * limits::FIRST_ELECTIONS_APART_US,
-        ..LinkConfig::default()
-    };
+    let link = link_config(node, place);
     let wal = WalConfig {
         kind,
         segment_bytes: config.log.segment_bytes,
@@ -174,6 +165,8 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
         scrub_interval_us: config.log.scrub_interval_s * 1_000_000,
         boot_id: node.boot_id,
         writes_survive: config.log.dsync,
+        packs: node.packs(),
+        prepares_late: true,
         ..WalConfig::with_defaults(log, config.cluster.first_voters())
     };
     LogSettings {
@@ -192,6 +185,23 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
             lease_us: config.star.lease_ms * 1000,
             has_topology: kind != LogKind::Default && first_has_topology(node),
         },
+    }
+}
+
+/// The settings of the links of the log at this `place` among its core's logs.
+fn link_config(node: &Node, place: usize) -> LinkConfig {
+    let config = &node.config;
+    LinkConfig {
+        initial_credit: config.link.initial_credit,
+        initial_credit_bytes: config.link.initial_credit_bytes,
+        catch_up_bytes_per_s: node.rate_limit_per_log(config.link.catch_up_bytes_per_s),
+        rpc_timeout_us: config.link.rpc_timeout_ms * 1000,
+        retry_backoff_us: config.link.retry_backoff_ms * 1000,
+        election_timeout_us: config.cluster.election_timeout_ms * 1000,
+        crash_wait_us: config.cluster.crash_wait_s * 1_000_000,
+        first_election_us: place.saturating_sub(limits::CROWDED_LOGS) as u64
+            * limits::FIRST_ELECTIONS_APART_US,
+        ..LinkConfig::default()
     }
 }
 
@@ -217,6 +227,10 @@ fn start_tasks(core: &Rc<Core>) {
         spawn(carry_out_requests(core.clone(), false));
     }
     spawn(carry_out_requests(core.clone(), true));
+    spawn(run_errands(core.clone(), true));
+    for _ in 0..PACKED_THREADS {
+        spawn(run_errands(core.clone(), false));
+    }
     handoff::start(core);
     spawn(housekeeping::run(core.clone()));
     spawn(dial::dial_for_shards(core.clone()));
@@ -245,5 +259,28 @@ async fn carry_out_requests(core: Rc<Core>, only_names: bool) {
         let request = requests.next(only_names).await;
         let outcome = core.blocking().run(move || request.carry_out()).await;
         core.disk_finished(outcome);
+    }
+}
+
+/// Hands operations on packed segments to their thread, one at a time: never ends.
+async fn run_errands(core: Rc<Core>, makes_copies: bool) {
+    let errands = core.disk.borrow().errands();
+    let (queue, threads) = if makes_copies {
+        (&errands.copies, &core.node.packers[core.index])
+    } else {
+        (&errands.others, core.blocking())
+    };
+    loop {
+        let errand = queue.next().await;
+        let finished = threads.run(move || errand.carry_out()).await;
+        let Done {
+            log,
+            ticket,
+            result,
+        } = core
+            .disk
+            .borrow_mut()
+            .end_errand(finished, &mut core.pool.borrow_mut());
+        core.deliver(log, Event::Disk { ticket, result });
     }
 }

@@ -30,6 +30,7 @@ const PUBLISH_US_PER_LOG: u64 = 2_000;
 pub(super) async fn run(core: Rc<Core>) {
     let mut view = NodeView::default();
     let mut rules = None;
+    let mut packs = false;
     let mut trim_at = core.clock.now();
     let (mut check_at, mut publish_at) = (trim_at, trim_at);
     loop {
@@ -47,6 +48,10 @@ pub(super) async fn run(core: Rc<Core>) {
         }
         access::enforce_changes(&core, &mut rules);
         resize::follow_list(&core);
+        if !packs && core.node.packs() {
+            packs = true;
+            core.deliver_to_all(|| Event::Pack);
+        }
         orders::take(&core);
         let is_in_star = view.newest.is_some();
         if now >= publish_at || core.logs.has_news() || is_in_star {

@@ -18,7 +18,7 @@ use crate::status::{
     Board, BucketDesk, CoreReport, Mailbox, ProcessCounters, Slot, Snapshot, StarOrder,
 };
 use millrace_engine::shard::{LogStatus, ScrubBudget};
-use millrace_wire::capability::Capabilities;
+use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::disks::Membership;
 use millrace_wire::node_list::{Change, ListVersion};
 use millrace_wire::types::NodeId;
@@ -42,6 +42,8 @@ pub(super) struct Node {
     pub(super) bells: Vec<Arc<Bell>>,
     /// The blocking threads of each core.
     pub(super) blocking: Vec<Blocking>,
+    /// The thread of each core that makes packed copies.
+    pub(super) packers: Vec<Blocking>,
     /// The thread of each core for TLS handshakes; empty without TLS.
     pub(super) handshakes: Vec<Blocking>,
     /// A signal has asked the node to stop.
@@ -84,6 +86,11 @@ impl Node {
     /// See [`Members::address`].
     pub(super) fn address(&self, node: NodeId) -> Option<String> {
         self.members.address(&self.config, node)
+    }
+
+    /// Whether the logs pack their sealed segments.
+    pub(super) fn packs(&self) -> bool {
+        self.config.log.pack && self.members.finalized().has(Capability::PackedSegments)
     }
 
     /// One log's share of a node-wide rate limit if all logs use it. 0 means unlimited.

@@ -230,6 +230,8 @@ fn log(status: &LogStatus, kind: LogKind, usage: Option<&ShardUsage>) -> json::L
             record_bytes: status.size.record_bytes,
             bookkeeping_bytes: status.size.bookkeeping_bytes,
             refuse_bytes: status.size.refuse_bytes,
+            unpacked_segments: status.size.unpacked_segments,
+            sparse: status.size.is_sparse,
         }),
         cursors: cursors(status),
         roster: super::resize::roster(status),

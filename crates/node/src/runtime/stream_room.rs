@@ -1,7 +1,7 @@
 //! Tells a client whether a new stream fits this node's disk, before the client creates it.
 //!
-//! A free log takes no space, and gets full segment files when a stream takes it. The logs in use
-//! must still find their next file afterwards. The client has not chosen its logs yet, so a node
+//! A log takes no space until its first record. The new logs must find their files then, and so
+//! must every log in use, with one file more. The client has not chosen its logs yet, so a node
 //! that holds a part of the pool expects that part of the stream.
 
 use super::driver::Core;
@@ -27,18 +27,20 @@ pub(super) async fn refusal(core: &Core, question: LogId) -> Option<(Code, [u64;
 
     snapshots::publish(core);
     let published = Vec::from_iter(node.published.iter().map(Slot::read));
-    let (mut used_here, mut free_here, mut elsewhere) = (0, 0, 0);
+    let (mut needed, mut free_here, mut elsewhere) = (0, 0, 0);
     for status in published.iter().flat_map(|logs| logs.iter()) {
         let is_here = status.role != Role::Idle;
         match config.cluster.kind_of(status.log) {
             LogKind::Catalog => {}
             LogKind::Pool if !is_here => elsewhere += 1,
             LogKind::Pool if status.stream().is_none() => free_here += 1,
-            _ => used_here += u64::from(is_here),
+            _ if !is_here => {}
+            _ if status.size.is_sparse => needed += FILES_OF_NEW_SHARD + 1,
+            _ => needed += 1,
         }
     }
     let files = free_bytes / config.log.segment_bytes + node.spares.ready() as u64;
-    let fit_here = files.saturating_sub(used_here) / FILES_OF_NEW_SHARD;
+    let fit_here = files.saturating_sub(needed) / FILES_OF_NEW_SHARD;
     if fit_here >= free_here {
         return None;
     }

@@ -149,6 +149,9 @@ problems! {
         LogAtLimit { log: LogId, bytes: u64, limit: u64 } => Unhealthy about log,
             text("log {log} refuses appends: it holds {bytes} bytes, and its limit is {limit}"),
             fix("{}", Code::RetentionFull.fix());
+        WaitsForPacking { log: LogId, segments: u64 } => Unhealthy about log,
+            text("log {log}: appends wait for packing, which is {segments} segment(s) behind"),
+            fix("none during a catch-up; else send larger batches, or use a faster or larger disk");
         Diverged { log: LogId, peer: NodeId, block: BlockNo, here: NodeFlag, there: NodeFlag }
             => Unhealthy about log,
             text("log {log}: node {peer} holds other blocks at {block} or before"),

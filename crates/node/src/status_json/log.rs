@@ -130,6 +130,12 @@ pub struct Size {
     pub bookkeeping_bytes: u64,
     /// With `hard` retention, the `record_bytes` at which the node refuses appends as leader.
     pub refuse_bytes: Option<u64>,
+    /// Sealed segments that wait to be packed.
+    #[serde(default)]
+    pub unpacked_segments: u64,
+    /// Whether the log has yet to get whole files, because it has no records.
+    #[serde(default)]
+    pub sparse: bool,
 }
 
 /// A named read position in a log.
@@ -323,6 +329,18 @@ impl Log {
     /// Whether this copy belongs to no stream: the log is the catalog, is free, or is elsewhere.
     pub fn is_light(&self) -> bool {
         self.kind.is_some() && self.stream.is_none()
+    }
+
+    /// The bytes of its files, without the unused part of the newest one. None if the node does not
+    /// hold the log, or has not read it yet.
+    pub fn stored_bytes(&self) -> Option<u64> {
+        (!matches!(self.role, Role::Recovering | Role::Idle | Role::Failed))
+            .then_some(self.damage.bytes)
+    }
+
+    /// Whether this copy has yet to get whole files.
+    pub fn is_sparse(&self) -> bool {
+        self.size.is_some_and(|it| it.sparse)
     }
 
     /// Whether this is the log that holds the table of streams.

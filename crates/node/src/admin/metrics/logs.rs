@@ -29,6 +29,11 @@ const SHARD_GAUGES: &[ShardRow] = &[
         "1 while the log refuses appends because its disk is full",
         |s| s.is_full.into(),
     ),
+    (
+        "shard_unpacked_segments",
+        "Sealed segments that wait to be packed",
+        |s| s.size.unpacked_segments,
+    ),
     ("shard_log_end_blocks", "Blocks held", |s| s.log_end.0),
     ("shard_faulty_blocks", "Blocks damaged here", |s| {
         let ranges = s.damage.ranges.iter();

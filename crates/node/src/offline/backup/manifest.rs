@@ -14,6 +14,8 @@ const UNRECORDED: u32 = 1;
 const FORMAT: u32 = 2;
 /// The format with a pool. An older version would extend only `default`, so it must refuse it.
 const WITH_POOL: u32 = 3;
+/// The format with packed segments, which an older version would take for damage.
+const PACKED: u32 = 4;
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -79,16 +81,27 @@ impl Manifest {
         // A later format may have other keys, so its number is judged first.
         match table.get("format").and_then(toml::Value::as_integer) {
             Some(other)
-                if ![UNRECORDED, FORMAT, WITH_POOL]
+                if ![UNRECORDED, FORMAT, WITH_POOL, PACKED]
                     .map(i64::from)
                     .contains(&other) =>
             {
                 Err(format!(
                     "its format is {other}, but this version reads formats {UNRECORDED} to \
-                 {WITH_POOL}; fix: use the version of millrace that wrote it, or a newer one"
+                 {PACKED}; fix: use the version of millrace that wrote it, or a newer one"
                 ))
             }
             _ => table.try_into().map_err(damaged),
+        }
+    }
+
+    pub(super) fn is_packed(&self) -> bool {
+        self.format == PACKED
+    }
+
+    /// A backup without a record waits for its first one, or it would count as incomplete.
+    pub(super) fn set_packed(&mut self) {
+        if self.format != UNRECORDED {
+            self.format = PACKED;
         }
     }
 
@@ -109,7 +122,9 @@ impl Manifest {
         let last = logs.iter().map(|(held, _)| held.log.shard.0).max();
         let logs = logs.iter().map(copied).collect();
         self.stream_shards = last.and_then(|it| it.checked_sub(self.shards));
-        self.format = self.stream_shards.map_or(FORMAT, |_| WITH_POOL);
+        if !self.is_packed() {
+            self.format = self.stream_shards.map_or(FORMAT, |_| WITH_POOL);
+        }
         self.complete = Some(CompleteRun { began, logs });
     }
 

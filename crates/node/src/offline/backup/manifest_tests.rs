@@ -48,8 +48,8 @@ fn a_log_must_reach_the_last_complete_run() {
 
 #[test]
 fn a_later_format_is_named() {
-    let error = Manifest::parse("format = 4\nother = 1\n").unwrap_err();
-    assert!(error.contains("its format is 4"), "{error}");
+    let error = Manifest::parse("format = 5\nother = 1\n").unwrap_err();
+    assert!(error.contains("its format is 5"), "{error}");
 }
 
 proptest! {

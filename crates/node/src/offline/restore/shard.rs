@@ -12,6 +12,7 @@ use crate::offline::backup::{Backup, Held, two_copies};
 use crate::status_json::{Log, Role, Status};
 use millrace_engine::replica::fresh_epoch;
 use millrace_engine::shard::restored::Restored;
+use millrace_wire::capability::Capability;
 use millrace_wire::checkpoint::Checkpoint;
 use millrace_wire::roster::{Group, Roster, Step};
 use millrace_wire::types::{Epoch, LogId, NodeId, ShardId, Time};
@@ -39,7 +40,14 @@ pub fn restore_shard(
     let folder = data.join(log.to_string());
     let reported = reported(config, log, peers).map_err(refused)?;
     let _lock = identity::lock(data)?;
-    identity::check(config, false)?;
+    if !identity::check(config, false)?.has(Capability::PackedSegments) && backup.is_packed() {
+        let rule = "the backup has packed segments, and this node is not finalized with them";
+        return Err(refused((
+            rule.to_owned(),
+            "start the node, run `millrace finalize --yes`, and stop it again",
+        ))
+        .into());
+    }
     let roster = roster(config, log, &folder, reported).map_err(refused)?;
     let scan = backup.scan(log, true)?.map_err(RestoreError::Damaged)?;
     check_holders(config, &roster, &scan.held, peers).map_err(refused)?;

@@ -1,15 +1,14 @@
 //! Reads the records in a folder of `salvaged/`. No node owns those files, so this needs no lock.
 
 use crate::datadir::kept::parse_name;
+use crate::offline::padded::Padded;
 use crate::offline::scan::{Headers, Segment, search, segments, walk};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::LogStart;
 use millrace_wire::limits::SEGMENT_HEADER;
 use millrace_wire::streams::Tag;
 use millrace_wire::types::LogId;
-use std::fs::File;
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::slice;
 
@@ -81,12 +80,11 @@ pub(super) fn read_blocks(
             true
         },
     )?;
-    let (file, mut position) = (File::open(&file.path)?, SEGMENT_HEADER);
+    let (mut file, mut position) = (Padded::open(&file.path)?, SEGMENT_HEADER);
     for header in headers {
-        let mut bytes = vec![0; header.padded_len()];
-        file.read_exact_at(&mut bytes, position as u64)?;
-        *tag = Tag::in_block(&bytes, &header).unwrap_or(*tag);
-        visit(&header, &bytes, tag)?;
+        let bytes = file.view(position as u64, header.padded_len())?;
+        *tag = Tag::in_block(bytes, &header).unwrap_or(*tag);
+        visit(&header, bytes, tag)?;
         position += header.padded_len();
     }
     Ok(stop.end)

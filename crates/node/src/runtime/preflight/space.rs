@@ -1,14 +1,18 @@
 //! Compares the free space with the segment files that the logs need, for `millrace check`.
 //!
-//! A log refuses appends until it has two files: the one in use and the next one. Spare files
+//! A log with records needs two whole files: the one in use and the next one. Spare files
 //! count as free space, because logs take them (`datadir/spares.rs`). Nothing is changed.
 
 use super::{nearest_directory, raise_open_files};
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::{available, refused_file};
 use crate::datadir::identity;
-use millrace_wire::limits::{SPACE_RESERVE, bookkeeping_allowance};
+use millrace_wire::limits::{
+    SPACE_RESERVE, THINNEST_RATIO, UNPACKED_SEGMENTS, UNUSED_LOG_BYTES, bookkeeping_allowance,
+};
+use millrace_wire::streams::LogKind;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
 /// Files that a log needs to take appends.
@@ -30,14 +34,27 @@ pub fn space(config: &Config) -> Result<Option<String>, ConfigError> {
         .map(|log| segment_sizes(&data.join(log.to_string())))
         .filter(|files| !is_resized || !files.is_empty())
         .collect();
-    let lacks = |files: &Vec<u64>| FILES_OF_LOG.saturating_sub(files.len() as u64);
-    let needed = logs.iter().map(lacks).sum::<u64>() * segment_bytes;
+    let in_pool = config
+        .cluster
+        .logs()
+        .filter(|log| config.cluster.kind_of(*log) == LogKind::Pool);
+    // A free log of the pool has no space ahead of its few blocks.
+    let of_streams: Vec<Vec<u64>> = in_pool
+        .map(|log| segment_sizes(&data.join(log.to_string())))
+        .filter(|files| files.iter().any(|bytes| *bytes >= UNUSED_LOG_BYTES))
+        .collect();
+    let needed: u64 = logs
+        .iter()
+        .chain(&of_streams)
+        .map(|files| lacks(files, segment_bytes))
+        .sum();
     let (count, mib) = (logs.len(), |bytes: u64| bytes >> 20);
     if needed > room {
         let value = format!("{} with room for {} MiB", data.display(), mib(room));
         let rule = format!(
-            "each of the {count} logs needs {FILES_OF_LOG} segment files to take appends, which \
-             is {} MiB more",
+            "each of the {} logs needs {FILES_OF_LOG} segment files to take appends, which is {} \
+             MiB more",
+            count + of_streams.len(),
             mib(needed)
         );
         let fix = "free space, use a larger disk, or lower log.segment_bytes";
@@ -53,7 +70,13 @@ pub fn space(config: &Config) -> Result<Option<String>, ConfigError> {
     let Some(limit) = config.log.retention.limit_bytes() else {
         return Ok(None);
     };
-    let most = limit + 2 * bookkeeping_allowance(limit) + FILES_OF_LOG * segment_bytes;
+    let for_packing = if config.log.pack {
+        UNPACKED_SEGMENTS as u64 + 1
+    } else {
+        0
+    };
+    let most =
+        limit + 2 * bookkeeping_allowance(limit) + (FILES_OF_LOG + for_packing) * segment_bytes;
     let (most, has) = (
         most * count as u64,
         room + logs.concat().iter().sum::<u64>(),
@@ -68,10 +91,20 @@ pub fn space(config: &Config) -> Result<Option<String>, ConfigError> {
     }))
 }
 
+/// The bytes that a log with files of these sizes still needs to take appends.
+fn lacks(files: &[u64], segment_bytes: u64) -> u64 {
+    match files {
+        [] => FILES_OF_LOG * segment_bytes,
+        [only] => FILES_OF_LOG * segment_bytes - segment_bytes.min(*only),
+        _ => 0,
+    }
+}
+
 /// Warns if the logs would run out of descriptors before they fill the disk or reach
 /// `log.retention_bytes`. Each segment keeps one open.
 pub fn few_descriptors(config: &Config) -> Option<String> {
-    let (data, segment_bytes) = (&config.node.data_dir, config.log.segment_bytes);
+    let data = &config.node.data_dir;
+    let segment_bytes = config.log.segment_bytes / if config.log.pack { THINNEST_RATIO } else { 1 };
     let logs = || config.cluster.default_logs();
     let held = logs().flat_map(|log| segment_sizes(&data.join(log.to_string())));
     let fit = held.count() as u64 + available(nearest_directory(data)).ok()? / segment_bytes;
@@ -86,7 +119,7 @@ pub fn few_descriptors(config: &Config) -> Option<String> {
     })
 }
 
-/// The sizes of the segment files and spares in a directory, which need not exist.
+/// The disk space of the segment files and spares in a directory, which need not exist.
 fn segment_sizes(directory: &Path) -> Vec<u64> {
     let files = fs::read_dir(directory).into_iter().flatten().flatten();
     let is_segment = |file: &fs::DirEntry| {
@@ -95,5 +128,8 @@ fn segment_sizes(directory: &Path) -> Vec<u64> {
         ["seg", "ready", "dirty"].iter().any(has_end)
     };
     let sizes = files.filter(is_segment).map(|file| file.metadata());
-    sizes.flatten().map(|it| it.len()).collect()
+    sizes
+        .flatten()
+        .map(|it| it.len().min(it.blocks() * 512))
+        .collect()
 }

@@ -28,6 +28,8 @@ const GONE_US: u64 = 3_000_000;
 /// How long an operation of the disk may take before the disk is taken to hang.
 const HANGS_US: u64 = 3_000_000;
 
+/// How long a wait for packing is shown. Each wait is short, so a status would miss most.
+const PACKING_SHOWN_US: u64 = 2_000_000;
 /// How long this node may lack a committed record before it counts as behind.
 const BEHIND: Duration = Duration::from_secs(5);
 
@@ -240,6 +242,14 @@ fn unhealthy_log(found: &mut Vec<Problem>, status: &Status, shard: &LogStatus) {
     } else if let Some(us) = shard.disk_waits_us.filter(|us| *us >= HANGS_US) {
         let seconds = us / 1_000_000;
         found.push(Problem::DiskHangs { log, seconds });
+    }
+    if let segments @ 1.. = shard.size.unpacked_segments
+        && shard
+            .size
+            .since_packing_wait_us
+            .is_some_and(|us| us < PACKING_SHOWN_US)
+    {
+        found.push(Problem::WaitsForPacking { log, segments });
     }
     let bytes = shard.size.record_bytes;
     if let Some(limit) = shard.size.refuse_bytes

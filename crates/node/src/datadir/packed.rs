@@ -1,0 +1,151 @@
+//! The file operations of packing: it copies a segment into `spare/`, and swaps the two files.
+//!
+//! `wire/src/packed.rs` has the format and the copying, and `wal/packing.rs` decides when. A start
+//! deletes every copy that has not been swapped in. These functions block.
+
+use super::files::{AlignedBytes, LogDirectory, allocate, open_direct};
+use super::hard_links::is_linked;
+use super::spares::Spares;
+use super::unreadable::read_at;
+use millrace_engine::shard::FileName;
+use millrace_wire::packed::{self, Source, Table, Target};
+use millrace_wire::segment::SegmentHeader;
+use rustix::fs::{CWD, RenameFlags, renameat_with};
+use rustix::io::Errno;
+use std::fs::{self, File};
+use std::io;
+use std::os::unix::fs::FileExt;
+use std::path::{Path, PathBuf};
+
+/// A segment file, which may be open for direct I/O.
+pub(crate) struct Pages<'a> {
+    file: &'a File,
+    /// Who makes room for each write, if the file grows.
+    spares: Option<&'a Spares>,
+}
+
+impl Pages<'_> {
+    pub(crate) fn of(file: &File) -> Pages<'_> {
+        Pages { file, spares: None }
+    }
+}
+
+impl Source for Pages<'_> {
+    fn size(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.len())
+    }
+
+    fn read(&self, position: u64, bytes: &mut [u8]) -> io::Result<()> {
+        let mut aligned = AlignedBytes::zeroed(bytes.len());
+        read_at(self.file, aligned.bytes_mut(), position)?;
+        bytes.copy_from_slice(aligned.bytes());
+        Ok(())
+    }
+}
+
+impl Target for Pages<'_> {
+    fn write(&mut self, position: u64, bytes: &[u8]) -> io::Result<()> {
+        if let Some(spares) = self.spares {
+            spares.make_room(bytes.len() as u64)?;
+        }
+        let mut aligned = AlignedBytes::zeroed(bytes.len());
+        aligned.bytes_mut().copy_from_slice(bytes);
+        self.file.write_all_at(aligned.bytes(), position)
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.file.sync_all()
+    }
+}
+
+/// A name in `spare/`. Dropping it deletes the file that has the name then.
+#[derive(Debug)]
+struct Scratch(PathBuf);
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+/// A durable, packed copy that waits for its swap. Dropping it deletes it.
+#[derive(Debug)]
+pub(crate) struct PackedCopy {
+    name: Scratch,
+    file: File,
+    table: Table,
+}
+
+impl PackedCopy {
+    /// Carries out `DiskOp::Pack`. Returns none if a block is damaged.
+    pub(crate) fn of(
+        from: &File,
+        header: &SegmentHeader,
+        next: &SegmentHeader,
+        spares: &Spares,
+    ) -> io::Result<Option<PackedCopy>> {
+        let name = Scratch(spares.scratch(true)?);
+        let file = open_direct(&name.0, true, false)?;
+        let mut to = Pages {
+            file: &file,
+            spares: Some(spares),
+        };
+        let table = packed::pack(&Pages::of(from), header, next, &mut to)?;
+        Ok(table.map(|table| PackedCopy { name, file, table }))
+    }
+
+    pub(crate) fn file_bytes(&self) -> u64 {
+        self.table.file_bytes()
+    }
+
+    /// Carries out `DiskOp::Swap` for the file `old` at `path`.
+    pub(crate) fn swap(
+        self,
+        path: &Path,
+        old: &File,
+        is_reusable: bool,
+        spares: &Spares,
+    ) -> io::Result<(File, Table)> {
+        if exchange(&self.name.0, path)? && !is_linked(old) {
+            let is_reusable = is_reusable && packed::retire(&mut Pages::of(old)).is_ok();
+            // If that fails, the old file is deleted with its name.
+            let _ = spares.reclaim(&self.name.0, is_reusable);
+        }
+        Ok((self.file, self.table))
+    }
+}
+
+/// Carries out `DiskOp::Unpack`, and returns the new file.
+pub(crate) fn unpack(
+    log_dir: &LogDirectory,
+    from: &File,
+    table: &Table,
+    header: &SegmentHeader,
+    spares: &Spares,
+) -> io::Result<File> {
+    let len = table.end().max(spares.segment_bytes());
+    spares.make_room(len)?;
+    let name = Scratch(spares.scratch(true)?);
+    let file = open_direct(&name.0, true, log_dir.dsync)?;
+    allocate(&file, len)?;
+    packed::unpack(&Pages::of(from), table, header, &mut Pages::of(&file))?;
+    exchange(&name.0, &log_dir.path(FileName::Segment(header.base_block)))?;
+    Ok(file)
+}
+
+/// Durably puts the file `copy` at `path`. Returns whether the old file has the copy's name now,
+/// which not every file system can do. After a lack of space or descriptors, nothing has changed.
+fn exchange(copy: &Path, path: &Path) -> io::Result<bool> {
+    let directory = |path: &Path| File::open(path.parent().expect("a file lies in a directory"));
+    let directories = [directory(path)?, directory(copy)?];
+    let is_exchanged = match renameat_with(CWD, copy, CWD, path, RenameFlags::EXCHANGE) {
+        Err(Errno::INVAL) => fs::rename(copy, path).map(|()| false)?,
+        exchanged => exchanged.map(|()| true)?,
+    };
+    // Without its errno, no error can pass for a mere lack of space.
+    directories
+        .iter()
+        .try_for_each(File::sync_all)
+        .map_err(io::Error::other)?;
+    Ok(is_exchanged)
+}
