@@ -7,10 +7,11 @@ pub(super) mod in_force;
 use super::credentials::credentials;
 use super::nodes::Nodes;
 use super::star::end_preview;
-use super::table::{Column, cell, table};
+use super::table::{aligned, bytes, cell};
 use super::times::{self, milliseconds};
 use super::{Failure, MS_MOST, say};
 use clap::{Args, Subcommand};
+use in_force::Copies;
 use millrace::blocking::Streams;
 use millrace::client::streams::Raised;
 use millrace::limits::MAX_SHARDS;
@@ -46,7 +47,7 @@ pub(super) struct Arguments {
 enum Action {
     /// Create a stream. Repeating the command is safe.
     Create(Create),
-    /// Show all streams, the shards whose limits differ, and how many more shards fit.
+    /// Show all streams and sizes, the shards whose limits differ, and how many more shards fit.
     List(Place),
     /// Change what a stream keeps. For `default`, this overrules the nodes' files from now on.
     Set(Set),
@@ -174,9 +175,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         }
         Action::List(place) => {
             let streams = place.connect(StreamsConfig::new().only_lists())?;
-            list(&streams)?;
+            let copies = list(&streams, place)?;
             let patience = Duration::from_millis(place.timeout_ms);
-            for problem in in_force::of_nodes(&streams, &place.nodes.addresses, patience) {
+            for problem in in_force::of_nodes(&streams, copies, &place.nodes.addresses, patience) {
                 say(format_args!("{problem}"))?;
             }
         }
@@ -185,7 +186,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         Action::Repair(place) => {
             let streams = place.connect(StreamsConfig::new())?;
             tell_raised(&streams.repair_and_report().map_err(unfinished)?)?;
-            list(&streams)?;
+            drop(list(&streams, place)?);
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -253,14 +254,28 @@ fn delete(Change { name, place, yes }: &Change) -> Result<(), Failure> {
     end_preview()
 }
 
-fn list(streams: &Streams) -> Result<(), Failure> {
-    const COLUMNS: &[Column<StreamInfo>] = &[
-        ("stream", |it| cell(&it.name)),
-        ("shards", |it| cell(it.shards)),
-        ("keeps", keeps),
-    ];
+/// Prints the streams. Returns the copies that gave their sizes.
+fn list(streams: &Streams, place: &Place) -> Result<Result<Copies, String>, Failure> {
     let all = streams.list()?;
-    table(COLUMNS, &all)?;
+    let copies = Copies::ask(
+        &place.nodes.addresses,
+        Duration::from_millis(place.timeout_ms),
+    );
+    let mut lines = vec![
+        ["stream", "shards", "keeps", "size"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
+    for it in &all {
+        let size = copies.as_ref().ok().and_then(|copies| copies.size(it));
+        lines.push(vec![
+            cell(&it.name),
+            cell(it.shards),
+            keeps(it),
+            size.map_or("?".to_owned(), bytes),
+        ]);
+    }
+    aligned(&lines)?;
     let used = all[1..].iter().flat_map(|it| &it.logs).flatten().count();
     let free = usize::from(streams.pool_size()).saturating_sub(used);
     say(format_args!("free logs for streams: {free}"))?;
@@ -283,7 +298,7 @@ fn list(streams: &Streams) -> Result<(), Failure> {
             ))?;
         }
     }
-    Ok(())
+    Ok(copies)
 }
 
 fn shards(stream: &StreamInfo) -> String {

@@ -38,6 +38,15 @@ pub(super) fn age(ms: u64) -> String {
     }
 }
 
+/// Formats bytes in the largest unit of which there is one.
+pub(super) fn bytes(count: u64) -> String {
+    let units = [("TiB", 40), ("GiB", 30), ("MiB", 20)];
+    match units.into_iter().find(|(_, shift)| count >> shift > 0) {
+        Some((unit, shift)) => format!("{:.1} {unit}", count as f64 / (1_u64 << shift) as f64),
+        None => format!("{} KiB", count.div_ceil(1024)),
+    }
+}
+
 /// A column's title, and its cell for a row.
 pub(super) type Column<Row> = (&'static str, fn(&Row) -> String);
 

@@ -1,10 +1,11 @@
-//! The tables of `millrace status`: nodes, logs, moves and cursors.
+//! The tables of `millrace status`: nodes, logs, streams, moves and cursors.
 
 use crate::cli::cluster::{bytes_to_move, progress, role_in_star};
 use crate::cli::say;
-use crate::cli::table::{age, aligned, cell};
+use crate::cli::table::{age, aligned, bytes, cell};
 use millrace::status::cluster::{BEHIND_S, Cluster, LogKey, Member, NoStatus, is_behind};
 use millrace::status_json::{Link, LinkState, Log, MirrorState, Role};
+use std::collections::BTreeMap;
 use std::io;
 
 /// A line for each node, then one for each log with a column for each node.
@@ -43,7 +44,7 @@ pub(super) fn print(cluster: &Cluster) -> io::Result<()> {
     let mut lines: Vec<Vec<String>> = vec![titles.into_iter().chain(nodes).collect()];
     let is_light = |log: &LogKey| cluster.best_copy(*log).is_some_and(Log::is_light);
     let (light, used): (Vec<_>, Vec<_>) = cluster.logs().into_iter().partition(is_light);
-    for log in used {
+    for &log in &used {
         let leader = cluster
             .leader(log)
             .and_then(|leader| cluster.replica(leader, log));
@@ -67,9 +68,28 @@ pub(super) fn print(cluster: &Cluster) -> io::Result<()> {
     if let Some(free) = light.len().checked_sub(1) {
         say(format_args!("free logs for streams: {free}"))?;
     }
+    print_sizes(cluster, &used)?;
     print_moves(cluster)?;
     print_groups(cluster)?;
     print_cursors(cluster, title)
+}
+
+/// What one copy of each stream takes on a disk.
+fn print_sizes(cluster: &Cluster, logs: &[LogKey]) -> io::Result<()> {
+    let mut streams = BTreeMap::<&str, Vec<Option<u64>>>::new();
+    for copy in logs.iter().filter_map(|log| cluster.best_copy(*log)) {
+        streams
+            .entry(copy.stream_name())
+            .or_default()
+            .push(copy.stored_bytes());
+    }
+    let mut lines = vec![["stream", "size"].map(str::to_owned).to_vec()];
+    for (name, sizes) in streams {
+        let size: Option<u64> = sizes.into_iter().sum();
+        lines.push(vec![cell(name), size.map_or("?".to_owned(), bytes)]);
+    }
+    say(format_args!(""))?;
+    aligned(&lines)
 }
 
 fn print_moves(cluster: &Cluster) -> io::Result<()> {

@@ -6,7 +6,6 @@
 use super::limits_text;
 use crate::cli::credentials::credentials;
 use crate::cli::nodes;
-use millrace::StreamsConfig;
 use millrace::blocking::Streams;
 use millrace::client::streams::{Difference, InForce, differences};
 use millrace::status::cluster::Cluster;
@@ -14,6 +13,7 @@ use millrace::status::problems::Problem;
 use millrace::status_json::{Log, Role, Status};
 use millrace::wire::catalog::Table;
 use millrace::wire::node_facts::TrimLimits;
+use millrace::{StreamInfo, StreamsConfig};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc;
 use std::thread;
@@ -28,11 +28,11 @@ const PATIENCE: Duration = Duration::from_secs(5);
 
 /// The copy of each log that has committed most.
 #[derive(Default)]
-struct Copies(BTreeMap<u16, Log>);
+pub(super) struct Copies(BTreeMap<u16, Log>);
 
 impl Copies {
     /// Asks these nodes and their members, until every log's leader has answered.
-    fn ask(addresses: &[String], patience: Duration) -> Result<Copies, String> {
+    pub(super) fn ask(addresses: &[String], patience: Duration) -> Result<Copies, String> {
         let (sender, answers) = mpsc::channel();
         let (began, mut copies) = (Instant::now(), Copies::default());
         let (mut wanted, mut asked) = (addresses.to_vec(), BTreeSet::new());
@@ -76,6 +76,16 @@ impl Copies {
         !self.0.is_empty() && self.0.values().all(is_final)
     }
 
+    /// What one copy of a stream takes on a disk; none if a shard has no copy that answers.
+    pub(super) fn size(&self, stream: &StreamInfo) -> Option<u64> {
+        stream
+            .logs
+            .iter()
+            .flatten()
+            .map(|log| self.0.get(log)?.stored_bytes())
+            .sum()
+    }
+
     fn tags(&self) -> InForce {
         let tag = |log: &Log| {
             let tag = log.tag.as_ref()?;
@@ -109,6 +119,7 @@ impl Copies {
 /// The problems for `stream list`.
 pub(super) fn of_nodes(
     streams: &Streams,
+    copies: Result<Copies, String>,
     addresses: &[String],
     patience: Duration,
 ) -> Vec<Problem> {
@@ -116,7 +127,7 @@ pub(super) fn of_nodes(
         return Vec::new();
     }
     let ask = || Copies::ask(addresses, patience);
-    ask()
+    copies
         .and_then(|copies| compare(streams, copies, ask))
         .unwrap_or_else(not_compared)
 }
