@@ -31,6 +31,7 @@ mod names;
 mod node_list;
 mod ordinary_user;
 mod package;
+mod packing;
 mod paused_leader;
 mod pki;
 mod procedures;

@@ -3,6 +3,7 @@
 //! `RELEASED_MILLRACE` names that program, and `scripts/released` builds it.
 
 use crate::founding::{assert_takes_a_node_made_by_init, with_secret};
+use crate::packing::{SMALL, append_awaited, assert_holds, packed_files, wait_until_packed};
 use crate::resize::rig::{Load, Rig};
 use crate::runbooks::Runbook;
 use crate::support::machine::Machine;
@@ -177,4 +178,33 @@ fn new_workers_share_a_group_with_a_released_one_at_released_nodes() {
     workers.pop().unwrap().finish().unwrap();
     assert_eq!(BTreeSet::from_iter(&found).len(), found.len());
     assert_eq!(succeeds(cluster.command("read --group billing")), "");
+}
+
+#[test]
+#[ignore = "scripts/check long runs it"]
+fn the_release_opens_what_this_version_wrote_until_finalize_packs_it() {
+    let mut cluster = Cluster::by_hand(3).shards(1).with(SMALL);
+    start_released(&mut cluster);
+    append_awaited(&cluster, 0..600);
+    let mut backup = released(&format!("backup --node {} --to", cluster.address(1)));
+    backup.arg(cluster.file("backup"));
+    succeeds(backup);
+    cluster.stop_all();
+    // This version writes the whole log of node 3.
+    fs::remove_dir_all(cluster.data(3).join("7-0")).unwrap();
+    cluster.start_all();
+    append_awaited(&cluster, 600..1300);
+    cluster.wait_until_equal();
+    cluster.kill_all();
+    start_released(&mut cluster);
+    assert_holds(&cluster, 1300);
+    cluster.stop_all();
+    cluster.start_all();
+    cluster.wait_until_equal();
+    cluster.finalize();
+    wait_until_packed(&cluster);
+    cluster.back_up();
+    assert_eq!(packed_files(&cluster.file("backup")), 5);
+    cluster.restore();
+    assert_holds(&cluster, 1300);
 }

@@ -354,3 +354,28 @@ fn a_quiet_edge_writes_at_most_12_kb_a_record() {
     println!("{each} bytes written for each record");
     assert!((1..=12_000).contains(&each), "{each}");
 }
+
+#[test]
+fn awaited_readings_wait_in_packed_segments_beyond_their_padded_size() {
+    let mut site = Site::new(1);
+    site.edge.set(crate::packing::SMALL);
+    site.edge
+        .set("log = { retention = 'fifo', retention_bytes = 2097152 }");
+    site.set_task("mode = 'paused'");
+    site.edge.start_all();
+    let producer = site.producer();
+    for time in 1..=2400 {
+        producer
+            .send(
+                millrace::NewRecord::new("21.5")
+                    .key("sensor")
+                    .timestamp_us(time),
+            )
+            .unwrap()
+            .wait()
+            .unwrap();
+    }
+    crate::packing::wait_until_packed(&site.edge);
+    site.resume();
+    site.assert_arrive("sensor", 1..=2400);
+}

@@ -44,16 +44,15 @@ pub fn create_stream(cluster: &Cluster) -> Result<(), Failure> {
     created.map(drop).map_err(Failure::failed)
 }
 
-/// The bytes of the stream's blocks on a node, in the mean: with padding and commits, but without
-/// prepared files.
+/// The bytes of the stream's blocks on a node, in the mean: with commits and the padding of
+/// unpacked segments, but without prepared files.
 pub fn kept_bytes(cluster: &Cluster) -> Result<f64, Failure> {
     let mut bytes = 0;
     for address in cluster.seeds() {
         let status = exchange::status(address).map_err(Failure::failed)?;
         for log in status.shards.iter().filter(|it| it.stream_name() == STREAM) {
             let unknown = || Failure::Failed(format!("{address} gives no size of a log"));
-            let size = log.size.ok_or_else(unknown)?;
-            bytes += size.record_bytes + size.bookkeeping_bytes;
+            bytes += log.stored_bytes().ok_or_else(unknown)?;
         }
     }
     Ok(bytes as f64 / cluster.seeds().len() as f64)

@@ -270,10 +270,9 @@ pub struct Faults<'a> {
     refreshed: Instant,
     /// When all nodes were last well.
     calm_us: u64,
-    /// What each running node last said about its reused files.
-    reused_by: BTreeMap<u16, u64>,
-    /// Trimmed segment files that logs got back as they were.
-    pub reused: u64,
+    /// Files that the nodes have reused, and segments that they have packed.
+    pub reused: Total,
+    pub packed: Total,
     /// For each damage, the times of the acks that only the damaged disk may have held.
     pub damages_us: Vec<Range<u64>>,
     /// All that was done.
@@ -305,8 +304,8 @@ impl<'a> Faults<'a> {
             damaged: setting.damaged,
             refreshed: setting.start,
             calm_us: 0,
-            reused_by: BTreeMap::new(),
-            reused: 0,
+            reused: Total::default(),
+            packed: Total::default(),
             damages_us: Vec::new(),
             events: Vec::new(),
             flips: 0,
@@ -846,7 +845,17 @@ impl<'a> Faults<'a> {
             };
             led += status.leads().len();
             logs = logs.max(status.0.shards.len());
-            self.note_reused(*node, status.0.counters.segments_provided_reused);
+            self.reused
+                .note(*node, status.0.counters.segments_provided_reused);
+            self.packed.note(
+                *node,
+                status
+                    .0
+                    .shards
+                    .iter()
+                    .map(|it| it.counters.segments_packed)
+                    .sum(),
+            );
             // Who is disturbed now is nobody else's delay.
             for link in status.links() {
                 let peer = self.fleet.cluster_of(*node).start() - 1 + link.peer as u16;
@@ -879,16 +888,25 @@ impl<'a> Faults<'a> {
         }
         Ok(())
     }
-
-    fn note_reused(&mut self, node: u16, count: Option<u64>) {
-        let count = count.unwrap_or(0);
-        let before = self.reused_by.insert(node, count).unwrap_or(0);
-        // A node that has restarted counts from 0.
-        self.reused += count.checked_sub(before).unwrap_or(count);
-    }
 }
 
 fn say(text: &str) {
     // A closed stderr is no reason to stop.
     let _ = writeln!(io::stderr(), "{text}");
+}
+
+/// The sum of a counter over all nodes and their restarts.
+#[derive(Debug, Default)]
+pub struct Total {
+    last: BTreeMap<u16, u64>,
+    pub sum: u64,
+}
+
+impl Total {
+    fn note(&mut self, node: u16, count: Option<u64>) {
+        let count = count.unwrap_or(0);
+        let before = self.last.insert(node, count).unwrap_or(0);
+        // A restart sets the counter back.
+        self.sum += count.checked_sub(before).unwrap_or(count);
+    }
 }

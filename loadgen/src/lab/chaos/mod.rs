@@ -140,6 +140,8 @@ struct Seen {
     flips: u64,
     /// Trimmed segment files that logs got back.
     reused: u64,
+    /// Segments that the nodes have packed.
+    packed: u64,
     /// What the checker says.
     verdict: Verdict,
     /// Whether it finds out what was changed on purpose.
@@ -320,6 +322,7 @@ fn disturbed(
         events,
         flips,
         reused,
+        packed,
         damages_us,
         ..
     } = faults;
@@ -365,7 +368,8 @@ fn disturbed(
         events,
         flips,
         failures,
-        reused,
+        reused: reused.sum,
+        packed: packed.sum,
         compared_bytes,
     })
 }

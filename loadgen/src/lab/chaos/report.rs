@@ -252,7 +252,7 @@ fn figures(seen: &Seen) -> String {
          unknown {} of which {} are there\n\
          logs        {} records, {} acks proven, {} acks at `leader` cut as allowed; {} \
          committed reads; {} bytes of segments compared; {} bytes changed on the way\n\
-         retention   {} files reused; {} acks trimmed before a reader saw them\n",
+         retention   {} files reused, {} packed; {} acks trimmed before a reader saw them\n",
         grouped(made),
         seen.lasted_us as f64 / 1e6,
         grouped(acked),
@@ -267,6 +267,7 @@ fn figures(seen: &Seen) -> String {
         grouped(seen.compared_bytes),
         grouped(seen.flips),
         grouped(seen.reused),
+        grouped(seen.packed),
         grouped(verdict.unread)
     )
 }
