@@ -1,9 +1,11 @@
 //! Real nodes pack their sealed segments, and prepare files only for logs with records.
 
 use crate::mount::Mount;
+use crate::support::loadgen::loadgen as load_generator;
 use crate::support::{
     Cluster, assert_appended, copies, fails, feed, finish, prints, read, succeeds, text, wait_until,
 };
+use loadgen::disk::tamper::{Change, tamper};
 use millrace::blocking::Producer;
 use millrace::wire::segment;
 use millrace::{NewRecord, ProducerConfig};
@@ -296,4 +298,29 @@ fn a_nearly_full_disk_takes_many_times_its_room_and_survives_kills() {
     wait_until_packed(&cluster);
     assert_holds(&cluster, 3000);
     assert!(!text(&finish(cluster.command("status")).stdout).contains("full"));
+}
+
+#[test]
+fn the_verifier_reads_packed_segments_and_notices_a_change_in_one() {
+    let mut cluster = set(3).with("log.max_block_records = 1").started();
+    let ledger = cluster.file("ledger");
+    let mut run = load_generator();
+    run.args("run --batch-records 1 --warmup 0 --seconds 50 --max-bytes 300000".split(' '));
+    run.args(["--stream", "default", "--ledger"]);
+    run.arg(&ledger).args(["--nodes", &cluster.address(1)]);
+    succeeds(run);
+    wait_until_packed(&cluster);
+    cluster.stop_all();
+    let verifies = || {
+        let mut verify = load_generator();
+        verify
+            .args(["verify", "--data"])
+            .arg(cluster.data(1))
+            .arg("--ledger")
+            .arg(&ledger);
+        finish(verify).status.success()
+    };
+    assert!(verifies());
+    tamper(&cluster.data(1), Change::Flip, Some(0)).unwrap();
+    assert!(!verifies());
 }

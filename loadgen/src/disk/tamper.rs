@@ -16,7 +16,7 @@ use millrace_wire::types::{LogId, Offset, padded};
 use millrace_wire::{record, segment};
 
 use crate::verify::finding::Location;
-use crate::verify::reader::Progress;
+use crate::verify::reader::{Progress, Reader};
 use crate::verify::walk::{self, Damage, Visitor};
 
 /// The kind of damage.
@@ -53,6 +53,7 @@ pub fn tamper(data: &Path, change: Change, shard: Option<u16>) -> Result<Locatio
         }
         for alone in [false, true] {
             if let Some(target) = choose(&folder, log, change, alone)? {
+                unpack_from(&folder, &target.file)?;
                 match change {
                     Change::Flip => flip(&target)?,
                     Change::Remove | Change::Swap => rewrite(&folder, log, &target, change)?,
@@ -197,6 +198,21 @@ fn value_of(batch: &[u8], record: usize) -> (usize, usize) {
     };
     let end = batch.len() - BATCH_HEADER - records.rest().len();
     (end - found.value.len(), found.value.len())
+}
+
+/// Gives the packed segments from `first` on their padding back, because positions count it.
+fn unpack_from(folder: &Path, first: &Path) -> io::Result<()> {
+    let paths = walk::segment_bases(folder)?
+        .into_iter()
+        .map(|base| folder.join(segment::file_name(base)));
+    let progress = Progress::default();
+    for path in paths.filter(|path| path.as_path() >= first) {
+        let mut reader = Reader::open(&path, &progress)?;
+        if reader.is_packed() {
+            fs::write(&path, reader.view(0, u64::MAX)?)?;
+        }
+    }
+    Ok(())
 }
 
 fn flip(target: &Target) -> io::Result<()> {

@@ -90,6 +90,11 @@ impl<'p> Reader<'p> {
         self.len
     }
 
+    /// Whether the file is a packed segment.
+    pub fn is_packed(&self) -> bool {
+        self.packed.is_some()
+    }
+
     /// Whether the file has no bytes.
     pub fn is_empty(&self) -> bool {
         self.len == 0

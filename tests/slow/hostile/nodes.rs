@@ -7,7 +7,7 @@
 use crate::hostile::frames;
 use crate::pki;
 use crate::support::wire::{Answer, SECURED, Wire};
-use crate::support::{Cluster, PATIENCE, wait_until};
+use crate::support::{Cluster, PATIENCE, copies, wait_until};
 use millrace::client::driver::Credentials;
 use millrace::types::{Epoch, Level, LogId, Offset, OriginId, ReadLevel, ShardId};
 use millrace::wire::body::{Append, Body, Metadata, PROTOCOL, Status};
@@ -137,7 +137,7 @@ impl Held {
                 let path = file.path();
                 let is_segment = path.extension().is_some_and(|kind| kind == "seg");
                 if is_segment && !path.ends_with("next.seg") {
-                    let mut bytes = fs::read(&path).expect("a segment");
+                    let mut bytes = copies::padded(&path).expect("a segment");
                     let last = bytes.iter().rposition(|byte| *byte != 0);
                     bytes.truncate(last.map_or(0, |last| last + 1));
                     files.insert(path, bytes);
@@ -151,7 +151,7 @@ impl Held {
     pub fn assert_kept(&self) {
         assert!(!self.0.is_empty(), "there are logs");
         for (path, before) in &self.0 {
-            let now = fs::read(path).expect("the segment is still there");
+            let now = copies::padded(path).expect("the segment is still there");
             let kept = now.get(..before.len()) == Some(&before[..]);
             assert!(kept, "{} has changed", path.display());
         }
