@@ -271,7 +271,7 @@ pub fn all() -> Vec<Case> {
 fn basic() -> Vec<Case> {
     let fresh = |name, about, flags| {
         case(name, about)
-            .with(variant("ready", &[Settle, Load(flags)]))
+            .with(variant("ready", &[BriefLoad(flags), Settle, Load(flags)]))
             .with(variant("fresh", &[Load(flags)]))
     };
     vec![
@@ -567,6 +567,14 @@ fn storage() -> Vec<Case> {
     vec![
         fifo("fifo-1k", "1 KiB without retention, with fifo of 4 segments, and fio", FULL_1K),
         fifo("fifo-16k", "16 KiB without retention, with fifo of 4 segments, and fio", FULL_16K),
+        case("packing", "awaited records under fifo, without and with packing")
+            .set("log.segment_bytes=16777216 log.retention=fifo log.retention_bytes=67108864")
+            .warm_up_until_trimmed()
+            .with(variant("padded", &[Load(LIBRARY_AWAITED)]).shards(1).set("log.pack=false"))
+            .with(variant("packed", &[Load(LIBRARY_AWAITED)]).shards(1))
+            .ratio("packed", "padded", P50Ms)
+            .ratio("packed", "padded", P99Ms)
+            .ratio("packed", "padded", WrittenPerByte),
         case("zero-copy", "full load of 16 KiB with each value of link.zero_copy, on loopback")
             .with(variant("off", &[Load(FULL_16K)]).set("link.zero_copy=off"))
             .with(variant("auto", &[Load(FULL_16K)]).set("link.zero_copy=auto"))

@@ -231,7 +231,7 @@ impl Steps<'_> {
         let cluster = &nodes.cluster;
         workers::create_stream(cluster)?;
         let workers = Workers::start(cluster, is_group, load.warmup_s, load.seconds)?;
-        // A cluster in daily use has prepared its files long ago.
+        // The writes that create the stream and the group are no part of the load.
         wait_until_quiet(&cluster.node_pids()?)?;
         let run = self.measure(nodes, load.flag(format!("--stream={}", workers::STREAM)))?;
         figures.extend(workers.finish(run.report.acked)?);
