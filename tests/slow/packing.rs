@@ -305,8 +305,8 @@ fn the_verifier_reads_packed_segments_and_notices_a_change_in_one() {
     let mut cluster = set(3).with("log.max_block_records = 1").started();
     let ledger = cluster.file("ledger");
     let mut run = load_generator();
-    run.args("run --batch-records 1 --warmup 0 --seconds 50 --max-bytes 300000".split(' '));
-    run.args(["--stream", "default", "--ledger"]);
+    run.args("run --batch-records 1 --warmup 0 --seconds 3 --rate 500".split(' '));
+    run.arg("--ledger");
     run.arg(&ledger).args(["--nodes", &cluster.address(1)]);
     succeeds(run);
     wait_until_packed(&cluster);

@@ -92,12 +92,13 @@ impl Preparer {
             && self.zeroing.is_none()
             && let Some(zeroed) = &mut newest.prepared.zeroed
         {
-            // Each write of zeros delays an append, so they grow rarer as their lead grows.
+            // Each write of zeros delays an append, so they grow rarer as their lead grows. With
+            // enough of a lead, they only keep pace.
             let start = newest.end.max(*zeroed);
-            let len = (start - newest.end)
-                .clamp(least_zeros, ZERO_BYTES)
-                .min(newest.len - start);
-            if (1..=self.earned).contains(&len)
+            let lead = start - newest.end;
+            let len = lead.clamp(least_zeros, ZERO_BYTES).min(newest.len - start);
+            if lead <= ZERO_BYTES
+                && (1..=self.earned).contains(&len)
                 && let Some(buffer) = buffers.take(len as usize)
             {
                 buffers.bytes_mut(buffer)[..len as usize].fill(0);
