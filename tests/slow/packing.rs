@@ -107,18 +107,14 @@ fn replicas_and_their_backup_have_the_same_small_files() {
     let mut cluster = set(3).started();
     append_awaited(&cluster, 0..600);
     cluster.back_up();
+    cluster.stop(2);
     copies::link_all(&cluster.data(2).join("7-0"), &cluster.file("linked"));
     let linked = copies::files(&cluster.file("linked"));
+    cluster.start_node(2);
     append_awaited(&cluster, 600..1300);
     wait_until_packed(&cluster);
     cluster.back_up();
-    copies::assert_unchanged(
-        &cluster.file("linked"),
-        &linked
-            .into_iter()
-            .filter(|(path, _)| !path.ends_with("checkpoint"))
-            .collect(),
-    );
+    copies::assert_unchanged(&cluster.file("linked"), &linked);
     let (files, backup) = (contents(&cluster.data(1)), cluster.file("backup"));
     assert!(files.len() == 5 && files.iter().all(|it| it.len() < 100_000));
     for folder in [cluster.data(2), cluster.data(3), backup.clone()] {
@@ -194,6 +190,25 @@ fn any_damage_ends_in_identical_packed_files() {
         });
     }
     assert_holds(&cluster, 2000);
+}
+
+#[test]
+fn a_single_node_heals_a_cut_that_spares_the_blocks() {
+    let mut cluster = set(1).started();
+    append_awaited(&cluster, 0..600);
+    wait_until_packed(&cluster);
+    cluster.stop(1);
+    let sound = contents(&cluster.data(1));
+    fs::write(
+        &sealed(&cluster.data(1))[0],
+        &sound[0][..sound[0].len() - 1],
+    )
+    .unwrap();
+    cluster.start_node(1);
+    wait_until("the file is as before", || {
+        contents(&cluster.data(1)) == sound
+    });
+    assert_holds(&cluster, 600);
 }
 
 #[test]

@@ -34,7 +34,8 @@ const PIECE: usize = 1 << 20;
 /// What lost bytes read as. No check accepts them.
 const LOST: u8 = 0xFF;
 
-/// A segment file. Positions and lengths are multiples of 4096.
+/// A segment file. Positions and lengths are multiples of 4096, except at the end of a file that
+/// was cut short.
 pub trait Source {
     /// The file's length in bytes.
     fn size(&self) -> io::Result<u64>;
@@ -79,7 +80,7 @@ pub fn is_thin(blocks: u64, file_bytes: u64) -> bool {
     blocks.saturating_mul(THIN_BLOCK_BYTES) >= file_bytes
 }
 
-/// Reads any span of a file, by whole pages. Bytes past the last whole page read as [`LOST`].
+/// Reads any span of a file, by whole pages. Bytes past its end read as [`LOST`].
 struct Window<'a> {
     file: &'a dyn Source,
     size: u64,
@@ -104,7 +105,7 @@ impl<'a> Window<'a> {
         let end = position + len as u64;
         if position < self.start || end > self.start + self.bytes.len() as u64 {
             self.start = position / PAGE * PAGE;
-            let in_file = (self.size / PAGE * PAGE).saturating_sub(self.start) as usize;
+            let in_file = self.size.saturating_sub(self.start) as usize;
             let wanted = padded((end - self.start) as usize).max(self.piece.min(in_file));
             self.bytes.resize(wanted, 0);
             let (present, absent) = self.bytes.split_at_mut(wanted.min(in_file));

@@ -8,8 +8,10 @@ use super::hard_links::is_linked;
 use super::spares::Spares;
 use super::unreadable::read_at;
 use millrace_engine::shard::FileName;
+use millrace_wire::limits::DISK_ALIGNMENT;
 use millrace_wire::packed::{self, Source, Table, Target};
 use millrace_wire::segment::SegmentHeader;
+use millrace_wire::types::padded;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use std::fs::{self, File};
@@ -36,9 +38,21 @@ impl Source for Pages<'_> {
     }
 
     fn read(&self, position: u64, bytes: &mut [u8]) -> io::Result<()> {
-        let mut aligned = AlignedBytes::zeroed(bytes.len());
-        read_at(self.file, aligned.bytes_mut(), position)?;
-        bytes.copy_from_slice(aligned.bytes());
+        let mut aligned = AlignedBytes::zeroed(padded(bytes.len()));
+        let rest = bytes.len() % DISK_ALIGNMENT;
+        let (whole, last) = aligned.bytes_mut().split_at_mut(bytes.len() - rest);
+        read_at(self.file, whole, position)?;
+        // A direct read must ask for the whole last page, and comes back short.
+        if rest > 0
+            && self
+                .file
+                .read_at(last, position + whole.len() as u64)
+                .unwrap_or(0)
+                < rest
+        {
+            last.fill(0xFF);
+        }
+        bytes.copy_from_slice(&aligned.bytes()[..bytes.len()]);
         Ok(())
     }
 }

@@ -174,7 +174,7 @@ proptest! {
         let mut file = sample.packed().unwrap();
         let at = 4096 + at % (file.len() - 4096);
         let page = at / 4096 * 4096;
-        let hit = page..if is_cut { file.len() } else { page + 4096 };
+        let hit = if is_cut { at..file.len() } else { page..page + 4096 };
         if is_cut {
             file.truncate(at);
         } else {
