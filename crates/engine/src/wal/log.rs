@@ -39,7 +39,7 @@ use millrace_wire::body::ReplicaHistory;
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
 use millrace_wire::cursors::{Entry, Name};
 use millrace_wire::limits::{
-    BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER, STOP_ZERO_MS,
+    BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER, SPACE_RESERVE, STOP_ZERO_MS,
 };
 use millrace_wire::producers::{KnownBatch, Producer};
 use millrace_wire::segment::file_name;
@@ -240,9 +240,9 @@ impl Log {
                 }
                 let text = format!(
                     "{} is damaged, and the disk has no room to unpack it; fix: free {} bytes, \
-                     then run `millrace scrub`",
+                     then run `millrace scrub --now` or restart the node",
                     file_name(header.base_block),
-                    files.config.segment_bytes
+                    files.config.segment_bytes + SPACE_RESERVE
                 );
                 files.disk.say(Output::Health(Health::NotCopied(text)));
             }
