@@ -125,7 +125,7 @@ impl Rig {
                 file,
                 may_reuse: false
             }),
-            Ok(0)
+            Ok(millrace_engine::wal::op::COLD)
         );
     }
 }
