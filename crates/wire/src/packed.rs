@@ -25,6 +25,7 @@ mod tests;
 use crate::limits::{DISK_ALIGNMENT, THIN_BLOCK_BYTES};
 use crate::types::padded;
 pub use copy::{pack, retire, unpack};
+use core::ops::Range;
 use std::io;
 pub use table::{Fetched, Table};
 
@@ -39,7 +40,8 @@ const LOST: u8 = 0xFF;
 pub trait Source {
     /// The file's length in bytes.
     fn size(&self) -> io::Result<u64>;
-    /// Fills `bytes`, which end within the file. An unreadable page reads as 0xFF.
+    /// Fills `bytes`, which begin at a page of memory and end within the file. An unreadable page
+    /// reads as 0xFF.
     fn read(&self, position: u64, bytes: &mut [u8]) -> io::Result<()>;
 }
 
@@ -87,7 +89,9 @@ struct Window<'a> {
     /// Bytes of one read at least, unless the file ends earlier.
     piece: usize,
     start: u64,
-    bytes: Vec<u8>,
+    memory: Vec<u8>,
+    /// The part of `memory` that holds the file from `start` on. It is aligned for direct I/O.
+    held: Range<usize>,
 }
 
 impl<'a> Window<'a> {
@@ -97,23 +101,34 @@ impl<'a> Window<'a> {
             size: file.size()?,
             piece,
             start: 0,
-            bytes: Vec::new(),
+            memory: Vec::new(),
+            held: 0..0,
         })
     }
 
     fn get(&mut self, position: u64, len: usize) -> io::Result<&[u8]> {
+        let at = self.load(position, len)?;
+        Ok(&self.memory[at])
+    }
+
+    /// Reads these bytes unless they are held, and returns their place in `memory`.
+    fn load(&mut self, position: u64, len: usize) -> io::Result<Range<usize>> {
         let end = position + len as u64;
-        if position < self.start || end > self.start + self.bytes.len() as u64 {
+        if position < self.start || end > self.start + self.held.len() as u64 {
             self.start = position / PAGE * PAGE;
             let in_file = self.size.saturating_sub(self.start) as usize;
             let wanted = padded((end - self.start) as usize).max(self.piece.min(in_file));
-            self.bytes.resize(wanted, 0);
-            let (present, absent) = self.bytes.split_at_mut(wanted.min(in_file));
+            self.memory.resize(wanted + PAGE as usize, 0);
+            let aligned = self.memory.as_ptr().align_offset(PAGE as usize);
+            self.held = aligned..aligned + wanted;
+            let (present, absent) =
+                self.memory[self.held.clone()].split_at_mut(wanted.min(in_file));
             absent.fill(LOST);
             if !present.is_empty() {
                 self.file.read(self.start, present)?;
             }
         }
-        Ok(&self.bytes[(position - self.start) as usize..][..len])
+        let at = self.held.start + (position - self.start) as usize;
+        Ok(at..at + len)
     }
 }

@@ -11,7 +11,7 @@ use millrace_engine::shard::FileName;
 use millrace_wire::limits::DISK_ALIGNMENT;
 use millrace_wire::packed::{self, Source, Table, Target};
 use millrace_wire::segment::SegmentHeader;
-use millrace_wire::types::padded;
+
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use std::fs::{self, File};
@@ -38,21 +38,19 @@ impl Source for Pages<'_> {
     }
 
     fn read(&self, position: u64, bytes: &mut [u8]) -> io::Result<()> {
-        let mut aligned = AlignedBytes::zeroed(padded(bytes.len()));
-        let rest = bytes.len() % DISK_ALIGNMENT;
-        let (whole, last) = aligned.bytes_mut().split_at_mut(bytes.len() - rest);
+        let (whole, rest) = bytes.split_at_mut(bytes.len() / DISK_ALIGNMENT * DISK_ALIGNMENT);
         read_at(self.file, whole, position)?;
-        // A direct read must ask for the whole last page, and comes back short.
-        if rest > 0
-            && self
+        if !rest.is_empty() {
+            // A direct read must ask for the whole last page, and comes back short.
+            let mut last = AlignedBytes::zeroed(DISK_ALIGNMENT);
+            match self
                 .file
-                .read_at(last, position + whole.len() as u64)
-                .unwrap_or(0)
-                < rest
-        {
-            last.fill(0xFF);
+                .read_at(last.bytes_mut(), position + whole.len() as u64)
+            {
+                Ok(len) if len >= rest.len() => rest.copy_from_slice(&last.bytes()[..rest.len()]),
+                _ => rest.fill(0xFF),
+            }
         }
-        bytes.copy_from_slice(&aligned.bytes()[..bytes.len()]);
         Ok(())
     }
 }

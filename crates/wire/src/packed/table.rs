@@ -12,7 +12,7 @@
 //! | nothing: the bytes past `end` | zeros |
 
 use super::{LOST, PAGE, PIECE, Source, Window, frame};
-use crate::bytes::{crc_with_zeroed, put, u32_at, u64_at};
+use crate::bytes::{all_zero, crc_with_zeroed, put, u32_at, u64_at};
 use crate::limits::{BLOCK_HEADER, PACKED_FRAME_BYTES, SEGMENT_HEADER, WRITE_WINDOW};
 use crate::types::padded;
 use crate::{block, segment};
@@ -49,7 +49,9 @@ pub struct Fetched {
     /// What page 0 reads as; empty if it is not wanted.
     header: Vec<u8>,
     frames: Range<usize>,
-    bytes: Vec<u8>,
+    memory: Vec<u8>,
+    /// Where the frames lie in it.
+    bytes: Range<usize>,
 }
 
 impl Table {
@@ -206,11 +208,12 @@ impl Table {
             Vec::new()
         };
         let (from, to) = (self.boundary(first).packed, self.boundary(end).packed);
-        let bytes = window.get(from, (to - from) as usize)?.to_vec();
+        let bytes = window.load(from, (to - from) as usize)?;
         Ok(Fetched {
             wanted,
             header,
             frames: first..end,
+            memory: window.memory,
             bytes,
         })
     }
@@ -243,10 +246,10 @@ impl Table {
             let skipped = used.len().min(start.saturating_sub(position) as usize);
             bytes[from..to].copy_from_slice(&used[skipped..][..to - from]);
             done = index(position + padded(used.len()) as u64);
-            bytes[to..done].fill(0);
+            clear(&mut bytes[to..done]);
         };
         place(0, &fetched.header);
-        let mut rest = &fetched.bytes[..];
+        let mut rest = &fetched.memory[fetched.bytes.clone()];
         for at in fetched.frames.clone() {
             let (from, to) = (self.boundary(at), self.boundary(at + 1));
             let frame = rest
@@ -258,5 +261,13 @@ impl Table {
         }
         place(self.end.padded, &[]);
         bytes[done..].fill(0);
+    }
+}
+
+/// Fills padding with zeros. A buffer mostly has them there from its last read, and to look is
+/// faster than to write.
+fn clear(padding: &mut [u8]) {
+    for piece in padding.rchunks_mut(512).filter(|it| !all_zero(it)) {
+        piece.fill(0);
     }
 }
