@@ -244,7 +244,9 @@ impl Plan {
             .and_then(|it| it.segment_bytes)
             .unwrap_or(1)
             .max(1);
-        let needed = self.needed_bytes(status, segment);
+        // A new node finalizes only once it has joined.
+        let packs = cluster.answering().any(|(_, member)| member.packs());
+        let needed = self.needed_bytes(status, segment, packs);
         let spare_bytes = status.counters.segments_ready * segment;
         match status
             .resources
@@ -261,7 +263,7 @@ impl Plan {
     }
 
     /// The space that a node needs for the copies that it gains, and for its logs without records.
-    fn needed_bytes(&self, status: &Status, segment: u64) -> u64 {
+    fn needed_bytes(&self, status: &Status, segment: u64, packs: bool) -> u64 {
         let id = status.node;
         let held = |shard: usize| {
             status
@@ -276,7 +278,7 @@ impl Plan {
         let taken = |bytes: u64| if bytes == 0 { 0 } else { on_disk(bytes) };
         // A copy arrives with its padding, and is packed a few segments later.
         let for_packing = |bytes: u64| {
-            if status.packs() {
+            if packs {
                 (bytes * THINNEST_RATIO / segment).min(UNPACKED_SEGMENTS as u64 + 1) * segment
             } else {
                 0
