@@ -264,3 +264,17 @@ fn a_stopped_mirror_and_a_refusing_leader_are_reported() {
     leader.star.refuses = "no lease".to_owned();
     assert_eq!(said("set", leader), ["log 7-0 refuses appends: no lease"]);
 }
+
+#[test]
+fn appends_that_have_just_waited_for_packing_are_reported() {
+    let waited = |since_us| {
+        let mut log = shard(Role::Leader);
+        log.size.unpacked_segments = 4;
+        log.size.since_packing_wait_us = since_us;
+        said("set", log)
+    };
+    let line = "log 7-0: appends wait for packing, which is 4 segment(s) behind";
+    assert_eq!(waited(Some(0)), [line]);
+    assert!(waited(Some(PACKING_SHOWN_US)).is_empty());
+    assert!(waited(None).is_empty());
+}
