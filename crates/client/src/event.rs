@@ -256,8 +256,9 @@ impl Failure {
             ),
             Failure::OtherCluster { known, found } if known == found => write!(
                 f,
-                "two different clusters answer with the id {known}: one was founded anew on empty \
-                 disks; fix: stop that one, and name only the nodes of the right one"
+                "two different clusters answer with the id {known}: one was restored, recovered, \
+                 or founded anew on empty disks; fix: stop the one that you have given up, and \
+                 name only the nodes of the other"
             ),
             Failure::OtherCluster { known, found } => write!(
                 f,

@@ -504,7 +504,14 @@ impl Hub {
             self.scouts.lost(connection);
             return Vec::new();
         };
-        self.problem = format!("{}: {why}", link.address);
+        let is_unled = |shard| self.routes.leader(ShardId(shard as u16)).is_none();
+        let is_answered = self.links.values().any(|it| it.state == State::Ready);
+        let cause = if is_answered && (0..self.routes.shards()).any(is_unled) {
+            "a shard has no leader, and needs a majority of its nodes to elect one; "
+        } else {
+            ""
+        };
+        self.problem = format!("{cause}{}: {why}", link.address);
         let (tries, _) = self.failed.get(&link.address).copied().unwrap_or_default();
         let pause_us = match link.state {
             // Reconnect at once if the connection was up for a while: its node was restarted.
@@ -698,7 +705,7 @@ impl Hub {
         known: &MetadataOk,
         payload: &[u8],
     ) -> News {
-        if self.kin(now, known, payload) == Kin::Twin {
+        if self.kin(now, connection, known, payload) == Kin::Twin {
             return self.leave_twin(now, connection);
         }
         let is_home = self.routes.learn(known);
@@ -739,14 +746,17 @@ impl Hub {
         self.leave_deposed(now)
     }
 
-    /// Compares the cluster's number. After the session's first answer, asks the unlisted seeds.
-    fn kin(&mut self, now: Time, found: &MetadataOk, payload: &[u8]) -> Kin {
+    /// Compares the cluster's number. After the session's first answer, asks the other seeds.
+    fn kin(&mut self, now: Time, from: ConnectionId, found: &MetadataOk, payload: &[u8]) -> Kin {
         let number = cluster_number::from_payload(payload);
         let Some(home) = self.routes.cluster() else {
             if number.is_some() {
-                for seed in self.twins.begin(&self.seeds, found) {
-                    self.dial(now, &seed);
+                let mut others = self.seeds.clone();
+                others.retain(|it| *it != self.links[&from].address);
+                for seed in &others {
+                    self.dial(now, seed);
                 }
+                self.twins.begin(others);
             }
             return self.twins.judge(number, false);
         };

@@ -1,8 +1,9 @@
 //! Keeps a session out of a *twin*: a second cluster with the same id, founded on empty disks.
 //!
-//! Only their random numbers tell the two apart. If the first answer does not list every seed, the
-//! session asks the other seeds before its first request. Should one of them belong to a twin,
-//! nothing shows which cluster is the right one, so the session ends. Later it stays where it is.
+//! Only their random numbers tell the two apart. Old nodes that return after a restore still list
+//! the restored one, so the session asks all seeds before its first request. Should one of them
+//! belong to a twin, nothing shows which cluster is the right one, so the session ends. Later it
+//! stays where it is.
 
 use millrace_wire::body::MetadataOk;
 
@@ -23,11 +24,9 @@ pub(super) struct Twins {
 }
 
 impl Twins {
-    /// Notes the seeds that the session's `first` answer does not list, and returns them.
-    pub(super) fn begin(&mut self, seeds: &[String], first: &MetadataOk) -> Vec<String> {
-        let unlisted = seeds.iter().filter(|it| !lists(first, it));
-        self.awaited = unlisted.cloned().collect();
-        self.awaited.clone()
+    /// The session has its first answer, and waits for these seeds.
+    pub(super) fn begin(&mut self, seeds: Vec<String>) {
+        self.awaited = seeds;
     }
 
     /// Stops waiting for the seeds that have answered, have failed or are slow.

@@ -15,7 +15,7 @@ use std::io::{self, Write};
 use std::net::TcpStream;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, Once, PoisonError};
 use std::time::Duration;
 use thiserror::Error;
 
@@ -38,6 +38,17 @@ pub struct Credentials {
     tls: Option<Arc<Tls>>,
     token: Option<Arc<str>>,
     opener: Option<Arc<dyn Opener>>,
+    warning: Warning,
+}
+
+/// When a command says that its token goes without TLS. A library prints nothing.
+#[derive(Clone, Copy, Default)]
+#[allow(dead_code, reason = "only commands have flags")]
+pub(super) enum Warning {
+    #[default]
+    Never,
+    BeyondLoopback,
+    Always,
 }
 
 // A panic cannot leave credentials half changed, and the types that hold them promise these traits.
@@ -155,7 +166,29 @@ impl Credentials {
                 Stream::with_rustls(tcp, tls.renewed(), address)
             }
             Some(tls) => Stream::with_tls(tcp, &tls.renewed(), address, |_| ()),
-            None => Ok(Stream::plain(tcp)),
+            None => {
+                self.warn(&tcp, address);
+                Ok(Stream::plain(tcp))
+            }
+        }
+    }
+
+    #[allow(dead_code, reason = "only commands have flags")]
+    pub(super) fn warning(self, warning: Warning) -> Credentials {
+        Credentials { warning, ..self }
+    }
+
+    fn warn(&self, tcp: &TcpStream, address: &str) {
+        static WARNED: Once = Once::new();
+        let is_due = match self.warning {
+            Warning::Never => false,
+            Warning::BeyondLoopback => tcp.peer_addr().is_ok_and(|it| !it.ip().is_loopback()),
+            Warning::Always => true,
+        };
+        if is_due && self.token.is_some() {
+            WARNED.call_once(|| {
+                eprintln!("warning: the token goes to {address} without TLS; fix: pass --ca-file")
+            });
         }
     }
 }

@@ -1,6 +1,7 @@
 //! The flags with which a command reaches a cluster that has TLS or access rules.
 
 use super::Credentials;
+use super::credentials::Warning;
 use clap::Args;
 use std::path::{Path, PathBuf};
 
@@ -44,6 +45,15 @@ impl Flags {
 
     /// Reads the files. An error names the cause and the fix.
     pub fn load(self) -> Result<Credentials, String> {
+        let of_operator = self
+            .token_file()
+            .filter(|it| it.ends_with("operator.token"));
+
+        let warning = if of_operator.is_some() {
+            Warning::Always
+        } else {
+            Warning::BeyondLoopback
+        };
         let tls = match (self.ca_file, self.cert_file, self.key_file) {
             (None, None, None) => Ok(Credentials::default()),
             (Some(ca), None, None) => Credentials::tls(ca),
@@ -54,6 +64,7 @@ impl Flags {
             Some(path) => tls.and_then(|tls| tls.token_file(path)),
             None => tls,
         };
-        all.map_err(|error| error.to_string())
+        all.map(|it| it.warning(warning))
+            .map_err(|error| error.to_string())
     }
 }

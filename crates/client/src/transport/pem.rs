@@ -54,12 +54,22 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Unusable> {
 /// The token of a file, without the white space around it.
 pub fn token(bytes: &[u8]) -> Result<String, Unusable> {
     let token = String::from_utf8_lossy(bytes).trim().to_owned();
+    if token.starts_with(JOIN_PREFIX) {
+        let why = "this is a join token, which holds the cluster's secrets and is never sent";
+        return Err(Unusable::new(
+            why,
+            "use operator.token, or a token of `millrace token new`",
+        ));
+    }
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
         let why = "it must hold a token and nothing else: one word of ASCII characters";
         return Err(Unusable::new(why, TOKEN_FIX));
     }
     Ok(token)
 }
+
+/// How the file `join.token` begins.
+pub const JOIN_PREFIX: &str = "mrjoin1.";
 
 /// All certificates of a file, at least one.
 pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Unusable> {
