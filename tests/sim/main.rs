@@ -31,6 +31,7 @@ mod checks;
 #[cfg(feature = "node")]
 mod corpora;
 mod crash;
+mod grants;
 mod membership;
 mod mutants;
 mod parts;

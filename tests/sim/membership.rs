@@ -5,7 +5,7 @@
 
 use crate::parts::rng::Rng;
 use crate::runs::scaled;
-use millrace::membership::{changed, hears_unknown_peers, may_found, trim_limits};
+use millrace::membership::{changed, hears_unknown_peers, may_found, may_replace, trim_limits};
 use millrace::types::NodeId;
 use millrace::wire::disks::{Member, Membership, Outcome, Proof, Standing};
 use millrace::wire::node_facts::TrimLimits;
@@ -37,6 +37,8 @@ fn blank(index: usize, rng: &mut Rng) -> Standing {
         is_new: true,
         membership: Membership::default(),
         proof: Proof::Checked,
+        recoveries: Default::default(),
+        is_shut_out: false,
     }
 }
 
@@ -141,6 +143,7 @@ impl Site {
                 true,
             ) {
                 Outcome::Learn(list) => self.store(at, list),
+                Outcome::Store(standing) => self.machines[at].standing = *standing,
                 Outcome::Refuse(..) => return,
                 Outcome::Agree | Outcome::Again => {}
             }
@@ -252,5 +255,37 @@ fn no_single_node_trims_what_the_others_keep() {
             "a dead node stops no trim"
         );
         assert_eq!(trim_limits(own, &[], 0), own);
+    }
+}
+
+#[test]
+fn a_replacement_expels_no_live_node_and_leaves_the_old_disk_no_majority() {
+    for seed in seeds() {
+        let mut site = Site::new(seed, 0);
+        let all = Vec::from_iter(0..2 + site.rng.index(5));
+        assert!(site.apply(0, &site.plan(0, &all, &[])));
+        site.settle();
+        // The operator types any id.
+        let typed = site.rng.index(all.len());
+        let up = Vec::from_iter(all.iter().copied().filter(|_| site.rng.below(3) > 0));
+        let peers = Vec::from_iter(up.iter().copied().filter(|it| *it != typed));
+        let answers = Vec::from_iter(peers.iter().map(|it| (id(*it), up.contains(&typed))));
+        if may_replace(all.len(), &answers).is_err() {
+            continue;
+        }
+        for peer in peers {
+            site.machines[peer]
+                .standing
+                .membership
+                .replace(id(typed), 1, None);
+        }
+        let old = site.machines[typed].standing.disk;
+        let accepts = |at: &&usize| {
+            site.list(**at)
+                .of(id(typed))
+                .is_some_and(|it| it.disk == old)
+        };
+        let is_safe = !up.contains(&typed) && 2 * all.iter().filter(accepts).count() <= all.len();
+        assert!(is_safe, "verdict: wrong_replacement after {seed} seeds");
     }
 }

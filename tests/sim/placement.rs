@@ -2,7 +2,7 @@
 
 use crate::parts::rng::Rng;
 use crate::runs::scaled;
-use millrace::placement::{Machine, place};
+use millrace::placement::{Machine, place, spread_leaders};
 use millrace::types::{NodeId, ShardId};
 use millrace::wire::roster::{Group, Roster};
 
@@ -102,4 +102,24 @@ fn first_rosters_are_as_they_always_were() {
         "2: 1,2,4", "1: 1,3,4", "4: 3,4,5", "3: 3,5,6", "5: 2,5,6", "6: 1,2,6", "2: 1,2,4",
     ];
     assert_eq!(Vec::from_iter(named), golden);
+}
+
+#[test]
+fn each_stream_gets_even_leaders() {
+    for seed in 0..scaled(100, 2000) {
+        let mut rng = Rng::new(seed);
+        let nodes = machines(1..=2 + rng.below(4) as u32, 0);
+        let mut groups = place(&founded(1, 1 + rng.below(40) as u16), &nodes, nodes.len());
+        let mut streams = vec![Vec::new(); 1 + rng.index(6)];
+        for shard in 0..groups.len() {
+            let at = rng.index(streams.len());
+            streams[at].push(shard);
+        }
+        spread_leaders(&mut groups, &streams, &nodes);
+        for stream in &streams {
+            let own = Vec::from_iter(stream.iter().map(|it| groups[*it].clone()));
+            assert!(spread(&own, &nodes)[1] <= 1, "seed {seed}");
+        }
+        assert!(spread(&groups, &nodes)[1] <= 1, "seed {seed}");
+    }
 }

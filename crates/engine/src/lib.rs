@@ -15,6 +15,7 @@ pub mod buffers;
 pub mod link;
 pub mod membership;
 pub mod placement;
+pub mod recover;
 pub mod replica;
 pub mod shard;
 pub mod star;

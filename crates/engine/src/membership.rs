@@ -37,6 +37,31 @@ pub fn changed(standing: &Standing, change: &Change) -> Result<Membership, Strin
     change.apply(standing, standing.disk)
 }
 
+/// How many other nodes must store a new disk, so that the old one is in no majority of `nodes`.
+pub fn needed_to_replace(nodes: usize) -> usize {
+    (nodes / 2 + 1).min(nodes - 1)
+}
+
+/// Why a node's disk must not be replaced now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Irreplaceable {
+    /// This node is connected with the old disk.
+    ReachedBy(NodeId),
+    /// Too few of the other nodes answer.
+    TooFew,
+}
+
+/// Judges a replacement before any node is told of it. `peers` are the other nodes that answer,
+/// each with whether it reaches the old disk.
+pub fn may_replace(nodes: usize, peers: &[(NodeId, bool)]) -> Result<(), Irreplaceable> {
+    match peers.iter().find(|(_, reaches)| *reaches) {
+        _ if active(Fault::OrderBeforeCheck) => Ok(()),
+        Some((peer, _)) => Err(Irreplaceable::ReachedBy(*peer)),
+        None if peers.len() < needed_to_replace(nodes) => Err(Irreplaceable::TooFew),
+        None => Ok(()),
+    }
+}
+
 /// The limits by which a node trims: the largest of its `own` and of those that it has `heard` from
 /// its `peers`. It trims nothing until it has heard one of them, but it does not wait for all: a
 /// dead node would fill every disk.

@@ -13,6 +13,7 @@ use millrace_wire::types::NodeId;
 
 /// The cost of a move is 1.
 const UNEVEN: i64 = 1 << 16;
+const LOADED: i64 = 1 << 5;
 const FORBIDDEN: i64 = 1 << 36;
 /// Exchanges that `mix` tries for each shard.
 const MIX_TRIES: usize = 100;
@@ -54,6 +55,44 @@ pub fn place(now: &[Group], machines: &[Machine], copies: usize) -> Vec<Group> {
         leader: ids(leader)[0],
     };
     holders.into_iter().zip(leaders).map(group).collect()
+}
+
+/// Chooses other leaders among the holders, until each stream has even leaders by itself. Where a
+/// stream does not divide evenly, the rest goes to the machines that lead least. `streams` has the
+/// indexes of each stream's groups.
+pub fn spread_leaders(groups: &mut [Group], streams: &[Vec<usize>], machines: &[Machine]) {
+    let set_of = |has: &dyn Fn(NodeId) -> bool| -> Set {
+        (0..machines.len())
+            .filter(|at| has(machines[*at].0))
+            .map(|at| 1 << at)
+            .sum()
+    };
+    let holders = Vec::from_iter(groups.iter().map(|group| set_of(&|it| group.has(it))));
+    let mut leaders = Vec::from_iter(groups.iter().map(|group| set_of(&|it| it == group.leader)));
+    // Each change lowers the cost of its stream, or else the squares of all loads. So this ends.
+    let mut before = Vec::new();
+    while leaders != before {
+        before.clone_from(&leaders);
+        for stream in streams {
+            let own = Vec::from_iter(stream.iter().map(|at| core::mem::take(&mut leaders[*at])));
+            let load = |at: usize| leaders.iter().filter(|it| **it >> at == 1).count() as i64;
+            let others = Vec::from_iter((0..machines.len()).map(load));
+            let chosen = balance(&own, machines.len(), 1, |shard, set| {
+                let load: i64 = members(set).map(|at| others[at]).sum();
+                FORBIDDEN * size(set & !holders[stream[shard]])
+                    + LOADED * load
+                    + size(set & !own[shard])
+            });
+            stream
+                .iter()
+                .zip(chosen)
+                .for_each(|(at, set)| leaders[*at] = set);
+        }
+    }
+    for (group, set) in groups.iter_mut().zip(leaders) {
+        group.leader = machines[set.trailing_zeros() as usize].0;
+        assert!(group.is_sound(), "a leader holds its shard");
+    }
 }
 
 fn size(set: Set) -> i64 {

@@ -14,6 +14,7 @@
 //! an election, read `election.rs`, then `election/opening.rs`.
 
 pub mod admit;
+mod adoption;
 
 mod config;
 mod election;
@@ -43,6 +44,7 @@ pub use view::LogView;
 
 use crate::faults::{Fault, active};
 use crate::link::Cause;
+use crate::recover::Adoption;
 use admit::Run;
 use election::opening::Phase;
 use follower::Follower;
@@ -139,11 +141,8 @@ impl Replica {
         if voted_for_itself && log.last_epoch() == promise.epoch || active(Fault::AnyWitness) {
             state.note_led(log.last_epoch());
         }
-        if state.config().new_member && state.tail().doubt.is_some() {
-            let end = log.log_end();
-            let text = format!("dropped the doubt about the blocks from {end} on (--new-member)");
-            state.notice(Message::LogAdopted, text);
-            state.end_doubts(|_| true);
+        if state.config().new_member {
+            adoption::drop_doubt(state, log);
         }
         if state.config().new_member && state.rosters().is_resized() {
             let at = now.plus_us(2 * state.config().retry_backoff_us + state.config().gather_us);
@@ -821,6 +820,27 @@ impl Replica {
 
     fn set_pause(&mut self, reason: Option<PauseReason>, log: &dyn LogView) {
         self.follower.set_pause(reason, &mut self.state, log);
+    }
+
+    /// Carries out an order of `millrace recover` now, or never. The command looks and repeats.
+    pub fn adopt(&mut self, now: Time, adoption: Adoption, log: &dyn LogView) {
+        self.advance_time(now);
+        let state = &mut self.state;
+        let is_busy = state.is_saving() || state.rosters().is_busy() || log.is_truncating();
+        let is_led = self.leader.phase() > Phase::Gathering || state.heard_leader().is_some();
+        if !state.is_running()
+            || state.membership().is_none()
+            || state.is_idle()
+            || is_busy
+            || is_led
+        {
+            return;
+        }
+        match adoption {
+            Adoption::Vote(after) => adoption::vote(after, state, log),
+            Adoption::DropDoubt => adoption::drop_doubt(state, log),
+        }
+        self.follower.make_candidates_ask_again(state);
     }
 
     /// Sets the rate at which this node catches up; 0 means unlimited.

@@ -285,6 +285,7 @@ impl ReplicatedLog {
             high_watermark,
             durable_end,
             log_end: view.log_end(),
+            last_epoch: view.last_epoch(),
             durable_offset: view
                 .end_offset_of(durable_end)
                 .unwrap_or(log.durable_offset()),
@@ -399,6 +400,7 @@ impl ReplicatedLog {
             Event::TrimLimits(limits) => self.trimming.set_limits(limits),
             Event::Pack => cx.log.start_packing(),
             Event::Move(target) => _ = cx.replica.move_to(target),
+            Event::Adopt(adoption) => cx.replica.adopt(now, adoption, &view),
             Event::CatchUp { bytes_per_s } => cx.replica.set_catch_up(bytes_per_s),
             Event::Scrub { read } => {
                 if read {

@@ -59,6 +59,11 @@
 //! | 0x57 | ClaimOk | node -> client | | |
 //! | 0x58 | Use | client -> node | | |
 //! | 0x59 | StreamReadOk | node -> client | | whole batches |
+//! | 0x60 | GrantsOffer | node -> node | GrantsWanted | |
+//! | 0x61 | GrantsWanted | node -> node | Grants | |
+//! | 0x62 | Grants | node -> node | | |
+//! | 0x63 | Tokens | client -> node | TokensOk, Error | |
+//! | 0x64 | TokensOk | node -> client | | JSON |
 //!
 //! Fields are encoded in the order listed below, little-endian and without gaps. A string or list
 //! starts with its length as a u16. A payload of consecutive blocks (a run) holds `used_len` bytes
@@ -69,6 +74,7 @@ use super::cursors;
 use super::disks::Member;
 use super::field::{Field, struct_fields};
 use super::frame;
+use super::grants::Grant;
 use super::streams;
 use super::topology::{Topology, Version};
 use crate::limits::FRAME_HEADER;
@@ -809,6 +815,25 @@ frames! {
         /// As the client counts.
         answer: ReadOk,
     }
+    /// Opens the exchange of grants. From now on, the sender passes on each change.
+    GrantsOffer 0x60 {
+        /// The SHA-256 of the sender's grants.
+        digest: [u8; 32],
+    }
+    /// The receiver of an offer has other grants, and asks for all.
+    GrantsWanted 0x61 {}
+    /// Some of the sender's grants and revocations.
+    Grants 0x62 {
+        /// Empty after the last piece that `GrantsWanted` has asked for.
+        entries: Vec<Grant>,
+    }
+    /// Asks for a node's tokens, after it has stored these entries.
+    Tokens 0x63 {
+        /// Only a part of a node may send any.
+        entries: Vec<Grant>,
+    }
+    /// Answers a Tokens; the JSON is the payload.
+    TokensOk 0x64 {}
 }
 
 #[cfg(test)]

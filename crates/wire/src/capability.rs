@@ -70,6 +70,10 @@ capabilities! {
         "the node understands Marked: it keeps records that an election after a crash has dropped";
     PackedSegments "packed_segments" bit 13 since "0.3.0"
         "the node reads segments without padding; once finalized, nodes and backups write them";
+    Recovery "recovery" bit 14 since "0.3.0"
+        "the node understands former cluster numbers, and takes the orders of a recovery";
+    Grants "grants" bit 15 since "0.3.0"
+        "the node stores and passes on tokens; once finalized, the cluster can get its first one";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.
@@ -205,9 +209,11 @@ mod tests {
             (11, "shared_facts", "0.3.0"),
             (12, "marked_epochs", "0.3.0"),
             (13, "packed_segments", "0.3.0"),
+            (14, "recovery", "0.3.0"),
+            (15, "grants", "0.3.0"),
         ];
         assert_eq!(rows, published);
-        assert_eq!(Capabilities::HERE.bits(), 0b11_1111_1111_1110);
+        assert_eq!(Capabilities::HERE.bits(), 0b1111_1111_1111_1110);
     }
 
     #[test]
@@ -246,6 +252,8 @@ mod tests {
                 "shared_facts",
                 "marked_epochs",
                 "packed_segments",
+                "recovery",
+                "grants",
                 "resize",
                 "cursors",
                 "star",

@@ -127,7 +127,8 @@ codes! {
         "run `millrace status` on that node for the cause and the fix";
     NoSpace 19 Later
         "the disk is full",
-        "free space, or let a marked cursor pass the oldest segment";
+        "free space, lower a limit with `millrace stream set` (`millrace stream list` has the \
+         sizes), or let a marked cursor pass the oldest segment";
     Unknown 20 UnknownOutcome
         "the outcome is not known: the batch, or the cursor's change, may be in the log once",
         "read the log, or list its cursors, to find out";
@@ -217,7 +218,7 @@ codes! {
         "start the node with its own data directory, or with an empty one";
     NotReplaced 45 Final
         "a blank disk at another address has the id of a known node",
-        "if that node is lost for good, run `millrace replace` on the new machine; else correct \
+        "if that node is lost for good, run `millrace node replace ID HOST:PORT`; else correct \
          node.id";
     DisksUnknown 46 Later
         "the nodes have not agreed on their disk numbers yet",
@@ -250,20 +251,20 @@ codes! {
     NotANode 71 Final "the other side has not proved that it is a node",
         "have tls.node_ca_file sign a current certificate for its host in [[cluster.nodes]]; \
          without that CA, set cluster.secret_file";
-    WrongToken 72 Final "the access file does not have this token",
-        "send the whole token, in HTTP after `Bearer`; copy the access file to every node; if the \
-         token was revoked, ask for a new one";
+    WrongToken 72 Final "the token is unknown, revoked or expired",
+        "send the whole token, in HTTP after `Bearer`, or make another with `millrace token new`";
     WrongCertificate 73 Final "the client certificate is not valid, or not in the access file",
         "have tls.client_ca_file sign a current one with CA:FALSE, and list its DNS name in the \
          access file";
     NoRights 74 Final "the caller has none of the rights append, read, status and control",
         "pass a token (--token-file) or a certificate, or give the name a right in the access file";
     NoAppendRight 75 Final "the caller lacks the right `append` on this shard",
-        "add the shard to `append` under that name in the access file";
+        "make a token with --append, or add the shard to `append` under that \
+         name in the access file";
     NoReadRight 76 Final "the caller lacks the right `read` on this shard",
-        "add the shard to `read` under that name in the access file";
+        "make a token with --read, or add the shard to `read` under that name in the access file";
     NoStatusRight 77 Final "the caller lacks the right `status`",
-        "set status = true under that name in the access file, or control = true for orders";
+        "make a token with --status, or set status = true under that name in the access file";
     NoControlRight 78 Final "the caller lacks the right `control`",
         "present a token or certificate whose name has control = true in the access file, such as \
          operator.token with ca.pem from `millrace init`";
@@ -282,7 +283,8 @@ codes! {
     NotFinalized 84 Final "the cluster is not finalized with the capability `cursors`",
         "upgrade all nodes, then run `millrace finalize --yes` once";
     NoCursorRight 85 Final "the caller lacks the right `cursors` for this cursor",
-        "add the cursor's name to `cursors` under that name in the access file";
+        "make a token with --cursors=NAME, or add the cursor's name to \
+         `cursors` in the access file";
     NoTrimRight 86 Final "the caller may not add, change or remove a cursor's mark for trimming",
         "set node.admin_control = true on every node; with an access file, also set control = \
          true under the caller's name";
@@ -299,7 +301,8 @@ codes! {
     OrdersOff 91 Final "the node takes no orders, so streams cannot be changed",
         "on every node, set node.admin and node.admin_control = true";
     NoStreamRight 92 Final "the caller lacks the right `append` or `read` on this stream",
-        "add the stream's name to that right, under the caller's name in the access file";
+        "make a token with --append=STREAM or --read=STREAM, or add the stream's name to that \
+         right in the access file";
     TooManyWorkers 93 Final "the shard has as many workers as it takes, over all its groups",
         "stop the workers that exceed the stream's shards: they stay idle anyway";
     CursorChanged 100 Later "the cursor may have been opened, set or deleted since the stamp",
@@ -311,6 +314,10 @@ codes! {
         "start the other nodes, or read with level committed";
     StreamTooLarge 110 Final "a node's disk has no room for the segment files of the new stream",
         "create it with fewer shards, delete a stream, or free space on that node";
+    ShutOut 111 Later "the cluster was recovered without this node",
+        "stop this node, and name only nodes of the recovered cluster";
+    TokensUnknown 112 Later "this empty node has not got the cluster's tokens yet",
+        "retry, or ask another node";
 }
 
 impl Code {

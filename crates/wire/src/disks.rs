@@ -14,6 +14,7 @@
 use super::body::{Body, Disks};
 use super::code::Code;
 use super::node_list::{ListVersion, Resized, Shape};
+use super::recoveries::Recoveries;
 use crate::types::NodeId;
 use std::collections::BTreeSet;
 
@@ -101,6 +102,10 @@ pub struct Standing {
     pub membership: Membership,
     /// How far that list can be trusted.
     pub proof: Proof,
+    /// The recoveries that this disk took part in.
+    pub recoveries: Recoveries,
+    /// The cluster was recovered without this disk. The node then takes neither peers nor appends.
+    pub is_shut_out: bool,
 }
 
 /// What a node does after it has received a peer's `Disks` frame.
@@ -110,6 +115,8 @@ pub enum Outcome {
     Agree,
     /// Write this list to the disk, then compare again.
     Learn(Membership),
+    /// The cluster was recovered. Write this to the disk, then compare again.
+    Store(Box<Standing>),
     /// The peer must update its list: compare again.
     Again,
     /// Refuse the peer, with this error code and its details.
@@ -200,7 +207,7 @@ impl Membership {
     }
 
     /// Makes `disk` the accepted disk of `node`.
-    fn replace(&mut self, node: NodeId, disk: u64, address: Option<&str>) {
+    pub fn replace(&mut self, node: NodeId, disk: u64, address: Option<&str>) {
         if let Some(member) = self.members.iter_mut().find(|member| member.node == node) {
             member.generation = member.generation.saturating_add(1);
             member.disk = disk;
@@ -281,6 +288,8 @@ impl Standing {
             members: list.members,
             resized: Resized {
                 shape: list.shape,
+                recoveries: (!self.recoveries.formers.is_empty())
+                    .then(|| self.recoveries.clone().into()),
                 ..Resized::default()
             },
         }
@@ -314,6 +323,15 @@ impl Standing {
         let theirs = Membership::of_frame(said);
         if !theirs.fits(mine.fixed_nodes(nodes)) || !is_address(&said.address) {
             return Outcome::Refuse(Code::BadFrame, [0, 0]);
+        }
+        if let Some(after) = self.after_recovery(peer, said) {
+            return Outcome::Store(after.into());
+        }
+        if self.is_shut_out {
+            return Outcome::Refuse(Code::ShutOut, [0, 0]);
+        }
+        if mine.cluster != theirs.cluster && self.recoveries.includes(theirs.cluster, said.disk) {
+            return Outcome::Again;
         }
         if mine.has_removed(peer) || mine.has_removed(self.node) {
             return Outcome::Refuse(Code::Removed, [0, 0]);
@@ -385,6 +403,8 @@ mod tests {
             is_new: true,
             membership: Membership::default(),
             proof: Proof::Checked,
+            recoveries: Default::default(),
+            is_shut_out: false,
         }
     }
 
@@ -425,7 +445,7 @@ mod tests {
                     Outcome::Learn(list) => standing.membership = list,
                     Outcome::Refuse(code, _) => refused = Some(code),
                     Outcome::Agree => panic!("one node agrees alone"),
-                    Outcome::Again => {}
+                    Outcome::Again | Outcome::Store(_) => {}
                 }
             }
             if let Some(code) = refused {

@@ -181,6 +181,20 @@ pub enum Fault {
     LazyHints,
     /// Found a cluster on an empty disk, although the node is set to join one.
     FoundAgain,
+    /// Recover a cluster under its old number.
+    RecoverKeepsNumber,
+    /// Let blank nodes vote before the silent nodes are shut out.
+    AdoptsBeforeNewNumber,
+    /// Let every blank node vote in a recovery.
+    AdoptsTooMany,
+    /// Go on, although the cluster was recovered without this node.
+    IgnoreRecovery,
+    /// Replace a node without asking the others first.
+    OrderBeforeCheck,
+    /// Take the larger of two sets of grants, instead of their union.
+    OneVersion,
+    /// Delete a revoked grant, and keep no revocation.
+    RevokeDeletes,
     /// As a blank node, turn away members that the configuration does not list.
     DeafToOwnCluster,
     /// Apply a plan that was made from another version of the node list.
@@ -500,6 +514,13 @@ impl Fault {
         (Fault::SearchBelowBase, "search_below_base"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),
+        (Fault::RecoverKeepsNumber, "recover_keeps_number"),
+        (Fault::AdoptsBeforeNewNumber, "adopts_before_new_number"),
+        (Fault::AdoptsTooMany, "adopts_too_many"),
+        (Fault::IgnoreRecovery, "ignore_recovery"),
+        (Fault::OrderBeforeCheck, "order_before_check"),
+        (Fault::OneVersion, "one_version"),
+        (Fault::RevokeDeletes, "revoke_deletes"),
     ];
 }
 

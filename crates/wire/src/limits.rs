@@ -424,6 +424,13 @@ pub const NAME_BYTES: usize = 64;
 
 /// Longest token. It must fit an HTTP header.
 pub const TOKEN_BYTES: usize = 1024;
+/// One grant, so that it fits a frame. That is enough for the rights on 60 streams with long names.
+pub const GRANT_BYTES: usize = 4096;
+/// All grants and revocations, above which no token is granted: about 10,000. Every change writes
+/// them all, on every node.
+pub const GRANTS_BYTES: usize = 1 << 20;
+/// Former cluster numbers that a node remembers. Each run of `millrace recover` adds one.
+pub const FORMER_NUMBERS: usize = 128;
 
 /// Most bytes that a TLS connection takes from its socket at once: about eight records.
 pub const TLS_RECEIVE_BYTES: usize = 128 << 10;

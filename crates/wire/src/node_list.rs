@@ -8,6 +8,7 @@ use super::body::BodyError;
 use super::disks::{Member, Membership, Standing, is_address};
 use super::field::Field;
 use super::node_facts::NodeFacts;
+use super::recoveries::Recoveries;
 use crate::limits::{MAX_NODES, REMOVED_NODES};
 use crate::types::{NodeId, is_rack};
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 const FORMAT: u8 = 2;
 /// Marks the sender's facts, which come before that.
 const FACTS: u8 = 3;
+/// Marks the sender's recoveries, which come first.
+const RECOVERIES: u8 = 4;
 
 /// How often a list was changed, and by which node last. Both are 0 before the first resize.
 pub type ListVersion = (u32, NodeId);
@@ -51,6 +54,8 @@ pub struct Resized {
     pub finalized: u64,
     /// What the sender says about itself. It is boxed to keep every `Body` small.
     pub facts: Option<Box<NodeFacts>>,
+    /// Only for a peer with the capability `Recovery`.
+    pub recoveries: Option<Box<Recoveries>>,
 }
 
 /// An operator's change of the list.
@@ -163,8 +168,21 @@ impl Field for (NodeId, Place) {
     }
 }
 
+/// The field that follows `mark`, if the bytes begin with it.
+fn marked<T: Field>(mark: u8, from: &mut &[u8]) -> Result<Option<Box<T>>, BodyError> {
+    let Some(rest) = from.strip_prefix(&[mark]) else {
+        return Ok(None);
+    };
+    *from = rest;
+    Ok(Some(Box::new(T::take(from)?)))
+}
+
 impl Field for Resized {
     fn put(&self, out: &mut Vec<u8>) {
+        if let Some(recoveries) = &self.recoveries {
+            RECOVERIES.put(out);
+            recoveries.put(out);
+        }
         if let Some(facts) = &self.facts {
             FACTS.put(out);
             facts.put(out);
@@ -179,14 +197,11 @@ impl Field for Resized {
         self.finalized.put(out);
     }
     fn take(from: &mut &[u8]) -> Result<Resized, BodyError> {
-        let mut facts = None;
-        if let Some(rest) = from.strip_prefix(&[FACTS]) {
-            *from = rest;
-            facts = Some(Box::new(Field::take(from)?));
-        }
+        let (recoveries, facts) = (marked(RECOVERIES, from)?, marked(FACTS, from)?);
         if from.is_empty() {
             return Ok(Resized {
                 facts,
+                recoveries,
                 ..Resized::default()
             });
         }
@@ -210,6 +225,7 @@ impl Field for Resized {
             shape,
             finalized,
             facts,
+            recoveries,
         })
     }
 }
@@ -240,6 +256,8 @@ mod tests {
             is_new: id > 3,
             membership: list.unwrap_or_default(),
             proof: Proof::Checked,
+            recoveries: Default::default(),
+            is_shut_out: false,
         }
     }
 
@@ -274,7 +292,7 @@ mod tests {
                 match outcome {
                     Outcome::Learn(list) => at.membership = list,
                     Outcome::Refuse(code, _) => result = Some(Err(code)),
-                    Outcome::Agree | Outcome::Again => {}
+                    Outcome::Agree | Outcome::Again | Outcome::Store(_) => {}
                 }
             }
             if let Some(result) = result {
@@ -328,6 +346,7 @@ mod tests {
         apply(&mut alone, &[4, 5], &[]);
         apply(&mut alone, &[], &[5]);
         let resized = Resized {
+            recoveries: None,
             finalized: 0x80,
             ..alone.says().resized
         };

@@ -25,6 +25,7 @@ mod opening;
 mod producers;
 mod pulses;
 mod reboots;
+mod recover;
 mod script;
 mod stops;
 mod streams;

@@ -35,6 +35,8 @@ pub fn foreign(cluster: u64, index: usize, members: usize) -> Standing {
         is_new: false,
         membership: Membership::found(cluster, (0..members).map(member)),
         proof: Proof::Checked,
+        recoveries: Default::default(),
+        is_shut_out: false,
     }
 }
 
@@ -46,6 +48,8 @@ pub fn blank(index: usize, run: u64) -> Standing {
         is_new: true,
         membership: Membership::default(),
         proof: Proof::Checked,
+        recoveries: Default::default(),
+        is_shut_out: false,
     }
 }
 
@@ -80,7 +84,17 @@ impl World {
             let mut refused = false;
             for (node, outcome) in outcomes {
                 match outcome {
-                    Outcome::Learn(list) => self.learn(node, list)?,
+                    Outcome::Learn(membership) => {
+                        let known = self.nodes[node].standing.clone();
+                        self.store_standing(
+                            node,
+                            Standing {
+                                membership,
+                                ..known
+                            },
+                        )?;
+                    }
+                    Outcome::Store(standing) => self.store_standing(node, *standing)?,
                     Outcome::Refuse(code, _) => {
                         self.note(format_args!("n{node} refuses a disk: {code:?}"));
                         refused = true;
@@ -95,9 +109,9 @@ impl World {
         panic!("nodes {one} and {two} never agree on their disks");
     }
 
-    fn learn(&mut self, node: usize, list: Membership) -> Checked {
-        self.note(format_args!("n{node} learns {list:?}"));
-        self.nodes[node].standing.membership = list;
+    pub fn store_standing(&mut self, node: usize, standing: Standing) -> Checked {
+        self.note(format_args!("n{node} learns {:?}", standing.membership));
+        self.nodes[node].standing = standing;
         let Some(process) = &self.nodes[node].process else {
             return Ok(());
         };

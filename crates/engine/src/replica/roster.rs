@@ -10,13 +10,13 @@
 //! that slept needs only one frame, whatever was trimmed. Compare MongoDB's logless
 //! reconfiguration.
 
+use super::adoption;
 use super::election::opening::Phase;
-use super::fresh_epoch;
 use super::{LogView, Output, Promise, State};
 use crate::faults::{Fault, active};
 use millrace_wire::body::{self, Ping, ReplicaHistory};
 use millrace_wire::capability::Capabilities;
-use millrace_wire::message::Message;
+
 use millrace_wire::roster::{ClusterNodes, Roster, Stamp, Step};
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use std::collections::BTreeMap;
@@ -306,19 +306,7 @@ fn adopt(state: &mut State, log: &dyn LogView) {
         return;
     }
     state.rosters_mut().adopt_at = None;
-    let (config, promise) = (state.config(), state.promise());
-    if state.is_whole() || !config.is_voter(config.node) {
-        return;
-    }
-    let (end, last) = (log.log_end(), log.last_epoch());
-    let text = format!("adopted the blocks below {end} as the complete log (--new-member)");
-    state.notice(Message::LogAdopted, text);
-    let known = promise.epoch.max(last).max(state.rosters().stamp().epoch);
-    state.save(Promise {
-        epoch: fresh_epoch(known, now),
-        leader: None,
-        history: ReplicaHistory::Whole,
-    });
+    adoption::vote(Epoch(0), state, log);
 }
 
 /// Sends this node's roster to a peer, if the cluster is resized.

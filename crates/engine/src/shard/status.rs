@@ -53,6 +53,8 @@ pub struct LogStatus {
     pub durable_end: BlockNo,
     /// Blocks held.
     pub log_end: BlockNo,
+    /// The epoch of the last block.
+    pub last_epoch: Epoch,
     /// Offset after the last durable record.
     pub durable_offset: Offset,
     /// Offset after the last committed record.

@@ -40,6 +40,7 @@ fn golden_bodies() -> Vec<Body> {
         star_bodies(),
         cursor_bodies(),
         stream_bodies(),
+        grant_bodies(),
     ]
     .concat()
 }
@@ -267,6 +268,29 @@ fn stream_bodies() -> Vec<Body> {
         }
         .into(),
         StreamReadOk { start, answer }.into(),
+    ]
+}
+
+fn grant_bodies() -> Vec<Body> {
+    let grant = Grant {
+        hash: "h".into(),
+        is_revoked: false,
+        name: "n".into(),
+        rights: "read".into(),
+        expires_at_s: Some(7),
+    };
+    vec![
+        GrantsOffer { digest: [9; 32] }.into(),
+        GrantsWanted {}.into(),
+        Grants {
+            entries: vec![grant.clone()],
+        }
+        .into(),
+        Tokens {
+            entries: vec![grant.revoked()],
+        }
+        .into(),
+        TokensOk {}.into(),
     ]
 }
 

@@ -101,6 +101,18 @@ impl Client {
         }
     }
 
+    /// The node's tokens as JSON, after it has stored `entries`.
+    #[doc(hidden)]
+    pub fn tokens(&mut self, entries: Vec<millrace_wire::grants::Grant>) -> Result<Bytes, Error> {
+        match self
+            .line
+            .ask(LogId::default(), millrace_wire::body::Tokens { entries })?
+        {
+            (Body::TokensOk(_), payload) => Ok(payload),
+            _ => Err(self.line.unexpected("no answer to Tokens")),
+        }
+    }
+
     /// The newest star topology that the node knows. `None` if its cluster is in no star, or if its
     /// release does not support stars.
     pub fn topology(&mut self) -> Result<Option<Topology>, Error> {

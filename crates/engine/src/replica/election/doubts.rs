@@ -206,7 +206,7 @@ fn lack_of(doubt: &Doubt) -> String {
 
 fn fix_for(doubt: &Doubt, absent: &[NodeId]) -> String {
     let ids: Vec<String> = absent.iter().map(ToString::to_string).collect();
-    let recover = "follow \"Recover after a majority lost data\" in the manual";
+    let recover = "see `millrace recover`";
     let start = match &ids[..] {
         [] if doubt.committed_end == BlockNo(0) => {
             return "the log must be open on every node that holds it".to_owned();

@@ -711,7 +711,7 @@ fn explain_wait(
         let text = format!(
             "cannot open an epoch: the only copy has lost its disk or its checkpoint, so records \
              may be missing; fix: stop this node and run `millrace restore --from BACKUP --shard \
-             {0}`, or start it once with --new-member={0} to give up what is not on its disk",
+             {0}`, or see `millrace recover` to give up what is not on its disk",
             state.config().log.shard
         );
         return (Message::CheckpointLost, text);
@@ -734,13 +734,13 @@ fn explain_wait(
          star promote --force` on a secondary"
     } else if !state.is_whole() {
         "this node has no complete history, so its own vote does not count; fix: if no other node \
-         leads soon, follow \"Recover after a majority lost data\" in the manual"
+         leads soon, see `millrace recover`"
     } else if members.iter().all(|m| m.position().is_some_and(blank)) {
         // This happens after a backup was restored to one node.
-        "fix: if the other nodes are new, restart one of them with --new-member"
+        "fix: if the other nodes are new, see `millrace recover`, or restart one of them with \
+         --new-member"
     } else {
-        "a majority is needed; fix: if no other node leads soon, follow \"Recover after a majority \
-         lost data\" in the manual"
+        "a majority is needed; fix: if no other node leads soon, see `millrace recover`"
     };
     let text = format!(
         "cannot open an epoch yet: {answered} of {others} other members answered and {voters} can \
