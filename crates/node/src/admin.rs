@@ -27,6 +27,7 @@ mod http;
 pub mod listen;
 mod metrics;
 mod page;
+mod recover;
 mod resize;
 mod secured;
 mod star;

@@ -469,7 +469,7 @@ impl Cluster {
 
 impl Config {
     /// Whether another node could prove who it is, where that is needed.
-    pub(crate) fn admits_nodes(&self) -> bool {
+    pub fn admits_nodes(&self) -> bool {
         let needs_proof = self.access_file.is_some() || self.tls.mode == TlsMode::Require;
         !needs_proof || !self.cluster.secret_files.is_empty() || self.tls.proves_nodes()
     }

@@ -15,6 +15,7 @@ pub mod kept;
 pub(crate) mod members;
 pub(crate) mod packed;
 pub mod removal;
+pub(crate) mod restored_from;
 pub(crate) mod spares;
 pub(crate) mod summaries;
 pub(crate) mod unreadable;

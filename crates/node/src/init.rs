@@ -1,6 +1,6 @@
 //! Makes the files of a new node, for `millrace init`.
 //!
-//! Every such configuration has `cluster.join`, so no start of it ever founds a cluster. Only
+//! A primary's configuration has `cluster.join`, so no start of it ever founds a cluster. Only
 //! [`found`] does, by writing the first node list into the data directory. `init/token.rs` has the
 //! secrets, `init/settings.rs` the configuration, and `init/files.rs` writes them all or none.
 
@@ -19,6 +19,18 @@ use millrace_wire::capability::Capabilities;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
+/// Why a machine asks for an invitation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Purpose {
+    /// It will be added, and takes its id later.
+    Preview,
+    /// It will be added, and no later invitation may have its id.
+    NewId,
+    /// It replaces a node under that node's id, or belongs to another site.
+    Settings,
+}
+
 /// What a cluster tells a machine that wants to join.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[non_exhaustive]
@@ -33,6 +45,8 @@ pub struct Invitation {
     pub rules: Option<String>,
     /// The keys for which the new node needs a secret or a certificate of its own.
     pub files: Vec<String>,
+    /// The text of `grants.toml`, if the cluster has any.
+    pub grants: Option<String>,
 }
 
 /// Founds a cluster of this one node in its empty data directory, with every capability on.
@@ -41,4 +55,9 @@ pub fn found(config: &Config) -> Result<(), ConfigError> {
     let _lock = identity::lock(directory)?;
     identity::found(config, Capabilities::HERE)
         .map_err(|error| refused_file(directory, &error, "must be writable"))
+}
+
+/// Switches compact records on in a data directory that a restore has just made.
+pub fn keep_compact_records(config: &Config) -> std::io::Result<()> {
+    identity::finalize(config, Capabilities::HERE)
 }

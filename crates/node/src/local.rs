@@ -25,6 +25,8 @@ pub const SYSTEM_CONFIG_VARIABLE: &str = "MILLRACE_SYSTEM_CONFIG";
 pub const CA: &str = "ca.pem";
 /// The operator's token, beside the configuration.
 pub const OPERATOR_TOKEN: &str = "operator.token";
+/// The token of a gateway on this machine, which never takes the operator's.
+const GATEWAY_TOKEN: &str = "gateway.token";
 
 /// The configuration of this machine's node, if it has one.
 pub fn config_file() -> Option<PathBuf> {
@@ -73,7 +75,10 @@ pub unsafe fn export_variables(with_token: bool) {
         return;
     };
     let address = &config.node.public_address;
-    let token = if with_token { token } else { None };
+    let own = config_file()
+        .map(|it| it.with_file_name(GATEWAY_TOKEN))
+        .filter(|it| it.exists());
+    let token = if with_token { token } else { own };
     for (name, value) in [
         ("MILLRACE_NODES", Some(OsString::from(address))),
         ("MILLRACE_CA_FILE", ca.map(OsString::from)),

@@ -20,6 +20,7 @@ mod disk;
 mod driver;
 mod duplicate_ids;
 mod executor;
+mod grants;
 mod handoff;
 mod handshake;
 mod hello;
@@ -194,7 +195,8 @@ impl ServeOptions {
         ) {
             (true, true, true) => (
                 "in a resized cluster, it could make an empty copy of a shard that is intact",
-                "name the shards that lost their majority, as in --new-member=0,3",
+                "start without it and see `millrace recover`, or name shards, \
+                 as in --new-member=0,3",
             ),
             (_, false, false) => ("only a resized cluster takes shards here", "leave them out"),
             _ if shards.iter().any(|it| *it >= config.cluster.log_count()) => {

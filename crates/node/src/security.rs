@@ -6,6 +6,7 @@
 //! what is protected against whom.
 
 mod doubts;
+pub mod grants;
 mod keys;
 mod lifetime;
 pub mod member;
@@ -22,7 +23,9 @@ use crate::config::{Config, ConfigError, NodeList, Tls, TlsMode};
 use crate::counter::SplitCounter;
 use crate::datadir::identity;
 use crate::status_json::{self, Certificate, Denials, PlainConnections};
+use millrace_client::transport::pem::Unusable;
 use millrace_wire::code::Code;
+use millrace_wire::grants::Grant;
 use millrace_wire::message::Message;
 use millrace_wire::trust::{Secret, Secrets};
 use reload::{Contents, Followed, lock};
@@ -35,6 +38,9 @@ use std::time::Duration;
 use std::{fmt, io, thread};
 
 const ACCESS: &str = "access.file";
+/// The fix for a certificate of another host.
+pub const RENEW: &str =
+    "run `millrace init --renew`, or with your own CA, add the host to its subjectAltName";
 /// Time between two reads of the files. A change takes effect at the second read.
 const RELOAD_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -46,6 +52,7 @@ pub struct Security {
     own_secret: Option<Secrets>,
     keys: Option<Followed<Keys>>,
     rules: Option<Followed<Rules>>,
+    grants: grants::Store,
     /// Grows with each change of the rules.
     version: AtomicU64,
     /// The addresses of the cluster's nodes.
@@ -75,6 +82,7 @@ impl Security {
             secrets,
             keys: tls.is_on().then(keys).transpose()?,
             rules: config.access_file.as_deref().map(rules).transpose()?,
+            grants: grants::Store::load(&config.node.data_dir)?,
             version: AtomicU64::new(0),
             members: Mutex::new(addresses_of(&list)),
             warnings: Mutex::default(),
@@ -102,6 +110,7 @@ impl Security {
             loop {
                 thread::sleep(RELOAD_INTERVAL);
                 security.reload();
+                security.grants.settle();
                 security.report(&mut problems);
             }
         };
@@ -140,7 +149,10 @@ impl Security {
     }
 
     fn problem_of(&self, key: &str) -> Option<ConfigError> {
-        let problem = self.keys()?.problem(key, lifetime::now_s())?;
+        // The clients of a hand-written cluster may know the node by another name.
+        let has_moved = key == keys::CERT && self.config.cluster.join && self.names_other_host();
+        let moved = has_moved.then(|| Unusable::new("it does not name this node's host", RENEW));
+        let problem = self.keys()?.problem(key, lifetime::now_s()).or(moved)?;
         let (_, path) = tls_files(self.tls()).find(|(known, _)| *known == key)?;
         let path = path.display();
         Some(ConfigError::new(key, path, problem.why, problem.fix))
@@ -184,9 +196,23 @@ impl Security {
         self.rules.as_ref().map(Followed::get)
     }
 
+    pub(crate) fn grants(&self) -> &grants::Store {
+        &self.grants
+    }
+
+    /// The tokens of the access file, as if they were granted.
+    pub(crate) fn tokens_of_file(&self) -> Vec<Grant> {
+        self.rules().map(|it| it.tokens()).unwrap_or_default()
+    }
+
+    /// Whether clients with TLS would refuse the node's certificate for the host that it names.
+    pub fn names_other_host(&self) -> bool {
+        self.tls().clients != TlsMode::Off && self.keys().is_some_and(|it| !it.names_host())
+    }
+
     /// A number that grows with each change of the rules; `None` without rules.
     pub fn rules_version(&self) -> Option<u64> {
-        let version = || self.version.load(Ordering::Acquire);
+        let version = || self.version.load(Ordering::Acquire) + self.grants.version();
         self.rules.is_some().then(version)
     }
 
@@ -202,6 +228,11 @@ impl Security {
     /// The cluster has these nodes from now on.
     pub fn set_members(&self, list: &NodeList) {
         *lock(&self.members) = addresses_of(list);
+    }
+
+    /// A member has named these further nodes.
+    pub fn add_members(&self, addresses: impl Iterator<Item = String>) {
+        lock(&self.members).extend(addresses);
     }
 
     /// Whether the other side may go on as a node, and prove the secret if there is one. `address`
@@ -263,6 +294,8 @@ impl Security {
             self.keys.as_ref().and_then(Followed::problem),
             self.rules.as_ref().and_then(Followed::problem),
         ];
+        let granted = self.grants.in_force();
+        let has_grants = granted.grants.iter().next().is_some();
         status_json::Security {
             tls_mode: self.tls().mode.name().to_owned(),
             tls_clients: self.tls().clients.name().to_owned(),
@@ -273,6 +306,10 @@ impl Security {
             anonymous_requests: self.anonymous_requests.load(Ordering::Relaxed),
             rules_version: self.rules_version(),
             rules_digest: self.rules().map(|rules| rules.digest().to_owned()),
+            clients_digest: self.rules().map(|rules| rules.clients_digest().to_owned()),
+            grants_digest: has_grants.then(|| rules::hex(&granted.digest[..8])),
+            own_grants: self.has_node_ca(),
+            grants_problem: self.grants.problem(),
             warnings: lock(&self.warnings).clone(),
             denials: denials.collect(),
             problems: problems.into_iter().flatten().collect(),

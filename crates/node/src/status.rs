@@ -25,15 +25,18 @@ pub use millrace_engine::shard::status::{
 };
 use millrace_wire::capability::Capabilities;
 
-use crate::init::Invitation;
+use crate::init::{Invitation, Purpose};
 use crate::security::Security;
 use crate::status_json::{self, Severity, Status};
+use millrace_engine::recover::Adoption;
 use millrace_engine::star::change;
 use millrace_wire::disks::Membership;
 use millrace_wire::node_list::{Change, ListVersion};
+use millrace_wire::recoveries::Recoveries;
 use millrace_wire::roster::Group;
 use millrace_wire::topology::Version;
 use millrace_wire::types::{Buckets, LogId, NodeId, ShardId};
+use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
@@ -66,9 +69,12 @@ pub trait Board: Send + Sync {
     /// The version of the node list.
     fn list_version(&self) -> ListVersion;
 
-    /// What a new node needs to know. With `reserves`, no later invitation has its id. Writes to
-    /// the disk.
-    fn invite(&self, reserves: bool) -> Result<Invitation, String>;
+    /// Lists a node with another disk or address. Blocks for seconds.
+    fn replace(&self, order: &Replacement) -> Result<(), String>;
+    /// Takes the cluster number of a recovery. Writes to the disk.
+    fn renumber(&self, number: u64, recoveries: &Recoveries) -> Result<(), String>;
+    /// What a new node needs to know. May write to the disk.
+    fn invite(&self, purpose: Purpose) -> Result<Invitation, String>;
 
     /// Checks that this node and a new one accept each other. Blocks for seconds.
     fn greet(&self, node: NodeId, address: &str) -> Result<(), String>;
@@ -113,7 +119,7 @@ impl Snapshot {
     /// Finds the problems at `now`, and writes them into the status document.
     pub fn judge(&mut self, now: Instant) {
         let found = problems::of_node(self, now);
-        self.status.problems = Some(found.iter().map(problems::Problem::report).collect());
+        self.status.problems = Some(problems::by_stream(&found, &self.status));
         let failing = self.status.health_problems();
         self.status.reasons = failing.iter().map(ToString::to_string).collect();
     }
@@ -222,11 +228,31 @@ pub struct LinkUsage {
     pub received_bytes: u64,
 }
 
+/// The order to list a node with another disk or address.
+#[derive(Clone, Debug, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct Replacement {
+    /// The cluster number that the sender expects.
+    pub cluster: u64,
+    /// The node's id.
+    pub node: u32,
+    /// The number of its disk.
+    pub disk: u64,
+    /// Where it is.
+    pub address: String,
+    /// Only try the handshake with it, and change nothing.
+    pub checks_only: bool,
+}
+
 /// What an operator wants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Wish {
     /// Moves those of these shards that the node leads.
     Move(Arc<BTreeMap<ShardId, Group>>),
+    /// Accepts the loss of blocks or votes in these shards.
+    Adopt(Arc<BTreeMap<ShardId, Adoption>>),
+    /// Hands each of these shards that the node leads to its next leader.
+    HandOver(Arc<BTreeMap<ShardId, NodeId>>),
     /// Pauses (`true`) or resumes the links with a node.
     Pause {
         /// The other node.

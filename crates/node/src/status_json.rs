@@ -23,7 +23,7 @@ pub use log::{
     Role, ScrubPass, Size, StreamShard, Tag,
 };
 pub use problem::{ReportedProblem, Severity, Subject};
-pub use resize::{Resize, Roster};
+pub use resize::{Resize, RestoredFrom, Roster};
 pub use security::{Certificate, Denials, PlainConnections, Security};
 pub use star::{LogStar, Mirror, MirrorState, Settings, Source, Star, StarCluster, StarNode};
 pub use times::{CoreTime, Durations, SlowAppend};
@@ -245,6 +245,26 @@ impl Status {
         self.resize.as_ref()?.cluster_number.as_deref()
     }
 
+    /// That number; 0 if the node has none yet.
+    pub fn number(&self) -> u64 {
+        number_of(self.cluster_number())
+    }
+
+    /// The number of the node's own disk; 0 from an older node.
+    pub fn disk(&self) -> u64 {
+        number_of(self.resize.as_ref().and_then(|it| it.disk.as_deref()))
+    }
+
+    /// Whether the cluster was recovered without this node.
+    pub fn is_shut_out(&self) -> bool {
+        self.resize.as_ref().is_some_and(|it| it.shut_out)
+    }
+
+    /// A member, as this node sees it.
+    pub fn member(&self, node: u32) -> Option<&Member> {
+        self.members.iter().find(|member| member.node == node)
+    }
+
     /// Whether the two nodes belong to different clusters with the same id.
     pub fn is_twin_of(&self, other: &Status) -> bool {
         let numbers = self.cluster_number().zip(other.cluster_number());
@@ -311,8 +331,7 @@ impl Status {
 
     /// The client address of a member.
     pub fn address_of(&self, node: u32) -> Option<&str> {
-        let member = self.members.iter().find(|member| member.node == node)?;
-        Some(&member.address)
+        Some(&self.member(node)?.address)
     }
 
     /// The first log of a shard. In a set it is the only one.
@@ -324,6 +343,19 @@ impl Status {
     pub fn log(&self, id: (u32, u16)) -> Option<&Log> {
         self.shards.iter().find(|log| log.id() == id)
     }
+}
+
+impl Member {
+    /// The number of the disk that is accepted for it; 0 if none is known.
+    pub fn disk_number(&self) -> u64 {
+        number_of(self.disk.as_deref())
+    }
+}
+
+/// The value of a disk's or a cluster's number in the status; 0 for none.
+pub fn number_of(hex: Option<&str>) -> u64 {
+    hex.and_then(|it| u64::from_str_radix(it, 16).ok())
+        .unwrap_or(0)
 }
 
 impl fmt::Display for Status {

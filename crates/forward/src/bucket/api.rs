@@ -217,12 +217,12 @@ impl Server {
         let need = match &address {
             Some(Address::Alive) if reads => None,
             Some(Address::Entry(_, Part::Query) | Address::Entries(_, Action::Query)) => {
-                Some(Need::Read(None))
+                Some(Need::read_bucket())
             }
             // A sender asks whether the bucket exists before it writes.
             Some(Address::Bucket(_)) if head.method == Method::HEAD => Some(Need::Any),
-            _ if reads => Some(Need::Read(None)),
-            _ => Some(Need::Append(None)),
+            _ if reads => Some(Need::read_bucket()),
+            _ => Some(Need::append_bucket()),
         };
         let security = self.source.base().board.security();
         let checked = gate::check(

@@ -7,7 +7,7 @@
 use super::caller::Names;
 use super::listen::{self, Limits};
 use super::resize;
-use super::{Admin, bucket, gate, metrics, page, star};
+use super::{Admin, bucket, gate, metrics, page, recover, star};
 use crate::security::Need;
 use crate::status::{Board, Order, Role, Wish};
 use crate::status_json::Severity;
@@ -67,6 +67,10 @@ pub(super) async fn serve(admin: Admin, board: Arc<dyn Board>) {
         .route("/resize/moves", post(resize::moves))
         .route("/resize/invite", post(resize::invite))
         .route("/resize/greet", post(resize::greet))
+        .route("/resize/leaders", post(resize::leaders))
+        .route("/resize/replace", post(recover::replace))
+        .route("/recover/renumber", post(recover::renumber))
+        .route("/recover/adopt", post(recover::adopt))
         .route("/star/apply", post(star::apply))
         .route("/star/switch/{cluster}", post(star::switch))
         .route("/star/force", post(star::force))
@@ -99,7 +103,7 @@ async fn with_right(State(desk): State<Desk>, request: Request, next: Next) -> R
     let need = match request.uri().path() {
         _ if !reads => Some(Need::Control),
         "/livez" | "/readyz" => None,
-        "/entry" => Some(Need::Read(None)),
+        "/entry" => Some(Need::read_bucket()),
         _ => Some(Need::Status),
     };
     let security = desk.board.security();
@@ -161,8 +165,9 @@ async fn nothing() -> Response {
                 POST, /links/PEER/pause, /links/PEER/resume, /shards/SHARD/promote/NODE, \
                 /catch-up/BYTES, /scrub/now, /scrub/repair, /finalize, \
                 /finalize/compact-records, /resize/nodes, /resize/moves, /resize/invite, \
-                /resize/greet, /star/apply, /star/switch/CLUSTER, /star/force and, for the tasks \
-                of a bucket, /forward/TASK/ORDER";
+                /resize/greet, /resize/leaders, /resize/replace, /recover/renumber, \
+                /recover/adopt, /star/apply, /star/switch/CLUSTER, /star/force and, for the \
+                tasks of a bucket, /forward/TASK/ORDER";
     refuse(StatusCode::NOT_FOUND, text.to_owned())
 }
 

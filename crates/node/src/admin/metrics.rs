@@ -13,11 +13,13 @@ mod security;
 mod star;
 
 use crate::status::{LinkView, Snapshot};
+use crate::status_json::Log;
 use millrace_wire::types::{Buckets, LogId, NodeId};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::{Registry, Unit};
+use std::collections::BTreeMap;
 use std::fmt;
 
 type Labels = Vec<(&'static str, String)>;
@@ -50,7 +52,17 @@ struct Collected(Snapshot);
 
 impl Collector for Collected {
     fn encode(&self, encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
-        let mut page = Page(encoder);
+        let mut page = Page {
+            encoder,
+            logs: self
+                .0
+                .status
+                .shards
+                .iter()
+                .filter(|it| it.kind.is_some())
+                .map(|it| (it.shard.to_string(), Pooled::of(it)))
+                .collect(),
+        };
         process::process(&mut page, &self.0)?;
         logs::shards(&mut page, &self.0)?;
         logs::cursors(&mut page, &self.0)?;
@@ -62,7 +74,34 @@ impl Collector for Collected {
     }
 }
 
-struct Page<'a>(DescriptorEncoder<'a>);
+struct Page<'a> {
+    encoder: DescriptorEncoder<'a>,
+    /// The logs outside `default`, by their label `shard`.
+    logs: BTreeMap<String, Pooled>,
+}
+
+/// How the samples of a log outside `default` are shown.
+struct Pooled {
+    labels: Labels,
+    /// It is free, or other nodes hold it. It then has one sample only: its role.
+    is_unused: bool,
+}
+
+impl Pooled {
+    fn of(log: &Log) -> Pooled {
+        let labels = match &log.stream {
+            Some(it) => vec![
+                ("stream", it.name.clone()),
+                ("stream_shard", it.shard.to_string()),
+            ],
+            None => vec![("kind", log.kind.clone().unwrap_or_default())],
+        };
+        Pooled {
+            labels,
+            is_unused: log.is_light() && !log.is_catalog(),
+        }
+    }
+}
 
 impl Page<'_> {
     /// Writes one metric family, unless it has no samples.
@@ -72,12 +111,24 @@ impl Page<'_> {
         name: &str,
         unit: Option<Unit>,
         help: &str,
-        rows: Rows,
+        mut rows: Rows,
     ) -> fmt::Result {
+        rows.retain_mut(|(labels, sample)| {
+            let Some(at) = labels.iter().position(|(key, _)| *key == "shard") else {
+                return true;
+            };
+            let Some(log) = self.logs.get(&labels[at].1) else {
+                return true;
+            };
+            labels.splice(at + 1..at + 1, log.labels.clone());
+            !log.is_unused || name == "shard_role" && matches!(sample, Sample::Whole(1))
+        });
         if rows.is_empty() {
             return Ok(());
         }
-        let mut family = self.0.encode_descriptor(name, help, unit.as_ref(), kind)?;
+        let mut family = self
+            .encoder
+            .encode_descriptor(name, help, unit.as_ref(), kind)?;
         for (labels, sample) in rows {
             let mut row = family.encode_family(&labels)?;
             match (kind, sample) {

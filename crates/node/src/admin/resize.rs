@@ -2,6 +2,7 @@
 //! that, a new node is invited and greeted.
 
 use super::http::{Desk, ONLY_SHOWS, give, json_page, refuse};
+use crate::init::Purpose;
 use crate::status::Wish;
 use axum::body::{Body, to_bytes};
 use axum::extract::State;
@@ -52,6 +53,9 @@ struct Target {
 #[serde(deny_unknown_fields)]
 struct Invite {
     reserves: bool,
+    /// The new node is not added to this cluster.
+    #[serde(default)]
+    adds_none: bool,
 }
 
 fn version((count, node): (u32, u32)) -> ListVersion {
@@ -59,11 +63,21 @@ fn version((count, node): (u32, u32)) -> ListVersion {
 }
 
 pub(super) async fn invite(State(desk): State<Desk>, body: Body) -> Response {
-    let Invite { reserves } = match read(&desk, body).await {
+    let Invite {
+        reserves,
+        adds_none,
+    } = match read(&desk, body).await {
         Ok(invite) => invite,
         Err((status, text)) => return refuse(status, text),
     };
-    match desk.board.invite(reserves) {
+    let purpose = if adds_none {
+        Purpose::Settings
+    } else if reserves {
+        Purpose::NewId
+    } else {
+        Purpose::Preview
+    };
+    match desk.board.invite(purpose) {
         Ok(invitation) => json_page(StatusCode::OK, &json!(invitation)),
         Err(why) => refuse(StatusCode::CONFLICT, why),
     }
@@ -109,6 +123,18 @@ pub(super) async fn nodes(State(desk): State<Desk>, body: Body) -> Response {
     }
 }
 
+/// The node hands over those of the shards that it leads, each to the node beside it.
+pub(super) async fn leaders(State(desk): State<Desk>, body: Body) -> Response {
+    let pairs: Vec<(u16, u32)> = match read(&desk, body).await {
+        Ok(pairs) => pairs,
+        Err((status, text)) => return refuse(status, text),
+    };
+    let successors = pairs
+        .into_iter()
+        .map(|(shard, to)| (ShardId(shard), NodeId(to)));
+    shards_taking(&desk, Wish::HandOver(Arc::new(successors.collect()))).await
+}
+
 /// The node moves those of the shards that it leads, and names them.
 pub(super) async fn moves(State(desk): State<Desk>, body: Body) -> Response {
     let targets: Vec<Target> = match read(&desk, body).await {
@@ -131,7 +157,11 @@ pub(super) async fn moves(State(desk): State<Desk>, body: Body) -> Response {
                     resize`";
         return refuse(StatusCode::BAD_REQUEST, text.to_owned());
     }
-    match give(&desk, Wish::Move(Arc::new(targets))).await {
+    shards_taking(&desk, Wish::Move(Arc::new(targets))).await
+}
+
+async fn shards_taking(desk: &Desk, wish: Wish) -> Response {
+    match give(desk, wish).await {
         Ok(logs) => {
             let shards = Vec::from_iter(logs.iter().map(|(log, _)| log.shard.0));
             json_page(StatusCode::OK, &json!({ "shards": shards }))
@@ -140,7 +170,10 @@ pub(super) async fn moves(State(desk): State<Desk>, body: Body) -> Response {
     }
 }
 
-async fn read<T: DeserializeOwned>(desk: &Desk, body: Body) -> Result<T, (StatusCode, String)> {
+pub(super) async fn read<T: DeserializeOwned>(
+    desk: &Desk,
+    body: Body,
+) -> Result<T, (StatusCode, String)> {
     if !desk.control {
         return Err((StatusCode::FORBIDDEN, ONLY_SHOWS.to_owned()));
     }

@@ -20,6 +20,7 @@ use rustix::fs::{CWD, FallocateFlags, RenameFlags, renameat_with};
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
+use std::os::unix::fs::DirBuilderExt;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
@@ -359,7 +360,12 @@ pub(super) fn prefer_in_place(directory: &Path) {
 /// Creates a directory if missing and syncs its parent.
 pub fn create_directory(path: &Path) -> io::Result<()> {
     if !path.is_dir() {
-        fs::create_dir_all(path)?;
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        // It will hold records, so it is closed to other users whatever the umask.
+        fs::DirBuilder::new()
+            .recursive(true)
+            .mode(0o700)
+            .create(path)?;
         if let Some(parent) = path
             .parent()
             .filter(|parent| !parent.as_os_str().is_empty())

@@ -409,14 +409,14 @@ fn is_blank(config: &Config) -> io::Result<bool> {
 }
 
 /// A random number that is not 0.
-pub(crate) fn random() -> io::Result<u64> {
+pub fn random() -> io::Result<u64> {
     let mut bytes = [0; 8];
     getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     Ok(u64::from_le_bytes(bytes).max(1))
 }
 
 /// What `members.toml` says. If that file is damaged or gone, the list is lost.
-pub(crate) fn standing(config: &Config) -> io::Result<Standing> {
+pub fn standing(config: &Config) -> io::Result<Standing> {
     find_standing(config)?.ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
@@ -444,9 +444,34 @@ pub fn has_removed(config: &Config, node: NodeId) -> bool {
     standing(config).is_ok_and(|it| it.membership.has_removed(node))
 }
 
+/// Whether a node was made to join others, and has no vote, roster or block yet. Its list may have
+/// been empty, and then no peer would supply one.
+fn has_only_waited(config: &Config) -> bool {
+    let has_files = |log: LogId| {
+        let entries = fs::read_dir(config.node.data_dir.join(log.to_string()));
+        let has_segment = entries
+            .into_iter()
+            .flatten()
+            .flatten()
+            .any(|it| it.file_name() != "checkpoint");
+        has_segment || !checkpoints(config, log).is_empty()
+    };
+    let has_peers = NodeList::new(config, &Membership::default()).has_peers();
+    config.cluster.join && has_peers && !config.cluster.logs().any(has_files)
+}
+
 /// `None` if the disk needs a number.
 fn find_standing(config: &Config) -> io::Result<Option<Standing>> {
-    let lost = |disk| without_list(config, disk, Proof::Lost(BTreeSet::new()));
+    let lost = |disk| {
+        if has_only_waited(config) {
+            Standing {
+                is_new: true,
+                ..without_list(config, disk, Proof::Checked)
+            }
+        } else {
+            without_list(config, disk, Proof::Lost(BTreeSet::new()))
+        }
+    };
     match members::read(config)? {
         Found::Sound(standing) => Ok(Some(standing)),
         Found::Missing => Ok(copy_of_disk(config).map(lost)),
@@ -468,6 +493,8 @@ fn without_list(config: &Config, disk: u64, proof: Proof) -> Standing {
         is_new: false,
         membership: Membership::default(),
         proof,
+        recoveries: Default::default(),
+        is_shut_out: false,
     }
 }
 

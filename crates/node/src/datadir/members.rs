@@ -11,6 +11,7 @@ use crate::atomic_file;
 use crate::config::Config;
 use millrace_wire::disks::{Member, Membership, Proof, Standing};
 use millrace_wire::node_list::{Place, Shape};
+use millrace_wire::recoveries::Recoveries;
 use millrace_wire::sealed::{self, Contents};
 use millrace_wire::types::NodeId;
 use serde::{Deserialize, Serialize};
@@ -35,6 +36,13 @@ struct Members {
     new: bool,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     cluster: String,
+    /// See `wire/src/recoveries.rs`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    former_clusters: Vec<String>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    recovered_disks: Vec<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    shut_out: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     members: Vec<Row>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -146,10 +154,17 @@ fn parse(node: NodeId, text: &str, proof: Proof) -> Option<Standing> {
         "" => 0,
         text => number(text)?,
     };
+    let numbers =
+        |texts: &[String]| -> Option<Vec<u64>> { texts.iter().map(|it| number(it)).collect() };
     (found.format == format_of(found.resized.is_some())).then_some(Standing {
         node,
         disk: number(&found.disk)?,
         is_new: found.new,
+        recoveries: Recoveries {
+            formers: numbers(&found.former_clusters)?,
+            disks: numbers(&found.recovered_disks)?,
+        },
+        is_shut_out: found.shut_out,
         membership: Membership {
             cluster,
             members: members?,
@@ -167,10 +182,14 @@ fn text_of(standing: &Standing) -> String {
         generation: member.generation,
         address: member.address.clone(),
     };
+    let texts = |numbers: &[u64]| numbers.iter().map(|it| format!("{it:016x}")).collect();
     let members = Members {
         format: format_of(membership.is_resized()),
         disk: format!("{:016x}", standing.disk),
         new: standing.is_new,
+        former_clusters: texts(&standing.recoveries.formers),
+        recovered_disks: texts(&standing.recoveries.disks),
+        shut_out: standing.is_shut_out,
         cluster: match membership.cluster {
             0 => String::new(),
             cluster => format!("{cluster:016x}"),

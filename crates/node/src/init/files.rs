@@ -1,14 +1,11 @@
 //! Writes the files of `millrace init`: never over another file, and all of them or none.
 
-use crate::datadir::files::{create_directory, rename_new, sync_directory};
+use crate::datadir::files::{rename_new, sync_directory};
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
-
-/// What founding writes into the data directory.
-const IDENTITY: [&str; 3] = ["lock", "members.toml", "node.toml"];
 
 /// The user who runs the node, if that is not the one who runs `init`.
 #[derive(Clone, Copy, Debug)]
@@ -18,6 +15,14 @@ pub struct Owner {
 }
 
 impl Owner {
+    /// Gives this user a file, or a folder with all that it holds.
+    pub fn take(self, path: &Path) -> io::Result<()> {
+        if fs::symlink_metadata(path)?.is_dir() {
+            contents(path)?.try_for_each(|it| self.take(&it))?;
+        }
+        lchown(path, Some(self.user), Some(self.group))
+    }
+
     /// Looks a user up, wherever this machine keeps its users.
     pub fn named(name: &str) -> Option<Owner> {
         let number = |flag| {
@@ -47,6 +52,8 @@ pub enum Readers {
 pub struct Files {
     folder: PathBuf,
     data: PathBuf,
+    /// The data directory was empty, so all that it holds was written here.
+    owns_data: bool,
     owner: Option<Owner>,
     written: Vec<PathBuf>,
     /// Those of them that go to the node's user in the end.
@@ -55,6 +62,14 @@ pub struct Files {
     folders: Vec<PathBuf>,
     /// A file's old name and its new one.
     set_aside: Option<(PathBuf, PathBuf)>,
+}
+
+/// What a folder holds, but for the folder that a file system has at its root.
+fn contents(folder: &Path) -> io::Result<impl Iterator<Item = PathBuf>> {
+    Ok(fs::read_dir(folder)?
+        .flatten()
+        .map(|it| it.path())
+        .filter(|it| !it.ends_with("lost+found")))
 }
 
 fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
@@ -76,24 +91,34 @@ impl Files {
         let mut files = Files {
             folder: folder.to_owned(),
             data: data.to_owned(),
+            owns_data: false,
             owner,
             written: Vec::new(),
             of_node: Vec::new(),
             folders: Vec::new(),
             set_aside: None,
         };
-        for path in [folder, data] {
-            let missing = Vec::from_iter(path.ancestors().take_while(|it| !it.exists()));
-            files
-                .folders
-                .extend(missing.into_iter().rev().map(Path::to_owned));
-            create_directory(path).map_err(at(path))?;
+        files.make_folder(folder)?;
+        files.make_folder(data)?;
+        if let Some(entry) = contents(data).map_err(at(data))?.next() {
+            return Err(at(&entry)(ErrorKind::AlreadyExists.into()));
         }
-        let mut entries = fs::read_dir(data).map_err(at(data))?.flatten();
-        match entries.find(|it| it.file_name() != "lost+found") {
-            Some(entry) => Err(at(&entry.path())(ErrorKind::AlreadyExists.into())),
-            None => Ok(files),
+        Ok(files)
+    }
+
+    fn make_folder(&mut self, path: &Path) -> io::Result<()> {
+        let missing = Vec::from_iter(path.ancestors().take_while(|it| !it.exists()));
+        for folder in missing.into_iter().rev() {
+            fs::create_dir(folder).map_err(at(path))?;
+            self.folders.push(folder.to_owned());
+            sync_directory(folder.parent().unwrap_or(folder)).map_err(at(path))?;
         }
+        Ok(())
+    }
+
+    /// Where a file of this name goes.
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.folder.join(name)
     }
 
     /// Renames a file, so that its name is free.
@@ -111,6 +136,7 @@ impl Files {
         readers: Readers,
     ) -> io::Result<PathBuf> {
         let path = self.folder.join(name);
+        self.make_folder(path.parent().unwrap_or(&path))?;
         let mut write = || {
             let mut file = File::options()
                 .write(true)
@@ -130,27 +156,23 @@ impl Files {
         Ok(path)
     }
 
-    /// Counts the identity of the data directory as written here.
-    pub fn expect_identity(&mut self) {
-        self.written
-            .extend(IDENTITY.map(|name| self.data.join(name)));
+    /// Closes the data directory to other users, and counts what it gets as written here.
+    pub fn claim_data(&mut self) -> io::Result<()> {
+        // Of two commands with one data directory, only the first may go on, and take things back.
+        self.write(self.data.join("lock"), "", Readers::Operator)?;
+        self.owns_data = true;
+        fs::set_permissions(&self.data, Permissions::from_mode(0o700)).map_err(at(&self.data))
     }
 
     /// Gives the data directory and the secrets to the node's user, and makes everything durable.
     pub fn keep(mut self) -> io::Result<()> {
-        if let Some(Owner { user, group }) = self.owner {
-            fs::set_permissions(&self.data, Permissions::from_mode(0o700))
-                .map_err(at(&self.data))?;
-            let inside = IDENTITY
-                .iter()
-                .chain(&["."])
-                .map(|name| self.data.join(name));
-            for path in inside.filter(|it| it.exists()).chain(self.of_node.clone()) {
-                lchown(&path, Some(user), Some(group)).map_err(at(&path))?;
+        if let Some(owner) = self.owner {
+            for path in self.of_node.iter().chain([&self.data.join(".")]) {
+                owner.take(path).map_err(at(path))?;
             }
         }
         sync_directory(&self.folder).map_err(at(&self.folder))?;
-        (self.written, self.folders, self.set_aside) = Default::default();
+        (self.written, self.folders, self.set_aside, self.owns_data) = Default::default();
         Ok(())
     }
 }
@@ -158,6 +180,11 @@ impl Files {
 impl Drop for Files {
     /// Ignores errors, because the one that ended `init` matters more.
     fn drop(&mut self) {
+        if self.owns_data {
+            for path in contents(&self.data).into_iter().flatten() {
+                let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+            }
+        }
         for path in &self.written {
             let _ = fs::remove_file(path);
         }

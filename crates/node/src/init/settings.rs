@@ -17,8 +17,8 @@ const STREAM_SHARDS: i64 = 64;
 /// The HTTP port lies this far above the base port, beyond the ports of all cores.
 const ADMIN_PORT_ABOVE: u32 = 800;
 
-const HEADER: &str = "\
-# Written by `millrace init`. `millrace config` shows all keys.
+const HEADER: &str = "# Written by `millrace init`. `millrace config` shows all keys.\n";
+const WITH_JOIN: &str = "\
 # Keep cluster.join: with it, this node never founds a second cluster on an empty disk.
 # The cluster stores its list of nodes, so [[cluster.nodes]] needs no edit when nodes come and go.
 ";
@@ -67,6 +67,11 @@ impl Settings {
     /// The host that the node's certificate must name.
     pub fn host(&self) -> &str {
         &self.host
+    }
+
+    /// The address on which the node listens.
+    pub fn listens(&self) -> &str {
+        self.values["node.address"].as_str().unwrap_or_default()
     }
 
     /// Sets a key to a value as `--set` takes it.
@@ -130,6 +135,11 @@ impl Settings {
             "cluster.nodes",
             Vec::from_iter(nodes.iter().map(entry)).into(),
         );
+        let more = if self.values["cluster.join"].as_bool() == Some(true) {
+            WITH_JOIN
+        } else {
+            ""
+        };
         let mut sections: BTreeMap<&str, Table> = BTreeMap::new();
         for (name, value) in self.values {
             let (section, key) = name.split_once('.').expect("a key has a section");
@@ -139,7 +149,7 @@ impl Settings {
                 .insert(key.to_owned(), value);
         }
         format!(
-            "{HEADER}\n{}",
+            "{HEADER}{more}\n{}",
             toml::to_string(&sections).expect("they are TOML values")
         )
     }

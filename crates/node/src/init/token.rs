@@ -7,13 +7,12 @@ use crate::security::rules::{hash, hex};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use millrace_client::transport::TOKEN_PREFIX;
+use millrace_client::transport::pem::JOIN_PREFIX;
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     KeyUsagePurpose,
 };
 use std::{fmt, io};
-
-const PREFIX: &str = "mrjoin1.";
 
 /// See the module.
 #[derive(Clone, PartialEq, Eq)]
@@ -42,7 +41,7 @@ impl JoinToken {
     /// because terminals and mail wrap so long a word.
     pub fn parse(bytes: &[u8]) -> Result<Option<JoinToken>, &'static str> {
         let word = String::from_iter(String::from_utf8_lossy(bytes).split_whitespace());
-        let Some(parts) = word.strip_prefix(PREFIX) else {
+        let Some(parts) = word.strip_prefix(JOIN_PREFIX) else {
             return Ok(None);
         };
         let mut parts = parts.split('.');
@@ -67,7 +66,10 @@ impl JoinToken {
     pub fn word(&self) -> String {
         let parts = [&self.secret, &self.operator, &self.ca, &self.ca_key];
         let parts = parts.map(|it| URL_SAFE_NO_PAD.encode(it)).join(".");
-        format!("{PREFIX}{parts}.{:08x}", crc32fast::hash(parts.as_bytes()))
+        format!(
+            "{JOIN_PREFIX}{parts}.{:08x}",
+            crc32fast::hash(parts.as_bytes())
+        )
     }
 
     /// The contents of `cluster.secret_file`.

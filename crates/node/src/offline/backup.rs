@@ -14,6 +14,9 @@
 //! older part aside and continues after the gap. Read `cli/backup.rs` and `restore.rs` next.
 
 mod manifest;
+mod noted;
+
+pub use noted::NotedSettings;
 
 use super::padded::{Padded, pack, unpack};
 use super::scan::{Damage, Headers, Segment, Stop, after, header_at, segments, walk};
@@ -261,6 +264,33 @@ impl Backup {
             &self.directory.join(NODES),
             (addresses.join("\n") + "\n").as_bytes(),
         )
+    }
+
+    /// Notes the settings of the node with this status.
+    pub fn note_settings(&self, status: &crate::status_json::Status) -> io::Result<()> {
+        let Some(noted) = NotedSettings::of(status) else {
+            return Ok(());
+        };
+        let text = toml::to_string(&noted).expect("flags and text are valid TOML");
+        atomic_file::write(&self.directory.join(noted::FILE), text.as_bytes())
+    }
+
+    /// None if an older version made the backup, or if it lacked the right `status`.
+    pub fn noted_settings(&self) -> io::Result<Option<NotedSettings>> {
+        let path = self.directory.join(noted::FILE);
+        let damaged = |error: toml::de::Error| {
+            io::Error::other(format!(
+                "{}: {}; fix: remove this file, and pass the settings with --set",
+                path.display(),
+                error.message()
+            ))
+        };
+        match fs::read(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            bytes => NotedSettings::parse(&String::from_utf8_lossy(&bytes?))
+                .map(Some)
+                .map_err(damaged),
+        }
     }
 
     /// Where the nodes were at the last complete run; none if an older version made it.

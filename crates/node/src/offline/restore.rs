@@ -21,7 +21,7 @@ use super::scan::Damage;
 use crate::atomic_file;
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::{create_directory, sync_directory};
-use crate::datadir::identity;
+use crate::datadir::{identity, restored_from};
 use millrace_engine::shard::restored::{self, Restored};
 use millrace_engine::star::change::Planned;
 use millrace_wire::capability::{Capabilities, Capability};
@@ -137,6 +137,7 @@ fn fill(backup: &Backup, logs: &[LogId], config: &Config) -> Result<Vec<Held>, R
     }
     sync_directory(directory)?;
     if cluster.join {
+        restored_from::write(directory, &backup.nodes())?;
         identity::found(config, Capabilities::USUAL)?;
     } else {
         fs::remove_file(&identity)?;

@@ -4,7 +4,7 @@ use millrace_wire::types::Buckets;
 use std::cell::RefCell;
 use std::time::Instant;
 
-/// `docs/operating/monitoring.md` says what each covers.
+/// `docs/reference/metrics.md` says what each covers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Stage {
     Seal,

@@ -92,11 +92,26 @@ pub(super) fn is_for_log(body: &Body) -> bool {
     )
 }
 
+/// Whether a request may add a block to a log.
+fn writes(body: &Body) -> bool {
+    match body {
+        Body::Cursor(it) => it.operation != millrace_wire::cursors::Operation::List,
+        Body::Blocks(_) | Body::Find(_) | Body::Read(_) => false,
+        _ => is_for_log(body),
+    }
+}
+
 /// Whether the client may send this frame. If not, refuses it.
 pub(super) fn admits(core: &Core, connection: &Connection, body: &Body, of: &FrameHeader) -> bool {
     let need = match body {
+        _ if core.node.members.is_shut_out() && writes(body) => Err(Code::ShutOut),
         _ if is_for_log(body) => connection.using.need_of(&core.node.config, body, of.log),
         Body::Status(_) => Ok(Need::Status),
+        // The right `control` must not be able to make itself other rights.
+        Body::Tokens(it) if it.entries.is_empty() || connection.pass.borrow().is_member() => {
+            Ok(Need::Control)
+        }
+        Body::Tokens(_) => Err(Code::NotANode),
         Body::Token(_) | Body::Use(_) | Body::Progress(_) | Body::Error(_) => return true,
         _ => Ok(Need::Any),
     };

@@ -10,7 +10,9 @@ use super::connection::{Connection, Kind};
 use super::driver::{Core, Visit};
 use super::handoff;
 use super::reader::{Incoming, ReadError, Reader};
-use super::{arrivals, connections, metadata, seats, server, snapshots, status, stream_room};
+use super::{
+    arrivals, connections, grants, metadata, seats, server, snapshots, status, stream_room,
+};
 use crate::reactor::tasks::yield_if_needed;
 use crate::security::Need;
 use millrace_engine::shard::CursorOrder;
@@ -153,6 +155,7 @@ async fn handle(
         },
         Some(Ok(Body::Star(_))) => connection.send_body(metadata::star(core), correlation, log),
         Some(Ok(Body::Status(_))) => connection.send(status_frame(core, query)),
+        Some(Ok(Body::Tokens(it))) => grants::answer(core, connection, it.entries, &header).await,
         Some(Ok(body)) if access::is_for_log(&body) => {
             return Ok(ask_log(core, connection, body, &header).await);
         }

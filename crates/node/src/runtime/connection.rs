@@ -96,6 +96,7 @@ pub(super) struct Connection {
     pub(super) shortcut: RefCell<Shortcut>,
     /// The member list that both nodes had when they made the connection.
     pub(super) agreed: Cell<Agreed>,
+    pub(super) grants: super::grants::Exchange,
     /// The client wants the metadata again whenever the node list changes.
     pub(super) watches_nodes: Cell<bool>,
     /// The stream that the client has named.
@@ -183,6 +184,7 @@ impl Connection {
             zero_copy: Rc::default(),
             shortcut: RefCell::default(),
             agreed: Cell::new(None),
+            grants: Default::default(),
             watches_nodes: Cell::new(false),
             using: Default::default(),
             queue: RefCell::default(),

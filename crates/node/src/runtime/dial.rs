@@ -181,6 +181,9 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
                 connections::end(&core, connection, reader, Ok(())).await;
                 Some(refused)
             } else {
+                if peer.cluster.0 != 0 && super::star::carries_grants(&core, peer, log) {
+                    super::grants::take_from(&core, connection);
+                }
                 let ended = super::star::serve(&core, connection, reader, peer, local, true).await;
                 return connections::end(&core, connection, reader, ended).await;
             }
@@ -261,7 +264,12 @@ pub(super) async fn control(core: Rc<Core>, node: NodeId, peer_core: usize, peer
 pub(super) async fn compare_lists(core: Rc<Core>, node: NodeId) {
     let (config, members) = (&core.node.config, &core.node.members);
     let longest = 2 * Duration::from_millis(config.link.retry_backoff_ms);
-    let mut pause = longest;
+    // A node that a recovery has left out must learn of it before it elects a leader.
+    let mut pause = if members.standing().is_new {
+        longest
+    } else {
+        ABSENT_RETRY
+    };
     while !members.has_removed(node) && !config.cluster.is_fixed {
         sleep(std::mem::replace(&mut pause, longest)).await;
         let is_resized = members.standing().membership.is_resized();

@@ -67,6 +67,7 @@ pub(super) struct Core {
     pub(super) shortcuts: Shortcuts,
     pub(super) zero_copy: Sends,
     pub(super) followed: resize::Followed,
+    pub(super) grant_receivers: super::grants::Receivers,
     /// When the core was built, just before its port opened.
     pub(super) started: Instant,
 
@@ -111,6 +112,7 @@ impl Core {
             zero_copy: Sends::default(),
             started: Instant::now(),
             followed: resize::Followed::default(),
+            grant_receivers: Default::default(),
             usage: Usage::new(logs.count()),
             lines: RefCell::default(),
             throttle: Throttle::default(),

@@ -7,7 +7,9 @@
 use super::connection::{Connection, Kind};
 use super::connections::user_timeout;
 use super::driver::Core;
-use super::{access, arrivals, catch_up, meeting, memory, orders, pulses, resize, snapshots, star};
+use super::{
+    access, arrivals, catch_up, grants, meeting, memory, orders, pulses, resize, snapshots, star,
+};
 use crate::reactor::timer::sleep;
 use futures_lite::future::or;
 use millrace_engine::shard::Event;
@@ -47,6 +49,7 @@ pub(super) async fn run(core: Rc<Core>) {
             trim_at = now.plus_us(limits::FREE_BUFFER_MS * 1000);
         }
         access::enforce_changes(&core, &mut rules);
+        grants::pass_on(&core);
         resize::follow_list(&core);
         if !packs && core.node.packs() {
             packs = true;

@@ -8,13 +8,18 @@ use super::node::Node;
 use super::{resize, status};
 use crate::atomic_file;
 use crate::config::Config;
-use crate::init::Invitation;
+use crate::init::{Invitation, Purpose};
+use crate::security::grants;
 use std::collections::BTreeMap;
 use std::fs;
 
-pub(super) fn invite(node: &Node, reserves: bool) -> Result<Invitation, String> {
+pub(super) fn invite(node: &Node, purpose: Purpose) -> Result<Invitation, String> {
     let (config, snapshot) = (&node.config, status::snapshot(node));
-    if let Some(why) = resize::obstacle(node, &snapshot.shards) {
+    let is_concerned = purpose != Purpose::Settings
+        || config.cluster.is_fixed
+        || !config.admits_nodes()
+        || node.members.is_shut_out();
+    if is_concerned && let Some(why) = resize::obstacle(node, &snapshot.shards) {
         return Err(why.to_owned());
     }
     let members = snapshot.status.members.into_iter();
@@ -26,7 +31,7 @@ pub(super) fn invite(node: &Node, reserves: bool) -> Result<Invitation, String> 
         .and_then(|it| it.trim().parse().ok());
     let highest = nodes.keys().copied().chain(removed).chain(invited).max();
     let id = highest.unwrap_or(0).saturating_add(1);
-    if reserves {
+    if purpose == Purpose::NewId {
         atomic_file::write(&note, format!("{id}\n").as_bytes()).map_err(|error| {
             format!(
                 "{}: {error}; fix: correct its owner or its disk",
@@ -39,12 +44,14 @@ pub(super) fn invite(node: &Node, reserves: bool) -> Result<Invitation, String> 
         .as_ref()
         .map(fs::read_to_string)
         .transpose();
+    let grants = &node.security.grants().in_force().grants;
     Ok(Invitation {
         id,
         nodes,
         settings: settings(config),
         rules: rules.map_err(|error| format!("access.file: {error}; fix: make it readable"))?,
         files: files(config),
+        grants: (grants.iter().count() > 0).then(|| grants::text_of(grants)),
     })
 }
 

@@ -89,6 +89,14 @@ pub(super) async fn agree(
                 Outcome::Learn(list) => {
                     write(core, move |it| it.members.learn(&it.config, &known, list)).await?;
                 }
+                Outcome::Store(after) => {
+                    let unless_changed =
+                        move |now: &Standing| (*now == *standing).then_some(*after);
+                    write(core, move |it| {
+                        it.members.recover(&it.config, unless_changed)
+                    })
+                    .await?;
+                }
                 Outcome::Again => {}
                 Outcome::Refuse(code, details) => {
                     return Err(HandshakeError::Here((code, details)));
@@ -126,6 +134,9 @@ async fn exchange(
     if can.has(Capability::SharedFacts) {
         own.resized.facts = Some(core.node.members.own_facts(&core.node.config).into());
     }
+    if !can.has(Capability::Recovery) {
+        own.resized.recoveries = None;
+    }
     connection.send_body(own, 0, no_log(core));
     let Body::Disks(said) = trust::next(reader).await? else {
         return Err(Code::WrongDirection.into());
@@ -153,8 +164,12 @@ pub(super) async fn clear_new_mark(core: &Rc<Core>) -> io::Result<()> {
     write(core, |node| node.members.clear_new_mark(&node.config)).await
 }
 
-/// Whether an accepted connection comes from the IP address that is on record for `peer`.
+/// Whether an accepted connection comes from the IP address that is on record for `peer`, and that
+/// node is gone. Otherwise a second node on its machine, with a mistyped id, would expel it.
 async fn is_from_known_address(core: &Rc<Core>, connection: &Connection, peer: NodeId) -> bool {
+    if core.node.members.is_connected(peer) {
+        return false;
+    }
     let known = core.node.address(peer).unwrap_or_default();
     let found = names::addresses(&known).await.unwrap_or_default();
     let from = connection.address.ip();

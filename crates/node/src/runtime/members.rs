@@ -25,7 +25,7 @@ use millrace_wire::roster::ClusterNodes;
 use millrace_wire::types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// Marks that a node has announced its capabilities. No capability uses this bit.
@@ -50,6 +50,8 @@ pub(super) struct Members {
     changes: AtomicU64,
     /// Whether the disk was blank when this process started.
     started_blank: bool,
+    /// A copy of that field of the standing, because every append asks for it.
+    is_shut_out: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -134,12 +136,16 @@ impl Members {
         if standing.is_lost() {
             tracing::warn!("{}", identity::lost_list(config));
         }
+        security
+            .grants()
+            .set_informed(!(standing.is_new && config.cluster.join));
         let members = Members {
             others: Mutex::default(),
             security,
             finalized: AtomicU64::new(finalized.bits()),
             required: AtomicU64::new(finalized.bits()),
             started_blank: standing.is_new,
+            is_shut_out: AtomicBool::new(standing.is_shut_out),
             standing: Mutex::new(Arc::new(standing)),
             writing: Mutex::new(()),
             changes: AtomicU64::new(0),
@@ -294,8 +300,13 @@ impl Members {
         let Some(after) = change(&before) else {
             return Ok(());
         };
-        members::write(config, &after)?;
-        let is_other = after.membership != before.membership;
+        let written = members::write(config, &after);
+        // A full disk must not keep a node taking appends. After a restart, a peer tells it again.
+        if !after.is_shut_out {
+            written?;
+        }
+        self.is_shut_out.store(after.is_shut_out, Ordering::SeqCst);
+        let is_other = after.membership != before.membership || after.is_shut_out;
         *lock(&self.standing) = Arc::new(after);
         if is_other {
             self.security.set_members(&self.list(config));
@@ -320,6 +331,29 @@ impl Members {
                     ..standing.clone()
                 }
             })
+        })
+    }
+
+    /// Whether the cluster was recovered without this node.
+    pub(super) fn is_shut_out(&self) -> bool {
+        self.is_shut_out.load(Ordering::Relaxed)
+    }
+
+    /// Stores what a recovery makes of this disk, if `after` returns that. Writes to the disk.
+    pub(super) fn recover(
+        &self,
+        config: &Config,
+        after: impl FnOnce(&Standing) -> Option<Standing>,
+    ) -> io::Result<()> {
+        self.change(config, |standing| {
+            let after = after(standing)?;
+            if after.is_shut_out {
+                tracing::error!("{}", Code::ShutOut.explain([0, 0]));
+            } else {
+                let cluster = format!("{:016x}", after.membership.cluster);
+                tracing::warn!(cluster, "a recovery has given the cluster a new number");
+            }
+            Some(after)
         })
     }
 

@@ -9,18 +9,19 @@ use super::preflight::Connections;
 use crate::config::Config;
 use crate::counter::Padded;
 use crate::datadir::spares::Spares;
-use crate::init::Invitation;
+use crate::init::{Invitation, Purpose};
 use crate::reactor::bell::Bell;
 use crate::reactor::blocking::Blocking;
 use crate::reactor::local::Clock;
 use crate::security::Security;
 use crate::status::{
-    Board, BucketDesk, CoreReport, Mailbox, ProcessCounters, Slot, Snapshot, StarOrder,
+    Board, BucketDesk, CoreReport, Mailbox, ProcessCounters, Replacement, Slot, Snapshot, StarOrder,
 };
 use millrace_engine::shard::{LogStatus, ScrubBudget};
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::disks::Membership;
 use millrace_wire::node_list::{Change, ListVersion};
+use millrace_wire::recoveries::Recoveries;
 use millrace_wire::types::NodeId;
 use std::fs::File;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize};
@@ -133,8 +134,20 @@ impl Board for Node {
         self.members.standing().membership.version()
     }
 
-    fn invite(&self, reserves: bool) -> Result<Invitation, String> {
-        super::joining::invite(self, reserves)
+    fn invite(&self, purpose: Purpose) -> Result<Invitation, String> {
+        super::joining::invite(self, purpose)
+    }
+
+    fn replace(&self, order: &Replacement) -> Result<(), String> {
+        super::replace::carry_out(self, order)
+    }
+
+    fn renumber(&self, number: u64, recoveries: &Recoveries) -> Result<(), String> {
+        let stored = self
+            .members
+            .recover(&self.config, |it| it.renumbered(number, recoveries));
+        stored.map_err(super::resize::unwritable)?;
+        super::replace::check_number(self, number)
     }
 
     fn greet(&self, node: NodeId, address: &str) -> Result<(), String> {

@@ -44,6 +44,11 @@ fn apply(core: &Core, index: usize, wish: &Wish) -> Option<bool> {
             core.deliver(index, Event::Move(to.clone()));
             return Some(true);
         }
+        Wish::Adopt(ref orders) => (true, Event::Adopt(*orders.get(&log.shard)?)),
+        Wish::HandOver(ref successors) => {
+            let to = *successors.get(&log.shard)?;
+            (core.logs.get(index).can_promote(to)?, Event::Promote { to })
+        }
         Wish::CatchUp { bytes_per_s } => {
             let of_node = &core.node.catch_up_bytes_per_s;
             of_node.store(bytes_per_s, Ordering::Relaxed);
@@ -54,7 +59,7 @@ fn apply(core: &Core, index: usize, wish: &Wish) -> Option<bool> {
         Wish::Scrub { read } => (true, Event::Scrub { read }),
     };
     if changes {
-        tracing::info!(%log, ?wish, "an operator's order");
+        tracing::info!(%log, ?event, "an operator's order");
         core.deliver(index, event);
     }
     Some(changes)

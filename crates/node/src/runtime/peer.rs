@@ -12,7 +12,7 @@ use super::meeting;
 use super::reader::{Incoming, ReadError, Reader};
 use super::throttle::{self, Stage};
 use super::trust::HandshakeError;
-use super::{connections, duplicate_ids, shortcut};
+use super::{connections, duplicate_ids, grants, shortcut};
 use crate::reactor::tasks::yield_if_needed;
 use crate::reactor::timer::sleep;
 use millrace_engine::shard::Event;
@@ -190,6 +190,10 @@ async fn take_frames(
     if channel == Channel::Control && knows_pulses && !logs.is_empty() {
         core.pulses.add_carrier(connection.clone());
     }
+    if channel == Channel::Control && logs.iter().any(|it| core.logs.ids()[*it].shard.0 == 0) {
+        grants::take_from(core, connection);
+        grants::give_to(core, connection, core.node.members.announced(node));
+    }
     for local in logs {
         introduce(core, connection, local);
     }
@@ -276,6 +280,9 @@ async fn handle(
         note_error(core, connection, error, log);
         reader.skip(header.payload_len).await?;
         return Ok(true);
+    }
+    if grants::on_frame(core, connection, &body) {
+        return reader.skip(header.payload_len).await.map(|()| true);
     }
     if shortcut::has_carried(connection, &header, &body) {
         return take_carried(core, connection, reader, &header, body)

@@ -1,16 +1,19 @@
-//! `millrace replace`: tells the other nodes that a node has a new disk.
+//! Gives a node's id to another disk or address.
 //!
-//! The command connects to each peer with the replaced node's configuration and secret, and sends a
-//! `Disks` frame (`wire/src/disks.rs`). The node itself may be running. The sockets are blocking.
+//! `millrace node replace` and `millrace recover` order that at each member's HTTP port. `millrace
+//! replace` needs no such port: it connects to each peer with the replaced node's configuration and
+//! secret, and sends a `Disks` frame (`wire/src/disks.rs`). Everything here blocks.
 
+use super::node::Node;
 use crate::config::{Config, ConfigError};
 use crate::datadir::identity;
 use crate::security::{Security, Session, member};
+use crate::status::Replacement;
 use millrace_client::transport::Stream;
 use millrace_wire::body::{Body, Channel, Disks, Hello, PROTOCOL, Trusted};
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
-use millrace_wire::disks::{Membership, Standing};
+use millrace_wire::disks::{Membership, Standing, is_address};
 use millrace_wire::frame;
 use millrace_wire::limits::{FRAME_HEADER, HANDSHAKE_MS};
 use millrace_wire::trust::{HAS_SECRET, Meeting};
@@ -77,6 +80,51 @@ pub fn order(
         })?;
     }
     Err("it refused the order; fix: try again".to_owned())
+}
+
+/// Carries out an operator's order on a member.
+pub(super) fn carry_out(node: &Node, order: &Replacement) -> Result<(), String> {
+    let (config, members, id) = (&node.config, &node.members, NodeId(order.node));
+    let known = members.standing().membership.clone();
+    check_number(node, order.cluster)?;
+    let is_sound = id != config.node.id
+        && order.disk != 0
+        && !order.address.is_empty()
+        && is_address(&order.address);
+    let Some(listed) = known.of(id).filter(|_| is_sound) else {
+        return Err(format!(
+            "it has no peer {id}; fix: see `millrace node list`"
+        ));
+    };
+    if listed.disk != order.disk && members.is_connected(id) {
+        return Err(format!(
+            "it is connected to node {id}; fix: correct the id, or stop that node"
+        ));
+    }
+    if order.checks_only {
+        let fingerprint = members.fingerprint(config);
+        return Wire::open(config, &node.security, (id, &order.address), fingerprint).map(drop);
+    }
+    if listed.disk == order.disk && node.address(id).as_ref() == Some(&order.address) {
+        return Ok(());
+    }
+    let mut list = known.clone();
+    list.replace(id, order.disk, Some(&order.address));
+    members
+        .learn(config, &known, list)
+        .map_err(super::resize::unwritable)
+}
+
+/// Refuses an order that is meant for another cluster number.
+pub(super) fn check_number(node: &Node, number: u64) -> Result<(), String> {
+    let standing = node.members.standing();
+    if standing.membership.cluster != number || standing.is_shut_out {
+        return Err(
+            "another recovery has changed the cluster; fix: let it end, and see `millrace status`"
+                .to_owned(),
+        );
+    }
+    Ok(())
 }
 
 /// Goes through the handshake with a node that is to be added, up to the exchange of lists.

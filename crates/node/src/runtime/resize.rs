@@ -121,7 +121,9 @@ pub(super) fn obstacle(node: &Node, logs: &[LogStatus]) -> Option<&'static str> 
     let is_primary = newest.map_or(config.star.join.is_empty(), |it| {
         it.primary == config.cluster.id
     });
-    Some(if config.cluster.is_fixed {
+    Some(if node.members.is_shut_out() {
+        "the cluster was recovered without this node; fix: ask a node of the recovered cluster"
+    } else if config.cluster.is_fixed {
         "a mesh, or a set with cluster.election = false, keeps its nodes; fix: remove that \
          setting, or make a new cluster with `millrace backup` and `millrace restore`"
     } else if !is_primary {
@@ -167,7 +169,7 @@ pub(super) fn change_list(node: &Node, change: &Change) -> Result<Membership, St
             "shard {shard} may still need a node that is to be removed; fix: use `millrace resize`"
         ));
     }
-    let failed = |error| format!("members.toml: {error}; fix: correct its owner or its disk");
+
     let list = membership::changed(&standing, change)?;
     if let Some(topology) = &logs[0].star.topology {
         let others = topology.clusters.iter();
@@ -178,11 +180,15 @@ pub(super) fn change_list(node: &Node, change: &Change) -> Result<Membership, St
     let known = &standing.membership;
     node.members
         .learn(config, known, list.clone())
-        .map_err(failed)?;
+        .map_err(unwritable)?;
     if node.members.standing().membership != list {
         return Err("the list has just changed; fix: try again".to_owned());
     }
     Ok(list)
+}
+
+pub(super) fn unwritable(error: std::io::Error) -> String {
+    format!("members.toml: {error}; fix: correct its owner or its disk")
 }
 
 /// Whether a log may be told to move to these nodes.
@@ -200,6 +206,16 @@ pub(super) fn status(node: &Node, logs: &[LogStatus]) -> json::Resize {
         version: shape.map(|it| it.version.0),
         changed_by: shape.map(|it| it.version.1.0),
         cluster_number: number.map(|it| format!("{it:016x}")),
+        former_numbers: standing
+            .recoveries
+            .formers
+            .iter()
+            .map(|it| format!("{it:016x}"))
+            .collect(),
+        shut_out: standing.is_shut_out,
+        disk: Some(format!("{:016x}", standing.disk)),
+        address: Some(node.config.node.public_address.clone()),
+        restored_from: super::resources::restored_from(),
         shared_settings: node.config.shared_settings(),
         segment_bytes: Some(node.config.log.segment_bytes),
         copies: shape.map(|it| it.copies.into()),

@@ -5,7 +5,9 @@
 //! shows the numbers, and the folders that the node has made in `salvaged/`.
 
 use crate::datadir::kept::{self, Folder};
+use crate::datadir::restored_from;
 use crate::status::Resources;
+use crate::status_json::RestoredFrom;
 use millrace_wire::message::Message;
 use rustix::process::{Resource, getrlimit};
 use std::io;
@@ -25,6 +27,7 @@ const FILES_LOW: u64 = 20;
 /// The latest measurement. It is process-wide.
 static LAST: Mutex<Option<(Instant, Resources)>> = Mutex::new(None);
 static KEPT: Mutex<Vec<Folder>> = Mutex::new(Vec::new());
+static RESTORED_FROM: Mutex<Option<RestoredFrom>> = Mutex::new(None);
 
 /// Starts the measuring thread. Later calls do nothing.
 pub(super) fn watch(directory: &Path) {
@@ -47,6 +50,13 @@ pub(super) fn last() -> Option<Resources> {
 
 pub(super) fn kept_folders() -> Vec<Folder> {
     KEPT.lock().unwrap_or_else(PoisonError::into_inner).clone()
+}
+
+pub(super) fn restored_from() -> Option<RestoredFrom> {
+    RESTORED_FROM
+        .lock()
+        .unwrap_or_else(PoisonError::into_inner)
+        .clone()
 }
 
 fn measure_periodically(directory: &Path) {
@@ -79,6 +89,8 @@ fn measure_periodically(directory: &Path) {
         }
         let folders = kept::list(directory);
         *KEPT.lock().unwrap_or_else(PoisonError::into_inner) = folders;
+        let origin = restored_from::read(directory);
+        *RESTORED_FROM.lock().unwrap_or_else(PoisonError::into_inner) = origin;
         std::thread::sleep(EVERY);
     }
 }

@@ -17,7 +17,7 @@ pub fn read(config: &Config) -> Result<Option<Secrets>, ConfigError> {
     let files = config.cluster.secret_files.iter();
     let mut secrets = Vec::new();
     for file in files {
-        secrets.push(read_one(file)?);
+        secrets.push(read_one(file, node_user(&config.node.data_dir))?);
     }
     let mut secrets = secrets.into_iter();
     Ok(secrets.next().map(|first| Secrets {
@@ -26,7 +26,23 @@ pub fn read(config: &Config) -> Result<Option<Secrets>, ConfigError> {
     }))
 }
 
-fn read_one(path: &Path) -> Result<Secret, ConfigError> {
+/// Who runs the node. Root's commands, such as `sudo millrace token`, act for the owner of its
+/// data.
+fn node_user(data: &Path) -> Owner {
+    let own = Owner {
+        user: rustix::process::geteuid().as_raw(),
+        group: rustix::process::getegid().as_raw(),
+    };
+    match data.metadata() {
+        Ok(data) if own.user == 0 && data.uid() != 0 => Owner {
+            user: data.uid(),
+            group: data.gid(),
+        },
+        _ => own,
+    }
+}
+
+fn read_one(path: &Path, node: Owner) -> Result<Secret, ConfigError> {
     let failed = |error: io::Error| {
         let rule = "must be a file that the user of the node can read";
         let fix = "give all nodes a copy of one file, made for example by `head -c 32 \
@@ -47,10 +63,7 @@ fn read_one(path: &Path) -> Result<Secret, ConfigError> {
             fix,
         ));
     }
-    let node = Owner {
-        user: rustix::process::geteuid().as_raw(),
-        group: rustix::process::getegid().as_raw(),
-    };
+
     let owner = Owner {
         user: metadata.uid(),
         group: metadata.gid(),

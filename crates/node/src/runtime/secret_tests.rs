@@ -17,7 +17,7 @@ fn file(directory: &Path, name: &str, bytes: &[u8], mode: u32) -> PathBuf {
 
 /// Checks that a file is refused with this text, and that the error hides the file's contents.
 fn refusal(path: &Path, words: &[&str]) {
-    let error = read_one(path).expect_err("it may not hold a secret");
+    let error = read_one(path, node_user(Path::new("/"))).expect_err("it may not hold a secret");
     let text = error.to_string();
     assert!(text.starts_with("cluster.secret_file = "), "{text}");
     assert!(text.contains(path.to_str().expect("a name")), "{text}");
@@ -35,7 +35,10 @@ fn a_file_that_others_may_read_is_refused() {
     // The group is the one of this process.
     for mode in [0o400, 0o600, 0o440, 0o640] {
         let path = file(place, "sound", SECRET, mode);
-        assert!(read_one(&path).is_ok(), "{mode:o}");
+        assert!(
+            read_one(&path, node_user(Path::new("/"))).is_ok(),
+            "{mode:o}"
+        );
         fs::remove_file(path).expect("ours");
     }
     for mode in [0o604, 0o644, 0o660, 0o620, 0o610] {

@@ -9,13 +9,13 @@ use super::connection::{Connection, Kind};
 use super::driver::Core;
 use super::reader::{ReadError, Reader};
 use super::trust::HandshakeError;
-use super::{connections, hello, peer};
+use super::{connections, grants, hello, peer};
 use crate::status::Slot;
 use millrace_engine::shard::{Event, LogStatus};
 use millrace_engine::star::change::{Order, Plan};
 use millrace_engine::star::{Neighbour, NodeView, Peer};
 use millrace_wire::body::{Channel, Hello};
-use millrace_wire::capability::Capability;
+use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
 use millrace_wire::roster::Step;
 use millrace_wire::topology::{Node, Topology, Version};
@@ -39,6 +39,13 @@ pub(super) async fn serve_accepted(
         Ok(()) => {
             let local = core.logs.index_of(log).expect("the handshake checked it");
             core.seats.leave(connection);
+            if carries_grants(core, peer, log) {
+                grants::give_to(
+                    core,
+                    connection,
+                    Capabilities::from_bits(hello.capabilities),
+                );
+            }
             serve(core, connection, reader, peer, local, false).await
         }
         Err(HandshakeError::Ended(error)) => Err(error),
@@ -54,6 +61,12 @@ pub(super) async fn serve_accepted(
             Ok(())
         }
     }
+}
+
+/// Whether the accepting side of a log's connection sends grants to the dialing side.
+pub(super) fn carries_grants(core: &Core, peer: Peer, log: LogId) -> bool {
+    let is_other_site = peer.cluster != core.node.config.cluster.id;
+    is_other_site && log.shard == ShardId(0) && grants::trusts_sites(&core.node)
 }
 
 /// Checks the sender and the target of a Hello. A joining node does not know the target's id yet,

@@ -197,6 +197,7 @@ fn log(status: &LogStatus, kind: LogKind, usage: Option<&ShardUsage>) -> json::L
         high_watermark: status.high_watermark.0,
         durable_end: status.durable_end.0,
         log_end: status.log_end.0,
+        last_epoch: Some(status.last_epoch.0),
         durable_offset: status.shown(status.durable_offset),
         committed_offset: status.shown(status.committed_offset),
         disk_full: status.is_full,

@@ -13,8 +13,8 @@ pub(super) fn doubts(config: &Config, keys: Option<&Keys>, rules: Option<&Rules>
     }
     if !is_plain && keys.is_some_and(|keys| !keys.names_host()) {
         let text = "clients will refuse tls.cert_file, because it does not name this node's host \
-                    in [[cluster.nodes]]; fix: add the host to its subjectAltName";
-        doubts.push(text.to_owned());
+                    in [[cluster.nodes]]; fix";
+        doubts.push(format!("{text}: {}", super::RENEW));
     }
     let mut doubt = |text: &str, holds: &dyn Fn(&Rule) -> bool| {
         let found = rules.and_then(|rules| rules.all().find(|rule| holds(rule)));

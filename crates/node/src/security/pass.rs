@@ -71,6 +71,11 @@ impl Pass {
         self.is_member = true;
     }
 
+    /// Whether the caller has proved that.
+    pub fn is_member(&self) -> bool {
+        self.is_member
+    }
+
     /// Gives a caller without a name no right.
     pub fn demand_name(&mut self) {
         (self.needs_name, self.found) = (true, None);
@@ -82,6 +87,8 @@ impl Pass {
         if self.is_member {
             return Ok(());
         }
+        // In this order, a node that counts as informed has its grants in force.
+        let was_informed = security.grants().is_informed();
         let Some(version) = security.rules_version() else {
             return Ok(());
         };
@@ -98,6 +105,9 @@ impl Pass {
             return Ok(());
         }
         let (name, code) = match need {
+            _ if name == ANONYMOUS && self.token.is_some() && !was_informed => {
+                (UNKNOWN, Code::TokensUnknown)
+            }
             _ if name == ANONYMOUS && self.token.is_some() => (UNKNOWN, Code::WrongToken),
             Need::Mirror => (name, Code::NoMirrorRight),
             _ if name == ANONYMOUS && self.has_certificate => (UNKNOWN, Code::WrongCertificate),
@@ -138,7 +148,9 @@ impl Pass {
 
     fn look_up(&mut self, security: &Security, version: u64) {
         if self.found.as_ref().is_none_or(|(of, _)| *of != version) {
-            self.found = security.rules().map(|rules| (version, self.find(&rules)));
+            self.found = security
+                .rules()
+                .map(|rules| (version, self.find(&rules, security)));
         }
     }
 
@@ -148,9 +160,13 @@ impl Pass {
         lasting.try_for_each(|need| self.check(security, need))
     }
 
-    fn find(&self, rules: &Rules) -> Option<Arc<Rule>> {
-        if let Some(token) = &self.token {
-            return rules.of(token).cloned();
+    fn find(&self, rules: &Rules, security: &Security) -> Option<Arc<Rule>> {
+        if let Some(token @ Identity::Token(hash)) = &self.token {
+            let granted = security.grants().in_force();
+            if granted.grants.of(hash).is_some_and(|it| it.is_revoked) {
+                return None;
+            }
+            return rules.of(token).or(granted.rules.get(hash)).cloned();
         }
         let named = self.others.iter().find_map(|it| rules.of(it));
         if named.is_some() || self.needs_name {
@@ -186,8 +202,15 @@ impl fmt::Display for Denial {
         let (name, right) = (&self.name, self.need.name());
         match (&name[..], self.need) {
             (UNKNOWN, _) | (_, Need::Any) => return f.write_str(&self.code.explain(self.details)),
-            (_, Need::Append(None) | Need::Read(None)) => {
+            (ANONYMOUS, Need::AppendTo(_) | Need::ReadFrom(_)) => {
                 write!(f, "{name} lacks the right `{right}` on all shards")?;
+            }
+            (_, Need::AppendTo(stream) | Need::ReadFrom(stream)) => {
+                return write!(
+                    f,
+                    "{name} lacks the right `{right}` on all shards of {stream}; fix: make a token \
+                     with --{right}={stream}, or add that under [{name}] in the access file"
+                );
             }
             _ => write!(f, "{name} lacks the right `{right}`")?,
         }
@@ -195,7 +218,8 @@ impl fmt::Display for Denial {
             ANONYMOUS => f.write_str("; fix: send a token or a client certificate"),
             _ => write!(
                 f,
-                "; fix: set {right} = true under [{name}] in the access file"
+                "; fix: make a token with --{right}, or set {right} = true under [{name}] in the \
+                 access file"
             ),
         }
     }

@@ -14,6 +14,7 @@
 
 use millrace_client::transport::pem::Unusable;
 use millrace_wire::cursors::Name;
+use millrace_wire::grants::Grant;
 use millrace_wire::limits::{MAX_SHARDS, NAME_BYTES};
 use millrace_wire::streams::{DEFAULT, stream_name};
 use sha2::{Digest, Sha256};
@@ -52,6 +53,16 @@ pub enum Need {
 }
 
 impl Need {
+    /// To read through a bucket, which spans the stream `default`.
+    pub fn read_bucket() -> Need {
+        Need::ReadFrom(Name::new(DEFAULT).expect("it is a name"))
+    }
+
+    /// To write through a bucket.
+    pub fn append_bucket() -> Need {
+        Need::AppendTo(Name::new(DEFAULT).expect("it is a name"))
+    }
+
     /// The key of the right in the file.
     pub fn name(self) -> &'static str {
         match self {
@@ -112,6 +123,51 @@ impl Rule {
     /// The rights, as they were written.
     pub fn rights(&self) -> impl Iterator<Item = Need> {
         self.rights.iter().copied()
+    }
+
+    /// The rights, such as `append=0,1 read`.
+    pub fn text(&self) -> String {
+        let mut rights: Vec<String> = Vec::new();
+        for right in self.rights() {
+            let one = match right {
+                Need::Append(Some(shard)) | Need::Read(Some(shard)) => shard.to_string(),
+                Need::Cursor(Some(name)) | Need::AppendTo(name) | Need::ReadFrom(name) => {
+                    name.to_string()
+                }
+                _ => {
+                    rights.push(right.name().to_owned());
+                    continue;
+                }
+            };
+            match rights.last_mut().filter(|it| it.starts_with(right.name())) {
+                Some(last) => *last += &format!(",{one}"),
+                None => rights.push(format!("{}={one}", right.name())),
+            }
+        }
+        rights.join(" ")
+    }
+
+    /// The rule of a grant, whose rights are what [`Rule::text`] writes.
+    pub fn of_grant(grant: &Grant) -> Rule {
+        let mut rule = Rule {
+            name: grant.name.clone(),
+            ..Rule::default()
+        };
+        for word in grant.rights.split(' ') {
+            let (key, listed) = word.split_once('=').unwrap_or((word, ""));
+            let item = |text: &str| match text.parse::<i64>() {
+                Ok(shard) if key != "cursors" => Value::from(shard),
+                _ => text.into(),
+            };
+            let value = if key == word {
+                true.into()
+            } else {
+                Value::Array(listed.split(',').map(item).collect())
+            };
+            // A later version may know more rights.
+            let _ = rule.take(key, &value);
+        }
+        rule
     }
 
     /// Whether the name has a right.
@@ -230,6 +286,7 @@ pub struct Rules {
     names: BTreeMap<String, Arc<Rule>>,
     known: BTreeMap<Identity, Arc<Rule>>,
     digest: String,
+    clients_digest: String,
 }
 
 const FORM: &str = "a name is a table such as [billing], with the keys tokens, certificates, \
@@ -252,7 +309,8 @@ impl Rules {
             let added = rules.add(name, keys);
             added.map_err(|why| Unusable::new(why, FORM))?;
         }
-        rules.digest = digest_of(&rules);
+        rules.digest = digest_of(rules.all());
+        rules.clients_digest = digest_of(rules.all().filter(|it| it.allows(Need::Any)));
         Ok(rules)
     }
 
@@ -270,6 +328,11 @@ impl Rules {
     /// Eight hex digits that tell different rules apart. Comments and order do not count.
     pub fn digest(&self) -> &str {
         &self.digest
+    }
+
+    /// The same without the names that only mirror.
+    pub fn clients_digest(&self) -> &str {
+        &self.clients_digest
     }
 
     fn add(&mut self, name: &str, keys: &Value) -> Result<(), String> {
@@ -313,6 +376,20 @@ impl Rules {
         self.names.values().map(|rule| &**rule)
     }
 
+    /// Every token, as if it were granted.
+    pub fn tokens(&self) -> Vec<Grant> {
+        let grant = |(identity, rule): (&Identity, &Arc<Rule>)| match identity {
+            Identity::Token(hash) => Some(Grant {
+                hash: hash.clone(),
+                name: rule.name.clone(),
+                rights: rule.text(),
+                ..Grant::default()
+            }),
+            _ => None,
+        };
+        self.known.iter().filter_map(grant).collect()
+    }
+
     /// The name that an identity belongs to.
     pub fn of(&self, identity: &Identity) -> Option<&Arc<Rule>> {
         self.known.get(identity)
@@ -325,9 +402,9 @@ impl Rules {
 }
 
 /// Nodes of different versions compare digests, so the hashed text must not change.
-fn digest_of(rules: &Rules) -> String {
+fn digest_of<'a>(rules: impl Iterator<Item = &'a Rule>) -> String {
     let mut lines = BTreeSet::new();
-    for rule in rules.all() {
+    for rule in rules {
         let identities = rule.identities.iter().map(|identity| match identity {
             Identity::Token(hash) => hash.clone(),
             Identity::Certificate(name) => format!("certificate:{name}"),

@@ -3,7 +3,8 @@
 //! Each node knows only its own logs and links. This puts them together: who leads a log, who
 //! votes, and how each follower is doing. `problems/cluster.rs` judges the result.
 
-use crate::status_json::{Cursor, Link, Log, Role, Status, StreamShard};
+use super::problems::NewMachine;
+use crate::status_json::{self, Cursor, Link, Log, Role, Status, StreamShard};
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -24,6 +25,8 @@ pub struct Cluster {
     pub strangers: Vec<String>,
     /// The addresses at which another cluster with the same id has answered.
     pub twins: Vec<String>,
+    /// The members that run, but that a recovery has left out. They count as silent.
+    pub shut_out: Vec<u32>,
     /// Whether the cluster is a set, which commits by majority.
     pub is_set: bool,
 }
@@ -78,13 +81,43 @@ impl Cluster {
     /// The status with the newest node list.
     pub fn newest(&self) -> Option<&Status> {
         let all = self.answering().map(|(_, status)| status);
-        all.min_by_key(|it| (it.waits_to_join(), Reverse(it.list_version())))
+        all.min_by_key(|it| {
+            (
+                it.waits_to_join(),
+                it.number() == 0,
+                Reverse(it.list_version()),
+            )
+        })
+    }
+
+    /// How to prepare a machine that takes over this id.
+    pub fn new_machine(&self, node: u32) -> NewMachine {
+        let running = self.answering().min_by_key(|(_, it)| it.number() == 0);
+        let join = running
+            .map_or("HOST:PORT", |(it, _)| &it.address)
+            .to_owned();
+        NewMachine { node, join }
+    }
+
+    /// The newest entry that any node has for a member.
+    pub fn listed(&self, node: u32) -> Option<&status_json::Member> {
+        self.answering()
+            .filter_map(|(_, it)| it.member(node))
+            .max_by_key(|it| it.replaced)
     }
 
     /// Every log that an answering node has.
     pub fn logs(&self) -> BTreeSet<LogKey> {
         let shards = self.answering().flat_map(|(_, status)| &status.shards);
         shards.map(Log::id).collect()
+    }
+
+    /// The logs that are shards of a stream.
+    pub fn logs_in_use(&self) -> BTreeSet<LogKey> {
+        self.logs()
+            .into_iter()
+            .filter(|log| self.best_copy(*log).is_some_and(|it| !it.is_light()))
+            .collect()
     }
 
     /// A member's copy of a log.
@@ -121,8 +154,8 @@ impl Cluster {
 
     /// A log's display name. In a set it is just the shard.
     pub fn name(&self, log: LogKey) -> String {
-        match self.stream(log) {
-            Some(it) => format!("{} ({}/{})", log.1, it.name, it.shard),
+        match self.best_copy(log).filter(|it| it.kind.is_some()) {
+            Some(copy) => copy.name(),
             None => log_name(self.is_set, log),
         }
     }

@@ -20,14 +20,15 @@ mod peers;
 pub mod redundancy;
 pub mod star;
 
-pub use facts::{Lacks, Lag, NodeFlag, Remedy, Shards, ShellWord, StarNode, Tally};
+pub use facts::{Lacks, Lag, NewMachine, NodeFlag, Remedy, Shards, ShellWord, StarNode, Tally};
 
 use super::Snapshot;
-use crate::status_json::{LinkState, ReportedProblem, Severity, Subject};
+use crate::status_json::{LinkState, ReportedProblem, Severity, Status, Subject};
 use facts::{counted, or, unless_empty};
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
 use millrace_wire::types::{BlockNo, LogId, NodeId};
+use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Instant;
 
@@ -95,6 +96,10 @@ problems! {
             fix("upgrade the program that makes the backups, and run it again");
         MemberListLost { why: String } => Unhealthy,
             text("{why}");
+        ShutOut {} => Unready,
+            text("the cluster was recovered without this node, so it takes no appends"),
+            fix("stop it, and keep its data directory, which may hold records that the cluster \
+                 has lost; unless it was replaced, start it with an empty one");
 
         // TLS and the access rules.
         ClientsLockedOut { why: String } => Unready,
@@ -274,7 +279,7 @@ problems! {
             fix("repeat the `millrace node` or `millrace resize` command that was interrupted");
         NoCopyToSpare { shards: Shards } => Elsewhere,
             text("one more failure would stop {shards}"),
-            fix("start the nodes that are down, or use `millrace node replace`");
+            fix("start the nodes that are down, or replace them");
         RackHoldsTooMuch { rack: String, shards: Shards } => Elsewhere,
             text("the failure of rack {rack} would stop {shards}"),
             fix("apply the file that `millrace resize` prints, or add nodes in other racks");
@@ -291,22 +296,31 @@ problems! {
             text("{why}");
         SecondCluster { address: String, cluster: u32 } => Unhealthy,
             text("{address} belongs to a second cluster with the id {cluster}: one of the two was \
-                  founded anew on empty disks"),
-            fix("stop the newer one; the records that it has acknowledged are only on its disks");
+                  restored, recovered, or founded anew on empty disks"),
+            fix("after a restore or a recovery, stop the old nodes; else stop the newer cluster; \
+                 keep the disks of what you stop, which alone hold its last records");
+        OldClusterAnswers { address: String, node: u32, file: ShellWord } => Unhealthy,
+            text("a node answers at {address}, where the cluster of this one's backup was, so \
+                  clients may still append there"),
+            fix("stop that node; if this is a drill, or the address has a new use, run `rm \
+                 {file}` on node {node}");
+        NodeShutOut { node: u32, address: String } => Unhealthy,
+            text("node {node} at {address}: {}", Problem::ShutOut {});
         NodeWaitsToJoin { node: u32, address: String } => Unhealthy,
             text("node {node} is empty, and waits until its cluster accepts it"),
             fix("for a new node, run `millrace node add {address}` on a machine of the cluster; \
-                 for a known one, start the others, or run `millrace replace {node}` at a new \
-                 address; if all disks are lost, run `millrace restore --new-cluster --from \
-                 BACKUP`");
+                 for a known one, start the others, or run `millrace node replace {node} \
+                 {address}`; if all disks are lost, stop it, empty its data directory, and run \
+                 `millrace restore --new-cluster --from BACKUP`");
         NodeRefuses { node: u32, why: String } => Unhealthy,
             text("node {node} runs, but cannot be asked: {why}");
         NodeUnreachable { node: u32, why: String } => Unhealthy,
             text("node {node} runs and other nodes are connected to it, but it does not answer \
                   here: {why}");
-        NodeDown { node: u32, why: String } => Unhealthy,
-            text("node {node} does not answer: {why}; if its machine is lost, see `millrace node \
-                  replace {node} HOST:PORT`, or `millrace replace {node} --config FILE`");
+        NodeDown { node: u32, why: String, new: NewMachine } => Unhealthy,
+            text("node {node} does not answer: {why}; if its machine is lost, {new}, and run \
+                  `millrace node replace {node} HOST:PORT` (with a hand-written configuration, \
+                  `millrace replace {node} --config FILE`)");
         NodeStopping { node: u32 } => Unhealthy,
             text("node {node} is stopping");
         NodeListedAlone { node: u32, shards: usize } => Unhealthy,
@@ -320,7 +334,8 @@ problems! {
                   access.file and restart it");
         NodeWithOtherRules { node: u32 } => Unhealthy,
             text("the access rules of node {node} differ from those of other nodes: compare them \
-                  with `millrace token list`, and copy the right access.file to every node");
+                  with `millrace token list --file FILE`, and copy the right access.file to every \
+                  node");
         NodeReports { node: u32, problem: ReportedProblem } => Unhealthy,
             text("node {node}: {problem}");
 
@@ -375,30 +390,36 @@ problems! {
         // A log without a leader.
         TooFewAnswer { log: LogId, voters: Tally } => Unhealthy about log,
             text("no leader, so appends fail: {voters} nodes answer, {} must run and reach each \
-                  other; start the others", voters.needed());
+                  other; start the others, or if they are lost for good, see `millrace recover`",
+                 voters.needed());
         VoterLostHistory { log: LogId } => Unhealthy about log,
             text("no leader, so appends fail: a node with damage may not vote until it has caught \
-                  up; start the nodes that do not answer");
+                  up; start the nodes that do not answer, or if they are lost for good, see \
+                  `millrace recover`");
         AllCopiesEmpty { log: LogId, nodes: String } => Unhealthy about log,
             text("no leader, so appends fail: all copies are empty (on {nodes})"),
-            fix("if the cluster is not just starting, stop these nodes one by one and run \
-                 `millrace restore --from BACKUP --shard SHARD` there");
+            fix("if the cluster is not just starting, see `millrace recover`, which prints the \
+                 --shard for `millrace restore`");
         MostCopiesEmpty { log: LogId, nodes: String } => Unhealthy about log,
             text("no leader, so appends fail: too many copies are empty (on {nodes})"),
-            fix("keep the other holders running, and restart just enough empty ones for a majority \
-                 with `millrace serve --new-member=SHARD,SHARD`; records that only the empty ones \
-                 had are lost");
+            fix("see `millrace recover`; records that only the empty ones had are lost");
         LeaderlessAfterResize { log: LogId } => Unhealthy about log,
             text("no leader, so appends fail; if this persists, read the nodes' log lines: all \
                   nodes of a new cluster must run, with the same cluster.copies");
         Leaderless { log: LogId } => Unhealthy about log,
             text("no leader, so appends fail; an election takes a few seconds: if this persists, \
-                  read the nodes' log lines (only after a restore, and never after a crash, start \
-                  one new node with --new-member)");
+                  read the nodes' log lines, and see `millrace recover`");
 
         // Warnings about a cluster.
         NodeWarns { node: u32, why: String } => Warning,
             text("{why}");
+        OtherTokens { node: StarNode } => Warning,
+            text("{node} has other tokens than this node, and may accept a revoked one"),
+            fix("none if a token was just changed; else let the nodes reach each other, and see \
+                 `millrace token list`");
+        OtherAccessFile { node: StarNode } => Warning,
+            text("{node} has other clients or rights in its access.file than this node"),
+            fix("copy that file, or use `millrace token` without --file, which reaches all sites");
         NodeWithOtherSettings { node: u32, differences: String } => Warning,
             text("node {node} differs from other nodes: {differences}"),
             fix("give all nodes the same values; until then, the larger limits decide what is \
@@ -454,15 +475,15 @@ problems! {
             text("{node} lacks {logs} of the logs for streams, so it has no copy of them"),
             fix("give all nodes of the star the largest cluster.stream_shards, and restart them \
                  one at a time");
-        StarLogStarting { node: StarNode, shard: u16 } => Unhealthy,
-            text("{node}, shard {shard}: it has not reported yet");
-        StarLogOutside { node: StarNode, shard: u16 } => Unhealthy,
-            text("{node}, shard {shard}: it knows of no star"),
+        StarLogStarting { node: StarNode, shards: Shards } => Unhealthy,
+            text("{node}, {shards}: it has not reported yet");
+        StarLogOutside { node: StarNode, shards: Shards } => Unhealthy,
+            text("{node}, {shards}: it knows of no star"),
             fix("if this persists, set star.join and star.origin there");
-        StarLogStopped { node: StarNode, shard: u16, why: String } => Unhealthy,
-            text("{node}, shard {shard}: {why}");
-        StarLogCannotVote { node: StarNode, shard: u16 } => Unhealthy,
-            text("{node}, shard {shard}: it cannot vote yet"),
+        StarLogStopped { node: StarNode, shards: Shards, why: String } => Unhealthy,
+            text("{node}, {shards}: {why}");
+        StarLogCannotVote { node: StarNode, shards: Shards } => Unhealthy,
+            text("{node}, {shards}: it cannot vote yet"),
             fix("start all nodes of its cluster, and let it catch up");
         PrimaryLostStar {} => Unhealthy,
             text("{}", millrace_engine::star::change::OrderError::LostStar);
@@ -486,6 +507,40 @@ pub fn of_node(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     found.extend(budgets::find(snapshot, now));
     found.extend(peers::find(&snapshot.status));
     found
+}
+
+/// A node's problems as it reports them. They name streams, and one stands for all unused logs.
+pub fn by_stream(found: &[Problem], status: &Status) -> Vec<ReportedProblem> {
+    let mut of_unused = BTreeSet::new();
+    let named = |mut report: ReportedProblem| {
+        if let Subject::Log { origin, shard } = report.subject
+            && let Some(log) = status
+                .log((origin, shard))
+                .filter(|it| it.kind.is_some() && it.failed.is_empty())
+        {
+            let name = if log.is_catalog() {
+                "the list of streams".to_owned()
+            } else if log.stream.is_some() {
+                format!("shard {}", log.name())
+            }
+            // A warning may name a folder of its own.
+            else if of_unused.insert(report.kind.clone()) || report.severity == Severity::Warning
+            {
+                "a log for streams".to_owned()
+            } else {
+                return None;
+            };
+            report.text = report
+                .text
+                .replacen(&format!("log {origin}-{shard}"), &name, 1);
+        }
+        Some(report)
+    };
+    found
+        .iter()
+        .map(Problem::report)
+        .filter_map(named)
+        .collect()
 }
 
 /// The kind and the severity of every problem that a node can find.

@@ -66,6 +66,7 @@ pub(crate) fn shard(role: Role) -> LogStatus {
         doubt: None,
         failed: String::new(),
         recovered_end: None,
+        last_epoch: Epoch(0),
         damage: Default::default(),
         counters: Counters::default(),
         catch_up_bytes_per_s: 0,

@@ -47,6 +47,9 @@ pub struct Log {
     pub durable_end: u64,
     /// The end of all blocks.
     pub log_end: u64,
+    /// The epoch of the last block. Older nodes do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_epoch: Option<u32>,
     /// The offset after the last durable record.
     pub durable_offset: u64,
     /// The offset after the last committed record.
@@ -370,6 +373,17 @@ impl Log {
         self.stream
             .as_ref()
             .map_or(millrace_wire::streams::DEFAULT, |it| &it.name)
+    }
+
+    /// What users call it: `3` in the stream `default`, and `orders/3` in another.
+    pub fn name(&self) -> String {
+        match &self.stream {
+            Some(it) => format!("{}/{}", it.name, it.shard),
+            None if self.is_catalog() => "(list of streams)".to_owned(),
+            None if self.kind.is_some() && self.high_watermark > 0 => "(free)".to_owned(),
+            None if self.kind.is_some() => format!("(log {})", self.shard),
+            None => self.shard.to_string(),
+        }
     }
 
     /// The log's origin and shard.

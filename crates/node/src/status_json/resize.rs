@@ -15,6 +15,21 @@ pub struct Resize {
     /// The cluster's random number in hexadecimal; none until the node has met its cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub cluster_number: Option<String>,
+    /// The numbers that the cluster had before the recoveries in which this node took part.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub former_numbers: Vec<String>,
+    /// Whether the cluster was recovered without this node.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shut_out: bool,
+    /// The number of this node's disk, whether or not the cluster lists it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub disk: Option<String>,
+    /// This node's address, as its own configuration has it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
+    /// Where the old cluster was, if this node was restored from its backup.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restored_from: Option<RestoredFrom>,
     /// This node's values of the settings that all nodes should share.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shared_settings: BTreeMap<String, String>,
@@ -33,6 +48,16 @@ pub struct Resize {
     pub has_secret: bool,
     /// Why this node would refuse to resize, and the fix; empty if it would not.
     pub refuses: String,
+}
+
+/// The cluster of which a restored node holds the backup.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct RestoredFrom {
+    /// The file on that node which holds the addresses.
+    pub file: String,
+    /// The addresses of the old nodes.
+    pub addresses: Vec<String>,
 }
 
 /// Which nodes hold a log, and how far its move has come.

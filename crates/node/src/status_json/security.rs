@@ -27,6 +27,18 @@ pub struct Security {
     /// Equal on nodes with equal rules; `None` without rules, and from an older node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rules_digest: Option<String>,
+    /// The same without the names that only mirror, which differ between sites.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clients_digest: Option<String>,
+    /// Equal on nodes with equal grants and revocations; `None` without any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grants_digest: Option<String>,
+    /// Whether it keeps its grants from other sites, because it has `tls.node_ca_file`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub own_grants: bool,
+    /// Why the grants in force are not on the disk.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub grants_problem: Option<String>,
     /// Requests that the rules refused.
     pub denials: Vec<Denials>,
     /// Why changed files are not in force.
@@ -41,7 +53,13 @@ impl Security {
     pub fn reasons(&self) -> impl Iterator<Item = String> {
         let changed = self.problems.iter();
         let changed = changed.map(|problem| format!("a changed file is not in force: {problem}"));
-        changed.chain(self.certificates.iter().filter_map(|it| it.problem.clone()))
+        let unstored = self
+            .grants_problem
+            .iter()
+            .map(|it| format!("a change of the tokens is not stored: {it}"));
+        changed
+            .chain(self.certificates.iter().filter_map(|it| it.problem.clone()))
+            .chain(unstored)
     }
 
     /// Why no client can connect: clients must use TLS, and refuse the node's certificate.

@@ -2,12 +2,15 @@
 
 use millrace::admin::gate;
 use millrace::client::driver::Credentials;
-use millrace::security::rules::{Need, Rules};
-use millrace::security::x509;
+use millrace::security::rules::{Need, Rule, Rules};
+use millrace::security::{grants, x509};
 use millrace::transport::pem;
+use millrace::wire::grants::{Grant, Grants};
+use millrace::wire::sealed;
 
 /// Every parser gets all the bytes, because each format has its own look.
 pub fn play(bytes: &[u8]) {
+    check_grants(bytes);
     if let Some(facts) = x509::facts(bytes) {
         assert!(facts.serial.bytes().all(|digit| digit.is_ascii_hexdigit()));
     }
@@ -46,4 +49,21 @@ fn check(rules: &Rules) {
         assert!(rule.rights().all(|right| rule.allows(right)));
         assert!(rule.rights().next().is_some() || !rule.allows(Need::Any));
     }
+}
+
+/// Any text is a file of grants or is refused, and any grant survives its file.
+fn check_grants(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    let mut all: Grants = grants::parse(sealed::write(&text).as_bytes()).unwrap_or_default();
+    for line in text.lines().take(16) {
+        let grant = Grant {
+            hash: line.to_owned(),
+            rights: line.replace(" = ", "="),
+            ..Grant::default()
+        };
+        let has_control = Rule::of_grant(&grant).allows(Need::Control);
+        assert!(!has_control || line.contains("control"));
+        all.merge([grant]);
+    }
+    assert_eq!(grants::parse(grants::text_of(&all).as_bytes()), Some(all));
 }

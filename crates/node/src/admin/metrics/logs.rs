@@ -1,6 +1,6 @@
 //! The metrics of each log on this node, and of its cursors.
 
-use super::{Labels, Page, Rows, Sample, of_log, seconds_of_us};
+use super::{Page, Rows, Sample, of_log, seconds_of_us};
 use crate::status::problems::node::{blocks_behind, is_learner};
 use crate::status::problems::redundancy::holders;
 use crate::status::{LogStatus, Role, Snapshot};
@@ -74,25 +74,13 @@ fn lag(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
         Some((shard, blocks_behind(shard, behind)?, behind))
     });
     let blocks = known.clone();
-    let blocks = blocks.map(|(log, blocks, _)| (of_shard(log), Sample::Whole(blocks)));
+    let blocks = blocks.map(|(log, blocks, _)| (of_log(log.log), Sample::Whole(blocks)));
     let help = "Blocks that the leader has committed and this follower lacks";
     page.gauge("shard_behind_blocks", None, help, blocks.collect())?;
     let now = Instant::now();
-    let ages = known.map(|(log, _, it)| (of_shard(log), Sample::Real(it.age(now).as_secs_f64())));
+    let ages = known.map(|(log, _, it)| (of_log(log.log), Sample::Real(it.age(now).as_secs_f64())));
     let help = "Time since this follower first lacked its oldest missing committed block";
     page.gauge("shard_behind", Some(Unit::Seconds), help, ages.collect())
-}
-
-/// The labels of a log, with its stream unless that is `default`.
-fn of_shard(shard: &LogStatus) -> Labels {
-    let mut labels = of_log(shard.log);
-    if let Some(it) = shard.stream() {
-        labels.extend([
-            ("stream", it.name.to_string()),
-            ("stream_shard", it.shard.to_string()),
-        ]);
-    }
-    labels
 }
 
 /// Only a log's leader exports its cursors, so that an alert fires once.
@@ -101,7 +89,7 @@ pub(super) fn cursors(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
         let mut rows = Rows::new();
         for shard in snapshot.shards.iter().filter(|it| it.role == Role::Leader) {
             for cursor in &shard.cursors {
-                let mut labels = of_shard(shard);
+                let mut labels = of_log(shard.log);
                 labels.push(("name", cursor.name.to_string()));
                 rows.push((
                     labels,
@@ -141,7 +129,7 @@ pub(super) fn cursors(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
 /// The figures that are not known before a log's recovery has ended.
 fn recovered_shards(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     let known = |value: &dyn Fn(&LogStatus) -> Option<u64>| -> Rows {
-        let row = |shard: &LogStatus| Some((of_shard(shard), Sample::Whole(value(shard)?)));
+        let row = |shard: &LogStatus| Some((of_log(shard.log), Sample::Whole(value(shard)?)));
         let recovered = snapshot
             .shards
             .iter()
@@ -174,10 +162,10 @@ fn copies(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
         };
         nodes.retain(|it| status.is_connected_to(*it));
         wanted.push((
-            of_shard(shard),
+            of_log(shard.log),
             Sample::Whole(status.wanted_copies() as u64),
         ));
-        live.push((of_shard(shard), Sample::Whole(nodes.len() as u64)));
+        live.push((of_log(shard.log), Sample::Whole(nodes.len() as u64)));
     }
     page.gauge(
         "shard_wanted_copies",
@@ -196,7 +184,7 @@ fn copies(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
 pub(super) fn shards(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     copies(page, snapshot)?;
     let all = |value: fn(&LogStatus) -> u64| -> Rows {
-        let row = |shard: &LogStatus| (of_shard(shard), Sample::Whole(value(shard)));
+        let row = |shard: &LogStatus| (of_log(shard.log), Sample::Whole(value(shard)));
         snapshot.shards.iter().map(row).collect()
     };
     let roles = [
@@ -210,7 +198,7 @@ pub(super) fn shards(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     ];
     let rows = snapshot.shards.iter().flat_map(|shard| {
         roles.map(|(role, name)| {
-            let mut labels = of_shard(shard);
+            let mut labels = of_log(shard.log);
             labels.push(("role", name.to_owned()));
             (labels, Sample::Whole(u64::from(shard.role == role)))
         })
@@ -228,14 +216,14 @@ pub(super) fn shards(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     }
     let rows = snapshot.shards.iter().map(|shard| {
         let waits = seconds_of_us(shard.disk_waits_us.unwrap_or_default());
-        (of_shard(shard), Sample::Real(waits))
+        (of_log(shard.log), Sample::Real(waits))
     });
     let help = "Age of the oldest disk operation that appends wait for; 0 if there is none";
     let unit = Some(Unit::Seconds);
     page.gauge("shard_disk_wait", unit, help, rows.collect())?;
     let rows = snapshot.shards.iter().filter_map(|shard| {
         let silence = seconds_of_us(shard.following.as_ref()?.silence_us?);
-        Some((of_shard(shard), Sample::Real(silence)))
+        Some((of_log(shard.log), Sample::Real(silence)))
     });
     let help = "Time since this follower heard from its leader";
     page.gauge(
@@ -246,7 +234,7 @@ pub(super) fn shards(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     )?;
     lag(page, snapshot)?;
     let rows = snapshot.shards.iter();
-    let rows = rows.map(|shard| (of_shard(shard), Sample::Counts(shard.append_latency)));
+    let rows = rows.map(|shard| (of_log(shard.log), Sample::Counts(shard.append_latency)));
     let help = "From the arrival of an append to its acknowledgement";
     let (kind, unit) = (MetricType::Histogram, Some(Unit::Seconds));
     page.write(kind, "append_latency", unit, help, rows.collect())

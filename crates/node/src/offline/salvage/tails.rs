@@ -321,6 +321,7 @@ pub fn write_once(
     }
     let temporary = partial(path);
     atomic_file::replace(path, &temporary, |file| {
+        file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
         let mut out = BufWriter::new(file);
         fill(&mut out)?;
         out.flush()?;

@@ -3,7 +3,7 @@
 //! The nodes may be of any release, as in a rolling upgrade. So these checks read the facts that
 //! every release reports, and use a newer key only where it is present.
 
-use super::{NodeFlag, Problem, Remedy, Tally, redundancy};
+use super::{NodeFlag, Problem, Remedy, StarNode, Tally, redundancy};
 use crate::status::cluster::{Cluster, LogKey, Member, is_behind};
 use crate::status_json::{CauseCode, LinkState, Log, MirrorState, Role, Severity, Status, Subject};
 use millrace_wire::limits::NEAR_LIMIT_PERCENT;
@@ -12,11 +12,18 @@ use std::collections::BTreeMap;
 
 /// Every problem; none if all is well.
 pub fn problems(cluster: &Cluster) -> Vec<Problem> {
+    // Every other fix would be wrong for a cluster that has been given up.
+    if let Some((member, _)) = cluster.answering().find(|(_, it)| it.is_shut_out()) {
+        return vec![Problem::NodeShutOut {
+            node: member.id,
+            address: member.address.clone(),
+        }];
+    }
     let strangers = cluster.strangers.iter().cloned();
     let mut found = Vec::from_iter(strangers.map(|why| Problem::Stranger { why }));
     found.extend(twins(cluster));
     for member in &cluster.members {
-        whole_node(&mut found, member);
+        whole_node(&mut found, cluster, member);
     }
     // The logs of nodes that only wait have nothing to add.
     if cluster.newest().is_some_and(Status::waits_to_join) {
@@ -111,6 +118,11 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
         found.extend(redundancy::last_majority(status, is_alive));
         found.extend(redundancy::crowded_racks(status));
         found.extend(different_settings(cluster));
+        found.extend(
+            cluster
+                .answering()
+                .filter_map(|(_, it)| other_tokens(status, it)),
+        );
     }
     for (member, status) in cluster.answering() {
         let node = member.id;
@@ -166,6 +178,28 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
     found
 }
 
+/// Compares the tokens of two nodes that should have the same.
+pub fn other_tokens(own: &Status, other: &Status) -> Option<Problem> {
+    let (here, there) = (own.security.as_ref()?, other.security.as_ref()?);
+    let node = StarNode {
+        cluster: other.cluster,
+        node: other.node,
+    };
+    let is_other_site = own.cluster != other.cluster;
+    let files = here
+        .clients_digest
+        .as_ref()
+        .zip(there.clients_digest.as_ref());
+    if is_other_site && (here.own_grants || there.own_grants) {
+        None
+    } else if here.grants_digest != there.grants_digest {
+        Some(Problem::OtherTokens { node })
+    } else {
+        (is_other_site && files.is_some_and(|(own, other)| own != other))
+            .then_some(Problem::OtherAccessFile { node })
+    }
+}
+
 /// The warnings that a node reports. An older node has only those about security.
 fn own_warnings(node: u32, status: &Status) -> Vec<Problem> {
     let warns = |why| Problem::NodeWarns { node, why };
@@ -201,18 +235,27 @@ fn percent_of_limit(replica: &Log) -> Option<u64> {
 }
 
 /// Finds the problems that concern a whole node instead of one log.
-fn whole_node(found: &mut Vec<Problem>, member: &Member) {
+fn whole_node(found: &mut Vec<Problem>, cluster: &Cluster, member: &Member) {
     let node = member.id;
     let status = match &member.status {
         Ok(status) => status,
         Err(error) => {
             let why = error.why.clone();
-            found.push(if error.is_refusal {
+            found.push(if cluster.shut_out.contains(&node) {
+                Problem::NodeShutOut {
+                    node,
+                    address: member.address.clone(),
+                }
+            } else if error.is_refusal {
                 Problem::NodeRefuses { node, why }
             } else if member.is_connected {
                 Problem::NodeUnreachable { node, why }
             } else {
-                Problem::NodeDown { node, why }
+                Problem::NodeDown {
+                    node,
+                    why,
+                    new: cluster.new_machine(node),
+                }
             });
             return;
         }

@@ -32,6 +32,7 @@ fn leaderless(change: impl FnOnce(&mut Status)) -> Cluster {
     Cluster {
         members: (1..).zip(answers).map(member).collect(),
         strangers: Vec::new(),
+        shut_out: Vec::new(),
         twins: Vec::new(),
         is_set: true,
     }

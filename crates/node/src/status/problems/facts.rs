@@ -1,6 +1,6 @@
 //! The facts that several problems share, and how each reads in a text.
 
-use crate::status_json::Status;
+use crate::status_json::{Log, Status};
 use millrace_wire::code::Code;
 use std::fmt;
 
@@ -33,9 +33,29 @@ impl fmt::Display for NodeFlag {
     }
 }
 
+/// How to prepare a machine that takes over a node's id.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NewMachine {
+    /// The id.
+    pub node: u32,
+    /// The address of a node that runs.
+    pub join: String,
+}
+
+impl fmt::Display for NewMachine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let NewMachine { node, join } = self;
+        write!(
+            f,
+            "run `millrace init --join {join} --address HOST:PORT --node-id {node} --token-file \
+             join.token` on a new machine, start its node"
+        )
+    }
+}
+
 /// A path in a suggested command, quoted if a shell would not take it as it is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ShellWord(pub(super) String);
+pub struct ShellWord(pub String);
 
 impl fmt::Display for ShellWord {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -80,12 +100,25 @@ impl fmt::Display for Tally {
 
 /// Some shards, at least one. A text names only the first few.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Shards(pub(super) Vec<u16>);
+pub struct Shards(Vec<String>);
+
+impl Shards {
+    /// These logs of a node. Those of no stream are named only if there are no others.
+    pub(super) fn of(status: &Status, shards: &[u16]) -> Shards {
+        let is_used = |shard: &u16| status.shard(*shard).is_none_or(|it| !it.is_light());
+        let has_used = shards.iter().any(is_used);
+        let shown = shards.iter().filter(|it| is_used(it) || !has_used);
+        let mut names =
+            Vec::from_iter(shown.map(|it| status.shard(*it).map_or(it.to_string(), Log::name)));
+        names.dedup();
+        Shards(names)
+    }
+}
 
 impl fmt::Display for Shards {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const NAMED: usize = 12;
-        let names = Vec::from_iter(self.0.iter().take(NAMED).map(u16::to_string)).join(", ");
+        let names = self.0[..NAMED.min(self.0.len())].join(", ");
         match self.0.len() {
             1 => write!(f, "shard {names}"),
             ..=NAMED => write!(f, "shards {names}"),

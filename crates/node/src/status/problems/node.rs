@@ -44,6 +44,9 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     let mut found = Vec::new();
     let (security, bucket) = (&snapshot.status.security, &*snapshot.bucket);
     cores(&mut found, snapshot, now);
+    if snapshot.status.is_shut_out() {
+        found.push(Problem::ShutOut {});
+    }
     if let Some(why) = security.as_ref().and_then(Security::lockout).cloned() {
         found.push(Problem::ClientsLockedOut { why });
     }

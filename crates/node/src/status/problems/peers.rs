@@ -85,7 +85,11 @@ fn secondary(status: &Status, cluster: u32) -> Option<Problem> {
     }
     let is_late = |feed: &&Link| feed.lag.exceeds(LATE_S);
     let (mut logs, mut records) = (0, 0);
-    for log in status.shards.iter().filter(|it| it.role == Role::Leader) {
+    for log in status
+        .shards
+        .iter()
+        .filter(|it| it.role == Role::Leader && !it.is_light())
+    {
         match feeds.get(&log.id()) {
             None => logs += 1,
             Some(feeds) if feeds.iter().all(is_late) => records += feeds[0].lag.records,
@@ -117,7 +121,11 @@ fn cursors(status: &Status) -> impl Iterator<Item = Problem> {
         .into_iter()
         .map(|(log, cursor)| Problem::CursorMissed {
             cursor: cursor.name.clone(),
-            shard: crate::status::cluster::log_name(status.is_set(), log.id()),
+            shard: if status.is_set() {
+                log.name()
+            } else {
+                crate::status::cluster::log_name(false, log.id())
+            },
             records: cursor.missed,
         })
 }

@@ -33,7 +33,10 @@ pub(super) fn missing_copies(status: &Status) -> Option<Problem> {
     }));
     Some(Problem::TooFewCopies {
         held: short.iter().map(|(_, held)| *held).min()?,
-        shards: Shards(short.iter().map(|(shard, _)| *shard).collect()),
+        shards: Shards::of(
+            status,
+            &Vec::from_iter(short.iter().map(|(shard, _)| *shard)),
+        ),
         wanted,
     })
 }
@@ -83,7 +86,7 @@ pub(super) fn stuck_moves(status: &Status) -> Vec<Problem> {
             }
         }
         Some(Problem::MoveStuck {
-            shards: Shards(shards),
+            shards: Shards::of(status, &shards),
             node,
             why: why?,
         })
@@ -99,5 +102,5 @@ fn shards_where(status: &Status, holds: impl Fn(&[u32]) -> bool) -> Option<Shard
     let logs = status.shards.iter();
     let found = logs.filter(|log| holders(status, log).is_some_and(|it| holds(&it)));
     let shards = Vec::from_iter(found.map(|log| log.shard));
-    (!shards.is_empty()).then_some(Shards(shards))
+    (!shards.is_empty()).then_some(Shards::of(status, &shards))
 }

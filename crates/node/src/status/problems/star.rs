@@ -2,9 +2,10 @@
 //!
 //! A node that cannot be asked is a problem, because nothing shows that it is well.
 
-use super::{Problem, StarNode};
+use super::{Problem, Shards, StarNode};
 use crate::status::cluster::NoStatus;
 use crate::status_json::{Log, MirrorState, Role, Severity, Status, Subject};
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 /// The problem of a node that gave no status.
@@ -27,16 +28,25 @@ pub fn of_node(node: StarNode, status: &Status, shards: Range<u16>) -> Vec<Probl
         let logs = shards.end - end;
         found.push(Problem::StarPoolSmaller { node, logs });
     }
+    let mut troubles = BTreeMap::<Trouble, Vec<u16>>::new();
     for shard in shards.start..end {
-        let Some(log) = status.shard(shard) else {
-            found.push(Problem::StarLogStarting { node, shard });
-            continue;
-        };
-        if let Some(problem) = of_log(node, log) {
-            found.push(problem);
-            let origin = log.origin;
-            explained.push(Subject::Log { origin, shard });
+        let log = status.shard(shard);
+        if let Some(trouble) = log.map_or(Some(Trouble::Starting), of_log) {
+            troubles.entry(trouble).or_default().push(shard);
+            explained.extend(log.map(|it| Subject::Log {
+                origin: it.origin,
+                shard,
+            }));
         }
+    }
+    for (trouble, shards) in troubles {
+        let shards = Shards::of(status, &shards);
+        found.push(match trouble {
+            Trouble::Starting => Problem::StarLogStarting { node, shards },
+            Trouble::Outside => Problem::StarLogOutside { node, shards },
+            Trouble::Stopped(why) => Problem::StarLogStopped { node, shards, why },
+            Trouble::CannotVote => Problem::StarLogCannotVote { node, shards },
+        });
     }
     // The node's own health check knows of closed logs, full disks, damage, lag and certificates.
     let own = status.health_problems().into_iter();
@@ -56,19 +66,27 @@ pub fn warnings_on_logs(node: StarNode, status: &Status) -> Vec<Problem> {
 }
 
 /// Why a log does not play its part in the star.
-fn of_log(node: StarNode, log: &Log) -> Option<Problem> {
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Trouble {
+    Starting,
+    Outside,
+    Stopped(String),
+    CannotVote,
+}
+
+fn of_log(log: &Log) -> Option<Trouble> {
     if matches!(log.role, Role::Failed | Role::Recovering) {
         return None;
     }
-    let shard = log.shard;
+
     let Some(star) = &log.star else {
-        return Some(Problem::StarLogOutside { node, shard });
+        return Some(Trouble::Outside);
     };
     let why = match &star.mirror {
         Some(mirror) if mirror.state != MirrorState::Replicating => mirror.cause.clone(),
         _ if !star.refuses.is_empty() => star.refuses.clone(),
         _ if star.can_vote || log.role == Role::Idle => return None,
-        _ => return Some(Problem::StarLogCannotVote { node, shard }),
+        _ => return Some(Trouble::CannotVote),
     };
-    Some(Problem::StarLogStopped { node, shard, why })
+    Some(Trouble::Stopped(why))
 }

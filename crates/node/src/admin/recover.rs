@@ -1,0 +1,88 @@
+//! The orders of `millrace node replace` and `millrace recover`.
+//!
+//! Each names the cluster number that the command has seen or made. So a node refuses the orders of
+//! a command that another recovery has overtaken.
+
+use super::http::{Desk, give, json_page, refuse};
+use super::resize::read;
+use crate::status::{Replacement, Wish};
+use axum::body::Body;
+use axum::extract::State;
+use axum::http::StatusCode;
+use axum::response::Response;
+use millrace_engine::recover::Adoption;
+use millrace_wire::limits::{FORMER_NUMBERS, MAX_NODES};
+use millrace_wire::recoveries::Recoveries;
+use millrace_wire::types::{Epoch, ShardId};
+use serde::Deserialize;
+use serde_json::json;
+use std::sync::Arc;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Renumber {
+    cluster: u64,
+    formers: Vec<u64>,
+    disks: Vec<u64>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Adopt {
+    cluster: u64,
+    /// Each with the epoch after which it votes, or with none to drop its doubt.
+    shards: Vec<(u16, Option<u32>)>,
+}
+
+fn answer(outcome: Result<(), String>) -> Response {
+    match outcome {
+        Ok(()) => json_page(StatusCode::OK, &json!({ "text": "done" })),
+        Err(why) => refuse(StatusCode::CONFLICT, why),
+    }
+}
+
+pub(super) async fn replace(State(desk): State<Desk>, body: Body) -> Response {
+    let order: Replacement = match read(&desk, body).await {
+        Ok(order) => order,
+        Err((status, text)) => return refuse(status, text),
+    };
+    let done = tokio::task::spawn_blocking(move || desk.board.replace(&order));
+    answer(done.await.expect("a panic ends the process"))
+}
+
+pub(super) async fn renumber(State(desk): State<Desk>, body: Body) -> Response {
+    let Renumber {
+        cluster,
+        formers,
+        disks,
+    } = match read(&desk, body).await {
+        Ok(order) => order,
+        Err((status, text)) => return refuse(status, text),
+    };
+    if formers.len() > FORMER_NUMBERS || disks.len() > MAX_NODES {
+        let text = "the order has too many numbers; fix: use `millrace recover`";
+        return refuse(StatusCode::BAD_REQUEST, text.to_owned());
+    }
+    answer(desk.board.renumber(cluster, &Recoveries { formers, disks }))
+}
+
+pub(super) async fn adopt(State(desk): State<Desk>, body: Body) -> Response {
+    let Adopt { cluster, shards } = match read(&desk, body).await {
+        Ok(order) => order,
+        Err((status, text)) => return refuse(status, text),
+    };
+    let status = desk.board.snapshot().status;
+    let is_epoch = |(_, after): &(u16, Option<u32>)| *after <= Some(i32::MAX as u32);
+    if status.number() != cluster || status.is_shut_out() || !shards.iter().all(is_epoch) {
+        let text = "the order belongs to another recovery; fix: repeat `millrace recover`";
+        return answer(Err(text.to_owned()));
+    }
+    let order = |(shard, after): (u16, Option<u32>)| {
+        (
+            ShardId(shard),
+            after.map(Epoch).map_or(Adoption::DropDoubt, Adoption::Vote),
+        )
+    };
+    let wish = Wish::Adopt(Arc::new(shards.into_iter().map(order).collect()));
+    answer(give(&desk, wish).await.map(drop).map_err(str::to_owned))
+}

@@ -1,0 +1,49 @@
+//! `settings.toml`: what a backup notes of its cluster, for `millrace init --from-backup`.
+
+use crate::status_json::Status;
+use millrace_wire::capability::Capability;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+pub(super) const FILE: &str = "settings.toml";
+
+/// The settings of a cluster at its last backup.
+#[derive(Clone, Debug, Default, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct NotedSettings {
+    /// Whether clients needed TLS.
+    pub secure_clients: bool,
+    /// Whether producers wrote compact records.
+    pub compact_records: bool,
+    /// Keys of the configuration, each with its value as `--set` takes it.
+    pub shared: BTreeMap<String, String>,
+}
+
+impl NotedSettings {
+    /// None if the node is too old to report its settings.
+    pub(super) fn of(status: &Status) -> Option<NotedSettings> {
+        let resize = status.resize.as_ref()?;
+        let mut shared = resize.shared_settings.clone();
+        shared.insert(
+            "log.segment_bytes".to_owned(),
+            resize.segment_bytes?.to_string(),
+        );
+        Some(NotedSettings {
+            secure_clients: status.security.as_ref()?.tls_clients == "require",
+            compact_records: status
+                .finalized
+                .iter()
+                .any(|it| it == Capability::CompactRecords.name()),
+            shared,
+        })
+    }
+
+    /// Keeps only the keys about logs. A restored cluster has no star, and its own ports and files.
+    pub(super) fn parse(text: &str) -> Result<NotedSettings, toml::de::Error> {
+        let mut noted: NotedSettings = toml::from_str(text)?;
+        noted
+            .shared
+            .retain(|key, _| key.starts_with("log.") || key.starts_with("link."));
+        Ok(noted)
+    }
+}
