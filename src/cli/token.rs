@@ -1,24 +1,31 @@
-//! `millrace token new|revoke|list`: edits and shows the access file.
+//! `millrace token new|revoke|list`: the tokens of all nodes and sites, or those of one file.
 //!
-//! A token is printed once, and the file gets only its hash. The file is replaced in one step, and
-//! keeps its comments, mode and owner. Running nodes notice the change by themselves.
+//! A token is printed once, and the nodes get only its hash. `token/sites.rs` talks to the nodes,
+//! and `token/file.rs` edits an access file.
 
-use super::{Failure, say, table};
+pub(super) mod file;
+pub(super) mod sites;
+
+use super::{ConfigArguments, Failure, say, table};
 use clap::{Args, Subcommand};
-use millrace::atomic_file;
 use millrace::client::driver::Credentials;
-use millrace::limits::{MAX_SHARDS, SECURITY_FILE_BYTES};
-use millrace::security::rules::{HASH_PREFIX, Identity, Need, Rule, Rules, hash, hex};
+use millrace::init::Owner;
+use millrace::limits::{GRANT_BYTES, GRANTS_BYTES, MAX_SHARDS};
+use millrace::security::grants::now_s;
+use millrace::security::rules::{HASH_PREFIX, hash, hex};
 use millrace::transport::TOKEN_PREFIX;
-use millrace::transport::pem::{self, Unusable};
+use millrace::transport::pem::Unusable;
 use millrace::types::whole;
+use millrace::wire::grants::{Grant, Grants};
 use millrace::wire::streams::stream_name;
+use sites::Sites;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, fchown};
+use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use toml_edit::{Array, DocumentMut, Item, Value, value};
+use std::time::Duration;
+use toml_edit::{DocumentMut, Value};
 
 /// How much of a hash `token list` shows.
 const SHOWN_DIGITS: usize = 8;
@@ -32,21 +39,24 @@ pub(super) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Action {
-    /// Print a new token, and add its hash to the access file. A known name keeps its other tokens
-    /// and the rights that are not named.
+    /// Print a new token, which all nodes and sites accept. With --file, a known name keeps its
+    /// other tokens and the rights that are not named.
     New(New),
-    /// Remove tokens of a name from the access file: all of them, unless --hash or --from selects
-    /// one. The name keeps its rights and certificates.
+    /// Revoke the tokens of a name: all of them, unless --hash or --from selects one.
     Revoke(Revoke),
-    /// Check the access file, and show its names and their rights.
-    List(AccessFile),
+    /// Show the valid tokens and their rights.
+    List(Place),
 }
 
 #[derive(Args, Debug)]
-struct AccessFile {
-    /// The access file (access.file).
+struct Place {
+    /// Only edit or show this access file, instead of the running nodes.
     #[arg(long, value_name = "FILE")]
-    file: PathBuf,
+    file: Option<PathBuf>,
+    /// The configuration of this machine's node; default: millrace.toml, else
+    /// /etc/millrace/node.toml.
+    #[arg(long, value_name = "FILE", conflicts_with = "file")]
+    config: Option<PathBuf>,
 }
 
 #[derive(Args, Debug)]
@@ -54,7 +64,7 @@ struct New {
     /// The name that the token stands for: letters, digits, _ and -.
     name: String,
     #[command(flatten)]
-    access: AccessFile,
+    place: Place,
     /// May append: everywhere, or to the listed streams and shards, as in --append=orders,0,1.
     #[arg(long, value_name = "SHARDS", num_args = 0..=1, value_delimiter = ',')]
     #[arg(value_parser = shard_or_stream)]
@@ -76,6 +86,16 @@ struct New {
     /// Add the token that this file holds, instead of a new one.
     #[arg(long, value_name = "FILE")]
     from: Option<PathBuf>,
+    /// Let it stop working after this time, such as 30d.
+    #[arg(long, value_name = "AGE", conflicts_with = "file", value_parser = super::times::age)]
+    expires: Option<Duration>,
+    /// Write it to a new file that only its owner can read, instead of printing it.
+    #[arg(long, value_name = "FILE", conflicts_with = "from")]
+    out: Option<PathBuf>,
+    /// The owner of that file; default: this user.
+    #[arg(long, value_name = "NAME", requires = "out")]
+    #[arg(value_parser = |name: &str| Owner::named(name).ok_or("there is no such user"))]
+    user: Option<Owner>,
 }
 
 #[derive(Args, Debug)]
@@ -83,13 +103,16 @@ struct Revoke {
     /// The name that the tokens stand for.
     name: String,
     #[command(flatten)]
-    access: AccessFile,
+    place: Place,
     /// Only the token whose hash begins like this, as `token list` shows it.
     #[arg(long, value_name = "sha256:DIGITS", value_parser = start_of_hash)]
     hash: Option<String>,
     /// Only the token that this file holds.
     #[arg(long, value_name = "FILE", conflicts_with = "hash")]
     from: Option<PathBuf>,
+    /// Revoke even the last token of `operator`.
+    #[arg(long)]
+    last: bool,
 }
 
 fn start_of_hash(text: &str) -> Result<String, &'static str> {
@@ -99,174 +122,6 @@ fn start_of_hash(text: &str) -> Result<String, &'static str> {
         return Err("must be at least the 8 hex digits that `millrace token list` shows");
     }
     Ok(format!("{HASH_PREFIX}{digits}"))
-}
-
-pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    match &arguments.action {
-        Action::New(new) => add(new)?,
-        Action::Revoke(revoke) => remove(revoke)?,
-        Action::List(AccessFile { file }) => {
-            let rules = pem::read(file).and_then(|bytes| Rules::parse_for_node(&bytes));
-            list(&rules.map_err(|why| unusable(file, &why))?)?;
-        }
-    }
-    Ok(ExitCode::SUCCESS)
-}
-
-fn unusable(path: &Path, Unusable { why, fix }: &Unusable) -> Failure {
-    Failure::Input(format!("{}: {why}; fix: {fix}", path.display()))
-}
-
-fn add(new: &New) -> Result<(), Failure> {
-    let token = match &new.from {
-        Some(path) => token_in(path)?,
-        None => {
-            let mut random = [0; 32];
-            getrandom::fill(&mut random).map_err(|error| Failure::Failed(error.to_string()))?;
-            format!("{TOKEN_PREFIX}{}", hex(&random))
-        }
-    };
-    let rights = edit(&new.access.file, |document| add_to(document, new, &token))?;
-    if new.from.is_none() {
-        say(format_args!("{token}"))?;
-    }
-    let (name, path) = (&new.name, new.access.file.display());
-    eprintln!("millrace: added a token of {name} ({rights}) to {path}; every node needs it");
-    Ok(())
-}
-
-fn remove(revoke: &Revoke) -> Result<(), Failure> {
-    let start = match &revoke.from {
-        Some(path) => hash(token_in(path)?.as_bytes()),
-        None => revoke.hash.clone().unwrap_or_default(),
-    };
-    let (name, path) = (&revoke.name, &revoke.access.file);
-    // Only `token new` starts a file.
-    pem::read(path).map_err(|why| unusable(path, &why))?;
-    let (removed, left) = edit(path, |document| remove_from(document, name, &start))?;
-    eprintln!(
-        "millrace: removed {removed} of {} tokens of {name} from {}; a node accepts them until it \
-         has this file",
-        removed + left,
-        path.display()
-    );
-    Ok(())
-}
-
-fn token_in(path: &Path) -> Result<String, Failure> {
-    let read = Credentials::default().token_file(path);
-    let read = read.map_err(|error| Failure::Input(error.to_string()))?;
-    Ok(read.bearer().unwrap_or_default().to_owned())
-}
-
-/// Changes the access file in one step. A missing file counts as empty.
-fn edit<T>(
-    path: &Path,
-    change: impl FnOnce(&mut DocumentMut) -> Result<T, Unusable>,
-) -> Result<T, Failure> {
-    let path = fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
-    let unwritable = |error: io::Error| {
-        let fix = "name a file in a folder that this user may change";
-        unusable(&path, &Unusable::new(error, fix))
-    };
-    // The lock keeps two commands from losing each other's change.
-    let folder = path.parent().filter(|folder| *folder != "");
-    let folder = File::open(folder.unwrap_or(Path::new("."))).map_err(unwritable)?;
-    folder.lock().map_err(unwritable)?;
-    let mut document = document(&path).map_err(|why| unusable(&path, &why))?;
-    let outcome = change(&mut document).map_err(|why| unusable(&path, &why))?;
-    replace(&path, &document.to_string()).map_err(unwritable)?;
-    Ok(outcome)
-}
-
-fn document(path: &Path) -> Result<DocumentMut, Unusable> {
-    let bytes = if path.exists() {
-        pem::read(path)?
-    } else {
-        vec![]
-    };
-    Rules::parse(&bytes)?;
-    let document = String::from_utf8_lossy(&bytes).parse::<DocumentMut>();
-    document.map_err(|error| Unusable::new(error.message(), "correct it"))
-}
-
-/// Removes the hashes that begin with `start`. Returns how many were removed, and how many are
-/// left. The name stays: a node refuses a file without names, and would keep the old rules.
-fn remove_from(
-    document: &mut DocumentMut,
-    name: &str,
-    start: &str,
-) -> Result<(usize, usize), Unusable> {
-    let missing = |why: &str| {
-        let fix = "`millrace token list` shows the names and their tokens";
-        Unusable::new(format!("nothing was revoked: {why}"), fix)
-    };
-    // The name is not repeated, because it may be a pasted token.
-    let rule = document.get_mut(name).and_then(Item::as_table_like_mut);
-    let rule = rule.ok_or_else(|| missing("it does not have this name"))?;
-    let tokens = rule.get_mut("tokens").and_then(Item::as_array_mut);
-    let tokens = tokens.ok_or_else(|| missing("the name has no token"))?;
-    let before = tokens.len();
-    let is_selected = |hash: &str| hash.to_ascii_lowercase().starts_with(start);
-    tokens.retain(|hash| !hash.as_str().is_some_and(is_selected));
-    match before - tokens.len() {
-        0 => Err(missing("the name has no such token")),
-        removed => Ok((removed, tokens.len())),
-    }
-}
-
-/// Adds the token and the rights. Returns all rights of the name.
-fn add_to(document: &mut DocumentMut, new: &New, token: &str) -> Result<String, Unusable> {
-    let rule = document.entry(&new.name).or_insert_with(toml_edit::table);
-    let tokens = rule["tokens"].or_insert(value(Array::new())).as_array_mut();
-    tokens.expect("checked above").push(hash(token.as_bytes()));
-    let shards = |listed: &Vec<Value>| match listed.len() {
-        0 => value(true),
-        _ => value(listed.iter().cloned().collect::<Array>()),
-    };
-    let names = |listed: &Vec<String>| match listed.len() {
-        0 => value(true),
-        _ => value(listed.iter().collect::<Array>()),
-    };
-    let rights: [(&str, Option<Item>); 5] = [
-        ("append", new.append.as_ref().map(shards)),
-        ("read", new.read.as_ref().map(shards)),
-        ("cursors", new.cursors.as_ref().map(names)),
-        ("status", new.status.then(|| value(true))),
-        ("control", new.control.then(|| value(true))),
-    ];
-    for (key, right) in rights {
-        if let Some(right) = right {
-            rule[key] = right;
-        }
-    }
-    let text = document.to_string();
-    if text.len() > SECURITY_FILE_BYTES {
-        let why = format!("it would have more than {SECURITY_FILE_BYTES} bytes");
-        return Err(Unusable::new(why, "remove tokens that are not in use"));
-    }
-    let rules = Rules::parse(text.as_bytes())?;
-    let has_rights = |rule: &Rule| rule.name() == new.name && rule.allows(Need::Any);
-    let Some(rule) = rules.all().find(|rule| has_rights(rule)) else {
-        let fix = "pass --append, --read, --status or --control";
-        return Err(Unusable::new(
-            format!("{} would have no right", new.name),
-            fix,
-        ));
-    };
-    Ok(rights_of(rule))
-}
-
-/// Replaces the file, and keeps its mode and owner.
-fn replace(path: &Path, text: &str) -> io::Result<()> {
-    let temporary = path.with_added_extension(format!("{}.new", std::process::id()));
-    atomic_file::replace(path, &temporary, |file| {
-        if let Ok(before) = fs::metadata(path) {
-            fchown(&*file, Some(before.uid()), Some(before.gid()))?;
-            file.set_permissions(before.permissions())?;
-        }
-        file.write_all(text.as_bytes())
-    })
 }
 
 /// The name of a stream, or a shard of `default`, as the access file has it.
@@ -280,39 +135,216 @@ fn shard_or_stream(text: &str) -> Result<Value, String> {
         .map_err(|rule| format!("{rule}, or a stream's name"))
 }
 
-/// Such as `append=0,1 read`.
-fn rights_of(rule: &Rule) -> String {
-    let mut rights: Vec<String> = Vec::new();
-    for right in rule.rights() {
-        let one = match right {
-            Need::Append(Some(shard)) | Need::Read(Some(shard)) => shard.to_string(),
-            Need::Cursor(Some(name)) | Need::AppendTo(name) | Need::ReadFrom(name) => {
-                name.to_string()
+pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
+    match &arguments.action {
+        Action::New(new) => add(new)?,
+        Action::Revoke(revoke) => remove(revoke)?,
+        Action::List(Place {
+            file: Some(path), ..
+        }) => file::list(path)?,
+        Action::List(place) => {
+            let sites = place.sites()?;
+            print(&sites.tokens())?;
+            sites.warn_of_files();
+            if let silent @ [_, ..] = &sites.silent()[..] {
+                return Err(Failure::Failed(format!(
+                    "the list may lack the changes of\n{}",
+                    silent.join("\n")
+                )));
             }
-            _ => {
-                rights.push(right.name().to_owned());
-                continue;
-            }
-        };
-        match rights.last_mut().filter(|it| it.starts_with(right.name())) {
-            Some(last) => *last += &format!(",{one}"),
-            None => rights.push(format!("{}={one}", right.name())),
         }
     }
-    rights.join(" ")
+    Ok(ExitCode::SUCCESS)
 }
 
-fn list(rules: &Rules) -> io::Result<()> {
-    let row = |rule: &Rule| {
-        let identities = rule.identities().iter().map(|identity| match identity {
-            Identity::Token(hash) => hash[..HASH_PREFIX.len() + SHOWN_DIGITS].to_owned(),
-            Identity::Certificate(name) => name.clone(),
-            Identity::Cluster(id) => format!("cluster {id}"),
-        });
-        let identities = identities.collect::<Vec<_>>().join(", ");
-        vec![rule.name().to_owned(), rights_of(rule), identities]
+impl Place {
+    fn sites(&self) -> Result<Sites, Failure> {
+        Sites::ask(&ConfigArguments {
+            config: self.config.clone(),
+            ..ConfigArguments::default()
+        })
+    }
+}
+
+impl Revoke {
+    /// Refuses to leave the operator without a token, if `left` tokens of the name would stay.
+    fn check_rest(&self, left: usize) -> Result<(), Unusable> {
+        if self.name == "operator" && left == 0 && !self.last {
+            let why = "nothing was revoked: this is the operator's last token";
+            return Err(Unusable::new(why, "make another one first, or pass --last"));
+        }
+        Ok(())
+    }
+}
+
+fn refused(Unusable { why, fix }: Unusable) -> Failure {
+    Failure::Input(format!("{why}; fix: {fix}"))
+}
+
+fn add(new: &New) -> Result<(), Failure> {
+    let token = match &new.from {
+        Some(path) => token_in(path)?,
+        None => {
+            let mut random = [0; 32];
+            getrandom::fill(&mut random).map_err(|error| Failure::Failed(error.to_string()))?;
+            format!("{TOKEN_PREFIX}{}", hex(&random))
+        }
     };
-    let mut lines = vec![["name", "rights", "known by"].map(str::to_owned).into()];
-    lines.extend(rules.all().map(row));
+    let store = || match &new.place.file {
+        Some(path) => file::add(path, new, &token),
+        None => grant(new, &token),
+    };
+    let Some(path) = &new.out else {
+        store()?;
+        if new.from.is_none() {
+            say(format_args!("{token}"))?;
+        }
+        return Ok(());
+    };
+    let unwritable = |error| {
+        refused(Unusable::new(
+            format!("--out {}: {error}", path.display()),
+            "name a new file in a folder that this user may change",
+        ))
+    };
+    let mut out = File::options()
+        .write(true)
+        .create_new(true)
+        .mode(0o600)
+        .open(path)
+        .map_err(unwritable)?;
+    let mut fill = || {
+        new.user.map_or(Ok(()), |it| it.take(path))?;
+        writeln!(out, "{token}")?;
+        out.sync_all()
+    };
+    fill()
+        .map_err(unwritable)
+        .and_then(|()| store())
+        .inspect_err(|_| _ = fs::remove_file(path))
+}
+
+fn grant(new: &New, token: &str) -> Result<(), Failure> {
+    let grant = Grant {
+        hash: hash(token.as_bytes()),
+        is_revoked: false,
+        name: new.name.clone(),
+        rights: file::add_to(&mut DocumentMut::new(), new, token).map_err(refused)?,
+        expires_at_s: new.expires.map(|it| now_s() + it.as_secs()),
+    };
+    let refuse = |why: &str, fix| {
+        Err(refused(Unusable::new(
+            format!("nothing was changed: {why}"),
+            fix,
+        )))
+    };
+    if !grant.is_sound() {
+        return refuse(
+            &format!("the rights take more than {GRANT_BYTES} bytes"),
+            "list fewer",
+        );
+    }
+    let mut sites = new.place.sites()?;
+    let known = sites.tokens();
+    if known.of(&grant.hash).is_some_and(|it| *it != grant) {
+        return refuse(
+            "this token is known or revoked, and never changes",
+            "make a new one",
+        );
+    }
+    if known.iter().map(Grant::bytes).sum::<usize>() >= GRANTS_BYTES {
+        return refuse(
+            "the cluster has as many tokens and revocations as it takes",
+            "pass --file",
+        );
+    }
+    let nodes = sites.store(std::slice::from_ref(&grant))?;
+    eprintln!(
+        "millrace: a token of {} ({}) is stored on {nodes} node(s)",
+        grant.name, grant.rights
+    );
+    for line in sites.silent() {
+        eprintln!("millrace: warning: this node gets it when it is back: {line}");
+    }
+    Ok(())
+}
+
+fn remove(revoke: &Revoke) -> Result<(), Failure> {
+    let start = match &revoke.from {
+        Some(path) => hash(token_in(path)?.as_bytes()),
+        None => revoke.hash.clone().unwrap_or_default(),
+    };
+    if let Some(path) = &revoke.place.file {
+        return file::remove(path, revoke, &start);
+    }
+    let mut sites = revoke.place.sites()?;
+    let known = sites.tokens();
+    // Revoked tokens count too, so that a repeated command finishes the first one.
+    let (chosen, rest): (Vec<_>, Vec<_>) = known
+        .iter()
+        .filter(|it| it.name == revoke.name)
+        .partition(|it| it.hash.starts_with(&start));
+    if chosen.is_empty() {
+        // The name is not repeated, because it may be a pasted token.
+        let fix = "`millrace token list` shows the names and their tokens";
+        return Err(refused(Unusable::new(
+            "nothing was revoked: this name has no such token",
+            fix,
+        )));
+    }
+    revoke
+        .check_rest(rest.iter().filter(|it| it.is_valid(now_s())).count())
+        .map_err(refused)?;
+    let nodes = sites.store(&Vec::from_iter(chosen.iter().map(|it| it.revoked())))?;
+    eprintln!(
+        "millrace: {} token(s) of {} are revoked on {nodes} node(s)",
+        chosen.len(),
+        revoke.name
+    );
+    sites.warn_of_files();
+    match &sites.silent()[..] {
+        [] => Ok(()),
+        silent => Err(Failure::Failed(format!(
+            "these nodes accept them until they meet another node; fix: start or replace them, and \
+             repeat this command\n{}",
+            silent.join("\n")
+        ))),
+    }
+}
+
+pub(super) fn token_in(path: &Path) -> Result<String, Failure> {
+    let read = Credentials::default().token_file(path);
+    let read = read.map_err(|error| Failure::Input(error.to_string()))?;
+    Ok(read.bearer().unwrap_or_default().to_owned())
+}
+
+fn shown(hash: &str) -> String {
+    hash.chars()
+        .take(HASH_PREFIX.len() + SHOWN_DIGITS)
+        .collect()
+}
+
+/// Prints the valid tokens.
+pub(super) fn print(tokens: &Grants) -> io::Result<()> {
+    let now_s = now_s();
+    let row = |it: &Grant| {
+        let left = it
+            .expires_at_s
+            .map(|at| table::age((at - now_s).saturating_mul(1000)));
+        vec![
+            it.name.clone(),
+            it.rights.clone(),
+            shown(&it.hash),
+            table::cell(left),
+        ]
+    };
+    let mut lines = Vec::from_iter(tokens.iter().filter(|it| it.is_valid(now_s)).map(row));
+    lines.sort();
+    lines.insert(
+        0,
+        ["name", "rights", "hash", "expires in"]
+            .map(str::to_owned)
+            .into(),
+    );
     table::aligned(&lines)
 }
