@@ -27,6 +27,7 @@ mod plan_file;
 mod print;
 mod promote;
 mod read;
+mod recover;
 mod replace;
 mod resize;
 mod restore;
@@ -68,12 +69,14 @@ struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Write the configuration and the secrets of a new node: a cluster's first, or one that joins.
+    /// Write the configuration and the secrets of a new node, site or restored cluster.
     Init(init::Arguments),
     /// Run a node.
     Serve(Serve),
     /// List, add, remove and replace the nodes of a running cluster.
     Node(node::Arguments),
+    /// Restart the shards that have lost most of their nodes or disks.
+    Recover(recover::Arguments),
     /// Append lines of standard input: one line is one record. Prints `shard offset` per batch.
     Append(append::Arguments),
     /// Print records.
@@ -333,6 +336,7 @@ pub fn run() -> ExitCode {
     let done = match arguments.command {
         Command::Init(own) => init::run(&own, arguments.credentials),
         Command::Node(arguments) => node::run(&arguments),
+        Command::Recover(arguments) => recover::run(&arguments),
         Command::Serve(arguments) => serve(&arguments),
         Command::Append(arguments) => append::run(&arguments),
         Command::Read(arguments) => read::run(&arguments),

@@ -15,7 +15,10 @@ use std::collections::BTreeSet;
 pub(super) fn ask(nodes: &Nodes) -> Result<Cluster, Failure> {
     let named = statuses(&nodes.addresses);
     let answers = named.iter().flatten();
-    let Some(first) = answers.min_by_key(|it| it.waits_to_join()).cloned() else {
+    let Some(first) = answers
+        .min_by_key(|it| (it.is_shut_out(), it.waits_to_join()))
+        .cloned()
+    else {
         let errors: Vec<String> = named
             .into_iter()
             .filter_map(|it| Some(it.err()?.why))
@@ -51,12 +54,15 @@ pub(super) fn ask(nodes: &Nodes) -> Result<Cluster, Failure> {
         address,
         is_connected: false,
     });
-    let twins = named
-        .iter()
-        .filter(|(_, status)| status.as_ref().is_ok_and(|it| it.is_twin_of(&first)));
+    let twins = named.iter().filter(|(_, status)| {
+        status
+            .as_ref()
+            .is_ok_and(|it| it.is_twin_of(&first) && !it.is_shut_out())
+    });
     let mut cluster = Cluster {
         twins: twins.map(|(address, _)| (*address).clone()).collect(),
         members: members.collect(),
+        shut_out: Vec::new(),
         strangers: named
             .into_iter()
             .filter_map(|(address, status)| stranger(address, status, &first))
@@ -77,6 +83,9 @@ fn reject_strangers(cluster: &mut Cluster, first: &Status) {
                 "{}: node {} of cluster {} answers there; correct the address in cluster.nodes",
                 member.address, status.node, status.cluster
             )));
+        } else if status.is_shut_out() && !first.is_shut_out() {
+            cluster.shut_out.push(member.id);
+            member.status = Err(NoStatus::absent("a recovery has left it out".to_owned()));
         } else if status.is_twin_of(first) && !cluster.twins.contains(&member.address) {
             cluster.twins.push(member.address.clone());
         }

@@ -3,15 +3,18 @@
 //! Each action edits the cluster as it is, and gives the result to `resize.rs`. An action that was
 //! interrupted can be repeated.
 
+pub(super) mod same_id;
+
 use super::nodes::{Nodes, status};
 use super::resize::{Plan, carry_out, led, newest, patiently, preview, size, whole_cluster};
 use super::table::{aligned, cell};
 use super::times::seconds;
 use super::{Failure, node_address, say};
 use clap::{Args, Subcommand};
+use millrace::local;
 use millrace::plans::cluster::Wanted;
 use millrace::status::cluster::Cluster;
-use millrace::status::problems::Problem;
+use millrace::status::problems::{Problem, ShellWord};
 use millrace::status_json::Status;
 use std::process::ExitCode;
 
@@ -48,7 +51,8 @@ enum Action {
         #[command(flatten)]
         options: Options,
     },
-    /// Remove a node, and add a new one in its place and rack.
+    /// Put a new machine in the place of a node. If `millrace init --join --node-id` gave it the
+    /// same id, this needs no leader, and works in a secondary.
     Replace {
         /// The id of the node that leaves.
         id: u32,
@@ -80,16 +84,17 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     match &arguments.action {
         Action::List(nodes) => list(&whole_cluster(&nodes.addresses)?)?,
         Action::Add { new, rack, options } => change(&[], new, rack.as_deref(), options)?,
-        Action::Remove { ids, options } => change(ids, &[], None, options)?,
-        Action::Replace { id, new, options } => {
-            change(&[*id], std::slice::from_ref(new), None, options)?
+        Action::Remove { ids, options } => {
+            change(ids, &[], None, options)?;
+            warn_of_secrets(options);
         }
+        Action::Replace { id, new, options } => replace(*id, new, options)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn list(cluster: &Cluster) -> Result<(), Failure> {
-    let (status, logs) = (newest(cluster), cluster.logs());
+    let (status, logs) = (newest(cluster), cluster.logs_in_use());
     let titles = [
         "node", "address", "rack", "state", "copies", "leads", "free",
     ];
@@ -120,6 +125,59 @@ fn list(cluster: &Cluster) -> Result<(), Failure> {
     ))?)
 }
 
+fn replace(id: u32, address: &String, options: &Options) -> Result<(), Failure> {
+    let status = patiently(|| status(address)).map_err(Failure::Failed)?;
+    let cluster = whole_cluster(&options.nodes.addresses)?;
+    let is_same_disk = cluster
+        .listed(id)
+        .is_some_and(|it| it.disk_number() == status.disk());
+    // A node that has moved is the only one to know its new address.
+    let is_untouched = cluster
+        .answering()
+        .filter_map(|(_, it)| it.member(id))
+        .all(|it| it.replaced == Some(0) && it.address == *address);
+    if status.node == id && !(is_same_disk && is_untouched) {
+        same_id::replace(
+            &same_id::Running {
+                address: address.clone(),
+                status,
+            },
+            options,
+        )?;
+    } else {
+        let is_stuck = |it: Cluster| it.logs().into_iter().any(|log| it.leader(log).is_none());
+        if cluster.listed(id).is_some() && is_stuck(with_leaders(&options.nodes)?) {
+            return Err(Failure::Failed(format!(
+                "nothing was changed: a shard has no leader here, so the new node must keep the \
+                 id; fix: stop it and remove its files, {}, and run `millrace node replace {id} \
+                 HOST:PORT`",
+                cluster.new_machine(id)
+            )));
+        }
+        change(&[id], std::slice::from_ref(address), None, options)?;
+    }
+    warn_of_secrets(options);
+    Ok(())
+}
+
+/// Says what a machine that has left still knows. Scripts may rely on that token, so it stays.
+fn warn_of_secrets(options: &Options) {
+    let token = local::config_file().map(|it| it.with_file_name(local::OPERATOR_TOKEN));
+    let Some(token) = token.filter(|it| it.exists() && !options.dry_run) else {
+        return;
+    };
+    let [old, new] = [token.clone(), token.with_added_extension("new")]
+        .map(|it| ShellWord(it.display().to_string()));
+    eprintln!(
+        "millrace: a machine that has left still has the operator's token. To replace it, run this \
+         on a member,\nand copy the file to the other machines and beside join.token:\n    \
+         millrace token new operator --append --read --cursors --control --out {new}\n    \
+         millrace token revoke operator --from {old}\n    \
+         mv {new} {old}\n\
+         It also has the nodes' secret: see \"When a key leaks\" in the manual."
+    );
+}
+
 fn change(
     leaving: &[u32],
     new: &[String],
@@ -133,6 +191,17 @@ fn change(
             patiently(|| status(address)).map_err(Failure::Failed)?,
         ));
     }
+    // A founder that has lost its list during an earlier run gets it back from the new nodes.
+    _ = patiently(|| match whole_cluster(&options.nodes.addresses) {
+        Ok(cluster)
+            if arriving
+                .iter()
+                .any(|(_, it)| is_ahead(it, newest(&cluster))) =>
+        {
+            Err(())
+        }
+        _ => Ok(()),
+    });
     let cluster = with_leaders(&options.nodes)?;
     let now = newest(&cluster);
     let mut wanted = Wanted::of(now);
@@ -169,6 +238,11 @@ fn change(
         return preview(&plan, &cluster, "without --dry-run this is carried out");
     }
     carry_out(&plan, &cluster, options.wait).map(drop)
+}
+
+/// Whether `node` has a later list of the same cluster than `member`.
+fn is_ahead(node: &Status, member: &Status) -> bool {
+    node.number() == member.number() && node.list_version() > member.list_version()
 }
 
 /// The cluster, after a short wait for elections. The plan names a shard that still has no leader.
@@ -211,7 +285,7 @@ fn copies(now: &Status, nodes: usize) -> Result<usize, Failure> {
         ))
     } else if nodes < copies {
         Err(Failure::Failed(format!(
-            "too few nodes would stay for {copies} copies; fix: use `millrace node replace`, or \
+            "too few nodes would stay for {copies} copies; fix: add a node first, or \
              accept fewer copies with --copies {nodes}"
         )))
     } else if copies == now.members.len() {

@@ -129,8 +129,13 @@ pub(super) fn status(address: &str) -> Result<Status, String> {
 
 /// The statuses of several nodes, asked at the same time, in the order of the addresses.
 pub(super) fn statuses(addresses: &[String]) -> Vec<Result<Status, NoStatus>> {
+    all_at_once(addresses, |address| ask(address))
+}
+
+/// Asks several nodes at the same time. The answers come in the order of `nodes`.
+pub(super) fn all_at_once<N: Sync, T: Send>(nodes: &[N], ask: impl Fn(&N) -> T + Sync) -> Vec<T> {
     thread::scope(|scope| {
-        let asked = addresses.iter().map(|address| scope.spawn(|| ask(address)));
+        let asked = nodes.iter().map(|node| scope.spawn(|| ask(node)));
         let asked: Vec<_> = asked.collect();
         let ended = "asking a node never panics";
         asked

@@ -22,6 +22,7 @@ use millrace::plans::cluster::{Version, Wanted};
 use millrace::status::cluster::Cluster;
 use millrace::status::problems::cluster::twins;
 use millrace::status_json::Status;
+pub(super) use moving::hand_back;
 pub(super) use plan::{Plan, led, size};
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -123,14 +124,19 @@ pub(super) fn whole_cluster(addresses: &[String]) -> Result<Cluster, Failure> {
 }
 
 /// The cluster, as the node with the newest list has it. A node that waits to be added has none.
-fn ask_newest(addresses: &[String]) -> Result<Cluster, Failure> {
+pub(super) fn ask_newest(addresses: &[String]) -> Result<Cluster, Failure> {
     let mut addresses = addresses.to_vec();
     let cluster = cluster::ask(&Nodes {
         addresses: addresses.clone(),
     })?;
+    let mut named = cluster
+        .answering()
+        .filter(|(it, _)| addresses.contains(&it.address));
+    let is_from_blank = named.all(|(_, it)| it.waits_to_join());
+    drop(named);
     let ids = cluster.members.iter().map(|it| it.id);
     match cluster.newest() {
-        Some(best) if !best.members.iter().map(|it| it.node).eq(ids) => {
+        Some(best) if is_from_blank || !best.members.iter().map(|it| it.node).eq(ids) => {
             let at = cluster.members.iter().find(|it| it.id == best.node);
             addresses.splice(..0, at.map(|it| it.address.clone()));
             cluster::ask(&Nodes { addresses })

@@ -188,7 +188,7 @@ fn restart_all(
     Ok(())
 }
 
-/// The steps of `docs/operating/security.md`.
+/// The steps of `docs/operating/by-hand.md`.
 fn switch_tls_on(args: &RollingArgs, cluster: &Cluster, orders: &Orders) -> Result<(), Failure> {
     for mode in ["accept", "require"] {
         restart_all(args, cluster, mode, |node| {

@@ -15,7 +15,7 @@ use crate::cli::http::{admin_port_of, post};
 use millrace::limits::SPACE_RESERVE;
 use millrace::plans::cluster::Version;
 use millrace::status::cluster::{Cluster, Member};
-use millrace::status_json::{LinkState, Log, Status};
+use millrace::status_json::{LinkState, Log, Role, Status};
 use millrace::types::NodeId;
 use millrace::wire::capability::Capability;
 use serde_json::{Value, json};
@@ -28,6 +28,8 @@ const FIRST_PAUSE: Duration = Duration::from_millis(25);
 pub(super) const PAUSE: Duration = Duration::from_millis(200);
 /// How long the command waits for the nodes to reconnect, once all is done.
 const RECONNECT: Duration = Duration::from_secs(3);
+/// How long it waits for the preferred leaders. One that is still copying takes over later.
+const HAND_BACK: Duration = Duration::from_secs(5);
 
 /// What a stage still waits for, the most telling first. Empty once it is done.
 type Waits = Vec<Wait>;
@@ -102,7 +104,50 @@ pub(super) fn carry_out(
     {
         std::thread::sleep(PAUSE);
     }
+    hand_back(&run.addresses);
     Ok(run.seen)
+}
+
+/// Hands all logs to their preferred leaders, which would take over by themselves only later. A new
+/// stream chooses free logs by their present leaders.
+pub(in crate::cli) fn hand_back(addresses: &[String]) {
+    let until = Instant::now() + HAND_BACK;
+    while let Ok(cluster) = ask_newest(addresses) {
+        let mut is_done = true;
+        for (member, status) in cluster
+            .answering()
+            .filter(|(_, it)| it.can(Capability::Recovery))
+        {
+            let mut pairs = Vec::new();
+            for log in status.shards.iter().filter(|it| it.role == Role::Leader) {
+                let to = log.roster.as_ref().map_or(member.id, |it| it.preferred);
+                if to != member.id
+                    && let Some((_, successor)) = cluster.answering().find(|(it, _)| it.id == to)
+                {
+                    is_done = false;
+                    if successor
+                        .shard(log.shard)
+                        .is_some_and(|it| it.roster == log.roster)
+                    {
+                        pairs.push((log.shard, to));
+                    }
+                }
+            }
+            if !pairs.is_empty() {
+                order(member, "/resize/leaders", &json!(pairs).to_string());
+            }
+        }
+        let is_open = |it: &Log| it.open || it.role == Role::Mirror || it.role == Role::Idle;
+        if is_done
+            && cluster
+                .answering()
+                .all(|(_, it)| it.shards.iter().all(is_open))
+            || Instant::now() >= until
+        {
+            break;
+        }
+        std::thread::sleep(PAUSE);
+    }
 }
 
 /// Lets a member try its handshake with each new node. A wrong secret shows in no status, and would
@@ -281,7 +326,7 @@ impl Run<'_> {
         let (mut waits, mut later) = (Waits::new(), Waits::new());
         let mut targets: BTreeMap<u32, (&Member, Vec<Value>)> = BTreeMap::new();
         for (shard, planned) in self.plan.shards.iter().enumerate() {
-            let (to, name) = (&planned.to, format!("shard {shard}"));
+            let (to, name) = (&planned.to, format!("shard {}", planned.name));
             let Some((leader, log)) = led(cluster, shard) else {
                 waits.push(format!("{name} has no leader").into());
                 continue;
@@ -341,7 +386,7 @@ fn finish(cluster: &Cluster, leader: &Member, log: &Log, preferred: NodeId) -> O
         return Some(format!("shard {shard}: node {} still has its copy", member.id).into());
     }
     let (_, successor) = cluster.answering().find(|(it, _)| it.id == preferred.0)?;
-    // Each order takes a moment, and a free log can wait until it hands over by itself.
+    // Each order takes a moment, so the free logs follow together at the end.
     (leader.id != preferred.0 && !log.is_light()).then(|| {
         // With an older roster it would get no votes, and appends would wait for a timeout.
         let known = successor.shard(shard).and_then(|it| it.roster.as_ref());

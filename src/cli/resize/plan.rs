@@ -28,6 +28,8 @@ pub(super) struct Shard {
     /// The shard's voters now.
     pub(super) from: Group,
     pub(super) to: Group,
+    pub(super) name: String,
+    stream: String,
     bytes: u64,
     /// The catalog and the free logs are no load, and take next to no space.
     pub(in crate::cli) is_light: bool,
@@ -66,6 +68,10 @@ impl Plan {
         cluster.answering().try_for_each(|(_, it)| takes_part(it))?;
         let first = cluster.newest().ok_or("no node answers")?;
         wanted.check_version(first)?;
+        wanted
+            .nodes
+            .iter()
+            .try_for_each(|it| check_address(it, cluster))?;
         cluster
             .answering()
             .try_for_each(|(_, it)| it.check_pool(first.stream_shards()))?;
@@ -86,30 +92,21 @@ impl Plan {
             // A move that the file does not allow turns back, if it can.
             let goes_on = is_possible && to.nodes.len() == wanted.copies();
             now.push(if goes_on { to.clone() } else { from.clone() });
-            let is_light = led(cluster, shard).is_some_and(|(_, it)| it.is_light());
+            let (_, log) = led(cluster, shard).expect("it has a leader");
             shards.push(Shard {
+                name: log.name(),
+                stream: log.stream_name().to_owned(),
                 from,
                 to,
                 bytes,
-                is_light,
+                is_light: log.is_light(),
             });
         }
         let nodes = wanted.nodes.iter();
         let machines: Vec<Machine> = nodes
             .map(|it| (NodeId(it.id), it.rack.as_deref()))
             .collect();
-        for is_light in [false, true] {
-            let alike = shards
-                .iter_mut()
-                .zip(now.clone())
-                .filter(|(it, _)| it.is_light == is_light);
-            let (alike, now): (Vec<_>, Vec<_>) = alike.unzip();
-            let placed = placement::place(&now, &machines, wanted.copies());
-            alike
-                .into_iter()
-                .zip(placed)
-                .for_each(|(it, to)| it.to = to);
-        }
+        place(&mut shards, &now, &machines, wanted.copies());
         let plan = Plan {
             removed: listed.filter(|id| wanted.node(*id).is_none()).collect(),
             wanted,
@@ -371,10 +368,9 @@ impl Plan {
         let moving = self
             .shards
             .iter()
-            .enumerate()
-            .filter(|(_, it)| it.from != it.to);
-        moving.map(|(shard, Shard { from, to, .. })| {
-            format!("shard {shard}: {from} -> {to}, led by node {}", to.leader)
+            .filter(|it| it.from != it.to && !it.is_light);
+        moving.map(|Shard { name, from, to, .. }| {
+            format!("shard {name}: {from} -> {to}, led by node {}", to.leader)
         })
     }
 
@@ -395,6 +391,51 @@ impl Plan {
         let leads = span(&|group, node| group.leader == node, "shard", "shards");
         format!("each node holds {holds} and leads {leads}")
     }
+}
+
+/// Spreads the shards in use, and by themselves the free logs, which are where `now` says.
+fn place(shards: &mut [Shard], now: &[Group], machines: &[Machine], copies: usize) {
+    for is_light in [false, true] {
+        let alike = shards
+            .iter_mut()
+            .zip(now.to_vec())
+            .filter(|(it, _)| it.is_light == is_light);
+        let (alike, now): (Vec<_>, Vec<_>) = alike.unzip();
+        let mut streams = BTreeMap::<&str, Vec<usize>>::new();
+        for (at, shard) in alike.iter().enumerate() {
+            streams.entry(&shard.stream).or_default().push(at);
+        }
+        let mut placed = placement::place(&now, machines, copies);
+        placement::spread_leaders(
+            &mut placed,
+            &Vec::from_iter(streams.into_values()),
+            machines,
+        );
+        alike
+            .into_iter()
+            .zip(placed)
+            .for_each(|(it, to)| it.to = to);
+    }
+}
+
+/// Refuses another address for a member, unless that member's disk answers there.
+fn check_address(Node { id, address, .. }: &Node, cluster: &Cluster) -> Result<(), String> {
+    let Some(listed) = cluster.listed(*id) else {
+        return Ok(());
+    };
+    let is_it =
+        |it: Status| it.node == *id && it.member(*id).is_some_and(|own| own.disk == listed.disk);
+    if cluster
+        .answering()
+        .any(|(_, it)| it.address_of(*id) == Some(address))
+        || status(address).is_ok_and(is_it)
+    {
+        return Ok(());
+    }
+    Err(format!(
+        "node {id} is at {}, and does not answer at {address}; fix: correct the file",
+        listed.address
+    ))
 }
 
 /// A shard's voters, the target of its move, and its size.

@@ -175,7 +175,7 @@ impl Fleet {
         fs::remove_dir_all(self.disk(node).join("data")).map_err(Failure::failed)
     }
 
-    /// Replaces a node at a new port, as `docs/operating/replace.md` says. Returns the running
+    /// Replaces a node at a new port, as `docs/operating/by-hand.md` says. Returns the running
     /// command.
     pub fn replace(&mut self, node: u16) -> Result<child::Child, Failure> {
         self.erase(node)?;
@@ -342,7 +342,7 @@ impl Fleet {
         ]
     }
 
-    /// The configuration of a node of cluster 2, as `docs/operating/star.md` describes it.
+    /// The configuration of a node of cluster 2, as `docs/operating/by-hand.md` describes it.
     fn secondary(&self, node: u16) -> Result<Config, Failure> {
         let id = node + 1 - self.cluster_of(node).start();
         let mut config = Config::new(2, id.into(), &self.disk(node).join("data"));

@@ -1,0 +1,284 @@
+//! Finds the nodes that take part in a recovery, and refuses if one that runs would be left out.
+
+use crate::cli::Failure;
+use crate::cli::node::same_id::Running;
+use crate::cli::nodes::{status, statuses};
+use crate::cli::resize::{newest, whole_cluster};
+use millrace::membership::needed_to_replace;
+use millrace::recover::{LogCopy, Participant};
+use millrace::status::cluster::{Cluster, Member};
+use millrace::status_json::{Log, Role, Status, number_of};
+use millrace::types::{BlockNo, Epoch, NodeId, ShardId};
+use millrace::wire::capability::Capability;
+
+pub(super) struct Survey {
+    /// As it was at the start.
+    pub(super) cluster: Cluster,
+    /// The members that answer, then the new machines.
+    pub(super) nodes: Vec<Running>,
+    /// The ids of the new machines.
+    named: Vec<u32>,
+}
+
+fn refuse<T>(why: String) -> Result<T, Failure> {
+    Err(Failure::Failed(format!("nothing was changed: {why}")))
+}
+
+impl Survey {
+    pub(super) fn take(seeds: &[String], new: &[String]) -> Result<Survey, Failure> {
+        let cluster = whole_cluster(seeds)?;
+        if !cluster.is_set {
+            return refuse("a mesh needs no majority; fix: use `millrace replace`".to_owned());
+        }
+        if newest(&cluster).number() == 0 {
+            return refuse("the nodes have never all met; fix: start them all".to_owned());
+        }
+        let (mut nodes, mut named) = (Vec::new(), Vec::new());
+        for (member, status) in cluster.answering() {
+            let listed = cluster.listed(member.id).map_or(0, |it| it.disk_number());
+            let is_replaced =
+                status.number() != 0 && listed != 0 && ![0, listed].contains(&status.disk());
+            if !is_replaced {
+                nodes.push(Running {
+                    address: member.address.clone(),
+                    status: status.clone(),
+                });
+            }
+        }
+        for address in new {
+            let status = status(address).map_err(Failure::Failed)?;
+            let (id, disk) = (status.node, status.disk());
+            let machine = Running {
+                address: address.clone(),
+                status,
+            };
+            machine.check_fits(&cluster)?;
+            nodes.retain(|it| it.status.disk() != disk);
+            if let Some(other) = nodes.iter().find(|it| it.status.node == id) {
+                return refuse(format!(
+                    "{address} has the id {id}, like the node that runs at {}; fix: make it again, \
+                     with the --node-id of a lost node",
+                    other.address
+                ));
+            }
+            nodes.push(machine);
+            named.push(id);
+        }
+        let survey = Survey {
+            cluster,
+            nodes,
+            named,
+        };
+        survey
+            .nodes
+            .iter()
+            .try_for_each(|it| check_ready(&it.status))
+            .or_else(refuse)?;
+        survey.check_silence()?;
+        Ok(survey)
+    }
+
+    /// A node that runs, but cannot be asked, may hold the best logs.
+    fn check_silence(&self) -> Result<(), Failure> {
+        for member in self.cluster.members.iter().filter(|it| it.is_alive()) {
+            let listed = self
+                .cluster
+                .listed(member.id)
+                .map_or(0, |it| it.disk_number());
+            if let Err(error) = &member.status
+                && self.nodes.iter().all(|it| it.status.disk() != listed)
+            {
+                return refuse(format!(
+                    "node {} runs, but cannot be asked: {}",
+                    member.id, error.why
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// Tries each node's HTTP port, and a member's handshake with each new machine.
+    pub(super) fn check_orders(&self) -> Result<(), Failure> {
+        for node in &self.nodes {
+            node.order("/resize/moves", &[(); 0])?;
+            if self.named.contains(&node.status.node)
+                && let Some(member) = self.peers(node).next()
+            {
+                member.list(node, true)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The same nodes now. Fails unless each answers with the same disk.
+    pub(super) fn look_again(&self) -> Result<Vec<Running>, Failure> {
+        let again = |(known, answer): (&Running, Result<Status, _>)| match answer {
+            Ok(status) if status.disk() == known.status.disk() => {
+                check_ready(&status).map_err(Failure::Failed)?;
+                Ok(Running {
+                    address: known.address.clone(),
+                    status,
+                })
+            }
+            _ => Err(Failure::Failed(format!(
+                "node {} no longer answers; fix: start it, and repeat the command",
+                known.status.node
+            ))),
+        };
+        self.nodes
+            .iter()
+            .zip(statuses(&self.addresses()))
+            .map(again)
+            .collect()
+    }
+
+    pub(super) fn addresses(&self) -> Vec<String> {
+        self.nodes.iter().map(|it| it.address.clone()).collect()
+    }
+
+    pub(super) fn first(&self) -> &Status {
+        newest(&self.cluster)
+    }
+
+    pub(super) fn node(&self, id: NodeId) -> &Running {
+        self.nodes
+            .iter()
+            .find(|it| it.status.node == id.0)
+            .expect("it takes part")
+    }
+
+    /// The other nodes that have a list.
+    fn peers(&self, of: &Running) -> impl Iterator<Item = &Running> {
+        self.nodes
+            .iter()
+            .filter(|it| it.status.node != of.status.node && it.status.number() != 0)
+    }
+
+    pub(super) fn list(&self, node: NodeId) -> Result<(), Failure> {
+        self.peers(self.node(node))
+            .try_for_each(|it| it.list(self.node(node), false))
+    }
+
+    /// The members that neither answer nor have a new machine.
+    pub(super) fn silent(&self) -> impl Iterator<Item = &Member> {
+        self.cluster
+            .members
+            .iter()
+            .filter(|it| self.nodes.iter().all(|own| own.status.node != it.id))
+    }
+
+    /// Whether too few members answer for `millrace node replace`.
+    pub(super) fn are_too_few(&self) -> bool {
+        self.cluster.answering().count() < needed_to_replace(self.cluster.members.len())
+    }
+
+    /// Whether an earlier run has listed one of the named machines.
+    pub(super) fn may_be_repeated(&self) -> bool {
+        !self.formers().is_empty()
+            && self
+                .cluster
+                .answering()
+                .any(|(it, _)| self.named.contains(&it.id))
+    }
+
+    pub(super) fn formers(&self) -> Vec<u64> {
+        let all = self
+            .nodes
+            .iter()
+            .filter_map(|it| Some(&it.status.resize.as_ref()?.former_numbers));
+        all.max_by_key(|it| it.len())
+            .into_iter()
+            .flatten()
+            .map(|it| number_of(Some(it)))
+            .collect()
+    }
+
+    fn star(&self) -> Option<&millrace::status_json::Star> {
+        self.nodes.iter().find_map(|it| it.status.star.as_ref())
+    }
+
+    pub(super) fn is_secondary(&self) -> bool {
+        let mirrors = self.first().shards.iter().any(|it| it.role == Role::Mirror);
+        self.star()
+            .map_or(mirrors, |it| it.primary != self.first().cluster)
+    }
+
+    /// An address of a secondary, if this cluster is the primary of one.
+    pub(super) fn secondary(&self) -> Option<&str> {
+        let (star, own) = (self.star()?, self.first().cluster);
+        let other = star
+            .clusters
+            .iter()
+            .find(|it| it.id != own && !it.removed)?;
+        (star.primary == own).then_some(&other.nodes.first()?.address)
+    }
+
+    pub(super) fn participants(&self) -> Vec<Participant> {
+        let elects = |log: &&Log| !self.is_secondary() && !self.cluster.is_unfounded(log.id());
+        let participant = |node: &Running| {
+            let status = &node.status;
+            let logs = status.shards.iter().filter(elects);
+            Participant {
+                node: NodeId(status.node),
+                disk: status.disk(),
+                cluster: status.number(),
+                // The others accept a blank disk at a known address by themselves.
+                is_listed: !self.named.contains(&status.node)
+                    || self.peers(node).all(|it| it.lists(node)),
+                logs: logs.map(|it| (ShardId(it.shard), self.copy(it))).collect(),
+            }
+        };
+        self.nodes.iter().map(participant).collect()
+    }
+
+    fn copy(&self, log: &Log) -> LogCopy {
+        let ids = |group: &[u32]| group.iter().copied().map(NodeId).collect();
+        LogCopy {
+            voters: match &log.roster {
+                Some(roster) => roster.voters().into_iter().map(ids).collect(),
+                None if self.first().list_version().0 > 0 => Vec::new(),
+                None => vec![
+                    self.cluster
+                        .members
+                        .iter()
+                        .map(|it| NodeId(it.id))
+                        .collect(),
+                ],
+            },
+            position: (Epoch(log.last_epoch.unwrap_or(0)), BlockNo(log.log_end)),
+            promised: Epoch(log.epoch),
+            is_whole: log.whole_history == Some(true),
+            doubt: log.doubt.as_ref().map(|it| BlockNo(it.committed_end)),
+            leads: log.role == Role::Leader,
+        }
+    }
+}
+
+/// Refuses a node whose status does not show all that it holds.
+fn check_ready(status: &Status) -> Result<(), String> {
+    let with = |role| status.shards.iter().find(|it| it.role == role);
+    let logs = status.settings.map_or(0, |it| usize::from(it.logs()));
+    let lost_list = status
+        .problems
+        .iter()
+        .flatten()
+        .find(|it| it.kind == "member_list_lost");
+    let why = if !status.can(Capability::Recovery) {
+        "is too old for a recovery; fix: upgrade it".to_owned()
+    } else if status.is_shut_out() {
+        "was left out of an earlier recovery; fix: run this in the recovered cluster".to_owned()
+    } else if let Some(log) = with(Role::Failed) {
+        format!(
+            "has a closed log, which may be the best copy: {}",
+            log.failed
+        )
+    } else if with(Role::Recovering).is_some() || status.shards.len() < logs {
+        "is still reading its logs; fix: repeat this when it has started".to_owned()
+    } else if lost_list.is_some() {
+        "has lost its members.toml; fix: back it up, and use `millrace init --from-backup`"
+            .to_owned()
+    } else {
+        return Ok(());
+    };
+    Err(format!("node {} {why}", status.node))
+}
