@@ -1,19 +1,26 @@
 //! `millrace init`: writes the configuration and the secrets of a new node.
 //!
-//! Without `--join` it founds a cluster. With it, it asks a running cluster for an id and the
-//! settings. After an error nothing is left of it. `node/src/init.rs` makes the files.
+//! It founds a cluster, empty or from a backup. With `--join` or `--mirror-of`, it asks a running
+//! cluster for the settings. After an error nothing is left of it. `init/places.rs` finds where the
+//! node belongs, and `node/src/init.rs` makes the files.
+
+mod places;
+mod renew;
+mod units;
 
 use super::http::{admin_port_of, ask};
 use super::resize::{patiently, whole_cluster};
-use super::{ConfigArguments, Failure, credentials, node_address, say};
+use super::{ConfigArguments, Failure, credentials, node_address, restore, say};
 use clap::Args;
 use millrace::Credentials;
 use millrace::config::{Config, Overrides, load};
-use millrace::init::{self, Files, Invitation, JoinToken, Owner, Readers, Settings};
+use millrace::init::{self, Files, Invitation, JoinToken, Owner, Purpose, Readers, Settings};
 use millrace::local::{CA, CONFIG, OPERATOR_TOKEN, SYSTEM_CONFIG};
+use millrace::offline::{self, backup::Backup};
 use millrace::runtime::{preflight, secret};
-use millrace::security::Security;
 use millrace::security::rules::{Need, Rules};
+use millrace::security::{Security, grants};
+use millrace::status_json::Status;
 use millrace::transport::{Flags, pem};
 use millrace::wire::capability::Capability;
 use serde_json::json;
@@ -31,10 +38,7 @@ const RESERVED: [(&str, &str); 5] = [
     ("node.data_dir", "use --data-dir"),
     ("cluster.join", "leave it out"),
     ("cluster.copies", "use `millrace node add --copies`"),
-    (
-        "star.join",
-        "write the configuration of a new secondary by hand",
-    ),
+    ("star.join", "use --mirror-of"),
 ];
 
 /// Arguments of `init`.
@@ -43,13 +47,33 @@ pub(super) struct Arguments {
     /// Where clients and other nodes reach this node. Each further core takes the next port, and
     /// the HTTP port lies 800 above.
     #[arg(long, value_name = "HOST:PORT", value_parser = node_address)]
-    address: String,
+    #[arg(required_unless_present = "renew")]
+    address: Option<String>,
     /// Prepare a node for the cluster that runs at this address, instead of founding one. Pass its
     /// join.token as --token-file.
     #[arg(long, value_name = "HOST:PORT", value_parser = node_address)]
+    #[arg(group = "role")]
     join: Option<String>,
+    /// Prepare a node of a new site, which mirrors the cluster at this address. Pass that
+    /// cluster's join.token as --token-file.
+    #[arg(long, value_name = "HOST:PORT", value_parser = node_address, group = "role")]
+    mirror_of: Option<String>,
+    /// The --address of every machine of the new site; default: this one alone.
+    #[arg(long, value_name = "HOST:PORT", value_parser = node_address, value_delimiter = ',')]
+    #[arg(requires = "mirror_of", conflicts_with_all = ["join", "from_backup", "renew"])]
+    site: Vec<String>,
+    /// Found a cluster with the records and settings of this backup, and with new secrets.
+    #[arg(long, value_name = "DIR", group = "role")]
+    from_backup: Option<PathBuf>,
+    /// Restore that backup, although it is known to be incomplete.
+    #[arg(long, requires = "from_backup")]
+    incomplete: bool,
+    /// Sign a new certificate for this machine's node, with the key in join.token. With --address,
+    /// move the stopped node there first.
+    #[arg(long, group = "role", conflicts_with_all = ["set", "data_dir"])]
+    renew: bool,
     /// Refuse clients that lack TLS or a token.
-    #[arg(long, conflicts_with = "join")]
+    #[arg(long, conflicts_with_all = ["join", "mirror_of", "renew"])]
     secure_clients: bool,
     /// Use the paths and the user of the Debian package. Needs root.
     #[arg(long)]
@@ -69,7 +93,8 @@ pub(super) struct Arguments {
         default_value_if("system", "true", "millrace")
     )]
     user: Option<String>,
-    /// Take this id instead of a new one, for `millrace replace`.
+    /// Take the id of a lost node, for `millrace node replace` or `millrace recover`.
+    #[arg(conflicts_with_all = ["mirror_of", "from_backup", "renew"])]
     #[arg(long, value_name = "ID", requires = "join")]
     node_id: Option<u32>,
     /// Any other key, such as --set cluster.shards=48.
@@ -78,55 +103,115 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failure> {
-    let mut settings = Settings::new(&arguments.address)?;
+    if arguments.renew {
+        return renew::run(arguments, &flags).map(|()| ExitCode::SUCCESS);
+    }
+    let mut settings = Settings::new(arguments.address())?;
     let chosen = arguments.chosen_settings()?;
+    let backup = arguments
+        .from_backup
+        .as_ref()
+        .map(|it| restore::open(it, arguments.incomplete));
+    let backup = backup.transpose()?.map(|(backup, _)| backup);
     let path = absolute(&arguments.config)?;
     let mut files = begin(arguments, &path, &mut settings)?;
-    let (mut id, mut nodes, invitation) = match &arguments.join {
+    let ((mut id, mut nodes), invitation) = match arguments.asked() {
         None => {
-            make_secrets(arguments, &mut files, &mut settings)?;
-            (1, BTreeMap::new(), None)
+            make_secrets(arguments, backup.as_ref(), &mut files, &mut settings)?;
+            backup
+                .iter()
+                .try_for_each(|it| places::of_backup(arguments, it, &mut settings))?;
+            ((1, BTreeMap::new()), None)
         }
         Some(address) => {
             credentials::set(take_secrets(flags, &mut files, &mut settings)?);
-            let invitation = ask_cluster(address, false)?;
+            let is_added = arguments.join.is_some() && arguments.node_id.is_none();
+            let (invitation, member) = ask_cluster(
+                address,
+                if is_added {
+                    Purpose::Preview
+                } else {
+                    Purpose::Settings
+                },
+            )?;
             accept(&invitation, &chosen, &mut files, &mut settings)?;
-            let id = arguments.node_id.unwrap_or(invitation.id);
-            (id, invitation.nodes.clone(), Some(invitation))
+            let place = match arguments.join {
+                Some(_) => places::in_cluster(arguments, &invitation, &member, &mut settings)?,
+                None => places::in_new_site(arguments, &member, &mut settings)?,
+            };
+            (place, Some(invitation))
         }
     };
     for (key, value) in &chosen {
         settings.set(key, value)?;
     }
     // A new machine may have the address of a dead one.
-    nodes.retain(|_, address| *address != arguments.address);
+    nodes.retain(|_, address| address != arguments.address());
     let write = |files: &mut Files, id| {
         let mut nodes = nodes.clone();
-        nodes.insert(id, arguments.address.clone());
+        nodes.insert(id, arguments.address().to_owned());
         files.write(&path, &settings.clone().into_file(id, &nodes), Readers::All)?;
         checked(&path)
     };
     let mut config = write(&mut files, id)?;
     // The id is taken last, so that a mistake does not use it up. It may differ by now.
     if let (Some(address), None) = (&arguments.join, arguments.node_id) {
-        id = ask_cluster(address, true)?.id;
+        id = ask_cluster(address, Purpose::NewId)?.0.id;
         fs::remove_file(&path)?;
         config = write(&mut files, id)?;
     }
-    if invitation.is_none() {
-        files.expect_identity();
-        init::found(&config)?;
-    }
+    files.claim_data()?;
+    fill_data(&config, invitation.as_ref(), backup.as_ref(), &mut files)?;
     files.keep()?;
     report(arguments, &config, &path)?;
     say(format_args!(
         "\n{}",
         next_steps(arguments, &config, invitation.as_ref())
     ))?;
+    if backup.is_some() {
+        restore::print_repair(&config)?;
+    }
     Ok(ExitCode::SUCCESS)
 }
 
+fn fill_data(
+    config: &Config,
+    invitation: Option<&Invitation>,
+    backup: Option<&Backup>,
+    files: &mut Files,
+) -> Result<(), Failure> {
+    if let Some(invitation) = invitation {
+        // The node must refuse revoked tokens, and know the operator's, before it meets a peer.
+        if let Some(text) = &invitation.grants {
+            files.write(config.node.data_dir.join(grants::FILE), text, Readers::Node)?;
+        }
+    } else if let Some(backup) = backup {
+        for held in &offline::restore::restore(backup, config).map_err(restore::failure)? {
+            super::backup::print(backup, held, "restored")?;
+        }
+        super::backup::print_age(backup)?;
+        if backup
+            .noted_settings()?
+            .is_some_and(|it| it.compact_records)
+        {
+            init::keep_compact_records(config)?;
+        }
+    } else {
+        init::found(config)?;
+    }
+    Ok(())
+}
+
 impl Arguments {
+    fn address(&self) -> &str {
+        self.address.as_ref().expect("only --renew lacks one")
+    }
+
+    /// The running node that supplies the settings.
+    fn asked(&self) -> Option<&String> {
+        self.join.as_ref().or(self.mirror_of.as_ref())
+    }
+
     fn chosen_settings(&self) -> Result<Vec<(String, String)>, Failure> {
         let chosen = ConfigArguments::pairs(&self.set)?;
         for (key, fix) in RESERVED {
@@ -157,6 +242,9 @@ fn begin(arguments: &Arguments, path: &Path, settings: &mut Settings) -> Result<
     let data = absolute(arguments.data_dir.clone().unwrap_or(folder.join("data")))?;
     settings.set_path("node.data_dir", &data)?;
     let mut files = Files::begin(folder, &data, owner.transpose()?)?;
+    if arguments.system && path == Path::new(SYSTEM_CONFIG) {
+        units::allow(&data, &mut files)?;
+    }
     if is_example {
         files.set_aside(path, &path.with_added_extension("example"))?;
     }
@@ -165,21 +253,17 @@ fn begin(arguments: &Arguments, path: &Path, settings: &mut Settings) -> Result<
 
 fn make_secrets(
     arguments: &Arguments,
+    backup: Option<&Backup>,
     files: &mut Files,
     settings: &mut Settings,
 ) -> Result<(), Failure> {
+    let noted = backup.map(Backup::noted_settings).transpose()?.flatten();
+    let is_closed = arguments.secure_clients || noted.is_some_and(|it| it.secure_clients);
     let token = JoinToken::generate()?;
     files.write(JOIN_TOKEN, &(token.word() + "\n"), Readers::Operator)?;
-    unpack(&token, files, settings)?;
-    settings.set(
-        "tls.clients",
-        if arguments.secure_clients {
-            "require"
-        } else {
-            "accept"
-        },
-    )?;
-    write_rules(&token.rules(arguments.secure_clients), files, settings)
+    unpack(&token, None, files, settings)?;
+    settings.set("tls.clients", if is_closed { "require" } else { "accept" })?;
+    write_rules(&token.rules(is_closed), files, settings)
 }
 
 /// The credentials with which to ask the cluster. One that `init` did not found has no join token.
@@ -188,18 +272,32 @@ fn take_secrets(
     files: &mut Files,
     settings: &mut Settings,
 ) -> Result<Credentials, Failure> {
-    // `load` explains a file that cannot be read.
-    let bytes = flags.token_file().and_then(|it| pem::read(it).ok());
-    match JoinToken::parse(&bytes.unwrap_or_default()) {
-        Ok(Some(token)) => unpack(&token, files, settings),
-        Ok(None) => flags.load().map_err(Failure::Input),
-        Err(why) => Err(Failure::Input(format!("--token-file: {why}"))),
-    }
+    let Some((path, token)) = flags
+        .token_file()
+        .zip(flags.token_file().map(join_token).transpose()?.flatten())
+    else {
+        // It also explains a file that cannot be read.
+        return flags.load().map_err(Failure::Input);
+    };
+    // The operator's token may have been replaced since the join token was made.
+    let beside = path.with_file_name(OPERATOR_TOKEN);
+    let current = beside
+        .exists()
+        .then(|| super::token::token_in(&beside))
+        .transpose()?;
+    unpack(&token, current, files, settings)
+}
+
+/// None if the file holds something else, or cannot be read.
+fn join_token(path: &Path) -> Result<Option<JoinToken>, Failure> {
+    JoinToken::parse(&pem::read(path).unwrap_or_default())
+        .map_err(|why| Failure::Input(format!("--token-file: {why}")))
 }
 
 /// Writes this node's part of the secrets. Returns the operator's credentials.
 fn unpack(
     token: &JoinToken,
+    operator: Option<String>,
     files: &mut Files,
     settings: &mut Settings,
 ) -> Result<Credentials, Failure> {
@@ -211,8 +309,14 @@ fn unpack(
     ] {
         settings.set_path(setting, &files.write(name, &text, Readers::Node)?)?;
     }
-    let operator = token.operator_token();
-    files.write(OPERATOR_TOKEN, &format!("{operator}\n"), Readers::Operator)?;
+    let operator = operator.unwrap_or_else(|| token.operator_token());
+    if super::token::token_in(&files.path(OPERATOR_TOKEN))
+        .ok()
+        .as_ref()
+        != Some(&operator)
+    {
+        files.write(OPERATOR_TOKEN, &format!("{operator}\n"), Readers::Operator)?;
+    }
     let tls = Credentials::tls(files.write(CA, &token.ca(), Readers::All)?);
     tls.and_then(|it| it.token(&operator))
         .map_err(|error| Failure::Input(error.to_string()))
@@ -226,11 +330,13 @@ fn write_rules(rules: &str, files: &mut Files, settings: &mut Settings) -> Resul
 }
 
 /// Asks the running node with the lowest id, so that machines that join together get different ids.
-fn ask_cluster(address: &str, reserves: bool) -> Result<Invitation, Failure> {
+fn ask_cluster(address: &str, purpose: Purpose) -> Result<(Invitation, Status), Failure> {
     let asked = || {
         let cluster = patiently(|| whole_cluster(&[address.to_owned()]))?;
-        let mut members = cluster.answering().filter(|(_, it)| !it.waits_to_join());
-        let (member, status) = members.next().expect("the cluster has a list");
+        let members = cluster.answering().filter(|(_, it)| !it.waits_to_join());
+        let (member, status) = members
+            .min_by_key(|(_, it)| it.number() == 0)
+            .expect("the cluster has a list");
         if !status.can(Capability::SharedFacts) {
             let text = format!(
                 "node {} is too old to invite a node; fix: upgrade it",
@@ -239,16 +345,20 @@ fn ask_cluster(address: &str, reserves: bool) -> Result<Invitation, Failure> {
             return Err(Failure::Failed(text));
         }
         let port = admin_port_of(&member.address, status)?;
-        ask(
-            &port,
-            "/resize/invite",
-            &json!({ "reserves": reserves }).to_string(),
-        )
+        let mut order = json!({ "reserves": purpose == Purpose::NewId });
+        if purpose == Purpose::Settings && status.can(Capability::Recovery) {
+            order["adds_none"] = true.into();
+        }
+        Ok((
+            ask(&port, "/resize/invite", &order.to_string())?,
+            status.clone(),
+        ))
     };
     asked().map_err(|(Failure::Failed(why) | Failure::Input(why))| {
         Failure::Failed(format!(
             "{why}\nNothing was written. --join takes the --address of a running node, and \
-             --token-file the {JOIN_TOKEN} of its cluster."
+             --token-file the {JOIN_TOKEN} of its cluster. If the operator's token was replaced, \
+             put the current {OPERATOR_TOKEN} beside that file."
         ))
     })
 }
@@ -280,13 +390,17 @@ fn accept(
     }
 }
 
-/// Loads the written configuration, and tries what a start would refuse because of it.
-fn checked(path: &Path) -> Result<Config, Failure> {
+fn loaded(path: &Path) -> Result<Config, Failure> {
     let overrides = Overrides {
         file: Some(path.to_owned()),
         ..Overrides::default()
     };
-    let config = load(&overrides, std::iter::empty())?;
+    Ok(load(&overrides, std::iter::empty())?)
+}
+
+/// Loads the written configuration, and tries what a start would refuse because of it.
+fn checked(path: &Path) -> Result<Config, Failure> {
+    let config = loaded(path)?;
     Security::load(&config, secret::read(&config)?)?;
     preflight::existing_directory(&config.node.data_dir)?;
     preflight::cpus(&config)?;
@@ -311,7 +425,7 @@ fn report(arguments: &Arguments, config: &Config, path: &Path) -> Result<(), Fai
                  ports may append, read and give orders"
         }
         Some(false) => "clients are authenticated: they need a token, see `millrace token new`",
-        Some(true) if arguments.join.is_some() => {
+        Some(true) if arguments.asked().is_some() => {
             "clients are NOT authenticated, as on the other nodes"
         }
         Some(true) => {
@@ -323,7 +437,7 @@ fn report(arguments: &Arguments, config: &Config, path: &Path) -> Result<(), Fai
 }
 
 fn next_steps(arguments: &Arguments, config: &Config, invitation: Option<&Invitation>) -> String {
-    let (address, id) = (&arguments.address, config.node.id.0);
+    let (address, id) = (arguments.address(), config.node.id.0);
     let mut flag = String::new();
     if ![CONFIG, SYSTEM_CONFIG]
         .iter()
@@ -347,9 +461,14 @@ fn next_steps(arguments: &Arguments, config: &Config, invitation: Option<&Invita
              millrace init{system} --join {address} --address HOST:PORT --token-file {JOIN_TOKEN}",
             arguments.config.with_file_name(JOIN_TOKEN).display()
         ),
-        Some(it) if it.nodes.contains_key(&id) => {
-            format!("Then, on this machine:\n    millrace replace {id}{flag}")
-        }
+        Some(_) if arguments.mirror_of.is_some() => format!(
+            "Once all nodes of this site run, on a machine of the primary:\n    \
+             millrace star add {address} --yes"
+        ),
+        Some(it) if it.nodes.contains_key(&id) => format!(
+            "Then, on any machine of the cluster:\n    millrace node replace {id} {address}\n\
+             If most nodes are lost, give all new addresses to `millrace recover` instead."
+        ),
         Some(_) => format!("Then, on any machine of the cluster:\n    millrace node add {address}"),
     };
     format!("Start the node:\n    {start}\n{then}")

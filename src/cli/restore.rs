@@ -13,7 +13,7 @@ use millrace::offline::restore::{
     RestoreError, makes_secondary, restore, restore_shard, shortfalls,
 };
 use millrace::status_json::Status;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 /// Arguments of `restore`.
@@ -25,9 +25,9 @@ pub(super) struct Arguments {
     /// Restore a backup that is known to be incomplete. A missing log starts empty.
     #[arg(long)]
     incomplete: bool,
-    /// Restore only this shard, on a stopped node of a running cluster that has lost it.
-    #[arg(long)]
-    shard: Option<u16>,
+    /// Restore only these shards, on a stopped node of a running cluster that has lost them.
+    #[arg(long, value_delimiter = ',')]
+    shard: Vec<u16>,
     /// Found a new cluster on this one node, although its configuration has cluster.join.
     #[arg(long, conflicts_with = "shard")]
     new_cluster: bool,
@@ -37,24 +37,17 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
-    let backup = Backup::open(&arguments.from)?;
-    let lacks = shortfalls(&backup).map_err(failure)?;
-    for line in &lacks {
-        eprintln!("millrace: {line}");
-    }
-    if !lacks.is_empty() && !arguments.incomplete {
-        let text = "nothing was restored: the backup is incomplete; fix: use another backup, or \
-                    pass --incomplete to restore what this one holds";
-        return Err(Failure::Failed(text.to_owned()));
-    }
+    let (backup, is_complete) = open(&arguments.from, arguments.incomplete)?;
     if arguments.new_cluster && identity::is_in_use(&config.node.data_dir) {
         let text = "nothing was restored: the node is running; fix: stop it first";
         return Err(Failure::Input(text.to_owned()));
     }
-    if let Some(shard) = arguments.shard {
-        let held =
-            restore_shard(&backup, &config, shard, &peers(&config, &backup)?).map_err(failure)?;
-        print(&backup, &held, "restored")?;
+    if !arguments.shard.is_empty() {
+        let peers = peers(&config, &backup)?;
+        for shard in &arguments.shard {
+            let held = restore_shard(&backup, &config, *shard, &peers).map_err(failure)?;
+            print(&backup, &held, "restored")?;
+        }
         say(format_args!(
             "start the node; the shard gets a leader once most of its holders have it"
         ))?;
@@ -65,12 +58,27 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     for held in &restore(&backup, &config).map_err(failure)? {
         print(&backup, held, "restored")?;
     }
-    if lacks.is_empty() {
+    if is_complete {
         print_age(&backup)?;
     }
     print_next_steps(&config)?;
     print_repair(&config)?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// The backup, and whether it is complete. Refuses one that is not, unless that is accepted.
+pub(super) fn open(path: &Path, accepts_incomplete: bool) -> Result<(Backup, bool), Failure> {
+    let backup = Backup::open(path)?;
+    let lacks = shortfalls(&backup).map_err(failure)?;
+    for line in &lacks {
+        eprintln!("millrace: {line}");
+    }
+    if !lacks.is_empty() && !accepts_incomplete {
+        let text = "nothing was restored: the backup is incomplete; fix: use another backup, or \
+                    pass --incomplete to restore what this one holds";
+        return Err(Failure::Failed(text.to_owned()));
+    }
+    Ok((backup, lacks.is_empty()))
 }
 
 /// The status of the other nodes that answer.
@@ -118,7 +126,7 @@ fn check_founding(config: &Config, backup: &Backup, is_meant: bool) -> Result<()
 }
 
 /// A backup copies one log after the other, so the table of streams may disagree with the logs.
-fn print_repair(config: &Config) -> Result<(), Failure> {
+pub(super) fn print_repair(config: &Config) -> Result<(), Failure> {
     if config.cluster.stream_shards > 0 && !makes_secondary(config) {
         say(format_args!(
             "once the cluster runs, run `millrace stream repair`"
@@ -166,7 +174,7 @@ fn print_next_steps(config: &Config) -> Result<(), Failure> {
     Ok(())
 }
 
-fn failure(error: RestoreError) -> Failure {
+pub(super) fn failure(error: RestoreError) -> Failure {
     match error {
         RestoreError::Config(error) => error.into(),
         RestoreError::Files(error) => error.into(),

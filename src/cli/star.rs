@@ -5,6 +5,7 @@
 //! wait until it has taken effect. Without `--yes` they stop after the checks. Read `star/watch.rs`
 //! first, then the file of each subcommand.
 
+mod add;
 mod apply;
 pub(super) mod diverged;
 mod order;
@@ -31,6 +32,8 @@ pub(super) struct Arguments {
 
 #[derive(Debug, Subcommand)]
 enum Action {
+    /// Add a secondary that `millrace init --mirror-of` has made.
+    Add(add::Arguments),
     /// Add and remove secondaries, and change addresses, so that the star matches a file.
     Apply(apply::Arguments),
     /// Show the topology and every log of every cluster. Exits with 1 if any has a problem.
@@ -45,6 +48,7 @@ enum Action {
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     match &arguments.action {
+        Action::Add(arguments) => add::run(arguments),
         Action::Apply(arguments) => apply::run(arguments),
         Action::Show(arguments) => return show::run(arguments),
         Action::Switch(arguments) => switch::run(arguments),

@@ -31,6 +31,8 @@ const LEADER_PATIENCE: Duration = Duration::from_millis(STAR_START_MS + 1000);
 pub(super) struct Run<'a> {
     directory: &'a Path,
     backup: Option<Backup>,
+    /// The status of the first node that answered, if the caller may see it.
+    status: Option<millrace::status_json::Status>,
     /// The nodes, in the order in which they are asked.
     addresses: Vec<String>,
     logs: BTreeMap<LogId, OneLog>,
@@ -48,6 +50,7 @@ impl<'a> Run<'a> {
         Run {
             directory,
             backup: None,
+            status: None,
             addresses: arguments.node.clone(),
             logs: BTreeMap::new(),
             lost: BTreeMap::new(),
@@ -170,8 +173,10 @@ impl<'a> Run<'a> {
             Some(backup) => backup.of(id, shards)?,
             None => {
                 let mut backup = Backup::create(self.directory, id, shards)?;
+                let status = nodes::status(address);
+                self.status = status.clone().ok();
                 if !backup.is_packed() {
-                    match nodes::status(address) {
+                    match status {
                         Ok(status) if status.packs() => backup.start_packing()?,
                         Ok(_) => {}
                         Err(why) => self.warn(format!(
@@ -267,6 +272,9 @@ impl<'a> Run<'a> {
         if reaches_ends {
             let logs: Vec<_> = self.logs.values().map(|one| one.held().clone()).collect();
             backup.note_nodes(&self.addresses)?;
+            self.status
+                .iter()
+                .try_for_each(|it| backup.note_settings(it))?;
             backup.complete(began, &logs)?;
         }
         Ok(ExitCode::from(u8::from(!is_whole)))

@@ -28,7 +28,14 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let mut plan = plan_file::read(&arguments.file, plans::star::parse)?;
+    carry_out(
+        plan_file::read(&arguments.file, plans::star::parse)?,
+        arguments.yes,
+    )
+}
+
+/// Checks and shows a plan. Changes the star only if it `is_meant`.
+pub(super) fn carry_out(mut plan: Plan, is_meant: bool) -> Result<(), Failure> {
     let mut watch = find_primary(&plan)?;
     for cluster in &mut plan.clusters {
         cluster.shards = watch.first().setting(|it| it.shards);
@@ -66,7 +73,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
     }
     describe(&current, &next)?;
-    if !arguments.yes {
+    if !is_meant {
         return end_preview();
     }
     order::commit(&mut watch, &order, version)?;

@@ -5,6 +5,7 @@
 
 use super::watch::{GRACE, Watch};
 use crate::cli::Failure;
+use millrace::status::problems::cluster::other_tokens;
 use millrace::status::problems::{Problem, StarNode, star};
 use millrace::types::OriginId;
 use millrace::wire::topology::Cluster;
@@ -34,6 +35,9 @@ pub fn of_other_clusters(addresses: &[String]) -> Vec<String> {
                     cluster: seen.cluster.0,
                     node: seen.node.0,
                 };
+                found.extend(
+                    other_tokens(&watch.first().status, &seen.status).map(|it| it.to_string()),
+                );
                 found.extend(
                     star::warnings_on_logs(node, &seen.status)
                         .iter()

@@ -6,14 +6,13 @@
 
 use super::watch::{GRACE, PATIENCE, Seen, Watch};
 use super::{end_preview, order};
-use crate::cli::credentials::credentials;
+
 use crate::cli::nodes::Nodes;
-use crate::cli::stream::tell_raised;
+
 use crate::cli::table::aligned;
 use crate::cli::{Failure, say};
 use clap::Args;
-use millrace::StreamsConfig;
-use millrace::blocking::Streams;
+
 use millrace::star::change::{self, Order, OrderError};
 use millrace::status_json::{Log, MirrorState, Role};
 use millrace::types::OriginId;
@@ -93,19 +92,7 @@ pub(super) fn repair_streams(watch: &Watch, here: OriginId) -> Result<(), Failur
         return Ok(());
     }
     let nodes = Vec::from_iter(watch.nodes(here).map(|it| it.address.clone()));
-    let config = StreamsConfig::new().credentials(credentials());
-    let raised = Streams::connect(nodes, &config)
-        .and_then(|it| it.repair_and_report())
-        .map_err(|error| {
-            Failure::Failed(format!(
-                "cluster {here} takes appends, but its streams are not repaired: {error}; then run \
-             `millrace stream repair`"
-            ))
-        })?;
-    tell_raised(&raised)?;
-    Ok(say(format_args!(
-        "the streams are repaired: see `millrace stream list`"
-    ))?)
+    crate::cli::stream::repair_at(&nodes)
 }
 
 fn named_cluster(watch: &Watch, nodes: &Nodes) -> Result<OriginId, Failure> {

@@ -10,13 +10,17 @@ use crate::cli::table::{age, aligned, cell};
 use crate::cli::{Failure, say};
 use clap::Args;
 use millrace::star::change::OrderError;
-use millrace::status_json::{Link, Log, LogStar, Role, StarCluster};
+use millrace::status_json::{Link, Log, LogStar, Mirror, Role, StarCluster};
 use millrace::types::OriginId;
 use millrace::wire::topology::Node;
 use serde::Serialize;
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::io;
 use std::process::ExitCode;
+
+/// With more rows than this, the shards of a node that have the same state share one.
+const ROWS: usize = 24;
 
 #[derive(Args, Debug)]
 pub(super) struct Arguments {
@@ -54,9 +58,17 @@ struct NodeRow<'a> {
 #[derive(Serialize)]
 struct LogRow<'a> {
     shard: u16,
+    /// Such as `orders/1`; none for a log without a stream.
+    name: Option<String>,
     role: &'a Role,
     committed_offset: u64,
     star: Option<&'a LogStar>,
+}
+
+impl LogRow<'_> {
+    fn mirror(&self) -> Option<&Mirror> {
+        self.star?.mirror.as_ref()
+    }
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
@@ -100,6 +112,7 @@ fn node<'a>(watch: &'a Watch, cluster: OriginId, node: &'a Node) -> NodeRow<'a> 
     let seen = watch.nodes(cluster).find(|it| it.node == node.id);
     let row = |log: &'a Log| LogRow {
         shard: log.shard,
+        name: (!log.is_light()).then(|| log.name()),
         role: &log.role,
         committed_offset: log.committed_offset,
         star: log.star.as_ref(),
@@ -147,23 +160,43 @@ fn print_clusters(star: &Overview<'_>) -> io::Result<()> {
 fn print_logs(star: &Overview<'_>) -> io::Result<()> {
     let titles = "cluster,node,shard,topology,state,since,records,lag records,feed lag";
     let mut lines = vec![titles.split(',').map(str::to_owned).collect()];
+    let logs = star.nodes.iter().flat_map(|it| &it.shards);
+    let is_long = logs.filter(|it| it.name.is_some()).count() > ROWS;
     for node in &star.nodes {
-        for log in &node.shards {
-            let (shard, mirror) = (log.shard, log.star.and_then(|it| it.mirror.as_ref()));
+        let mut alike = BTreeMap::<_, Vec<&LogRow<'_>>>::new();
+        for log in node.shards.iter().filter(|it| it.name.is_some()) {
             let state = match log.role {
-                Role::Mirror => cell(mirror.map(|it| &it.state)),
+                Role::Mirror => cell(log.mirror().map(|it| &it.state)),
                 role => cell(role),
             };
+            alike
+                .entry((
+                    (!is_long).then_some(log.shard),
+                    cell(log.star.map(|it| &it.version)),
+                    state,
+                ))
+                .or_default()
+                .push(log);
+        }
+        for ((_, version, state), logs) in alike {
+            let mirrors = || logs.iter().map(|it| it.mirror());
+            let slowest = logs
+                .iter()
+                .max_by_key(|it| it.mirror().map(|it| it.lag_records))
+                .unwrap_or(&logs[0]);
             lines.push(vec![
                 cell(node.cluster),
                 cell(node.node),
-                cell(shard),
-                cell(log.star.map(|it| &it.version)),
+                match logs[..] {
+                    [only] => cell(&only.name),
+                    _ => format!("{} shards", logs.len()),
+                },
+                version,
                 state,
-                cell(mirror.map(|it| age(it.since_ms))),
-                cell(log.committed_offset),
-                cell(mirror.map(|it| it.lag_records)),
-                cell(feed_lag(star, node, shard)),
+                cell(mirrors().flatten().map(|it| it.since_ms).min().map(age)),
+                cell(logs.iter().map(|it| it.committed_offset).sum::<u64>()),
+                cell(mirrors().map(|it| it?.lag_records).sum::<Option<u64>>()),
+                cell(feed_lag(star, node, slowest.shard)),
             ]);
         }
     }

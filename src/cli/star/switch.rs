@@ -10,6 +10,8 @@ use crate::cli::{Failure, say};
 use clap::Args;
 use millrace::limits::SWITCH_LAG_MS;
 use millrace::star::change::{self, Order, OrderError};
+use millrace::status::problems::Problem;
+use millrace::status::problems::cluster::other_tokens;
 use millrace::status_json::{Log, MirrorState, Role};
 use millrace::types::{OriginId, whole};
 use std::time::Duration;
@@ -58,6 +60,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     watch.check_pools(&[current.primary, to])?;
     is_ready?;
     check_none_is_left_behind(&mut watch, to)?;
+    check_tokens(&mut watch, to)?;
     if let Some(why) = order::risk_to_cursors(&watch, to) {
         return Err(Failure::Failed(format!(
             "cluster {to} cannot take over: {why}"
@@ -79,6 +82,25 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     order::commit(&mut watch, &order, current.version)?;
     order::await_appends(&mut watch, to, next.version)?;
     supply_table(&watch, to)
+}
+
+/// The new primary must not accept a revoked token. Its access file may differ on purpose.
+fn check_tokens(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
+    let differences = |it: &Watch| {
+        let own = &it.leader(0).unwrap_or(it.first()).status;
+        Vec::from_iter(it.nodes(to).filter_map(|it| other_tokens(own, &it.status)))
+    };
+    let is_grave = |it: &Problem| matches!(it, Problem::OtherTokens { .. });
+    watch.wait(PATIENCE, |it| !differences(it).iter().any(is_grave));
+    for problem in differences(watch) {
+        if is_grave(&problem) {
+            return Err(Failure::Failed(format!(
+                "cluster {to} cannot take over: {problem}"
+            )));
+        }
+        say(format_args!("warning: {problem}"))?;
+    }
+    Ok(())
 }
 
 /// An older primary sent a cluster with `from = "now"` no earlier table of streams.

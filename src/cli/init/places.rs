@@ -1,0 +1,174 @@
+//! Where a new node belongs: its id, the nodes that its file lists, and the settings of its
+//! cluster.
+
+use super::Arguments;
+use crate::cli::Failure;
+use crate::cli::restore::failure;
+use millrace::init::{Invitation, Settings};
+use millrace::offline::backup::Backup;
+use millrace::offline::restore::RestoreError;
+use millrace::status_json::Status;
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The node's id, and the nodes that it knows at its first start.
+pub(super) type Place = (u32, BTreeMap<u32, String>);
+
+fn join_star(settings: &mut Settings, origin: u32, addresses: Vec<String>) -> Result<(), Failure> {
+    settings.set("star.origin", &origin.to_string())?;
+    Ok(settings.set(
+        "star.join",
+        &toml_edit::Array::from_iter(addresses).to_string(),
+    )?)
+}
+
+/// Lets the node find the primary of the star of `member`, or that cluster if it has no star.
+fn follow_primary(settings: &mut Settings, member: &Status) -> Result<(), Failure> {
+    let primary = member
+        .star
+        .as_ref()
+        .and_then(|star| star.clusters.iter().find(|it| it.id == star.primary));
+    let addresses = match primary {
+        Some(primary) => primary.nodes.iter().map(|it| it.address.clone()).collect(),
+        None => member.members.iter().map(|it| it.address.clone()).collect(),
+    };
+    join_star(
+        settings,
+        member.settings.map_or(member.cluster, |it| it.origin),
+        addresses,
+    )
+}
+
+/// A node that joins the cluster of `member`.
+pub(super) fn in_cluster(
+    arguments: &Arguments,
+    invitation: &Invitation,
+    member: &Status,
+    settings: &mut Settings,
+) -> Result<Place, Failure> {
+    let id = arguments.node_id.unwrap_or(invitation.id);
+    if invitation.nodes.contains_key(&id) {
+        if member.is_connected_to(id) {
+            eprintln!(
+                "millrace: warning: node {id} runs, and cannot be replaced until it has stopped"
+            );
+        }
+        // A cluster that was never resized knows its nodes from their configurations.
+        if member.list_version().0 == 0 && invitation.nodes.len() > 1 {
+            settings.set("cluster.join", "false")?;
+        }
+        if member
+            .star
+            .as_ref()
+            .is_some_and(|it| it.primary != member.cluster)
+        {
+            follow_primary(settings, member)?;
+        }
+    }
+    Ok((id, invitation.nodes.clone()))
+}
+
+/// A node of a secondary. Each machine of the site comes to the same ids, in any order of `--site`.
+pub(super) fn in_new_site(
+    arguments: &Arguments,
+    member: &Status,
+    settings: &mut Settings,
+) -> Result<Place, Failure> {
+    let own = arguments.address();
+    let mut site = BTreeSet::from_iter(arguments.site.iter().map(String::as_str));
+    if site.is_empty() {
+        site.insert(own);
+    }
+    let refuse = |why: String| Err(Failure::Input(format!("nothing was written: {why}")));
+    if !site.contains(own) {
+        return refuse(format!(
+            "--site lacks {own}; fix: list every machine of the new site, this one too"
+        ));
+    }
+    if let Some(taken) = member
+        .members
+        .iter()
+        .find(|it| site.contains(it.address.as_str()))
+    {
+        return refuse(format!(
+            "{} is a node of the mirrored cluster; fix: list only new machines",
+            taken.address
+        ));
+    }
+    // A site that has lost all its disks comes back under its ids.
+    let clusters = member.star.iter().flat_map(|it| &it.clusters);
+    let known = clusters
+        .clone()
+        .find(|it| site == it.nodes.iter().map(|it| it.address.as_str()).collect());
+    let (cluster, nodes): (u32, BTreeMap<u32, String>) = match known {
+        Some(it) => (
+            it.id,
+            it.nodes
+                .iter()
+                .map(|it| (it.id, it.address.clone()))
+                .collect(),
+        ),
+        None => (
+            clusters
+                .map(|it| it.id)
+                .fold(member.cluster, u32::max)
+                .saturating_add(1),
+            (1..).zip(site.into_iter().map(str::to_owned)).collect(),
+        ),
+    };
+    settings.set("cluster.id", &cluster.to_string())?;
+    settings.set("cluster.join", "false")?;
+    settings.set("cluster.stream_shards", &member.stream_shards().to_string())?;
+    follow_primary(settings, member)?;
+    let id = nodes.iter().find(|(_, it)| *it == own).map(|(id, _)| *id);
+    Ok((id.expect("the site has this machine"), nodes))
+}
+
+/// The first node of a cluster with the logs of a backup. It takes appends, outside any star.
+pub(super) fn of_backup(
+    arguments: &Arguments,
+    backup: &Backup,
+    settings: &mut Settings,
+) -> Result<(), Failure> {
+    let logs = backup.logs()?;
+    let (Some(first), Some(last)) = (logs.first(), logs.last()) else {
+        return Err(Failure::Input(
+            "the backup has no log; fix: name another one".to_owned(),
+        ));
+    };
+    if first.origin != last.origin {
+        return Err(Failure::Input(
+            "this is the backup of a mesh; fix: use `millrace restore`".to_owned(),
+        ));
+    }
+    match backup.noted_settings()? {
+        Some(noted) => noted
+            .shared
+            .iter()
+            .try_for_each(|(key, value)| settings.set(key, value))?,
+        None => eprintln!(
+            "millrace: warning: the backup does not have its cluster's settings; pass those that \
+             you had changed, as in --set log.max_block_bytes=N, and --secure-clients"
+        ),
+    }
+    settings.set("cluster.id", &first.origin.to_string())?;
+    settings.set("cluster.shards", &backup.shards().to_string())?;
+    settings.set(
+        "cluster.stream_shards",
+        &last.shard.0.saturating_sub(backup.shards()).to_string(),
+    )?;
+    for log in &logs {
+        if backup
+            .topology(*log)?
+            .map_err(RestoreError::Damaged)
+            .map_err(failure)?
+            .is_some()
+        {
+            return join_star(
+                settings,
+                first.origin.0,
+                vec![arguments.address().to_owned()],
+            );
+        }
+    }
+    Ok(())
+}
