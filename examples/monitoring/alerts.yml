@@ -12,22 +12,35 @@ groups:
           description: "Each shard goes on while most of its own holders are up: see `millrace status`. Start the node again; its log says why it ended."
 
       - alert: MillraceNoLeader
-        # A secondary of a star has mirrors and no followers.
+        # A stream whose holders are all down is known from the last day's samples. A secondary of a star
+        # has mirrors and no followers. Only logs without a stream have the label `kind`.
         expr: |
-          sum by (job, origin, shard) (millrace_shard_role{role="leader"}) == 0
-          unless (sum by (job, origin, shard) (millrace_shard_role{role="mirror"}) > 0
-            unless sum by (job, origin, shard) (millrace_shard_role{role=~"follower|opening"}) > 0)
+          (sum by (job, origin, shard, stream, stream_shard) (millrace_shard_role{role="leader", kind=""})
+            or 0 * count by (job, origin, shard, stream, stream_shard) (
+              last_over_time(millrace_shard_role{role="leader", stream!=""}[1d])
+              and on (job, origin, shard) millrace_shard_role{role="idle"} == 1))
+          unless on (job, origin, shard) millrace_shard_role{role="leader"} == 1
+          unless on (job, origin, shard) (millrace_shard_role{role="mirror"} == 1
+            unless on (job, origin, shard) millrace_shard_role{role=~"follower|opening"} == 1)
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "Shard {{ $labels.shard }} of {{ $labels.job }} has no leader"
+          summary: "Shard {{ with $labels.stream }}{{ . }}/{{ $labels.stream_shard }}{{ else }}{{ or $labels.kind $labels.shard }}{{ end }} of {{ $labels.job }} has no leader"
           description: "Appends to it fail. A majority of the nodes must be up and reach one another: see /healthz of each."
+
+      - alert: MillraceStreamListHasNoLeader
+        expr: sum by (job) (millrace_shard_role{role=~"leader|mirror", kind="catalog"}) == 0
+        for: 15s
+        labels: {severity: critical}
+        annotations:
+          summary: "The list of streams of {{ $labels.job }} has no leader"
+          description: "Streams cannot be changed, and new clients may fail to open one. See `millrace status`."
 
       - alert: MillraceLogClosed
         expr: millrace_shard_role{role="failed"} == 1
         labels: {severity: critical}
         annotations:
-          summary: "Log {{ $labels.origin }}-{{ $labels.shard }} is closed on {{ $labels.instance }}"
+          summary: "Shard {{ with $labels.stream }}{{ . }}/{{ $labels.stream_shard }}{{ else }}{{ or $labels.kind $labels.shard }}{{ end }} is closed on {{ $labels.instance }}"
           description: "The node met an error that it cannot repair. /healthz of the node says which, and what to do."
 
       - alert: MillraceFollowerLags
@@ -35,7 +48,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} is {{ $value | humanizeDuration }} behind in shard {{ $labels.shard }}"
+          summary: "{{ $labels.instance }} is {{ $value | humanizeDuration }} behind in shard {{ with $labels.stream }}{{ . }}/{{ $labels.stream_shard }}{{ else }}{{ or $labels.kind $labels.shard }}{{ end }}"
           description: "Reads at this node return old records, and it cannot replace a node that fails. /healthz of the node says why."
 
       - alert: MillraceDiskFullSoon
@@ -48,7 +61,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "The disk of {{ $labels.instance }} is nearly full, or will be within a day"
-          description: "On a full disk appends are refused. Make room, use a larger disk, or set log.retention if old records may be deleted."
+          description: "On a full disk appends are refused. Make room, use a larger disk, or use `millrace stream set` if old records may be deleted."
 
       - alert: MillraceDiskFull
         expr: max by (job, instance) (millrace_shard_disk_full) == 1
@@ -62,7 +75,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "Shard {{ $labels.shard }} holds {{ $value | humanizePercentage }} of its limit"
+          summary: "Shard {{ with $labels.stream }}{{ . }}/{{ $labels.stream_shard }}{{ else }}{{ or $labels.kind $labels.shard }}{{ end }} holds {{ $value | humanizePercentage }} of its limit"
           description: "At the limit it refuses appends. `millrace cursor list` shows whether its consumer reads."
 
       - alert: MillraceLogAtLimit
@@ -70,7 +83,7 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "Shard {{ $labels.shard }} has reached its limit, and refuses appends"
+          summary: "Shard {{ with $labels.stream }}{{ . }}/{{ $labels.stream_shard }}{{ else }}{{ or $labels.kind $labels.shard }}{{ end }} has reached its limit, and refuses appends"
           description: "Let its marked cursors read on, or raise log.retention_bytes."
 
       - alert: MillraceOpenFilesLow
@@ -86,7 +99,7 @@ groups:
         for: 10m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} damaged blocks of log {{ $labels.origin }}-{{ $labels.shard }} stay on {{ $labels.instance }}"
+          summary: "{{ $value }} damaged blocks of shard {{ with $labels.stream }}{{ . }}/{{ $labels.stream_shard }}{{ else }}{{ or $labels.kind $labels.shard }}{{ end }} stay on {{ $labels.instance }}"
           description: "The node repairs damage from the other nodes, and could not. Start them all, then run `millrace scrub --repair`."
 
       - alert: MillraceDiskHangs
@@ -110,18 +123,18 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not mirror shard {{ $labels.shard }}"
+          summary: "{{ $labels.instance }} does not mirror shard {{ with $labels.stream }}{{ . }}/{{ $labels.stream_shard }}{{ else }}{{ or $labels.kind $labels.shard }}{{ end }}"
           description: "A forced promotion of this cluster may lose the newer records. /healthz of the node says why."
 
       - alert: MillraceSecondaryBehind
         # Needs only the primary's metrics: a secondary that is down reports nothing.
         expr: |
-          max by (job, origin, shard, cluster) (millrace_star_feeds) == 0
-          or min by (job, origin, shard, cluster) (millrace_feed_lag_seconds) > 60
+          max by (job, origin, shard, stream, stream_shard, kind, cluster) (millrace_star_feeds) == 0
+          or min by (job, origin, shard, stream, stream_shard, kind, cluster) (millrace_feed_lag_seconds) > 60
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Cluster {{ $labels.cluster }} does not keep up with shard {{ $labels.shard }} of {{ $labels.job }}"
+          summary: "Cluster {{ $labels.cluster }} does not keep up with shard {{ with $labels.stream }}{{ . }}/{{ $labels.stream_shard }}{{ else }}{{ or $labels.kind $labels.shard }}{{ end }} of {{ $labels.job }}"
           description: "It is down, cut off or full, or has a gap. `millrace star show` names the cause and the fix."
 
       - alert: MillracePrimaryRefuses
@@ -129,7 +142,7 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} leads shard {{ $labels.shard }} but refuses appends"
+          summary: "{{ $labels.instance }} leads shard {{ with $labels.stream }}{{ . }}/{{ $labels.stream_shard }}{{ else }}{{ or $labels.kind $labels.shard }}{{ end }} but refuses appends"
           description: "Its lease has expired, or a switch is stuck. See `millrace star show`."
 
       - alert: MillraceCertificateExpires
@@ -185,23 +198,24 @@ groups:
           description: "/healthz of the node says why."
 
       - alert: MillraceCursorLags
-        # It had records to read 15 minutes ago, and has not got as far as the log was then.
+        # It had records to read 15 minutes ago, and has not got as far as the log was then. A stream that
+        # has fewer records than then was created anew.
         expr: |
-          max by (job, origin, shard, name) (millrace_cursor_lag_records)
-          > on (job, origin, shard) group_left ()
-          max by (job, origin, shard) (millrace_shard_committed_records)
-          - max by (job, origin, shard) (millrace_shard_committed_records offset 15m)
+          max by (job, origin, shard, stream, stream_shard, name) (millrace_cursor_lag_records)
+          > on (job, origin, shard, stream) group_left ()
+          (max by (job, origin, shard, stream) (millrace_shard_committed_records)
+            - max by (job, origin, shard, stream) (millrace_shard_committed_records offset 15m) >= 0)
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "Cursor {{ $labels.name }} of shard {{ $labels.shard }} is more than 15 minutes behind"
+          summary: "Cursor {{ $labels.name }} of shard {{ with $labels.stream }}{{ . }}/{{ $labels.stream_shard }}{{ else }}{{ or $labels.kind $labels.shard }}{{ end }} is more than 15 minutes behind"
           description: "Its reader is down or too slow. `millrace cursor list` shows when it last moved."
 
       - alert: MillraceCursorMissedRecords
         expr: millrace_cursor_missed_records > 0
         labels: {severity: critical}
         annotations:
-          summary: "Retention has removed {{ $value }} records that cursor {{ $labels.name }} of shard {{ $labels.shard }} had not read"
+          summary: "Retention has removed {{ $value }} records that cursor {{ $labels.name }} of shard {{ with $labels.stream }}{{ . }}/{{ $labels.stream_shard }}{{ else }}{{ or $labels.kind $labels.shard }}{{ end }} had not read"
           description: "Its reader fails until you run `millrace cursor set`. Delete the cursor if it is unused."
 
       - alert: MillraceCopiesAtRisk

@@ -175,3 +175,27 @@ tests:
         eval_time: 8m
         exp_samples:
           - {labels: '{alertname="MillraceCopiesAtRisk", kind="too_few_copies"}', value: 1}
+
+  - name: alerts name streams, also one whose holders are all down, and no free log
+    interval: 15s
+    input_series:
+      - {series: 'millrace_shard_role{job="millrace", origin="1", instance="a", shard="14", stream="orders", stream_shard="1", role="leader"}', values: '1x4 stale'}
+      - {series: 'millrace_shard_role{job="millrace", origin="1", instance="b", shard="14", kind="pool", role="idle"}', values: '1x40'}
+      - {series: 'millrace_shard_role{job="millrace", origin="1", instance="b", shard="15", kind="pool", role="follower"}', values: '1x40'}
+      - {series: 'millrace_shard_role{job="millrace", origin="1", instance="b", shard="16", stream="mail", stream_shard="0", role="leader"}', values: '1x40'}
+    alert_rule_test:
+      - alertname: MillraceNoLeader
+        eval_time: 5m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: millrace, origin: "1", shard: "14", stream: orders, stream_shard: "1"}
+            exp_annotations:
+              summary: "Shard orders/1 of millrace has no leader"
+              description: "Appends to it fail. A majority of the nodes must be up and reach one another: see /healthz of each."
+
+  - name: a stream that was created anew does not lag
+    interval: 1m
+    input_series:
+      - {series: 'millrace_shard_committed_records{job="millrace", origin="1", shard="14", stream="orders", stream_shard="1"}', values: '500x20 3x10'}
+      - {series: 'millrace_cursor_lag_records{job="millrace", origin="1", shard="14", stream="orders", stream_shard="1", name="billing"}', values: '0x30'}
+    promql_expr_test:
+      - {expr: 'count(ALERTS) or vector(0)', eval_time: 28m, exp_samples: [{labels: '{}', value: 0}]}

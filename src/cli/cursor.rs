@@ -1,22 +1,24 @@
 //! `millrace cursor`: lists, sets and deletes cursors.
 
+mod list;
+
 use super::credentials::credentials;
 use super::nodes::Nodes;
 use super::read::{Position, position};
-use super::table::{age, aligned};
+use super::table::age;
 use super::times::{self, milliseconds, time_us};
 use super::{Failure, MS_MOST, say};
 use clap::{Args, Subcommand};
 use millrace::client::driver::blocking::Cursors;
-use millrace::client::driver::{ClientError, Cursor, CursorSetting, CursorsConfig, ErrorKind};
-use millrace::limits::{ATTEND_MS, CLIENT_IN_FLIGHT, WORKER_LEASE_MS};
+use millrace::client::driver::{ClientError, CursorSetting, CursorsConfig, ErrorKind};
+use millrace::limits::{ATTEND_MS, WORKER_LEASE_MS};
 use millrace::types::whole;
 use millrace::wire::cursors::Name;
 use millrace::wire::streams::DEFAULT;
 use std::ops::Range;
 use std::process::ExitCode;
 use std::thread;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 /// How often `delete` asks whether the workers have gone.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -38,13 +40,13 @@ enum Action {
     Delete(One),
 }
 
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 struct Place {
     #[command(flatten)]
     nodes: Nodes,
-    /// The stream.
-    #[arg(long, value_name = "NAME", default_value = DEFAULT, value_parser = super::stream::name)]
-    stream: String,
+    /// The stream; default: `default`, and for `list` without --shard, all streams.
+    #[arg(long, value_name = "NAME", value_parser = super::stream::name)]
+    stream: Option<String>,
     /// In a mesh, the id of the node at which the records were appended.
     #[arg(long, value_parser = whole(0, u32::MAX))]
     origin: Option<u32>,
@@ -60,6 +62,9 @@ struct List {
     /// Only this shard; default: all that the caller may read.
     #[arg(long, value_parser = whole(0, u16::MAX))]
     shard: Option<u16>,
+    /// Print one line of JSON for each cursor.
+    #[arg(long)]
+    json: bool,
 }
 
 #[derive(Args, Debug)]
@@ -107,11 +112,15 @@ pub(super) fn name(text: &str) -> Result<String, &'static str> {
 }
 
 impl Place {
+    fn stream(&self) -> &str {
+        self.stream.as_deref().unwrap_or(DEFAULT)
+    }
+
     /// Connects, and refuses a shard or an origin that the cluster does not have.
     fn connect(&self, origin: Option<u32>, shard: Option<u16>) -> Result<Cursors, Failure> {
         let patience = Duration::from_millis(self.timeout_ms);
         let config = CursorsConfig::new()
-            .stream(&self.stream)
+            .stream(self.stream())
             .credentials(credentials());
         let config = config.timeout(patience).connect_timeout(patience);
         let config = origin.into_iter().fold(config, CursorsConfig::origin);
@@ -141,7 +150,7 @@ impl One {
     fn shards(&self, cursors: &Cursors) -> Range<u16> {
         match self.shard {
             Some(shard) => shard..shard + 1,
-            None if self.all || self.place.stream != DEFAULT => {
+            None if self.all || self.place.stream() != DEFAULT => {
                 0..cursors.cluster().leaders.len() as u16
             }
             None => 0..1,
@@ -161,7 +170,7 @@ impl One {
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     match &arguments.action {
-        Action::List(arguments) => list(arguments)?,
+        Action::List(arguments) => list::run(arguments)?,
         Action::Set(arguments) => set(arguments)?,
         Action::Delete(one) => delete(one)?,
     }
@@ -260,104 +269,4 @@ fn span(duration: Duration) -> String {
         0 => "0 s".to_owned(),
         seconds => age(seconds * 1000),
     }
-}
-
-fn list(arguments: &List) -> Result<(), Failure> {
-    let (place, shard) = (&arguments.place, arguments.shard);
-    let cluster = place.connect(place.origin, shard)?.cluster();
-    let is_mesh = cluster.origins.len() > 1;
-    let origins = cluster.origins.iter().map(|origin| origin.0);
-    let shards = shard.map_or(0..cluster.leaders.len() as u16, |it| it..it + 1);
-    let (mut found, mut is_allowed, mut denied) = (Vec::new(), false, None);
-    let mut lacking = Vec::new();
-    for origin in origins.filter(|it| place.origin.is_none_or(|named| named == *it)) {
-        let cursors = place.connect(Some(origin), None)?;
-        for (shard, listed) in list_each(&cursors, shards.clone()) {
-            match listed {
-                Ok(all) => found.extend(all.into_iter().map(|it| (origin, it))),
-                Err(error) if error.kind() == ErrorKind::PermissionDenied => {
-                    denied = Some(error);
-                    continue;
-                }
-                Err(error) if error.kind() == ErrorKind::Unavailable && is_mesh => {
-                    lacking.push((format!("log {origin}-{shard}"), error));
-                }
-                Err(error) if error.kind() == ErrorKind::Unavailable => {
-                    lacking.push((format!("shard {shard}"), error));
-                }
-                Err(error) => return Err(error.into()),
-            }
-            is_allowed = true;
-        }
-    }
-    match denied {
-        Some(error) if !is_allowed => return Err(error.into()),
-        Some(_) => eprintln!("millrace: shards that the caller may not read are left out"),
-        None => {}
-    }
-    print_table(found, is_mesh)?;
-    let names: Vec<&str> = lacking.iter().map(|(name, _)| &name[..]).collect();
-    lacking.first().map_or(Ok(()), |(_, error)| {
-        let names = names.join(", ");
-        Err(Failure::Failed(format!(
-            "the list lacks the cursors of {names}: {error}"
-        )))
-    })
-}
-
-/// Asks many shards at once, so that those without a leader share one timeout.
-fn list_each(
-    cursors: &Cursors,
-    shards: Range<u16>,
-) -> Vec<(u16, Result<Vec<Cursor>, ClientError>)> {
-    let shards: Vec<u16> = shards.collect();
-    let ask = |some: &[u16]| {
-        thread::scope(|scope| {
-            let list = |&shard| scope.spawn(move || (shard, cursors.list(shard)));
-            let asking: Vec<_> = some.iter().map(list).collect();
-            let listed = asking.into_iter().map(|it| it.join().expect("no panic"));
-            listed.collect::<Vec<_>>()
-        })
-    };
-    shards.chunks(CLIENT_IN_FLIGHT).flat_map(ask).collect()
-}
-
-fn print_table(mut found: Vec<(u32, Cursor)>, is_mesh: bool) -> Result<(), Failure> {
-    found.sort_by(|(_, one), (_, two)| one.name.cmp(&two.name));
-    let titles = [
-        "name",
-        if is_mesh { "log" } else { "shard" },
-        "offset",
-        "lag",
-        "moved",
-        "",
-    ];
-    let mut lines = vec![titles.map(str::to_owned).to_vec()];
-    lines.extend(
-        found
-            .iter()
-            .map(|(origin, it)| row(is_mesh.then_some(*origin), it)),
-    );
-    Ok(aligned(&lines)?)
-}
-
-fn row(origin: Option<u32>, cursor: &Cursor) -> Vec<String> {
-    let moved = SystemTime::UNIX_EPOCH + Duration::from_micros(cursor.moved_us);
-    let missed = (cursor.missed > 0).then(|| format!("missed {} records", cursor.missed));
-    let trims = cursor
-        .trim_after
-        .map(|it| format!("trims after {}", span(it)));
-    let origin = origin.map(|origin| format!("{origin}-"));
-    vec![
-        cursor.name.clone(),
-        format!("{}{}", origin.unwrap_or_default(), cursor.shard),
-        cursor.offset.to_string(),
-        cursor.lag.to_string(),
-        format!("{} ago", span(moved.elapsed().unwrap_or_default())),
-        missed
-            .into_iter()
-            .chain(trims)
-            .collect::<Vec<_>>()
-            .join(", "),
-    ]
 }

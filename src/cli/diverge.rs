@@ -120,7 +120,7 @@ fn run_show(show: &Show) -> Result<ExitCode, Failure> {
             "  to keep node {}'s records, stop node {} and run on its machine `millrace diverge \
              resolve --config FILE --log {}-{} --from {from} --keep {}`. To keep the other side, \
              resolve every node that agrees with node {} instead (if they are a majority, see \
-             `EpochWaits` in docs/operating/operations.md)",
+             `millrace recover`)",
             one.leader, one.peer, one.origin, one.shard, one.leader, one.leader
         ))?;
     }

@@ -7,6 +7,7 @@
 
 mod details;
 mod lines;
+mod old_cluster;
 mod overview;
 
 use super::cluster;
@@ -66,9 +67,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         let is_late = Instant::now() >= until;
         if cluster.as_ref().is_ok_and(is_well) || is_late {
             let cluster = cluster?;
-            let of_streams = in_force::of_cluster(&cluster);
-            if is_late || !of_streams.iter().any(is_grave) {
-                let is_well = show(&cluster, of_streams)?;
+            let further = asked_further(&cluster);
+            if is_late || !further.iter().any(is_grave) {
+                let is_well = show(&cluster, further)?;
                 return Ok(ExitCode::from(u8::from(!is_well)));
             }
         }
@@ -84,7 +85,7 @@ fn watch(nodes: &Nodes) -> Result<ExitCode, Failure> {
             say(format_args!("{CLEAR}"))?;
         }
         match cluster {
-            Ok(cluster) => drop(show(&cluster, in_force::of_cluster(&cluster))?),
+            Ok(cluster) => drop(show(&cluster, asked_further(&cluster))?),
             Err(Failure::Failed(why) | Failure::Input(why)) => say(format_args!("! {why}"))?,
         }
         say(format_args!(""))?;
@@ -92,15 +93,24 @@ fn watch(nodes: &Nodes) -> Result<ExitCode, Failure> {
     }
 }
 
+/// The problems that the status of the members does not show.
+fn asked_further(cluster: &Cluster) -> Vec<Problem> {
+    [
+        in_force::of_cluster(cluster),
+        old_cluster::problems(cluster),
+    ]
+    .concat()
+}
+
 fn is_grave(problem: &Problem) -> bool {
     problem.report().severity.fails_health()
 }
 
 /// Prints the cluster and its problems. Returns true if there are none.
-fn show(cluster: &Cluster, of_streams: Vec<Problem>) -> Result<bool, Failure> {
+fn show(cluster: &Cluster, further: Vec<Problem>) -> Result<bool, Failure> {
     overview::print(cluster)?;
     say(format_args!(""))?;
-    let (grave, mild) = of_streams.into_iter().partition(is_grave);
+    let (grave, mild) = further.into_iter().partition(is_grave);
     let problems = lines(cluster, &[problems(cluster), grave].concat());
     let mut warnings = lines(cluster, &[warnings(cluster), mild].concat());
     let mut in_star = cluster.answering().filter(|(_, it)| it.star.is_some());

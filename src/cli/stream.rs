@@ -48,7 +48,13 @@ enum Action {
     /// Create a stream. Repeating the command is safe.
     Create(Create),
     /// Show all streams and sizes, the shards whose limits differ, and how many more shards fit.
-    List(Place),
+    List {
+        #[command(flatten)]
+        place: Place,
+        /// Print one line of JSON for each stream.
+        #[arg(long)]
+        json: bool,
+    },
     /// Change what a stream keeps. For `default`, this overrules the nodes' files from now on.
     Set(Set),
     /// Delete a stream with its records and cursors.
@@ -173,7 +179,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
                 keeps(&made)
             ))?;
         }
-        Action::List(place) => {
+        Action::List { place, json: true } => list_as_json(place)?,
+        Action::List { place, json: false } => {
             let streams = place.connect(StreamsConfig::new().only_lists())?;
             let copies = list(&streams, place)?;
             let patience = Duration::from_millis(place.timeout_ms);
@@ -192,8 +199,25 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Repairs the streams of a cluster that has just lost the ends of its logs.
+pub(super) fn repair_at(nodes: &[String]) -> Result<(), Failure> {
+    let config = StreamsConfig::new().credentials(credentials());
+    let raised = Streams::connect(nodes.to_vec(), &config)
+        .and_then(|it| it.repair_and_report())
+        .map_err(|error| {
+            Failure::Failed(format!(
+                "the cluster takes appends, but its streams are not repaired: {error}; then run \
+                 `millrace stream repair`"
+            ))
+        })?;
+    tell_raised(&raised)?;
+    Ok(say(format_args!(
+        "the streams are repaired: see `millrace stream list`"
+    ))?)
+}
+
 /// Prints what a repair has raised.
-pub(super) fn tell_raised(raised: &[Raised]) -> Result<(), Failure> {
+fn tell_raised(raised: &[Raised]) -> Result<(), Failure> {
     for it in raised {
         let (name, from, to) = (it.name, limits_text(it.from), limits_text(it.to));
         say(format_args!(
@@ -299,6 +323,28 @@ fn list(streams: &Streams, place: &Place) -> Result<Result<Copies, String>, Fail
         }
     }
     Ok(copies)
+}
+
+fn list_as_json(place: &Place) -> Result<(), Failure> {
+    let all = place.connect(StreamsConfig::new().only_lists())?.list()?;
+    let copies = Copies::ask(
+        &place.nodes.addresses,
+        Duration::from_millis(place.timeout_ms),
+    )
+    .ok();
+    for it in &all {
+        let line = serde_json::json!({
+            "stream": it.name,
+            "shards": it.shards,
+            "has_own_retention": it.has_own_retention,
+            "retention_bytes": it.retention_bytes,
+            "retention_age_s": it.retention_age.map(|it| it.as_secs()),
+            "bytes": copies.as_ref().and_then(|copies| copies.size(it)),
+            "is_deleting": it.is_deleting,
+        });
+        say(format_args!("{line}"))?;
+    }
+    Ok(())
 }
 
 fn shards(stream: &StreamInfo) -> String {

@@ -38,7 +38,16 @@ pub(super) fn lines(cluster: &Cluster, problems: &[Problem]) -> Vec<String> {
 
 impl Line {
     fn into_text(self) -> String {
-        let Line { text, noun, names } = self;
+        let Line {
+            text,
+            noun,
+            mut names,
+        } = self;
+        // The name of a log without a stream stands in brackets, and matters only by itself.
+        if !names.iter().all(|it| it.starts_with('(')) {
+            names.retain(|it| !it.starts_with('('));
+        }
+        names.dedup();
         match names.len() {
             0 => text,
             1 => format!("{noun} {}: {text}", names[0]),

@@ -8,6 +8,9 @@ use millrace::status_json::{Link, LinkState, Log, MirrorState, Role};
 use std::collections::BTreeMap;
 use std::io;
 
+/// With more shards than this, a stream that is well takes one line.
+const ROWS: usize = 16;
+
 /// A line for each node, then one for each log with a column for each node.
 pub(super) fn print(cluster: &Cluster) -> io::Result<()> {
     if let Some(line) = cluster
@@ -63,6 +66,9 @@ pub(super) fn print(cluster: &Cluster) -> io::Result<()> {
                 .collect(),
         );
     }
+    if used.len() > ROWS {
+        lines = folded(&lines);
+    }
     aligned(&lines)?;
     // One of them is the catalog.
     if let Some(free) = light.len().checked_sub(1) {
@@ -72,6 +78,39 @@ pub(super) fn print(cluster: &Cluster) -> io::Result<()> {
     print_moves(cluster)?;
     print_groups(cluster)?;
     print_cursors(cluster, title)
+}
+
+/// Sums up the rows of each stream but `default`, unless one of them shows trouble.
+fn folded(rows: &[Vec<String>]) -> Vec<Vec<String>> {
+    let mut streams = BTreeMap::<Option<&str>, Vec<&Vec<String>>>::new();
+    for row in rows {
+        streams
+            .entry(row[0].split_once('/').map(|it| it.0))
+            .or_default()
+            .push(row);
+    }
+    let is_usual = |state: &String| ["leader", "follower", "mirror", "-"].contains(&state.as_str());
+    let mut lines = Vec::new();
+    for (stream, rows) in streams {
+        let records: Option<u64> = rows.iter().map(|it| it[1].parse::<u64>().ok()).sum();
+        let is_well = rows.len() > 1 && rows.iter().all(|it| it[2..].iter().all(is_usual));
+        let (Some(stream), Some(records), true) = (stream, records, is_well) else {
+            lines.extend(rows.into_iter().cloned());
+            continue;
+        };
+        let count = |node: usize, state| rows.iter().filter(|it| it[node] == state).count();
+        let states = (2..rows[0].len()).map(|node| match count(node, "mirror") {
+            0 => format!("leads {}", count(node, "leader")),
+            mirrors => format!("mirrors {mirrors}"),
+        });
+        lines.push(
+            [format!("{stream}/*"), cell(records)]
+                .into_iter()
+                .chain(states)
+                .collect(),
+        );
+    }
+    lines
 }
 
 /// What one copy of each stream takes on a disk.
@@ -94,8 +133,12 @@ fn print_sizes(cluster: &Cluster, logs: &[LogKey]) -> io::Result<()> {
 
 fn print_moves(cluster: &Cluster) -> io::Result<()> {
     let led = |log| cluster.replica(cluster.leader(log)?, log);
-    let moves = cluster.logs().into_iter().filter_map(led);
-    let lines = moves.filter_map(|log| Some(format!("shard {}: {}", log.shard, progress(log)?)));
+    let moves = cluster
+        .logs()
+        .into_iter()
+        .filter_map(led)
+        .filter(|it| !it.is_light());
+    let lines = moves.filter_map(|log| Some(format!("shard {}: {}", log.name(), progress(log)?)));
     match Vec::from_iter(lines) {
         lines if lines.is_empty() => Ok(()),
         lines => {
