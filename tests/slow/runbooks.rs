@@ -12,9 +12,9 @@ mod security;
 mod star;
 
 use crate::support::machine::Machine;
-use crate::support::{assert_appended, feed, millrace, succeeds};
+use crate::support::{assert_appended, feed, succeeds};
 use std::fs;
-use std::path::Path;
+
 use std::process::Command;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -58,15 +58,7 @@ impl Runbook {
             .retain(|it| !printed.split(" | ").any(|part| part == it));
         // The test owns the node's process and its log.
         let line = self.filled(printed.trim_end_matches(" 2>log &"));
-        let program = millrace();
-        let folder = Path::new(program.get_program()).parent().unwrap();
-        let path = format!("{}:/usr/bin:/bin", folder.display());
-        let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", &format!("exec {line}")]);
-        shell.env_clear().env("PATH", path);
-        shell.env(millrace::local::SYSTEM_CONFIG_VARIABLE, "");
-        shell.current_dir(machine.file(""));
-        shell
+        machine.shell(&format!("exec {line}"))
     }
 
     /// The section's first block of code that begins with these words, as a file or a script.
@@ -85,11 +77,6 @@ impl Runbook {
             text = text.replace(placeholder, value);
         }
         text
-    }
-
-    /// Leaves out the commands with this word, which are not for a cluster that `init` made.
-    pub fn skip(&mut self, word: &str) {
-        self.left.retain(|it| !it.contains(word));
     }
 }
 
@@ -149,6 +136,7 @@ fn every_runbook_has_a_test() {
         "security",
         "star",
         "../released_program",
+        "../guide",
     ];
     let read = |name| fs::read_to_string(format!("{ROOT}/tests/slow/runbooks/{name}.rs")).unwrap();
     // rustfmt may break a call into lines.
@@ -159,6 +147,8 @@ fn every_runbook_has_a_test() {
         "backup",
         "forward",
         "operations",
+        "by-hand",
+        "recover",
         "replace",
         "resize",
         "security",
@@ -167,7 +157,11 @@ fn every_runbook_has_a_test() {
         let page = format!("{page}.md");
         for (heading, text) in sections(&page) {
             let call = format!("Runbook::of({page:?}, {heading:?}");
-            if !commands(&text).is_empty() && !tests.contains(&packed(&call)) {
+            let followed = format!("follow(\"operating/{page}\", \"## {heading}\"");
+            if !commands(&text).is_empty()
+                && !tests.contains(&packed(&followed))
+                && !tests.contains(&packed(&call))
+            {
                 missing.push(call);
             }
         }

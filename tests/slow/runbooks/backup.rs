@@ -27,15 +27,13 @@ fn a_cluster_that_lost_all_disks_is_restored() {
     let [mut a, mut b, mut c] = machines;
     b.start();
     c.start();
-    let mut book = Runbook::of("backup.md", "Restore");
-    // `procedures.rs` and `tests/node/restore.rs` restore hand-written clusters.
-    book.skip("--config node-");
+    let mut book = Runbook::of("by-hand.md", "Restore");
+    book.set("restore", "restore --new-cluster");
     book.set("/backup/millrace", folder);
-    book.set("10.0.0.2:7100", &b.address);
-    book.set("10.0.0.3:7100", &c.address);
-    succeeds(book.typed(&a, "millrace restore --from /backup/millrace --new-cluster"));
-    a.start_with(book.typed(&a, "millrace serve 2>log &"));
-    succeeds(book.typed(&a, "millrace node add 10.0.0.2:7100 10.0.0.3:7100"));
+
+    succeeds(book.typed(&a, "millrace restore --from /backup/millrace"));
+    a.start();
+    succeeds(a.command(&format!("node add {} {}", b.address, c.address)));
     succeeds(book.typed(&a, "millrace stream repair"));
     assert_works(&c);
 }

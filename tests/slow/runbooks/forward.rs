@@ -29,7 +29,7 @@ fn an_edge_node_forwards_new_and_older_records() {
     assert_appended(&feed(older, "older\n"));
 
     let mut book = Runbook::of("forward.md", "Forwarding to a central store");
-    let new = "millrace token new edge --file access.toml --append --read";
+    let new = "millrace token new edge --append=default --read=default";
     fs::write(
         edge.file("cloud-token"),
         succeeds(book.typed(&central, new)),

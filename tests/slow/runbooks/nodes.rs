@@ -51,13 +51,27 @@ fn a_cluster_grows_and_shrinks() {
 }
 
 #[test]
-fn a_dead_node_is_replaced() {
+fn a_dead_node_is_replaced_by_one_with_a_new_id() {
     let [a, _b, mut c] = cluster();
     c.wipe();
-    let mut book = Runbook::of("replace.md", "Runbook");
-    let e = joined(&mut book, &a, "10.0.0.5:7100");
-    succeeds(book.typed(&a, "millrace node replace 3 10.0.0.5:7100"));
+    let e = Machine::joining(&a.invitation());
+    succeeds(a.command(&format!("node replace 3 {}", e.address)));
     assert_works(&e);
+}
+
+#[test]
+fn a_node_moves_with_its_disk() {
+    let [a, _b, mut c] = cluster();
+    c.stop();
+    fs::copy(a.file("join.token"), c.file("join.token")).unwrap();
+    c.address = c.address.replace("127.0.0.1", "127.0.0.9");
+    let mut book = Runbook::of("replace.md", "Move a node with its disk");
+    book.set("10.0.0.5:7100", &c.address);
+    succeeds(book.typed(&c, "millrace init --renew --address 10.0.0.5:7100"));
+    c.start_with(book.typed(&c, "millrace serve 2>log &"));
+    succeeds(book.typed(&c, "millrace node replace 3 10.0.0.5:7100"));
+    assert!(succeeds(a.command("status --wait 20")).contains(&c.address));
+    assert_works(&c);
 }
 
 #[test]
@@ -65,7 +79,7 @@ fn a_new_machine_keeps_the_id_of_a_dead_node() {
     let [a, _b, mut c] = cluster();
     c.wipe();
     let e = Machine::joining(&format!("{} --node-id 3", a.invitation()));
-    let mut book = Runbook::of("replace.md", "Keep the id");
+    let mut book = Runbook::of("by-hand.md", "Replace a node");
     book.set("FILE", "millrace.toml");
     let said = succeeds(book.typed(&e, "millrace replace 3 --config FILE"));
     assert!(said.contains("node 3 has all records"), "{said}");

@@ -26,7 +26,7 @@ fn wait_until_status_says(machine: &Machine, words: &str) {
 fn a_running_cluster_takes_every_order() {
     let [a, b, c] = cluster();
 
-    let mut book = Runbook::of("operations.md", "Switch on compact records");
+    let mut book = Runbook::of("by-hand.md", "Switch on compact records");
     let said = succeeds(book.typed(&a, "millrace finalize --compact-records --yes"));
     assert!(said.contains("compact_records is on"), "{said}");
 
@@ -112,13 +112,9 @@ fn a_single_node_starts_without_its_checkpoint() {
     fs::remove_file(a.file("data/1-0/checkpoint")).unwrap();
     let checked = text(&finish(a.command("check")).stdout);
     assert!(checked.contains("--new-member=0"), "{checked}");
-    let mut book = Runbook::of(
-        "operations.md",
-        "Start a single node that lost its checkpoint",
-    );
-    book.set("FILE", "millrace.toml");
-    book.set("SHARD", 0);
-    a.start_with(book.typed(&a, "millrace serve --config FILE --new-member=SHARD"));
+    a.start();
+    wait_until_status_says(&a, "millrace recover");
+    succeeds(a.command("recover --yes"));
     assert_works(&a);
 }
 
@@ -129,7 +125,7 @@ fn a_shard_recovers_after_its_majority_lost_data() {
         machine.stop();
         fs::rename(machine.file("data/1-0"), machine.file("1-0")).unwrap();
     }
-    let mut book = Runbook::of("resize.md", "A shard has lost its majority");
+    let mut book = Runbook::of("by-hand.md", "Recover without orders");
     book.set("0,3", 0);
     b.start_with(book.typed(&b, "millrace serve --new-member=0,3"));
     wait_until("shard 0 has a leader", || {

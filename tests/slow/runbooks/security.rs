@@ -2,7 +2,7 @@
 
 use super::{Runbook, assert_works, cluster};
 use crate::support::machine::Machine;
-use crate::support::{assert_appended, feed, finish, succeeds, wait_until};
+use crate::support::{finish, succeeds, wait_until};
 use std::fs;
 use std::process::Command;
 
@@ -16,26 +16,6 @@ fn wait_until_admits(machine: &Machine, token: &str, admits: bool) {
     wait_until(&format!("{token} is admitted: {admits}"), || {
         finish(machine.command(&read)).status.success() == admits
     });
-}
-
-#[test]
-fn a_program_is_admitted() {
-    let [a, b] = cluster();
-    let mut book = Runbook::of("security.md", "What init sets up");
-    book.set("NAME", "shop");
-    let new = "millrace token new NAME --file access.toml --append --read --cursors";
-    fs::write(a.file("shop.token"), succeeds(book.typed(&a, new))).unwrap();
-    copy("access.toml", &a, &b);
-    let program = |words: &str| a.command(&format!("{words} --token-file shop.token"));
-    for node in [&a, &b] {
-        let read = format!("read --shard 0 --ca-file ca.pem --node {}", node.address);
-        wait_until("the node knows the token", || {
-            finish(program(&read)).status.success()
-        });
-    }
-    assert_appended(&feed(program("append --shard 0"), "two\n"));
-    let said = succeeds(program("read --shard 0 --cursor billing"));
-    assert_eq!(said, "one\ntwo\n");
 }
 
 #[test]
@@ -63,7 +43,7 @@ fn the_secret_is_changed_in_three_rolling_restarts() {
 #[test]
 fn a_leaked_token_is_replaced() {
     let [a, b] = cluster();
-    let mut book = Runbook::of("security.md", "Access rules");
+    let mut book = Runbook::of("../reference/access.md", "Access rules");
     book.set("NAME", "shop");
     book.set("FILE", "access.toml");
     book.set("new shop", "new shop --read");
@@ -76,11 +56,7 @@ fn a_leaked_token_is_replaced() {
     copy("access.toml", &a, &b);
     wait_until_admits(&b, "old.token", true);
 
-    let mut book = Runbook::of("security.md", "When a key leaks");
-    book.set("NAME", "shop");
-    book.set("FILE", "old.token");
-    let revoke = "millrace token revoke NAME --file access.toml --from FILE";
-    succeeds(book.typed(&a, revoke));
+    succeeds(a.command("token revoke shop --file access.toml --from old.token"));
     wait_until("status fails for the node that was missed", || {
         !finish(book.typed(&a, "millrace status")).status.success()
     });
@@ -89,13 +65,18 @@ fn a_leaked_token_is_replaced() {
         wait_until_admits(machine, "old.token", false);
         wait_until_admits(machine, "new.token", true);
     }
+    let mut book = Runbook::of("security.md", "When a key leaks");
+    book.set("NAME", "shop");
+    book.set("FILE", "new.token");
+    succeeds(book.typed(&a, "millrace token revoke NAME --from FILE"));
+    wait_until_admits(&b, "new.token", false);
     assert_works(&a);
 }
 
 #[test]
 fn the_ca_is_changed_while_the_nodes_run() {
     let (machines, office) = (cluster::<2>(), Machine::new());
-    let book = Runbook::of("security.md", "A private CA in five commands");
+    let book = Runbook::of("../reference/tls.md", "A private CA in five commands");
     let mut shell = Command::new("bash");
     shell.args(["-ec", &book.block("new=")]);
     shell.current_dir(office.file(""));
@@ -108,7 +89,7 @@ fn the_ca_is_changed_while_the_nodes_run() {
         copy("node.key", &office, machine);
         copy("node.pem", &office, machine);
     }
-    let mut book = Runbook::of("security.md", "Renew certificates");
+    let mut book = Runbook::of("../reference/tls.md", "Renew certificates");
     let new_ca = office.file("ca.pem");
     book.set("--ca-file", format!("--ca-file {}", new_ca.display()));
     wait_until("all nodes have the new certificate", || {

@@ -16,59 +16,11 @@ fn append(machine: &Machine, record: &str) {
     assert_appended(&feed(machine.command("append --shard 0"), record));
 }
 
-/// Gives a stopped node its `[star]` section.
-fn join_star(machine: &Machine, other: &Machine) {
-    let path = machine.file("millrace.toml");
-    let section = format!("[star]\norigin = 1\njoin = [{:?}]\n", other.address);
-    fs::write(&path, fs::read_to_string(&path).unwrap() + &section).unwrap();
-}
-
-/// A running secondary of one node with the id `id`, which the primary does not list yet.
-fn secondary(book: &mut Runbook, primary: &Machine, id: i64) -> Machine {
-    let mut machine = Machine::new();
-    fs::copy(primary.file("join.token"), machine.file("join.token")).unwrap();
-    book.set("a1.example:7200", &primary.address);
-    book.set("b1.example:7200", &machine.address);
-    book.set("init", format!("init {}", machine.own_settings()));
-    let init =
-        "millrace init --join a1.example:7200 --address b1.example:7200 --token-file join.token";
-    succeeds(book.typed(&machine, init));
-    let path = machine.file("millrace.toml");
-    let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
-    let cluster = config["cluster"].as_table_mut().unwrap();
-    cluster["id"] = 2.into();
-    cluster.remove("join").unwrap();
-    let nodes = cluster["nodes"].as_array_mut().unwrap();
-    nodes.retain(|it| it["id"].as_integer() == Some(id));
-    fs::write(&path, config.to_string()).unwrap();
-    join_star(&machine, primary);
-    machine.start();
-    machine
-}
-
 /// A star that holds the record `one`.
 fn star<const N: usize>() -> ([Machine; N], Machine) {
-    let mut primary: [Machine; N] = cluster();
-    let mut book = Runbook::of("star.md", "Add a secondary");
-    let id = N as i64 + 1;
-    let b = secondary(&mut book, &primary[0], id);
-    let entry = |(id, it): (i64, &Machine)| format!("{{ id = {id}, address = {:?} }}", it.address);
-    let nodes = Vec::from_iter((1..).zip(&primary).map(entry)).join(", ");
-    let file = format!(
-        "primary = 1\n[[clusters]]\nid = 1\nnodes = [{nodes}]\n\
-         [[clusters]]\nid = 2\nnodes = [{}]\n",
-        entry((id, &b))
-    );
-    fs::write(primary[0].file("star.toml"), file).unwrap();
-    book.set("FILE", "star.toml");
-    succeeds(book.typed(&primary[0], "millrace star apply FILE --yes"));
+    let primary: [Machine; N] = cluster();
+    let [b] = primary[0].second_site();
     wait_until_holds(&b, "one\n");
-    for machine in &mut primary {
-        machine.stop();
-        join_star(machine, &b);
-        machine.start();
-        succeeds(machine.command("status --wait 20"));
-    }
     (primary, b)
 }
 
