@@ -70,7 +70,7 @@ fn status_shows_every_node_and_what_is_wrong() {
     assert!(down.contains("! node 1 does not answer: "), "{down}");
     set.stop(3);
     let alone = ": no leader, so appends fail: 1 of 3 nodes answer, 2 must run";
-    wait_for_status(&set, &format!("shards 0, 1, 2, 3, 4, 5{alone}"));
+    wait_for_status(&set, &format!("shards 0, 1, 2{alone}"));
     let waited = Instant::now();
     prints(&set, &["status", "--wait", "2"], 1);
     assert!(waited.elapsed() >= Duration::from_secs(2));

@@ -187,7 +187,7 @@ fn a_lost_checkpoint_of_a_single_node_is_told_and_mended() {
     wait_until("the status names the fix", || {
         node.status()["shards"][0]["waits_for"]
             .to_string()
-            .contains("--new-member=0")
+            .contains("millrace recover")
     });
     assert!(node.stop().success());
     let node = start(&place, &config, &["--new-member=0"]);

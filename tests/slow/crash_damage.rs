@@ -6,7 +6,7 @@
 //!
 //! `TRIALS=n` sets the number of random trials, and `SEED=n` the first of them.
 
-mod damage;
+pub mod damage;
 mod trial;
 
 use crate::support::counts::{repeats, seed, setting};

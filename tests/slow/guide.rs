@@ -15,7 +15,7 @@ use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-const MACHINES: [&str; 5] = ["a", "b", "c", "d", "e"];
+const MACHINES: [&str; 6] = ["a", "b", "c", "d", "e", "f"];
 const NOBODY: Option<u32> = Some(65_534);
 
 struct Room {
@@ -24,7 +24,9 @@ struct Room {
 }
 
 fn namespace(machine: &str) -> String {
-    format!("guide-{}-{machine}", std::process::id())
+    // Each test has its own thread.
+    // SAFETY: the call has no arguments, and cannot fail.
+    format!("guide-{}-{machine}", unsafe { libc::gettid() })
 }
 
 fn ip(words: &str) -> Command {
@@ -94,8 +96,14 @@ impl Room {
 
     fn enter(&mut self, machine: &str, line: &str) -> String {
         if line.contains("join.token") {
-            succeeds(self.shell(machine, "cp ../a/join.token ."));
+            let founder = if line.contains("--join 10.0.0.4") {
+                "d"
+            } else {
+                "a"
+            };
+            succeeds(self.shell(machine, &format!("cp ../{founder}/join.token .")));
         }
+        let line = &line.replace("/backup/millrace", "../backup");
         let Some(line) = line.strip_suffix(" &") else {
             return succeeds(self.shell(machine, line));
         };
@@ -103,6 +111,44 @@ impl Room {
         self.nodes
             .insert(machine.to_owned(), Process::start(&mut command).unwrap());
         String::new()
+    }
+
+    /// The guide's cluster, on which a client appends one record after the other, and tries again
+    /// after a failure. The file `acked` lists its acknowledged records.
+    fn under_load() -> Room {
+        let mut room = Room::new();
+        room.follow("start/guide.md", "## Three machines");
+        let load = "for n in $(seq 5000); do echo $n | millrace append --shard 1 --timeout-ms 1000 \
+                    >/dev/null 2>&1 && echo $n; sleep 0.1; done >acked";
+        let load = Process::start(&mut room.shell("a", load)).unwrap();
+        room.nodes.insert("load".to_owned(), load);
+        room.next_ack();
+        room
+    }
+
+    /// Waits for another acknowledgement, and returns all of them.
+    fn next_ack(&self) -> String {
+        let acked = || fs::read_to_string(self.folder.path().join("a/acked")).unwrap_or_default();
+        let before = acked();
+        wait_until("an append", || acked() != before);
+        acked()
+    }
+
+    fn wait_until_holds(&self, machine: &str, acked: &str) {
+        wait_until("the acknowledged records", || {
+            let held = crate::support::text(
+                &finish(self.shell(machine, "millrace read --shard 1")).stdout,
+            );
+            acked
+                .lines()
+                .all(|record| held.lines().any(|it| it == record))
+        });
+    }
+
+    /// The machine loses its power, so it closes no connection.
+    fn lose(&mut self, machine: &str) {
+        succeeds(ip(&format!("-n {} link set eth0 down", namespace(machine))));
+        self.nodes[machine].signal(libc::SIGKILL);
     }
 
     /// Appends numbers to a shard until the sender is dropped. Returns what it has appended.
@@ -187,4 +233,53 @@ fn three_machines_take_nine_commands_and_each_change_three() {
         room.enter("b", "millrace status --wait 20")
             .contains("all is well")
     );
+}
+
+#[test]
+fn two_lost_machines_take_five_commands() {
+    let mut room = Room::under_load();
+    let acked = room.next_ack();
+    room.wait_until_holds("a", &acked);
+    room.lose("b");
+    room.lose("c");
+    assert_eq!(room.follow("operating/recover.md", "## Runbook").len(), 5);
+    room.next_ack();
+    room.wait_until_holds("e", &acked);
+    room.enter("d", "millrace status --wait 30");
+}
+
+#[test]
+fn a_second_site_takes_seven_commands_and_a_revocation_one() {
+    let mut room = Room::under_load();
+    assert_eq!(
+        room.follow("operating/star.md", "## Add a secondary").len(),
+        7
+    );
+    room.wait_until_holds("f", &room.next_ack());
+    room.enter("f", "millrace status --wait 30");
+    assert!(room.follow("operating/security.md", "## Tokens")[1].contains("append=orders"));
+    // As with `sudo`: the node's secret belongs to another user.
+    let mut as_root = ip(&format!("netns exec {}", namespace("a")));
+    as_root
+        .arg(crate::support::millrace().get_program())
+        .args(["token", "list"])
+        .current_dir(room.folder.path().join("a"));
+    assert!(succeeds(as_root).contains("operator"));
+    for machine in MACHINES {
+        crate::support::fails(
+            room.shell(machine, "millrace stream list --token-file ../a/shop.token"),
+            &["revoked"],
+        );
+    }
+}
+
+#[test]
+fn a_restore_on_three_new_machines_takes_eight_commands() {
+    let mut room = Room::under_load();
+    let acked = room.next_ack();
+    room.enter("a", "millrace backup --to /backup/millrace");
+    ["a", "b", "c"].into_iter().for_each(|it| room.lose(it));
+    assert_eq!(room.follow("operating/backup.md", "## Restore").len(), 8);
+    room.wait_until_holds("f", &acked);
+    room.enter("e", "millrace status --wait 30");
 }

@@ -54,6 +54,7 @@ mod star_status;
 mod starts;
 mod streams;
 mod versions;
+mod year;
 mod zero_copy;
 
 /// Fails the test unless root runs it.

@@ -1,7 +1,7 @@
 //! Real monitoring tools against real nodes.
 //!
 //! See `monitoring/prometheus.rs` and `monitoring/browser.rs` for the tools, `examples/monitoring`
-//! for the alerts and the board that are tested here, and `docs/operating/monitoring.md` for the
+//! for the alerts and the board that are tested here, and `docs/reference/metrics.md` for the
 //! manual.
 
 pub mod browser;
@@ -16,7 +16,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::process::Command;
 
-const MANUAL: &str = include_str!("../../docs/operating/monitoring.md");
+const MANUAL: &str = include_str!("../../docs/reference/metrics.md");
 /// Only a node with TLS and access rules serves these; `security.rs` checks them.
 const OF_SECURITY: [&str; 2] = ["tls_certificate_expiry_seconds", "access_denials"];
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/monitoring");
@@ -57,9 +57,9 @@ fn the_parser_of_python_reads_the_whole_page() {
 /// Compares both ways. The set needs a leader and a follower: each has metrics of its own.
 fn the_manual_lists_exactly_the_metrics(set: &Cluster) {
     add_a_cursor(set);
-    let (_, reference) = MANUAL.split_once("\n## Metrics").unwrap();
+    let (_, reference) = MANUAL.split_once("# Metrics").unwrap();
     // `node/star/orders.rs` checks the last section.
-    let (reference, _) = reference.split_once("\n### Star").unwrap();
+    let (reference, _) = reference.split_once("\n## Star").unwrap();
     let cells = reference.lines().filter_map(|row| row.split('|').nth(1));
     let names = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
     let listed: BTreeSet<String> = names.map(str::to_owned).collect();
@@ -160,7 +160,7 @@ fn the_board_shows_data_and_alerts_name_real_metrics() {
     }
     let alerts = std::fs::read_to_string(Path::new(FILES).join("alerts.yml")).unwrap();
     // Only a star serves these; `node/star/orders.rs` compares them with the manual.
-    let (_, star) = MANUAL.split_once("\n### Star").unwrap();
+    let (_, star) = MANUAL.split_once("\n## Star").unwrap();
     let is_of_star = |name: &str| star.contains(&(name.replace("millrace_", "`") + "`"));
     let needs_tls = |name: &str| name.ends_with(OF_SECURITY[0]);
     for metric in metrics_in(&alerts).filter(|name| !is_of_star(name) && !needs_tls(name)) {
@@ -231,7 +231,7 @@ fn the_primarys_page_and_metrics_show_a_secondary_that_is_down() {
     };
     assert!(has_feeds(" 1"));
     secondary.kill_all();
-    browser.wait_for("luster 2 does not mirror 4 logs of this node");
+    browser.wait_for("luster 2 does not mirror 1 log of this node");
     browser.wait_for("others need a look");
     assert!(has_feeds(" 0"));
     assert_eq!(browser.complaints(), Vec::<String>::new());

@@ -20,10 +20,9 @@ fn replace_needs_a_majority_of_the_listed_nodes() {
     let said = text(&output.stdout) + &text(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{said}");
     assert!(
-        said.contains("1 nodes accept the new disk, 3 are needed"),
+        said.contains("1 other nodes answer, 3 are needed"),
         "{said}"
     );
-    assert_eq!(said.matches("was not updated").count(), 3, "{said}");
 
     others.iter_mut().for_each(Machine::start);
     b.start();

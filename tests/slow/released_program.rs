@@ -86,11 +86,22 @@ fn a_cluster_made_by_init_is_upgraded_node_by_node() {
         assert_appended(&feed(as_released(machine.command(append)), record));
     }
     let [a, ..] = &machines;
+    crate::support::fails(
+        a.command("token new shop --read"),
+        &["millrace finalize --yes"],
+    );
     succeeds(book.typed(a, "millrace finalize"));
     succeeds(book.typed(a, "millrace finalize --yes"));
     let read = "read --stream orders";
     assert_eq!(succeeds(a.command(read)), "0\n1\n2\n3\n");
     assert_eq!(succeeds(as_released(a.command(read))), "0\n1\n2\n3\n");
+    succeeds(a.command("token new shop --read --out shop.token"));
+    succeeds(as_released(
+        a.command("read --stream orders --token-file shop.token"),
+    ));
+    // The release has made this join.token.
+    let d = Machine::joining(&a.invitation());
+    succeeds(a.command(&format!("node add {}", d.address)));
 }
 
 #[test]

@@ -30,7 +30,7 @@ const TAKE_OVER: u8 = 0x30;
 /// The number of the frame `Sealed`.
 const SEALED: u8 = 0x0f;
 /// This version's capabilities.
-const ALL: [&str; 13] = [
+const ALL: [&str; 15] = [
     "take_over",
     "sealed_bytes",
     "disk_numbers",
@@ -44,10 +44,12 @@ const ALL: [&str; 13] = [
     "shared_facts",
     "marked_epochs",
     "packed_segments",
+    "recovery",
+    "grants",
 ];
 /// Those that `finalize` takes without being asked.
 const USUAL: &str = "take_over sealed_bytes disk_numbers stopped_links star resize cursors pulses \
-                     doubts shared_facts marked_epochs packed_segments";
+                     doubts shared_facts marked_epochs packed_segments recovery grants";
 /// A node that was caught up for ten seconds is given its shard back.
 const NOT_GIVEN_BACK: Duration = Duration::from_secs(14);
 
@@ -179,9 +181,9 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     );
 
     let shown = finalize(&cluster, &[]);
-    let words = "cannot be finalized now: node 3 lacks cursors disk_numbers doubts marked_epochs \
-                 packed_segments pulses resize sealed_bytes shared_facts star stopped_links \
-                 take_over; fix: upgrade";
+    let words = "cannot be finalized now: node 3 lacks cursors disk_numbers doubts grants \
+                 marked_epochs packed_segments pulses recovery resize sealed_bytes shared_facts \
+                 star stopped_links take_over; fix: upgrade";
     assert!(
         shown.status.success() && said(&shown).contains(words),
         "{}",
@@ -190,8 +192,8 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     assert_not_finalized(
         &cluster,
         &[
-            "node 3 lacks cursors disk_numbers doubts marked_epochs packed_segments pulses resize \
-             sealed_bytes shared_facts star stopped_links take_over",
+            "node 3 lacks cursors disk_numbers doubts grants marked_epochs packed_segments pulses \
+             recovery resize sealed_bytes shared_facts star stopped_links take_over",
         ],
         "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star resize cursors \
          pulses doubts",
@@ -287,8 +289,8 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
             .all(|node| log(node).contains("LacksCapability"))
     });
     let words = "(finalized: take_over sealed_bytes disk_numbers stopped_links star resize \
-                 cursors pulses doubts shared_facts marked_epochs packed_segments, the refused \
-                 side has: none); fix: start";
+                 cursors pulses doubts shared_facts marked_epochs packed_segments recovery \
+                 grants, the refused side has: none); fix: start";
     for node in cluster.ids() {
         assert!(log(node).contains(words), "node {node}: {}", log(node));
     }

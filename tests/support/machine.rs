@@ -7,7 +7,7 @@ use std::process::Command;
 
 pub struct Machine {
     pub address: String,
-    admin: String,
+    pub admin: String,
     node: Option<Node>,
     folder: tempfile::TempDir,
 }
@@ -45,6 +45,39 @@ impl Machine {
         }
         let mut machines = [founder].into_iter().chain(others);
         std::array::from_fn(|_| machines.next().expect("there are N"))
+    }
+
+    /// A running secondary of this founder's cluster.
+    pub fn second_site<const N: usize>(&self) -> [Machine; N] {
+        let mut machines = [(); N].map(|()| Machine::new());
+        let site = machines.each_ref().map(|it| it.address.as_str()).join(",");
+        let flags = self.invitation().replace("--join", "--mirror-of");
+        for machine in &mut machines {
+            succeeds(machine.init(&format!("{flags} --site {site}")));
+            machine.start();
+        }
+        succeeds(self.command(&format!("star add {} --yes", machines[0].address)));
+        succeeds(machines[0].command("status --wait 30"));
+        machines
+    }
+
+    pub fn id(&self) -> i64 {
+        let config: toml::Table = std::fs::read_to_string(self.file("millrace.toml"))
+            .unwrap()
+            .parse()
+            .unwrap();
+        config["node"]["id"].as_integer().expect("a number")
+    }
+
+    /// A line for a shell in this machine's folder.
+    pub fn shell(&self, line: &str) -> Command {
+        let program = PathBuf::from(millrace().get_program());
+        let path = format!("{}:/usr/bin:/bin", program.parent().unwrap().display());
+        let mut shell = Command::new("/bin/sh");
+        shell.args(["-c", line]).env_clear().env("PATH", path);
+        shell.env(millrace::local::SYSTEM_CONFIG_VARIABLE, "");
+        shell.current_dir(&self.folder);
+        shell
     }
 
     /// The flags with which another machine joins this founder.

@@ -203,8 +203,8 @@ fn a_secondary_is_healthy_and_a_repeated_switch_changes_nothing() {
 
 /// The manual lists exactly the metrics of a star.
 fn check_manual(sites: [&Cluster; 2]) {
-    let manual = include_str!("../../../docs/operating/monitoring.md");
-    let (_, section) = manual.split_once("\n### Star").unwrap();
+    let manual = include_str!("../../../docs/reference/metrics.md");
+    let (_, section) = manual.split_once("\n## Star").unwrap();
     let cells = section.lines().filter_map(|row| row.split('|').nth(1));
     let listed: BTreeSet<&str> = cells
         .flat_map(|it| it.split('`').skip(1).step_by(2))

@@ -177,6 +177,7 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
         Body::Blocks(_) => Owed::Answer("BlocksOk"),
         Body::Star(_) => Owed::Answer("StarOk"),
         Body::Tag(_) => Owed::Answer("TagOk"),
+        Body::Tokens(_) => Owed::Answer("TokensOk"),
         Body::Claim(it) => Owed::Answer(match it.kind {
             ClaimKind::Take | ClaimKind::Release => "CursorOk",
             ClaimKind::Attend | ClaimKind::Leave => "ClaimOk",
@@ -207,6 +208,10 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
         | Body::TagOk(_)
         | Body::ClaimOk(_)
         | Body::StreamReadOk(_)
+        | Body::GrantsOffer(_)
+        | Body::GrantsWanted(_)
+        | Body::Grants(_)
+        | Body::TokensOk(_)
         | Body::Watch(_)
         | Body::Report(_)
         | Body::Reign(_)

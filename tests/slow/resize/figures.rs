@@ -1,4 +1,4 @@
-//! The runs behind the figures of `docs/operating/resize.md`. They print what they measure, and
+//! The runs behind the figures of `docs/reference/benchmarks.md`. They print what they measure, and
 //! judge no time.
 //!
 //!     cargo test --release --workspace --test slow resize::figures -- --ignored --nocapture \

@@ -8,7 +8,10 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::process::Command;
 use std::time::Duration;
 
-const MANUAL: &str = include_str!("../../../docs/operating/security.md");
+const MANUAL: &str = concat!(
+    include_str!("../../../docs/reference/tls.md"),
+    include_str!("../../../docs/reference/access.md")
+);
 
 /// The indented lines of the manual from the one that begins with `first`, up to a line of text.
 fn example(first: &str) -> String {

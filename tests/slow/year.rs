@@ -1,0 +1,216 @@
+//! What an operator does in a year with a cluster that `millrace init` has made.
+//!
+//! The tests type the fixes that the program prints, and fill in only the words in capitals.
+//! `guide.rs` follows the same runbooks across network namespaces.
+
+mod disasters;
+mod restores;
+mod streams;
+mod tokens;
+
+use crate::support::machine::Machine;
+use crate::support::{assert_appended, feed, finish, succeeds, text, wait_until};
+use std::fs;
+use std::process::Command;
+
+/// A cluster that needs TLS and tokens. Shard 0 and the stream `orders` hold the record `one`.
+fn cluster<const N: usize>() -> [Machine; N] {
+    let machines = Machine::cluster("--secure-clients");
+    succeeds(machines[0].command("stream create orders"));
+    append(&machines[0], "one\n");
+    for machine in &machines {
+        wait_until_holds(machine, "one\n");
+    }
+    succeeds(machines[0].command("status --wait 20"));
+    machines
+}
+
+fn append(machine: &Machine, record: &str) {
+    for stream in ["default", "orders"] {
+        let append = machine.command(&format!("append --stream {stream} --shard 0"));
+        assert_appended(&feed(append, record));
+    }
+}
+
+#[track_caller]
+fn wait_until_holds(machine: &Machine, records: &str) {
+    for stream in ["default", "orders"] {
+        let read = format!("read --stream {stream} --shard 0 --timeout-ms 1000");
+        wait_until(records, || {
+            text(&finish(machine.command(&read)).stdout) == records
+        });
+    }
+}
+
+/// The cluster is well, holds exactly these records, and takes another.
+#[track_caller]
+fn assert_works(machine: &Machine, records: &str) {
+    succeeds(machine.command("status --wait 30"));
+    append(machine, "more\n");
+    wait_until_holds(machine, &format!("{records}more\n"));
+}
+
+/// Both outputs of a command.
+fn said(command: Command) -> String {
+    let output = finish(command);
+    text(&output.stdout) + &text(&output.stderr)
+}
+
+/// The first command in backquotes that begins with these words.
+#[track_caller]
+fn printed<'a>(said: &'a str, start: &str) -> &'a str {
+    let found = said.split('`').find(|it| it.starts_with(start));
+    found.unwrap_or_else(|| panic!("no `{start}` in: {said}"))
+}
+
+/// What `status` prints, once it has these words.
+#[track_caller]
+fn status_with(machine: &Machine, words: &str) -> String {
+    let mut status = String::new();
+    wait_until(words, || {
+        status = said(machine.command("status"));
+        status.contains(words)
+    });
+    status
+}
+
+/// A running machine, made by a printed `init` with the `join.token` of `founder`.
+fn made_by(init: &str, founder: &Machine) -> Machine {
+    let mut machine = Machine::new();
+    fs::copy(founder.file("join.token"), machine.file("join.token")).unwrap();
+    let init = init.replace("HOST:PORT", &machine.address);
+    succeeds(machine.shell(&format!("{init} {}", machine.own_settings())));
+    machine.start();
+    machine
+}
+
+fn with_id(founder: &Machine, id: usize) -> Machine {
+    Machine::joining(&format!("{} --node-id {id}", founder.invitation()))
+}
+
+/// Runs a command that must fail with these words and a fix, and change no state of `machines`.
+#[track_caller]
+fn refused(command: Command, words: &str, machines: &[&Machine]) -> String {
+    let names = [
+        "millrace.toml",
+        "access.toml",
+        "node.pem",
+        "data/members.toml",
+        "data/node.toml",
+        "data/grants.toml",
+        "data/last-invited",
+    ];
+    let state = || {
+        Vec::from_iter(
+            machines
+                .iter()
+                .map(|it| names.map(|name| fs::read_to_string(it.file(name)).ok())),
+        )
+    };
+    let (before, output) = (state(), finish(command));
+    let said = text(&output.stdout) + &text(&output.stderr);
+    assert!(
+        !output.status.success() && said.contains(words) && said.contains("fix: "),
+        "{said}"
+    );
+    assert_eq!(state(), before, "{said}");
+    said
+}
+
+#[test]
+fn a_refused_command_changes_nothing() {
+    let [a, b, mut c] = cluster();
+    c.kill();
+    // The operator has meant node 3.
+    let e = with_id(&a, 2);
+    let file = succeeds(a.command("resize"));
+    let swapped = file
+        .replace(&a.address, "A")
+        .replace(&b.address, &a.address)
+        .replace("\"A\"", &format!("{:?}", b.address));
+    fs::write(a.file("swapped.toml"), swapped).unwrap();
+    fs::write(a.file("star.toml"), "primary = 9\n").unwrap();
+    let (new, nowhere) = (&e.address, &c.address);
+    let cases = [
+        (&e, "replace 2".to_owned(), "node 2 runs"),
+        (&a, format!("node replace 2 {new}"), "node 2 runs"),
+        (&a, format!("node replace 3 {new}"), "has the id 2"),
+        (&a, format!("node replace 3 {nowhere}"), "refused"),
+        (&a, format!("node add {new}"), "has the id 2"),
+        (&a, "node remove 9".to_owned(), "no node 9"),
+        (&a, "node remove 3".to_owned(), "too few nodes"),
+        (
+            &a,
+            "resize swapped.toml --yes".to_owned(),
+            "does not answer at",
+        ),
+        (&a, format!("recover {new} --yes"), "has the id 2"),
+        (
+            &a,
+            "recover --yes".to_owned(),
+            "no shard has lost its majority",
+        ),
+        (&a, "finalize --yes".to_owned(), "cannot be reached"),
+        (&a, format!("star add {} --yes", b.address), "is in use"),
+        (&a, "star apply star.toml --yes".to_owned(), "clusters"),
+        (&a, "star switch 2 --yes".to_owned(), "star"),
+        (&a, "star promote --force --yes".to_owned(), "star"),
+        (&a, "token new shop".to_owned(), "no right"),
+        (
+            &a,
+            "token new shop --read --out ca.pem".to_owned(),
+            "exists",
+        ),
+        (
+            &a,
+            "token new shop --read --from operator.token".to_owned(),
+            "never changes",
+        ),
+        (
+            &a,
+            "token new shop --read --file acess.toml".to_owned(),
+            "no such file",
+        ),
+        (&a, "token revoke shop".to_owned(), "no such token"),
+        (&a, "token revoke operator".to_owned(), "last token"),
+        (
+            &a,
+            "token revoke operator --file access.toml".to_owned(),
+            "last token",
+        ),
+        (&a, "stream create orders --shards 2".to_owned(), "exists"),
+        (&a, "stream create orders-2 --shards 9".to_owned(), "free"),
+        (
+            &a,
+            "promote 5 2 --stream orders".to_owned(),
+            "no node has shard 5",
+        ),
+        (
+            &a,
+            "restore --from nowhere --new-cluster".to_owned(),
+            "nowhere",
+        ),
+        (
+            &a,
+            format!("init --renew --address {nowhere}"),
+            "is running",
+        ),
+        (&b, "init --renew".to_owned(), "join.token"),
+        (&b, format!("init --address {nowhere}"), "never overwrites"),
+        (
+            &a,
+            "status --token-file join.token".to_owned(),
+            "never sent",
+        ),
+    ];
+    wait_until_holds(&a, "one\n");
+    // Several of them wait for ten seconds before they give up.
+    let members = [&a, &b, &c];
+    std::thread::scope(|scope| {
+        for (machine, words, why) in &cases {
+            scope.spawn(|| refused(machine.command(words), why, &members));
+        }
+    });
+    c.start();
+    assert_works(&b, "one\n");
+}

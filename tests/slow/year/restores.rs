@@ -1,0 +1,71 @@
+//! Restores while the old cluster is still there, and who may read the files.
+
+use super::*;
+use std::os::unix::fs::PermissionsExt;
+
+#[test]
+fn clients_refuse_old_nodes_beside_a_restored_one_in_any_order() {
+    let [mut a, mut b, mut c] = cluster();
+    succeeds(a.command("backup --to backup"));
+    b.kill();
+    c.kill();
+    a.wipe();
+    succeeds(a.command("restore --from backup --new-cluster"));
+    [&mut a, &mut b, &mut c]
+        .into_iter()
+        .for_each(Machine::start);
+    for order in [[&a, &b, &c], [&b, &c, &a], [&c, &a, &b]] {
+        let append = format!(
+            "append --nodes {}",
+            order.map(|it| it.address.as_str()).join(",")
+        );
+        // A seed that is slow to answer is not waited for, and this machine may be busy.
+        wait_until("the refusal", || {
+            said(a.command(&append)).contains("two different clusters")
+        });
+    }
+    status_with(&a, "where the cluster of this one's backup was");
+    status_with(&b, "stop the old nodes");
+    b.stop();
+    c.stop();
+    assert_works(&a, "one\n");
+}
+
+#[test]
+fn a_drill_restores_a_star_with_new_secrets_and_stops_nothing() {
+    let [a] = cluster();
+    let [secondary] = a.second_site();
+    succeeds(a.command("token new shop --read --out shop.token"));
+    succeeds(a.shell("umask 022; millrace backup --to backup"));
+    let mut drill = Machine::new();
+    let from = format!("--from-backup {}", a.file("backup").display());
+    refused(
+        drill.init(&format!("{from} --set cluster.shards=5")),
+        "the logs of the backup",
+        &[&a],
+    );
+    assert_eq!(fs::read_dir(drill.file("")).unwrap().count(), 0);
+    assert!(succeeds(drill.init(&from)).contains("clients are authenticated"));
+    drill.start();
+    let status = status_with(&drill, "if this is a drill");
+    succeeds(drill.shell(printed(&status, "rm ")));
+    let second = Machine::joining(&drill.invitation());
+    succeeds(drill.command(&format!("node add {}", second.address)));
+    assert_works(&second, "one\n");
+    let read = format!("read --token-file {}", a.file("shop.token").display());
+    refused(drill.command(&read), "unknown, revoked or expired", &[]);
+    assert_works(&a, "one\n");
+    wait_until_holds(&secondary, "one\nmore\n");
+    for path in [
+        a.file("data"),
+        a.file("backup"),
+        a.file("shop.token"),
+        drill.file("data"),
+    ] {
+        assert_eq!(
+            fs::metadata(&path).unwrap().permissions().mode() & 0o077,
+            0,
+            "{path:?}"
+        );
+    }
+}
