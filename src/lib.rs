@@ -1,9 +1,9 @@
 //! The Rust client of millrace, a replicated log for Linux.
 //!
 //! A cluster keeps its records in *shards*. Each shard is an ordered log, and a record's *offset*
-//! is its position there. A [`Producer`] appends records, and a [`Reader`] reads them. Both
-//! find the leaders and retry by themselves, and a retry never duplicates a record. They run on
-//! tokio; [`blocking`] has the same client for programs without an async runtime.
+//! is its position there. A [`Producer`] appends records, and a [`Reader`] reads one shard or all
+//! shards of a stream. Both find the leaders and retry by themselves. They run on tokio;
+//! [`blocking`] has the same client for programs without an async runtime.
 //!
 //! With `default-features = false, features = ["client"]`, a program builds only the client, and
 //! not the server.
@@ -52,6 +52,11 @@
 //! | an [`Ack`] | It is in the log, and as durable as the producer's [`Level`] says. |
 //! | [`ErrorKind::UnknownOutcome`] | It is in the log once or not at all. |
 //! | any other [`Error`] | It is not in the log. |
+//!
+//! A producer's own retries do not duplicate records, with one exception. Each log remembers its
+//! last 1,024 producers, or fewer with small blocks. If it forgets a producer before the retry of
+//! that producer's first batch arrives, it appends the batch twice. A record that your program
+//! sends again is a new record.
 //!
 //! # Where to look next
 //!
