@@ -21,6 +21,12 @@ const BORDERS: &[(&str, &[&str])] = &[
     ("crates/forward/src/rules", &["bucket"]),
 ];
 
+/// The rooms of the node's runtime, from the top. Each may name only those after it.
+const ROOMS: [&str; 7] = [
+    "control", "peers", "clients", "logs", "net", "cluster", "process",
+];
+const RUNTIME: &str = "crates/node/src/runtime/";
+
 /// `[[cluster.nodes]]` is stale once a cluster is resized, so only these files may take its ids.
 /// They make the settings of a log, which its roster overrules.
 const READERS_OF_FIRST_VOTERS: &[&str] = &[
@@ -76,6 +82,31 @@ fn borders(path: &str, text: &str) -> Vec<String> {
         Some(format!(
             "must not name `{module}`; let the caller join them"
         ))
+    })
+}
+
+fn rooms(path: &str, text: &str) -> Vec<String> {
+    let inside = path.strip_prefix(RUNTIME).unwrap_or("executor.rs");
+    if ["executor.rs", "server.rs"].contains(&inside) {
+        return Vec::new();
+    }
+    let name = inside.split(['/', '.']).next();
+    let Some(at) = ROOMS.iter().position(|it| Some(*it) == name) else {
+        return vec![format!("{path}: move it into a room")];
+    };
+    let upwards = "super::".repeat(inside.split('/').count());
+    each_line(path, text, |line| {
+        let mut named = line
+            .split("crate::runtime::")
+            .skip(1)
+            .chain(line.split(&upwards).skip(1));
+        let is_allowed = |rest: &str| {
+            ROOMS[at..]
+                .iter()
+                .any(|it| rest.starts_with(&format!("{it}::")))
+        };
+        (!named.all(is_allowed))
+            .then(|| "names what is not in a room below; let the caller join them".to_owned())
     })
 }
 
@@ -141,6 +172,14 @@ fn modules_stay_within_their_borders() {
         let import = format!("use crate::{}::Thing;", modules[0]);
         assert_eq!(borders(start, &import).len(), 1);
     }
+}
+
+#[test]
+fn a_room_of_the_runtime_imports_only_rooms_below_it() {
+    apply(&rust_files(), rooms);
+    let imports = "use crate::runtime::logs::driver::Core;\nuse super::super::server;";
+    assert_eq!(rooms(&format!("{RUNTIME}net/a.rs"), imports).len(), 2);
+    assert_eq!(rooms(&format!("{RUNTIME}a.rs"), "").len(), 1);
 }
 
 #[test]

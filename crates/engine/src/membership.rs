@@ -1,7 +1,8 @@
 //! The rules that keep a cluster one cluster: who founds it, whom a node listens to, which plans
 //! apply, and what may be trimmed.
 //!
-//! `wire/src/disks.rs` compares the lists of two nodes, and `runtime/members.rs` stores them.
+//! `wire/src/disks.rs` compares the lists of two nodes, and `runtime/cluster/members.rs` stores
+//! them.
 
 use crate::faults::{Fault, active};
 use millrace_wire::disks::{Membership, Standing};

@@ -130,7 +130,7 @@ pub struct Cluster {
     /// use a [`NodeList`].
     nodes: Vec<NodeEntry>,
     /// The secret's files: none, one, or two during rotation. Their contents are not part of the
-    /// configuration: see `runtime/secret.rs`.
+    /// configuration: see `runtime/process/secret.rs`.
     pub secret_files: Vec<PathBuf>,
 }
 

@@ -5,62 +5,35 @@
 //! passes events to the logs and carries out their actions; it decides nothing about records. It
 //! gets its event loop from `reactor` and its files from `datadir`.
 //!
-//! Start with `runtime/executor.rs`. An append passes through `reader.rs`, `client.rs`, `driver.rs`
-//! and `disk.rs`.
+//! Each folder is a room, and imports only the rooms below it in this list:
+//!
+//! | room | owns |
+//! |---|---|
+//! | `control` | operators' orders, periodic work |
+//! | `peers` | frames between nodes |
+//! | `clients` | clients' frames |
+//! | `logs` | a core's logs, their disk and memory, and the hand-off between cores |
+//! | `net` | sockets |
+//! | `cluster` | what the node knows of its cluster, and its status |
+//! | `process` | the process and its machine |
+//!
+//! Start with `runtime/executor.rs`. An append passes through `net/reader.rs`, `clients/client.rs`,
+//! `logs/driver.rs` and `logs/disk.rs`.
 
-mod access;
-mod arrivals;
-mod catch_up;
-mod client;
-mod connection;
-mod connections;
-mod deadlines;
-mod dial;
-mod disk;
-mod driver;
-mod duplicate_ids;
+mod clients;
+mod cluster;
+mod control;
 mod executor;
-mod grants;
-mod handoff;
-mod handshake;
-mod hello;
-mod housekeeping;
-mod joining;
-mod kernel;
-mod line_watch;
 mod logs;
-mod meeting;
-mod members;
-mod memory;
-mod metadata;
-mod node;
-mod notify;
-mod orders;
-mod peer;
-pub mod preflight;
-mod pulses;
-mod reader;
-pub mod replace;
-mod resize;
-mod resources;
-mod retention;
-mod seats;
-pub mod secret;
+mod net;
+mod peers;
+mod process;
 mod server;
-mod shortcut;
-mod signals;
-mod slowest;
-mod snapshots;
-mod star;
-mod status;
-mod stream_room;
-mod streams;
-mod summaries;
-mod throttle;
-mod traffic;
-mod trust;
-mod usage;
-mod zero_copy;
+
+pub use control::replace;
+pub use process::options::ServeOptions;
+pub use process::signals::Signals;
+pub use process::{preflight, secret};
 
 // Released paths of modules that now live elsewhere. They are for other crates only.
 pub use crate::datadir::{disk_check, identity};
@@ -76,16 +49,18 @@ use crate::reactor::blocking::{Blocking, threads_for};
 use crate::reactor::local::Clock;
 use crate::security::Security;
 use crate::status::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};
+use cluster::members::Members;
+use cluster::node::Node;
 use executor::Prepared;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
-use members::Members;
+use logs::handoff::Inboxes;
 use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::types::LogId;
-use node::Node;
-use notify::Manager;
 use preflight::Connections;
-pub use signals::Signals;
+use process::kernel;
+use process::notify::{self, Manager};
+
 use socket2::Socket;
 use std::fs::File;
 use std::process::ExitCode;
@@ -94,9 +69,6 @@ use std::sync::mpsc::{Receiver, channel};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-/// Memory that glommio registers with each of its three io_uring rings. It is small so that several
-/// executors fit an ordinary user's locked-memory limit. The buffer pool uses the heap instead.
-const IO_MEMORY: usize = 64 << 10;
 /// glommio's preemption timer must never fire. If it fires before the executor's only task has
 /// started, the executor sleeps without running that task.
 const PREEMPT_TIMER: Duration = Duration::from_secs(365 * 86_400);
@@ -107,15 +79,6 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between those checks once the node is ready, when a failure is unlikely.
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(2);
-
-/// Options that only the command line sets.
-#[derive(Clone, Debug, Default)]
-pub struct ServeOptions {
-    /// This node's disk is blank because it is new, not because it was lost.
-    pub new_member: bool,
-    /// In a resized cluster, that holds only for these shards.
-    pub new_shards: Vec<u16>,
-}
 
 /// Makes a panic abort the process, because a partly working node would keep its peers waiting. The
 /// bucket's threads are exempt: they parse untrusted input, and are restarted.
@@ -183,34 +146,6 @@ pub fn serve(
     start_admin(node.clone())?;
     let ended = start_executors(&node, &pinned, logs, sockets)?;
     wait(&node, signals, &ended, before_stop)
-}
-
-impl ServeOptions {
-    fn check(&self, config: &Config) -> Result<(), ConfigError> {
-        let shards = &self.new_shards;
-        let (rule, fix) = match (
-            self.new_member,
-            identity::is_resized(config),
-            shards.is_empty(),
-        ) {
-            (true, true, true) => (
-                "in a resized cluster, it could make an empty copy of a shard that is intact",
-                "start without it and see `millrace recover`, or name shards, \
-                 as in --new-member=0,3",
-            ),
-            (_, false, false) => ("only a resized cluster takes shards here", "leave them out"),
-            _ if shards.iter().any(|it| *it >= config.cluster.log_count()) => {
-                ("the cluster has no such shard", "see `millrace status`")
-            }
-            _ => return Ok(()),
-        };
-        Err(ConfigError::new(
-            "--new-member",
-            format!("{shards:?}"),
-            rule,
-            fix,
-        ))
-    }
 }
 
 /// The end of a node that its cluster has removed.
@@ -297,8 +232,8 @@ fn prepare_node(
         scrub_budget: Default::default(),
         counters: Default::default(),
         handoffs: (0..cores).map(|_| Default::default()).collect(),
-        new_lanes: (0..cores).map(|_| Mutex::default()).collect(),
-        core_bytes: memory::core_bytes(&config, kernel::memory_bytes()),
+
+        core_bytes: preflight::core_bytes(&config, kernel::memory_bytes()),
         cores_stopped: AtomicUsize::new(0),
         boot_id: kernel::boot_id(),
         options,
@@ -362,11 +297,14 @@ fn start_executors(
     sockets: Vec<Socket>,
 ) -> Result<Receiver<Ended>, ConfigError> {
     let (sender, ended) = channel();
+    let inboxes = Inboxes::from_iter(logs.iter().map(|_| Mutex::default()));
     for (index, (logs, socket)) in logs.into_iter().zip(sockets).enumerate() {
         let (node, sender, cpu) = (node.clone(), sender.clone(), pinned[index]);
+        let inboxes = inboxes.clone();
         let run = move || {
             let result = make_executor(cpu).and_then(|executor| {
-                let result = executor.run(async { executor::run(index, node, logs, socket) });
+                let result =
+                    executor.run(async { executor::run(index, node, inboxes, logs, socket) });
                 // The process is about to exit, so the executor needs no clean-up.
                 std::mem::forget(executor);
                 result
@@ -386,7 +324,7 @@ fn start_executors(
 fn make_executor(cpu: usize) -> Result<LocalExecutor, ConfigError> {
     let builder = LocalExecutorBuilder::new(Placement::Fixed(cpu))
         .preempt_timer(PREEMPT_TIMER)
-        .io_memory(IO_MEMORY);
+        .io_memory(preflight::IO_MEMORY);
     builder.make().map_err(|error| {
         let rule = "an executor must start on its CPU";
         let value = format!("{cpu} ({error})");

@@ -3,8 +3,8 @@
 //! This is the only state shared between the cores and the admin thread. A core publishes and polls
 //! for orders a few times a second. It never waits for a lock: if one is held, it tries again next
 //! time. The admin thread never wakes a core either. So neither monitoring nor orders can stall a
-//! core. `runtime/status.rs` writes the status, `status/problems.rs` judges it, and `admin.rs`
-//! serves it.
+//! core. `runtime/cluster/status.rs` writes the status, `status/problems.rs` judges it, and
+//! `admin.rs` serves it.
 
 mod behind;
 mod bucket;

@@ -1,7 +1,8 @@
 //! The status document of a node: what `millrace status --json` and `GET /status` return.
 //!
-//! The node serializes these structs (`runtime/status.rs`); the commands and `loadgen` parse them.
-//! A field's name is its JSON key. Scripts rely on the keys: add new keys, but never rename one.
+//! The node serializes these structs (`runtime/cluster/status.rs`); the commands and `loadgen`
+//! parse them. A field's name is its JSON key. Scripts rely on the keys: add new keys, but never
+//! rename one.
 //!
 //! A reader meets nodes of other versions. It ignores unknown keys, and keeps an unknown state as
 //! `Other`. A key that a released version lacks is an `Option` or an empty list. Every other key is

@@ -428,7 +428,8 @@ mod tests {
         })
     }
 
-    /// Runs the exchange of `runtime/meeting.rs` between two nodes. Returns the refusal, if any.
+    /// Runs the exchange of `runtime/peers/meeting.rs` between two nodes. Returns the refusal, if
+    /// any.
     fn meet(one: &mut Standing, two: &mut Standing, at_home: bool) -> Result<(), Code> {
         for _ in 0..8 {
             let (first, second) = (one.says(), two.says());

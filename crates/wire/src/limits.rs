@@ -1,7 +1,7 @@
 //! Every bound of the engine, each with the reason for its size.
 //!
 //! A format constant changes only with that format's version. A default can be overridden in the
-//! configuration. `runtime/memory.rs` divides a node's memory. Read `buffers.rs` next.
+//! configuration. `runtime/logs/memory.rs` divides a node's memory. Read `buffers.rs` next.
 
 /// Unit of direct I/O: every position, length and buffer address is a multiple of it. A constant of
 /// the format; 4096 is a multiple of every logical sector size in use.

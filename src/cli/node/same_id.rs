@@ -1,8 +1,8 @@
 //! Lets a machine take the place of a node under that node's id.
 //!
 //! No shard changes its voters, so this needs no leader, and works in a secondary. The members only
-//! list another disk and address (`node/src/runtime/replace.rs`). `recover.rs` gives the same
-//! order.
+//! list another disk and address (`node/src/runtime/control/replace.rs`). `recover.rs` gives the
+//! same order.
 
 use crate::cli::http::{admin_port_of, post};
 use crate::cli::replace::{Patience, check_replacement, wait_for_records};

@@ -1,7 +1,7 @@
 //! Changes the tokens of all nodes and sites, in the name of this machine's node.
 //!
 //! The command gives a change only to the nodes of its own cluster. Other sites fetch it themselves
-//! (`node/src/runtime/grants.rs`), and the command watches until they have stored it.
+//! (`node/src/runtime/peers/grants.rs`), and the command watches until they have stored it.
 
 use crate::cli::credentials::{act_as_node, credentials};
 use crate::cli::nodes::{all_at_once, statuses};

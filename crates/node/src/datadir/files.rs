@@ -5,7 +5,7 @@
 //!
 //! Here "durable" means that both the file and its directory are fsynced. A rename fails if the new
 //! name exists. The one exception is in `hard_links.rs`, which replaces a hard-linked file with a
-//! copy. Read `runtime/disk.rs` next.
+//! copy. Read `runtime/logs/disk.rs` next.
 
 use super::filesystem::{check_same_mount, settled_bytes, write_in_place};
 use super::hard_links::{is_linked, replace_by_copy};

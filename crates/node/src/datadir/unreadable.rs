@@ -3,7 +3,7 @@
 //! A failed read is retried in halves, down to single pages. An unreadable page is returned as 0xFF
 //! bytes, which no check accepts. The log repairs it like other damage, and that write lets the
 //! drive remap the sector. If no part of the file is readable, the device may only be disconnected,
-//! so the error is returned. `runtime/disk.rs` and [`read_at`] do the I/O.
+//! so the error is returned. `runtime/logs/disk.rs` and [`read_at`] do the I/O.
 
 use millrace_wire::limits::DISK_ALIGNMENT;
 use rustix::fs::{Advice, fadvise};

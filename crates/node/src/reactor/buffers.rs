@@ -3,8 +3,8 @@
 //! A buffer is *owned* from `take` until its release, and *held* by each write, read or send that
 //! uses it. It is free when it is neither. `bytes_mut` panics on a held buffer. Sockets and
 //! background reads may use only parts of the budget, so they cannot take the memory that the logs
-//! need for writing blocks. Memory that stays free returns to the system. Read `runtime/memory.rs`
-//! next.
+//! need for writing blocks. Memory that stays free returns to the system. Read
+//! `runtime/logs/memory.rs` next.
 
 use super::memory::{HUGE_PAGE, Memory};
 use super::stages::Stage;

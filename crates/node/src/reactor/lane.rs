@@ -2,7 +2,7 @@
 //!
 //! Neither side waits here. If the lane is full, the sender keeps the message and asks to be woken
 //! when there is room. An empty lane takes a message of any size. Wake-ups go through
-//! `bell.rs`. Read `runtime/handoff.rs` next.
+//! `bell.rs`. Read `runtime/logs/handoff.rs` next.
 
 use millrace_wire::limits;
 use std::sync::Arc;

@@ -1,9 +1,9 @@
 //! The io_uring of one core. All waiting happens here: for the disk, for sockets and for the clock.
 //!
-//! A *transfer* reads or writes a file at an address; `runtime/disk.rs` keeps buffer and file alive
-//! until it completes. A *poll* wakes a task when a descriptor is ready. An *alarm* ends a wait at
-//! a given time. A *send* passes memory to a socket without a copy. Operations are only queued, and
-//! [`Ring::enter`] submits them all with one system call. Read `event_loop.rs` next.
+//! A *transfer* reads or writes a file at an address; `runtime/logs/disk.rs` keeps buffer and file
+//! alive until it completes. A *poll* wakes a task when a descriptor is ready. An *alarm* ends a
+//! wait at a given time. A *send* passes memory to a socket without a copy. Operations are only
+//! queued, and [`Ring::enter`] submits them all with one system call. Read `event_loop.rs` next.
 
 use io_uring::types::Timespec;
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};

@@ -4,13 +4,21 @@
 //! port and waits for a stop. The order matters: the CPU affinity of io_uring's kernel workers is
 //! set before the first I/O, and the port opens last.
 
-use super::dial;
-use super::disk::{Disk, Done};
-use super::driver::Core;
-use super::logs::Logs;
-use super::node::Node;
-use super::preflight::{self, refused_address};
-use super::{deadlines, handoff, housekeeping, memory, resize, server, snapshots, summaries};
+use super::cluster::node::Node;
+use super::control::housekeeping;
+use super::logs::deadlines;
+use super::logs::disk::{Disk, Done};
+use super::logs::driver::Core;
+use super::logs::handoff;
+use super::logs::handoff::Inboxes;
+use super::logs::memory;
+use super::logs::snapshots;
+use super::logs::summaries;
+use super::logs::table::Logs;
+use super::net::Net;
+use super::peers::dial;
+use super::process::preflight::{self, refused_address};
+use super::server;
 use crate::config::{ConfigError, Kind};
 use crate::datadir::files::{LogDirectory, open_direct, refused_file};
 use crate::datadir::identity;
@@ -59,6 +67,7 @@ pub(super) struct Prepared {
 pub(super) fn run(
     index: usize,
     node: Arc<Node>,
+    inboxes: Inboxes,
     prepared: Vec<Prepared>,
     socket: socket2::Socket,
 ) -> Result<(), ConfigError> {
@@ -69,7 +78,7 @@ pub(super) fn run(
     let ring = Rc::new(RefCell::new(ring));
     let bell = node.bells[index].clone();
     let spin = Duration::from_micros(node.config.cores.spin_us);
-    let core = build(index, node, &ring, prepared)?;
+    let core = build(index, node, inboxes, &ring, prepared)?;
     event_loop::run(&ring, &bell, spin, serve(core, socket))
 }
 
@@ -94,7 +103,7 @@ async fn serve(core: Rc<Core>, socket: socket2::Socket) -> Result<(), ConfigErro
         sleep(Duration::from_millis(1)).await;
     }
     let queued = || {
-        let connections = core.connections.all();
+        let connections = core.net.connections.all();
         let mut connections = connections.values();
         core.handoffs.are_busy() || connections.any(|c| c.has_pending_output())
     };
@@ -108,6 +117,7 @@ async fn serve(core: Rc<Core>, socket: socket2::Socket) -> Result<(), ConfigErro
 fn build(
     index: usize,
     node: Arc<Node>,
+    inboxes: Inboxes,
     ring: &SharedRing,
     prepared: Vec<Prepared>,
 ) -> Result<Rc<Core>, ConfigError> {
@@ -128,7 +138,8 @@ fn build(
         }
         shards.push((log.log, shard));
     }
-    let core = Core::new(index, node, clock, ring.clone(), disk, Logs::new(shards));
+    let net = Net::new(index, node, ring.clone());
+    let core = Core::new(net, inboxes, disk, Logs::new(shards));
     Ok(Rc::new(core))
 }
 
@@ -234,7 +245,7 @@ fn start_tasks(core: &Rc<Core>) {
     handoff::start(core);
     spawn(housekeeping::run(core.clone()));
     spawn(dial::dial_for_shards(core.clone()));
-    resize::follow_list(core);
+    dial::follow_list(core);
 }
 
 /// Opens the port.
@@ -246,7 +257,7 @@ fn listen(core: &Rc<Core>, socket: socket2::Socket) -> Result<std::net::SocketAd
     let address = address.expect("a bound socket has an address");
     let listener = socket
         .listen(BACKLOG)
-        .and_then(|()| Socket::new(&core.ring, socket));
+        .and_then(|()| Socket::new(&core.net.ring, socket));
     let listener = listener.map_err(|error| refused_address(address, &error))?;
     spawn(server::accept(core.clone(), listener));
     Ok(address)
@@ -280,7 +291,7 @@ async fn run_errands(core: Rc<Core>, makes_copies: bool) {
         } = core
             .disk
             .borrow_mut()
-            .end_errand(finished, &mut core.pool.borrow_mut());
+            .end_errand(finished, &mut core.net.pool.borrow_mut());
         core.deliver(log, Event::Disk { ticket, result });
     }
 }

@@ -5,10 +5,16 @@
 //! client (`client.rs`). An invalid frame gets an error and closes the connection. A connection
 //! that never sends anything times out.
 
-use super::connection::Connection;
-use super::driver::Core;
-use super::reader::{ReadError, Reader};
-use super::{access, client, connections, handshake, peer, seats, star};
+use super::clients::access;
+use super::clients::client;
+use super::logs::driver::Core;
+use super::logs::lifecycle;
+use super::net::connection::Connection;
+use super::net::handshake;
+use super::net::reader::{ReadError, Reader};
+use super::net::seats;
+use super::peers::peer;
+use super::peers::star;
 use crate::reactor::socket::Socket;
 use crate::reactor::tasks::spawn;
 use crate::reactor::timer::sleep;
@@ -25,7 +31,7 @@ const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 /// The accepting task: ends with the process.
 pub(super) async fn accept(core: Rc<Core>, listener: Socket) {
     loop {
-        match listener.accept(&core.ring).await {
+        match listener.accept(&core.net.ring).await {
             Ok((socket, address)) => admit(&core, socket, address).await,
             Err(error) => {
                 note_not_accepted(&core, &error.to_string());
@@ -43,18 +49,18 @@ async fn admit(core: &Rc<Core>, socket: Socket, address: SocketAddr) {
     if core.is_stopping() {
         return;
     }
-    if !seats::make_room(core).await {
-        return note_full(core);
+    if !seats::make_room(&core.net).await {
+        return seats::note_full(&core.net);
     }
-    let (connection, reader) = connections::open(core, socket, address);
-    core.seats.add_guest(&connection);
+    let (connection, reader) = lifecycle::open(core, socket, address);
+    core.net.seats.add_guest(&connection);
     spawn(serve(core.clone(), connection, reader));
 }
 
 /// Records that `accept` failed for lack of resources, usually descriptors.
 fn note_not_accepted(core: &Core, error: &str) {
     core.node.counters.refused.fetch_add(1, Ordering::Relaxed);
-    let Some(refused) = core.throttle.count_failed_accept(core.clock.now()) else {
+    let Some(refused) = core.net.throttle.count_failed_accept(core.clock.now()) else {
         return;
     };
     let message = Message::NotAccepted;
@@ -69,23 +75,10 @@ fn note_not_accepted(core: &Core, error: &str) {
     );
 }
 
-/// Records a refused client. Periodically logs the count since the last log line.
-pub(super) fn note_full(core: &Core) {
-    core.node.counters.refused.fetch_add(1, Ordering::Relaxed);
-    let Some(refused) = core.throttle.count_over_limit(core.clock.now()) else {
-        return;
-    };
-    let message = Message::ConnectionsFull;
-    let (id, most) = (message.name(), core.node.connections.clients);
-    let fix = message.fix();
-    let core = core.index;
-    tracing::warn!(id, core, most, refused, "{}; fix: {fix}", message.meaning());
-}
-
 /// One accepted connection.
 async fn serve(core: Rc<Core>, connection: Rc<Connection>, mut reader: Reader) {
     let ended = first_frame(&core, &connection, &mut reader).await;
-    connections::end(&core, &connection, &mut reader, ended).await;
+    lifecycle::end(&core, &connection, &mut reader, ended).await;
 }
 
 async fn first_frame(
@@ -93,7 +86,7 @@ async fn first_frame(
     connection: &Rc<Connection>,
     reader: &mut Reader,
 ) -> Result<(), ReadError> {
-    if !handshake::accept(core, connection, reader).await? {
+    if !handshake::accept(&core.net, connection, reader).await? {
         return Ok(());
     }
     let first = reader.frame().await?;
@@ -109,6 +102,6 @@ async fn first_frame(
         return Ok(());
     };
     connection.deadline.set(None);
-    seats::take_free(core, connection);
+    seats::take_free(&core.net, connection);
     client::serve(core, connection, reader, first).await
 }

@@ -1,7 +1,7 @@
 //! `grants.toml`: stores the tokens of `millrace token`, and puts them in force.
 //!
-//! `wire/src/grants.rs` merges them, `runtime/grants.rs` passes them on, and `pass.rs` looks a
-//! caller up. A change is in force before it is stored, so a full disk delays no revocation.
+//! `wire/src/grants.rs` merges them, `runtime/peers/grants.rs` passes them on, and `pass.rs` looks
+//! a caller up. A change is in force before it is stored, so a full disk delays no revocation.
 
 use super::reload::lock;
 use super::rules::Rule;

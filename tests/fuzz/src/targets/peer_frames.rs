@@ -12,7 +12,7 @@ use millrace::wire::body::*;
 /// Bytes of a run of blocks at most.
 const RUN_BYTES: usize = 256 << 10;
 
-/// What `runtime/peer.rs` lets through to a shard: see the table in `body.rs`.
+/// What `runtime/peers/peer.rs` lets through to a shard: see the table in `body.rs`.
 pub fn may_come(data: bool, dialed: bool, body: &Body) -> bool {
     match body {
         Body::Ping(_) | Body::Pong(_) | Body::Sealed(_) | Body::Stopped(_) => true,

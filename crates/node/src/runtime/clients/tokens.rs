@@ -1,0 +1,53 @@
+//! Answers `millrace token`. `peers/grants.rs` passes its changes on to the other nodes.
+
+use crate::runtime::cluster::node::Node;
+use crate::runtime::logs::driver::Core;
+use crate::runtime::net::connection::Connection;
+use crate::security::grants::{Row, TokenList};
+use millrace_wire::body::{Body, TokensOk};
+use millrace_wire::capability::Capability;
+use millrace_wire::frame::FrameHeader;
+use millrace_wire::grants::Grant;
+
+/// Answers a `Tokens` that `access.rs` has admitted.
+pub(super) async fn answer(
+    core: &Core,
+    connection: &Connection,
+    entries: Vec<Grant>,
+    to: &FrameHeader,
+) {
+    let node = core.node.clone();
+    let json = move || serde_json::to_vec(&list_after(&node, entries)).expect("it is valid JSON");
+    let json = core.blocking().run(json).await;
+    let head = Body::from(TokensOk {}).encode(to.correlation, to.log, json.len());
+    connection.send([head, json].concat());
+}
+
+fn list_after(node: &Node, entries: Vec<Grant>) -> TokenList {
+    let (config, store) = (&node.config, node.security.grants());
+    let refuses = if config.access_file.is_none() {
+        Some("it has no access rules; fix: set access.file on all nodes".to_owned())
+    } else if store.is_informed() && !node.members.finalized().has(Capability::Grants) {
+        let address = &config.node.public_address;
+        Some(format!(
+            "the capability grants is not finalized; fix: once all nodes are upgraded, run \
+             `millrace finalize --yes --node {address}`"
+        ))
+    } else {
+        store.receive(entries, false);
+        None
+    };
+    TokenList {
+        ids: (config.cluster.id.0, config.node.id.0),
+        stored: store.settle().grants.iter().cloned().map(Row).collect(),
+        of_file: node
+            .security
+            .tokens_of_file()
+            .into_iter()
+            .map(Row)
+            .collect(),
+
+        refuses,
+        problem: store.problem(),
+    }
+}

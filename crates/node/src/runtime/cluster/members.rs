@@ -1,0 +1,566 @@
+//! Tracks the member list and the capabilities (features that older versions lack) of each node.
+//!
+//! *Finalizing* makes this node's capabilities mandatory: a peer whose Hello lacks one is refused.
+//! A new cluster does that when it is founded, and an operator after an upgrade. The node checks
+//! that all peers are connected and have all its capabilities, then updates `node.toml`. A partly
+//! finalized cluster is safe, because every node has the capabilities. [`Members::finalize`] blocks
+//! on the disk, so it runs on the admin thread.
+//!
+//! A new frame needs only the peer's capability. A format that is stored or passed on must be
+//! finalized first, so that no node ever meets data that it cannot read.
+
+use crate::config::{Config, Kind, NodeList};
+use crate::datadir::{identity, members};
+use crate::security::Security;
+use crate::status_json;
+use millrace_engine::membership;
+use millrace_engine::shard::status::Refused;
+use millrace_wire::body::Disks;
+use millrace_wire::capability::{Capabilities, Capability};
+use millrace_wire::code::Code;
+use millrace_wire::disks::{Member as Entry, Membership, Proof, Standing};
+use millrace_wire::message::Message;
+use millrace_wire::node_facts::{NodeFacts, TrimLimits};
+use millrace_wire::roster::ClusterNodes;
+use millrace_wire::types::NodeId;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+/// Marks that a node has announced its capabilities. No capability uses this bit.
+const ANNOUNCED: u64 = 1;
+
+/// The other nodes.
+#[derive(Debug)]
+pub(crate) struct Members {
+    /// Each gets its entry when it is first asked about.
+    others: Mutex<BTreeMap<NodeId, Arc<Member>>>,
+    security: Arc<Security>,
+    /// The finalized capabilities, as recorded in `node.toml`.
+    finalized: AtomicU64,
+    /// Capabilities required of peers. Equals `finalized`, but is raised before the file is
+    /// written.
+    required: AtomicU64,
+    /// The contents of `members.toml`. This lock is held only briefly.
+    standing: Mutex<Arc<Standing>>,
+    /// Held while that file is written.
+    writing: Mutex<()>,
+    /// Counts the changes of the list of members.
+    changes: AtomicU64,
+    /// Whether the disk was blank when this process started.
+    started_blank: bool,
+    /// A copy of that field of the standing, because every append asks for it.
+    is_shut_out: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct Member {
+    announced: AtomicU64,
+    /// The disk number that the node reported, or 0 if it has reported none.
+    disk: AtomicU64,
+    connections: AtomicUsize,
+    /// What the node said about itself at the last meeting.
+    facts: Mutex<Option<NodeFacts>>,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Logs how the member list has changed.
+fn log_changes(standing: &Standing, after: &Membership) {
+    let (here, before) = (standing.node, &standing.membership);
+    let is_unchecked = standing.proof == Proof::Unchecked;
+    if before.is_none() {
+        let cluster = format!("{:016x}", after.cluster);
+        tracing::info!(cluster, "all nodes know one another's disks from now on");
+        if after.of(here).is_some_and(|own| own.generation > 0) {
+            let id = Message::NewDisk;
+            tracing::warn!(id = id.name(), "{}; fix: {}", id.meaning(), id.fix());
+        }
+    }
+    if after.is_resized() && after.shape != before.shape {
+        let ids = Vec::from_iter(after.members.iter().map(|it| it.node.0));
+        tracing::info!(?ids, "the cluster has a new list of nodes");
+    }
+    for member in &after.members {
+        let Some(entry) = before.of(member.node).filter(|former| *former != member) else {
+            continue;
+        };
+        let (node, disk, former) = (member.node, member.disk, entry.disk);
+        if is_unchecked && member.contradicts(entry) {
+            tracing::warn!(%node, "a wrong entry in members.toml is corrected from a peer");
+        } else if disk == former {
+            let address = &member.address;
+            tracing::info!(%node, address, "this node's address has changed");
+        } else if node == here {
+            tracing::error!(
+                "disk {disk:016x} has replaced this node's disk {former:016x}: the others refuse \
+                 this node; fix: stop this process; the node now runs on the new disk"
+            );
+        } else {
+            let address = &member.address;
+            tracing::warn!(
+                %node,
+                address,
+                "disk {disk:016x} has replaced disk {former:016x}, which is refused"
+            );
+        }
+    }
+}
+
+/// Counts one connection with a node until it is dropped.
+pub(crate) struct Connected(Arc<Member>);
+
+impl Drop for Connected {
+    fn drop(&mut self) {
+        self.0.connections.fetch_sub(1, Ordering::SeqCst);
+    }
+}
+
+impl Member {
+    fn capabilities(&self) -> Option<Capabilities> {
+        let said = self.announced.load(Ordering::SeqCst);
+        (said & ANNOUNCED != 0).then(|| Capabilities::from_bits(said))
+    }
+}
+
+impl Members {
+    pub(crate) fn new(
+        config: &Config,
+        finalized: Capabilities,
+        security: Arc<Security>,
+    ) -> Members {
+        let standing = identity::standing(config).expect("it was read at the start");
+        if standing.is_lost() {
+            tracing::warn!("{}", identity::lost_list(config));
+        }
+        security
+            .grants()
+            .set_informed(!(standing.is_new && config.cluster.join));
+        let members = Members {
+            others: Mutex::default(),
+            security,
+            finalized: AtomicU64::new(finalized.bits()),
+            required: AtomicU64::new(finalized.bits()),
+            started_blank: standing.is_new,
+            is_shut_out: AtomicBool::new(standing.is_shut_out),
+            standing: Mutex::new(Arc::new(standing)),
+            writing: Mutex::new(()),
+            changes: AtomicU64::new(0),
+        };
+        members.security.set_members(&members.list(config));
+        members
+    }
+
+    fn other(&self, node: NodeId) -> Arc<Member> {
+        lock(&self.others).entry(node).or_default().clone()
+    }
+
+    fn list(&self, config: &Config) -> NodeList {
+        NodeList::new(config, &self.standing().membership)
+    }
+
+    /// The cluster's nodes, ascending.
+    pub(crate) fn nodes(&self, config: &Config) -> Vec<NodeId> {
+        self.list(config).ids().to_vec()
+    }
+
+    /// The nodes of a resized cluster. Empty while this node waits to join or found one.
+    pub(crate) fn listed(&self, config: &Config) -> Option<ClusterNodes> {
+        let Some(shape) = &self.standing().membership.shape else {
+            return config.cluster.needs_list().then(ClusterNodes::default);
+        };
+        let nodes = shape.places.iter().map(|(id, it)| (*id, it.rack.as_str()));
+        Some(ClusterNodes::new(nodes, shape.copies.into()))
+    }
+
+    /// The nodes whose lists this one believes: those that its list or its configuration names.
+    pub(crate) fn known(&self, config: &Config) -> BTreeSet<NodeId> {
+        let list = self.list(config);
+        let reachable = list.known().map(|(node, _)| node);
+        let all = reachable.chain(list.ids().iter().copied());
+        all.collect()
+    }
+
+    pub(crate) fn has_removed(&self, node: NodeId) -> bool {
+        self.standing().membership.has_removed(node)
+    }
+
+    pub(crate) fn is_connected(&self, node: NodeId) -> bool {
+        self.other(node).connections.load(Ordering::SeqCst) > 0
+    }
+
+    /// The fingerprint for a Hello. One that has a list leaves the node ids to that list.
+    pub(crate) fn fingerprint(&self, config: &Config) -> u32 {
+        let standing = self.standing();
+        let has_list = !standing.membership.is_none() || standing.is_lost();
+        let may_resize = self.finalized().has(Capability::Resize) && !config.cluster.is_fixed;
+        if config.cluster.join || standing.membership.is_resized() || may_resize && has_list {
+            config.star_fingerprint()
+        } else {
+            config.fingerprint()
+        }
+    }
+
+    /// This node's disk id and the member list, as saved in `members.toml`.
+    pub(crate) fn standing(&self) -> Arc<Standing> {
+        lock(&self.standing).clone()
+    }
+
+    /// A node's address. None for a node that is removed or unknown.
+    pub(crate) fn address(&self, config: &Config, node: NodeId) -> Option<String> {
+        self.list(config).address(node).map(str::to_owned)
+    }
+
+    /// How often the list of members has changed since the start.
+    pub(crate) fn changes(&self) -> u64 {
+        self.changes.load(Ordering::SeqCst)
+    }
+
+    /// The random number by which clients know the cluster. None until the nodes have met.
+    pub(crate) fn cluster_number(&self, config: &Config) -> Option<u64> {
+        let standing = self.standing();
+        match standing.membership.cluster {
+            0 => config.cluster.is_alone().then_some(standing.disk),
+            number => Some(number),
+        }
+    }
+
+    /// What this node tells its peers about itself.
+    pub(crate) fn own_facts(&self, config: &Config) -> NodeFacts {
+        NodeFacts {
+            finalized: self.finalized().bits(),
+            started_blank: self.started_blank,
+            trims: config.trim_limits(),
+        }
+    }
+
+    /// Remembers what an accepted node said about itself, and returns that.
+    pub(crate) fn note(&self, config: &Config, node: NodeId, said: &Disks) -> NodeFacts {
+        // An older node does not tell its retention, so it cannot object to this node's.
+        let facts = said.resized.facts.as_deref().copied().unwrap_or(NodeFacts {
+            finalized: said.resized.finalized,
+            started_blank: said.is_new != 0,
+            trims: config.trim_limits(),
+        });
+        let member = self.other(node);
+        let before = lock(&member.facts).replace(facts).map(|it| it.trims);
+        let differs = facts.trims != config.trim_limits() && config.cluster.kind == Kind::Set;
+        if differs && before != Some(facts.trims) {
+            tracing::warn!(
+                %node,
+                "that node has another retention, so the larger limits count; fix: give all nodes \
+                 the same log.retention settings"
+            );
+        }
+        member.disk.store(said.disk, Ordering::SeqCst);
+        facts
+    }
+
+    /// The other nodes of the cluster.
+    fn peers(&self, config: &Config) -> Vec<Arc<Member>> {
+        let peers = self
+            .nodes(config)
+            .into_iter()
+            .filter(|it| *it != config.node.id);
+        peers.map(|it| self.other(it)).collect()
+    }
+
+    /// The limits by which this node trims, as far as it has heard the others.
+    pub(crate) fn trim_limits(&self, config: &Config) -> TrimLimits {
+        let peers = self.peers(config);
+        let heard = peers
+            .iter()
+            .filter_map(|it| Some((*lock(&it.facts))?.trims));
+        membership::trim_limits(config.trim_limits(), &Vec::from_iter(heard), peers.len())
+    }
+
+    /// What all nodes can do, if all of them started blank. No older version has then written any
+    /// of the cluster's data.
+    pub(crate) fn common_to_blank_nodes(&self, config: &Config) -> Option<Capabilities> {
+        let mut bits = Capabilities::USUAL.bits();
+        let mut are_blank = self.started_blank;
+        for peer in self.peers(config) {
+            bits &= peer.capabilities()?.bits();
+            are_blank &= (*lock(&peer.facts))?.started_blank;
+        }
+        are_blank.then(|| Capabilities::from_bits(bits))
+    }
+
+    /// Updates `members.toml` on disk. Does nothing if `change` returns `None`.
+    fn change(
+        &self,
+        config: &Config,
+        change: impl FnOnce(&Standing) -> Option<Standing>,
+    ) -> io::Result<()> {
+        let _writing = lock(&self.writing);
+        let before = self.standing();
+        let Some(after) = change(&before) else {
+            return Ok(());
+        };
+        let written = members::write(config, &after);
+        // A full disk must not keep a node taking appends. After a restart, a peer tells it again.
+        if !after.is_shut_out {
+            written?;
+        }
+        self.is_shut_out.store(after.is_shut_out, Ordering::SeqCst);
+        let is_other = after.membership != before.membership || after.is_shut_out;
+        *lock(&self.standing) = Arc::new(after);
+        if is_other {
+            self.security.set_members(&self.list(config));
+            self.changes.fetch_add(1, Ordering::SeqCst);
+        }
+        Ok(())
+    }
+
+    /// Replaces the member list `known` with `list`. Does nothing if the list has changed
+    /// meanwhile: the caller compares again. Writes to the disk.
+    pub(crate) fn learn(
+        &self,
+        config: &Config,
+        known: &Membership,
+        list: Membership,
+    ) -> io::Result<()> {
+        self.change(config, |standing| {
+            (standing.membership == *known).then(|| {
+                log_changes(standing, &list);
+                Standing {
+                    membership: list,
+                    ..standing.clone()
+                }
+            })
+        })
+    }
+
+    /// Whether the cluster was recovered without this node.
+    pub(crate) fn is_shut_out(&self) -> bool {
+        self.is_shut_out.load(Ordering::Relaxed)
+    }
+
+    /// Stores what a recovery makes of this disk, if `after` returns that. Writes to the disk.
+    pub(crate) fn recover(
+        &self,
+        config: &Config,
+        after: impl FnOnce(&Standing) -> Option<Standing>,
+    ) -> io::Result<()> {
+        self.change(config, |standing| {
+            let after = after(standing)?;
+            if after.is_shut_out {
+                tracing::error!("{}", Code::ShutOut.explain([0, 0]));
+            } else {
+                let cluster = format!("{:016x}", after.membership.cluster);
+                tracing::warn!(cluster, "a recovery has given the cluster a new number");
+            }
+            Some(after)
+        })
+    }
+
+    /// Gives an unchecked list its checksum, because a peer holds `list` too. Writes to the disk.
+    pub(crate) fn confirm(&self, config: &Config, list: &Membership) -> io::Result<()> {
+        self.change(config, |standing| {
+            (standing.proof == Proof::Unchecked && standing.membership == *list).then(|| Standing {
+                proof: Proof::Checked,
+                ..standing.clone()
+            })
+        })
+    }
+
+    /// Rebuilds a lost list from what `peer` said. Writes to the disk once the list is complete.
+    pub(crate) fn recall(&self, config: &Config, peer: NodeId, said: &Disks) -> io::Result<()> {
+        self.change(config, |standing| {
+            let nodes = NodeList::new(config, &standing.membership);
+            let after = standing.recall(peer, said, nodes.ids());
+            if standing.is_lost() && !after.is_lost() {
+                tracing::info!("members.toml is repaired from the other nodes");
+            }
+            (after != *standing).then_some(after)
+        })
+    }
+
+    /// Clears the disk's `is_new` mark, because the node is about to replicate. Writes to the disk.
+    pub(crate) fn clear_new_mark(&self, config: &Config) -> io::Result<()> {
+        self.change(config, |standing| {
+            standing.is_new.then(|| Standing {
+                is_new: false,
+                ..standing.clone()
+            })
+        })
+    }
+
+    /// The first member list. `None` unless this node has the lowest id, has no list yet, and is
+    /// connected to all other nodes. A replaced node need not be connected.
+    pub(crate) fn first_member_list(
+        &self,
+        config: &Config,
+        replaced: Option<Entry>,
+    ) -> Option<Vec<Entry>> {
+        let standing = self.standing();
+        let nodes = NodeList::new(config, &standing.membership).ids().to_vec();
+        let (_, others) = nodes.split_first()?;
+        if !membership::may_found(&standing, &nodes, config.cluster.join) || others.is_empty() {
+            return None;
+        }
+        let entry = |node, disk| Entry {
+            node,
+            generation: 0,
+            disk,
+            address: String::new(),
+        };
+        let mut entries = vec![entry(standing.node, standing.disk)];
+        for node in others {
+            if let Some(entry) = replaced.as_ref().filter(|entry| entry.node == *node) {
+                entries.push(entry.clone());
+                continue;
+            }
+            let disk = self.other(*node).disk.load(Ordering::SeqCst);
+            if disk == 0 || !self.is_connected(*node) {
+                return None;
+            }
+            entries.push(entry(*node, disk));
+        }
+        Some(entries)
+    }
+
+    /// Records a configured node's capabilities. Refuses the node if it lacks a finalized one.
+    pub(crate) fn check(&self, node: NodeId, said: Capabilities) -> Result<(), Refused> {
+        // Store before checking. `finalize` does the same, so if both run at once, at least one
+        // sees the other's update.
+        let announced = &self.other(node).announced;
+        announced.store(said.bits() | ANNOUNCED, Ordering::SeqCst);
+        let required = Capabilities::from_bits(self.required.load(Ordering::SeqCst));
+        if !required.without(said).is_empty() {
+            return Err((Code::LacksCapability, [required.bits(), said.bits()]));
+        }
+        Ok(())
+    }
+
+    /// The capabilities that a node last announced. Empty if it has announced none.
+    pub(crate) fn announced(&self, node: NodeId) -> Capabilities {
+        self.other(node).capabilities().unwrap_or_default()
+    }
+
+    /// Counts a connection with a node as open until the returned guard is dropped.
+    pub(crate) fn connected(&self, node: NodeId) -> Connected {
+        let member = self.other(node);
+        member.connections.fetch_add(1, Ordering::SeqCst);
+        Connected(member)
+    }
+
+    /// The capabilities that are finalized on this node.
+    pub(crate) fn finalized(&self) -> Capabilities {
+        Capabilities::from_bits(self.finalized.load(Ordering::SeqCst))
+    }
+
+    /// Why the version of node `to` prevents a leadership handover; `None` if it does not.
+    pub(crate) fn why_no_hand_over(&self, to: NodeId) -> Option<String> {
+        let said = lock(&self.others).get(&to)?.capabilities()?;
+        let needed = Capability::TakeOver;
+        (!said.has(needed)).then(|| {
+            let (name, since) = (needed.name(), needed.since());
+            format!(
+                "node {to} does not know the capability {name}, which millrace {since} has; fix: \
+                 upgrade it, or stop this node: then the others elect a leader"
+            )
+        })
+    }
+
+    /// Finalizes what a peer has finalized. Otherwise a new node would switch features off when it
+    /// leads. Writes to the disk.
+    pub(crate) fn adopt(&self, config: &Config, theirs: Capabilities) -> io::Result<()> {
+        let _writing = lock(&self.writing);
+        let all = self.finalized().with(theirs);
+        identity::finalize(config, all)?;
+        self.required.fetch_or(all.bits(), Ordering::SeqCst);
+        self.finalized.store(all.bits(), Ordering::SeqCst);
+        Ok(())
+    }
+
+    /// Finalizes this node's capabilities, on this node; of the opt-in ones only those `named`.
+    /// Returns the outcome or the reason for refusing.
+    pub(crate) fn finalize(&self, config: &Config, named: Capabilities) -> Result<String, String> {
+        let _writing = lock(&self.writing);
+        let (node, before) = (config.node.id, self.finalized());
+        let all = before.with(Capabilities::USUAL).with(named);
+        let names = all.names().join(" ");
+        if before == all {
+            return Ok(format!("node {node} was finalized with {names} before"));
+        }
+        self.required.store(all.bits(), Ordering::SeqCst);
+        let written = self.all_have(config, all).and_then(|()| {
+            let written = identity::finalize(config, all);
+            written.map_err(|error| {
+                let file = config.node.data_dir.join("node.toml");
+                format!(
+                    "{}: {error}; fix: correct its owner or its disk",
+                    file.display()
+                )
+            })
+        });
+        match written {
+            Ok(()) => {
+                self.finalized.store(all.bits(), Ordering::SeqCst);
+                tracing::info!(
+                    capabilities = names,
+                    "finalized: nodes without it are refused"
+                );
+                Ok(format!("node {node} is finalized with {names}"))
+            }
+            Err(why) => {
+                self.required.store(before.bits(), Ordering::SeqCst);
+                Err(format!("node {node} is not finalized: {why}"))
+            }
+        }
+    }
+
+    /// Checks that all other nodes are connected and have these capabilities.
+    fn all_have(&self, config: &Config, all: Capabilities) -> Result<(), String> {
+        for node in self
+            .nodes(config)
+            .into_iter()
+            .filter(|it| *it != config.node.id)
+        {
+            let lacks = all.without(self.announced(node));
+            if !self.is_connected(node) {
+                return Err(format!(
+                    "it is not connected to node {node}; fix: start that node, or repair the \
+                     network between the two nodes, and try again"
+                ));
+            }
+            if !lacks.is_empty() {
+                return Err(format!(
+                    "node {node} lacks {}; fix: upgrade that node and try again",
+                    lacks.names().join(" ")
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    /// The address, connection state and announced capabilities of each node.
+    pub(crate) fn status(&self, config: &Config) -> Vec<status_json::Member> {
+        let standing = self.standing();
+        let row = |node: NodeId| {
+            let entry = standing.membership.of(node);
+            let is_own = node == config.node.id;
+            let said = if is_own {
+                Some(Capabilities::HERE)
+            } else {
+                self.other(node).capabilities()
+            };
+            let shape = standing.membership.shape.as_ref();
+            let rack = shape.and_then(|it| Some(it.places.get(&node)?.rack.clone()));
+            status_json::Member {
+                node: node.0,
+                address: self.address(config, node).unwrap_or_default(),
+                rack: rack.filter(|it| !it.is_empty()),
+                connected: is_own || self.is_connected(node),
+                capabilities: said.map(Capabilities::names),
+                disk: entry.map(|entry| format!("{:016x}", entry.disk)),
+                replaced: entry.map(|entry| entry.generation),
+            }
+        };
+        self.nodes(config).into_iter().map(row).collect()
+    }
+}

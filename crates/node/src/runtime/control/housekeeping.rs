@@ -1,0 +1,144 @@
+//! The periodic work of one core, about ten times a second.
+//!
+//! It sends pulses, kills overdue connections, frees idle memory, follows changes of the access
+//! rules and the node list, applies operators' orders, and publishes the core's snapshot. One task
+//! does all of it, so that an idle core wakes only once.
+
+use super::orders;
+use crate::reactor::timer::sleep;
+use crate::runtime::clients::access;
+use crate::runtime::logs::catch_up;
+use crate::runtime::logs::driver::Core;
+use crate::runtime::logs::memory;
+use crate::runtime::logs::pulses;
+use crate::runtime::logs::snapshots;
+use crate::runtime::net::arrivals;
+use crate::runtime::net::connection::{Connection, Kind};
+use crate::runtime::net::connections::user_timeout;
+use crate::runtime::peers::dial;
+use crate::runtime::peers::grants;
+use crate::runtime::peers::meeting;
+use crate::runtime::peers::star;
+use futures_lite::future::or;
+use millrace_engine::shard::Event;
+use millrace_engine::star::NodeView;
+use millrace_wire::body::{Channel, Progress};
+use millrace_wire::limits;
+use millrace_wire::types::{LogId, Time};
+use socket2::SockRef;
+use std::rc::Rc;
+use std::sync::atomic::Ordering;
+use std::time::{Duration, Instant};
+
+/// Shortest and longest time between two rounds. The heartbeat interval lies between.
+const ROUND_EARLIEST: Duration = Duration::from_millis(90);
+const ROUND_LATEST: Duration = Duration::from_millis(110);
+/// Time between two statuses of a core, for each of its logs, unless a role or a leader changes.
+const PUBLISH_US_PER_LOG: u64 = 2_000;
+
+/// The task that does the rounds. It never ends.
+pub(crate) async fn run(core: Rc<Core>) {
+    let mut view = NodeView::default();
+    let mut rules = None;
+    let mut packs = false;
+    let mut trim_at = core.clock.now();
+    let (mut check_at, mut publish_at) = (trim_at, trim_at);
+    loop {
+        next_round(&core).await;
+        pulses::send(&core);
+        let now = core.clock.now();
+        if now >= check_at {
+            check_connections(&core, now);
+            memory::empty_idle_caches(&core, now);
+            check_at = now.plus_us(limits::PROGRESS_MS * 1000);
+        }
+        if now >= trim_at {
+            core.net.pool.borrow_mut().trim();
+            trim_at = now.plus_us(limits::FREE_BUFFER_MS * 1000);
+        }
+        access::enforce_changes(&core, &mut rules);
+        grants::pass_on(&core);
+        dial::follow_list(&core);
+        if !packs && core.node.packs() {
+            packs = true;
+            core.deliver_to_all(|| Event::Pack);
+        }
+        orders::take(&core);
+        let is_in_star = view.newest.is_some();
+        if now >= publish_at || core.logs.has_news() || is_in_star {
+            snapshots::publish(&core);
+            star::share_view(&core, &mut view);
+            catch_up::share_rate(&core);
+            publish_at = now.plus_us(PUBLISH_US_PER_LOG * core.logs.count() as u64);
+        }
+        star::take_orders(&core);
+    }
+}
+
+/// Kills the connections that are overdue, or were made under an old member list.
+fn check_connections(core: &Core, now: Time) {
+    let connections = core.net.connections.all();
+    for connection in connections.values() {
+        let is_overdue = connection.deadline.get().is_some_and(|by| by < now);
+        if is_overdue || meeting::is_outdated(core, connection) {
+            connection.kill();
+        }
+    }
+    let mut heard = Vec::new();
+    for connection in connections.values().filter(|one| !one.is_ending()) {
+        if connection.is_of(Channel::Control) && connection.traffic.has_received() {
+            heard.push(connection);
+        }
+        follow_traffic(core, connection, now);
+    }
+    core.net.shortcuts.end_period(&heard);
+    let frames = &core.node.counters.shortcut_frames;
+    frames.fetch_add(core.net.shortcuts.frames.take(), Ordering::Relaxed);
+    core.net.lines.borrow_mut().end_round(now);
+}
+
+/// Reports a frame that arrives slowly to the logs or to the client, and ends a stalled payload.
+fn follow_traffic(core: &Core, connection: &Connection, now: Time) {
+    // A log closes the connection of a peer that makes no progress, so here any byte will do.
+    let is_of_log = matches!(
+        connection.kind.get(),
+        Kind::Peer { channel, .. } if channel != Channel::Control
+    );
+    let timeout = user_timeout(&core.net);
+    let stale_us = timeout.as_micros() as u64;
+    let seen = connection.traffic.sample(now, stale_us, is_of_log);
+    if seen.is_overdue || arrivals::is_in_the_way(&core.net, connection, now) {
+        return connection.kill();
+    }
+    if let Some(peer) = connection.member() {
+        core.net.lines.borrow_mut().note(peer, &seen);
+    }
+    if let Some(reports) = seen.reports {
+        // The kernel also applies the timeout to a closed window. A proxy in front of a slow line
+        // keeps its window closed for longer than that while it drains its buffer.
+        let timeout = (!reports).then_some(timeout);
+        if let Err(error) = SockRef::from(connection.socket()).set_tcp_user_timeout(timeout) {
+            tracing::debug!(%error, "an option of a connection could not be set");
+        }
+    }
+    if seen.is_receiving && is_of_log {
+        for log in connection.attached_logs.borrow().iter() {
+            let connection = connection.id;
+            core.deliver(*log, Event::Receiving { connection });
+        }
+    } else if seen.is_receiving && connection.wants_progress() {
+        connection.send_body(Progress {}, 0, LogId::default());
+    }
+}
+
+/// Waits for the next round. It joins the logs' heartbeat timer if it can, because
+/// waking up costs an idle core more than the work itself.
+async fn next_round(core: &Core) {
+    let earliest = Instant::now() + ROUND_EARLIEST;
+    let with_logs = async {
+        while Instant::now() < earliest {
+            core.deadlines.wait_until_fired().await;
+        }
+    };
+    or(sleep(ROUND_LATEST), with_logs).await;
+}

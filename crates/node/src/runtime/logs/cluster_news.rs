@@ -1,0 +1,48 @@
+//! Tells a core's logs of a changed node list, and of the retention on which the nodes agree.
+
+use super::driver::Core;
+use crate::config::Kind;
+use millrace_engine::shard::Event;
+use millrace_wire::node_facts::TrimLimits;
+use std::cell::Cell;
+
+/// What the logs were told last.
+#[derive(Debug, Default)]
+pub(super) struct Told {
+    /// The list's change count.
+    changes: Cell<Option<u64>>,
+    trims: Cell<Option<TrimLimits>>,
+}
+
+/// Returns whether the node list has changed.
+pub(crate) fn tell(core: &Core) -> bool {
+    let (config, members) = (&core.node.config, &core.node.members);
+    tell_retention(core);
+    let changes = Some(members.changes());
+    if core.told.changes.replace(changes) == changes {
+        return false;
+    }
+    if let Some(listed) = members.listed(config) {
+        if listed.nodes().is_empty() && config.cluster.join && core.index == 0 {
+            tracing::info!(
+                "waiting until the cluster lists this node: see `millrace node add`. If all disks \
+                 of the cluster are lost, see `millrace restore --from BACKUP --new-cluster`"
+            );
+        }
+        core.deliver_to_all(|| Event::ClusterNodes(listed.clone()));
+    }
+    true
+}
+
+/// Followers trim what their leader trims, so one node's smaller limit would delete records on all.
+/// `engine/src/membership.rs` has the rule. In a mesh, each node decides for its own logs.
+fn tell_retention(core: &Core) {
+    let (config, own) = (&core.node.config, core.node.config.trim_limits());
+    if config.cluster.kind == Kind::Mesh || own == TrimLimits::default() {
+        return;
+    }
+    let limits = core.node.members.trim_limits(config);
+    if core.told.trims.replace(Some(limits)).unwrap_or(own) != limits {
+        core.deliver_to_all(|| Event::TrimLimits(limits));
+    }
+}

@@ -1,0 +1,691 @@
+//! Carries out the disk operations of one core's logs and reports their results.
+//!
+//! Writes, reads and syncs go to io_uring (`reactor/ring.rs`). Opening, renaming and freeing go to
+//! blocking threads (`datadir/files.rs`). An operation holds its file and buffer until it
+//! completes. A file with a hard link is copied before it is written (`datadir/hard_links.rs`).
+//! Only reads are retried, to get around bad sectors (`datadir/unreadable.rs`). Packed segments
+//! take another way: see `disk/packing.rs`.
+
+mod packing;
+
+use crate::datadir::files::{Job, LogDirectory, disk_error, file_name};
+use crate::datadir::hard_links::{Change, ChangeQueue, OwnedWrite, is_linked};
+use crate::datadir::packed::{PackedCopy, Pages};
+use crate::datadir::spares::Spares;
+use crate::datadir::unreadable::{ReadRetry, is_unreadable};
+use crate::reactor::buffers::Pool;
+use crate::reactor::event_loop::SharedRing;
+use crate::reactor::local::Signal;
+use crate::reactor::ring::Transfer;
+use crate::reactor::stages::Stage;
+use millrace_engine::buffers::Buffers;
+use millrace_engine::shard::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileName};
+use millrace_wire::packed::Table;
+use millrace_wire::types::{Buckets, BufferId, FileId, Ticket};
+use packing::{Errands, Finished};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::File;
+use std::future::poll_fn;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::Instant;
+
+/// The file of a job that concerns the log's directory.
+const NO_FILE: FileId = FileId(u64::MAX);
+/// More writes than a log ever has in flight.
+const MOST_UNSETTLED: usize = 1024;
+
+/// An operation that has ended, and the log that it belongs to.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Done {
+    pub(crate) log: usize,
+    pub(crate) ticket: Ticket,
+    pub(crate) result: DiskResult,
+}
+
+/// A job for a blocking thread.
+#[derive(Debug)]
+pub(crate) struct Request {
+    log: usize,
+    ticket: Ticket,
+    file: FileId,
+    log_dir: LogDirectory,
+    job: Job,
+    /// What to write to the file that the job opens.
+    write: Option<OwnedWrite>,
+    spares: Arc<Spares>,
+}
+
+/// The result of a request.
+#[derive(Debug)]
+pub(crate) struct Outcome {
+    log: usize,
+    ticket: Ticket,
+    file: FileId,
+    job: Job,
+    opened: Result<Option<File>, DiskError>,
+    settled: u64,
+    table: Option<Table>,
+    written: DiskResult,
+    write_began: Option<Instant>,
+}
+
+impl Request {
+    /// Runs the job, blocking the calling thread.
+    pub(crate) fn carry_out(self) -> Outcome {
+        let done = self.log_dir.carry_out(self.job, &self.spares);
+        let answer = done.as_ref().map_or(0, |(_, answer)| *answer);
+        let mut table = None;
+        let opened = done.map(|(file, _)| file);
+        let written = match (&opened, &self.write) {
+            (Ok(Some(file)), Some(write)) => {
+                let written = file.write_at(write.bytes.bytes(), write.position);
+                written.map_err(|error| disk_error(&error))
+            }
+            (Ok(Some(file)), None) if matches!(self.job, Job::Open(FileName::Segment(_))) => {
+                Table::open(&Pages::of(file))
+                    .map_err(|error| disk_error(&error))
+                    .map(|found| {
+                        table = found;
+                        table.as_ref().map_or(0, Table::end) as usize
+                    })
+            }
+            _ => Ok(answer),
+        };
+        let settled = match &opened {
+            Ok(Some(file)) => self.log_dir.settled(file),
+            _ => 0,
+        };
+        Outcome {
+            opened,
+            settled,
+            table,
+            written,
+            write_began: self.write.map(|write| write.began),
+            log: self.log,
+            ticket: self.ticket,
+            file: self.file,
+            job: self.job,
+        }
+    }
+}
+
+/// Where the blocking threads of a core take their work from.
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    queue: RefCell<VecDeque<Request>>,
+    signal: Signal,
+    /// Wakes the task that takes only names.
+    name_signal: Signal,
+}
+
+impl Requests {
+    /// Takes a request. Naming a segment goes first, because acknowledgements wait for it.
+    fn take(&self, only_names: bool) -> Option<Request> {
+        let mut queue = self.queue.borrow_mut();
+        match queue.iter().position(|it| matches!(it.job, Job::Name(_))) {
+            Some(at) => queue.remove(at),
+            None if only_names => None,
+            None => queue.pop_front(),
+        }
+    }
+
+    /// Waits for the next request.
+    pub(crate) async fn next(&self, only_names: bool) -> Request {
+        let signal = if only_names {
+            &self.name_signal
+        } else {
+            &self.signal
+        };
+        poll_fn(|context| {
+            let request = self.take(only_names);
+            request.map_or_else(
+                || {
+                    signal.register(context.waker());
+                    Poll::Pending
+                },
+                Poll::Ready,
+            )
+        })
+        .await
+    }
+}
+
+pub(crate) struct Disk {
+    ring: SharedRing,
+    operations: Vec<Option<Operation>>,
+    unused: Vec<usize>,
+    logs: Vec<Log>,
+    requests: Rc<Requests>,
+    errands: Rc<Errands>,
+    spares: Arc<Spares>,
+}
+
+struct Log {
+    log_dir: LogDirectory,
+    writes: Buckets,
+    files: BTreeMap<FileId, OpenFile>,
+    /// Queued changes for each file that has a hard link. The queue stays until it is empty, even
+    /// after the file was replaced with a copy.
+    change_queues: BTreeMap<FileId, ChangeQueue>,
+    /// The file being renamed, and since when.
+    naming: Option<(FileId, Instant)>,
+    copy: Option<PackedCopy>,
+    /// Durable writes that have ended past the settled prefix of their file: start and end.
+    unsettled: BTreeMap<(FileId, u64), u64>,
+}
+
+#[derive(Clone)]
+struct OpenFile {
+    file: Arc<File>,
+    name: FileName,
+    /// Length of the file prefix in which writes need no sync flag.
+    settled: u64,
+    /// None unless the file is packed.
+    table: Option<Arc<Table>>,
+}
+
+impl OpenFile {
+    fn new(file: File, name: FileName, settled: u64, table: Option<Table>) -> OpenFile {
+        OpenFile {
+            file: Arc::new(file),
+            name,
+            settled,
+            table: table.map(Arc::new),
+        }
+    }
+}
+
+struct Operation {
+    log: usize,
+    ticket: Ticket,
+    file: FileId,
+    buffer: Option<BufferId>,
+    /// When a write was handed over.
+    write_began: Option<Instant>,
+    transfer: Transfer,
+    /// Retry state of a read that hit unreadable pages.
+    retry: Option<Box<ReadRetry>>,
+    /// Keeps the file open until the operation completes.
+    open: OpenFile,
+}
+
+impl Operation {
+    /// Handles a completion. Returns the next read if this read hit unreadable pages.
+    fn retry_read(&mut self, count: i32) -> Option<Transfer> {
+        let Transfer::Read {
+            fd,
+            to,
+            len,
+            position,
+        } = self.transfer
+        else {
+            return None;
+        };
+        match &mut self.retry {
+            Some(retry) => retry.ended(count),
+            None => {
+                let is_whole = count == 0 || count as u32 == len;
+                if is_whole || (count < 0 && !is_unreadable(-count)) {
+                    return None;
+                }
+                let file_len = self.open.file.metadata().map_or(0, |found| found.len());
+                let retry = if count < 0 {
+                    ReadRetry::new(position, len as usize, file_len, -count)
+                } else if position + (count as u64) < file_len {
+                    ReadRetry::after_short(position, len as usize, count as usize)
+                } else {
+                    return None;
+                };
+                self.retry = Some(Box::new(retry));
+            }
+        }
+        let span = self.retry.as_ref()?.next()?;
+        Some(Transfer::Read {
+            fd,
+            to: to.wrapping_add(span.start),
+            len: span.len as u32,
+            position: span.position,
+        })
+    }
+
+    /// Fills in the unreadable pages. Returns the result of the whole read.
+    fn fill(&self, retry: &ReadRetry) -> i32 {
+        let Transfer::Read { to, len, .. } = self.transfer else {
+            unreachable!("only reads are retried");
+        };
+        // SAFETY: the buffer is held until after this, and the kernel is done with it.
+        let bytes = unsafe { std::slice::from_raw_parts_mut(to, len as usize) };
+        retry.finish(bytes)
+    }
+}
+
+impl Disk {
+    pub(crate) fn new(ring: SharedRing, spares: Arc<Spares>) -> Disk {
+        Disk {
+            ring,
+            operations: Vec::new(),
+            unused: Vec::new(),
+            logs: Vec::new(),
+            requests: Rc::default(),
+            errands: Rc::default(),
+            spares,
+        }
+    }
+
+    /// Adds a log whose checkpoint is open.
+    pub(crate) fn add_log(&mut self, log_dir: LogDirectory, checkpoint: File) {
+        let settled = log_dir.settled(&checkpoint);
+        let open = OpenFile::new(checkpoint, FileName::Checkpoint, settled, None);
+        self.logs.push(Log {
+            log_dir,
+            writes: Buckets::default(),
+            files: BTreeMap::from([(CHECKPOINT_FILE, open)]),
+            change_queues: BTreeMap::new(),
+            naming: None,
+            copy: None,
+            unsettled: BTreeMap::new(),
+        });
+    }
+
+    /// How long the writes of a log took.
+    pub(super) fn writes(&self, log: usize) -> Buckets {
+        self.logs[log].writes
+    }
+
+    pub(crate) fn requests(&self) -> Rc<Requests> {
+        self.requests.clone()
+    }
+
+    pub(crate) fn errands(&self) -> Rc<Errands> {
+        self.errands.clone()
+    }
+
+    fn start_errand(&mut self, log: usize, operation: DiskOp) {
+        self.errands
+            .start(log, &mut self.logs[log], operation, self.spares.clone());
+    }
+
+    pub(crate) fn end_errand(&mut self, finished: Finished, pool: &mut Pool) -> Done {
+        let log = &mut self.logs[finished.log];
+        finished.apply(log, pool)
+    }
+
+    /// Starts an operation of a log. Its buffer is held from now on.
+    pub(crate) fn start(&mut self, log: usize, operation: DiskOp, pool: &mut Pool) {
+        let ticket = operation.ticket();
+        match operation {
+            DiskOp::Open { file, name, .. } => self.queue_job(log, ticket, file, Job::Open(name)),
+            DiskOp::Provide {
+                file,
+                may_reuse,
+                is_sparse,
+                leaves_room,
+                ..
+            } => {
+                let job = Job::Provide {
+                    may_reuse,
+                    is_sparse,
+                    leaves_room,
+                };
+                self.queue_job(log, ticket, file, job);
+            }
+            DiskOp::Allocate { file, len, .. } => {
+                let job = Job::Allocate(self.open_file(log, file).name, len);
+                self.queue_job(log, ticket, NO_FILE, job);
+            }
+            DiskOp::Pack { .. }
+            | DiskOp::Swap { .. }
+            | DiskOp::Discard { .. }
+            | DiskOp::Unpack { .. } => self.start_errand(log, operation),
+            DiskOp::Name { file, base, .. } => self.change(log, ticket, file, Change::Name(base)),
+            DiskOp::Free {
+                file, is_reusable, ..
+            } => self.change(log, ticket, file, Change::Free { is_reusable }),
+            DiskOp::Keep { kept, .. } => self.queue_job(log, ticket, NO_FILE, Job::Keep(kept)),
+            DiskOp::SyncDirectory { .. } => {
+                self.queue_job(log, ticket, NO_FILE, Job::SyncDirectory)
+            }
+            DiskOp::Write { .. } | DiskOp::Read { .. } | DiskOp::Sync { .. } => {
+                self.start_transfer(log, operation, pool)
+            }
+        }
+    }
+
+    fn start_transfer(&mut self, log: usize, operation: DiskOp, pool: &mut Pool) {
+        let ticket = operation.ticket();
+        match operation {
+            DiskOp::Write {
+                file,
+                position,
+                buffer,
+                start,
+                len,
+                ..
+            } => {
+                let open = self.open_file(log, file);
+                assert!(open.table.is_none(), "a packed file takes no write");
+                if self.logs[log].change_queues.contains_key(&file) || is_linked(&open.file) {
+                    let bytes = &pool.bytes(buffer)[start..start + len];
+                    let write = OwnedWrite::new(bytes, position);
+                    self.logs[log].change_queues.entry(file).or_default();
+                    return self.change(log, ticket, file, Change::Write(write));
+                }
+                pool.hold(buffer);
+                let from = pool.address(buffer, start..start + len);
+                let transfer = Transfer::Write {
+                    fd: open.file.as_raw_fd(),
+                    from,
+                    len: len as u32,
+                    position,
+                    durable: position + len as u64 > open.settled,
+                };
+                self.transfer(log, ticket, file, Some(buffer), open, transfer);
+            }
+            DiskOp::Read {
+                file,
+                position,
+                buffer,
+                len,
+                ..
+            } => {
+                let to = pool.bytes_mut(buffer)[..len].as_mut_ptr();
+                pool.hold(buffer);
+                let open = self.open_file(log, file);
+                if open.table.is_some() {
+                    return self.start_errand(log, operation);
+                }
+                let transfer = Transfer::Read {
+                    fd: open.file.as_raw_fd(),
+                    to,
+                    len: len as u32,
+                    position,
+                };
+                self.transfer(log, ticket, file, Some(buffer), open, transfer);
+            }
+            DiskOp::Sync { file, .. } => {
+                let open = self.open_file(log, file);
+                let fd = open.file.as_raw_fd();
+                self.transfer(log, ticket, file, None, open, Transfer::Sync { fd });
+            }
+            _ => panic!("{operation:?} is no transfer"),
+        }
+    }
+
+    fn open_file(&self, log: usize, file: FileId) -> OpenFile {
+        let open = self.logs[log].files.get(&file);
+        open.expect("the file is open").clone()
+    }
+
+    /// Starts a change to a file, or queues it if the file has a queue.
+    fn change(&mut self, log: usize, ticket: Ticket, file: FileId, change: Change) {
+        if let Some(queue) = self.logs[log].change_queues.get_mut(&file) {
+            queue.waiting.push_back((ticket, change));
+            self.start_next_change(log, file);
+        } else {
+            self.begin(log, ticket, file, change);
+        }
+    }
+
+    /// Starts a file's next queued change once no other change is in flight.
+    fn start_next_change(&mut self, log: usize, file: FileId) {
+        let writes = |operation: &Operation| {
+            (operation.log, operation.file) == (log, file) && operation.write_began.is_some()
+        };
+        let is_written = self.operations.iter().flatten().any(writes);
+        let state = &mut self.logs[log];
+        let Some(queue) = state.change_queues.get_mut(&file) else {
+            return;
+        };
+        if queue.is_busy || is_written || state.naming.is_some_and(|it| it.0 == file) {
+            return;
+        }
+        if let Some((ticket, change)) = queue.waiting.pop_front() {
+            queue.is_busy = true;
+            self.begin(log, ticket, file, change);
+        } else if !queue.may_be_stale {
+            state.change_queues.remove(&file);
+        }
+    }
+
+    fn begin(&mut self, log: usize, ticket: Ticket, file: FileId, change: Change) {
+        let state = &mut self.logs[log];
+        match change {
+            Change::Write(write) => {
+                let open = state.files.get(&file).expect("the file is open");
+                let job = Job::Separate(open.name);
+                self.request(log, ticket, file, job, Some(write));
+            }
+            Change::Name(base) => {
+                state.naming = Some((file, Instant::now()));
+                self.queue_job(log, ticket, file, Job::Name(base));
+            }
+            Change::Free { is_reusable } => {
+                // Operations that still use it keep it open.
+                let open = state.files.remove(&file).expect("the file is open");
+                self.queue_job(log, ticket, file, Job::Free(open.name, is_reusable));
+            }
+        }
+    }
+
+    fn queue_job(&mut self, log: usize, ticket: Ticket, file: FileId, job: Job) {
+        self.request(log, ticket, file, job, None);
+    }
+
+    fn request(
+        &mut self,
+        log: usize,
+        ticket: Ticket,
+        file: FileId,
+        job: Job,
+        write: Option<OwnedWrite>,
+    ) {
+        let request = Request {
+            log,
+            ticket,
+            file,
+            log_dir: self.logs[log].log_dir.clone(),
+            job,
+            write,
+            spares: self.spares.clone(),
+        };
+        self.requests.queue.borrow_mut().push_back(request);
+        self.requests.signal.notify();
+        if matches!(job, Job::Name(_)) {
+            self.requests.name_signal.notify();
+        }
+    }
+
+    fn transfer(
+        &mut self,
+        log: usize,
+        ticket: Ticket,
+        file: FileId,
+        buffer: Option<BufferId>,
+        open: OpenFile,
+        transfer: Transfer,
+    ) {
+        let write = matches!(transfer, Transfer::Write { .. });
+        if let Transfer::Write { len, .. } = transfer {
+            self.spares.write_begins(len as usize);
+        }
+        let operation = Some(Operation {
+            log,
+            ticket,
+            file,
+            buffer,
+            write_began: write.then(Instant::now),
+            transfer,
+            retry: None,
+            open,
+        });
+        let name = self.unused.pop().unwrap_or(self.operations.len());
+        if name == self.operations.len() {
+            self.operations.push(operation);
+        } else {
+            self.operations[name] = operation;
+        }
+        self.ring.borrow_mut().transfer(transfer, name as u64);
+    }
+
+    /// The next transfer that has ended; its buffer is no longer held.
+    pub(super) fn completed(&mut self, pool: &mut Pool) -> Option<Done> {
+        let (name, mut count) = self.ring.borrow_mut().transferred()?;
+        let slot = &mut self.operations[name as usize];
+        let under_way = slot.as_mut().expect("an operation ends once");
+        if let Some(next) = under_way.retry_read(count) {
+            self.ring.borrow_mut().transfer(next, name);
+            return self.completed(pool);
+        }
+        let operation = slot.take().expect("just seen");
+        self.unused.push(name as usize);
+        if let Some(retry) = &operation.retry {
+            count = operation.fill(retry);
+            let path = self.logs[operation.log].log_dir.path(operation.open.name);
+            let (path, pages) = (path.display(), retry.lost());
+            match count {
+                0.. if pages == 0 => {}
+                0.. => tracing::warn!(%path, pages, "the device cannot read a part of a file: it \
+                    counts as damaged"),
+                errno => {
+                    tracing::error!(%path, errno = -errno, "the whole file is unreadable")
+                }
+            }
+        }
+        if let Some(buffer) = operation.buffer {
+            pool.unhold(buffer);
+        }
+        if let Some(began) = operation.write_began {
+            self.spares.write_ends();
+            let took_us = began.elapsed().as_micros() as u64;
+            let log = &mut self.logs[operation.log];
+            log.writes.record(took_us);
+            if let Transfer::Write {
+                durable: true,
+                position,
+                ..
+            } = operation.transfer
+                && count > 0
+            {
+                log.settle(operation.file, position, count as u64);
+            }
+            if operation.file == CHECKPOINT_FILE {
+                Stage::Checkpoint.took_us(took_us);
+            }
+            if !log.change_queues.is_empty() {
+                self.start_next_change(operation.log, operation.file);
+            }
+        }
+        let result = match count {
+            count if count >= 0 => Ok(count as usize),
+            errno if -errno == libc::ENOSPC || -errno == libc::EDQUOT => Err(DiskError::NoSpace),
+            errno => Err(DiskError::Errno(-errno)),
+        };
+        Some(Done {
+            log: operation.log,
+            ticket: operation.ticket,
+            result,
+        })
+    }
+
+    /// Applies the result of a blocking thread's job.
+    pub(super) fn finished(&mut self, outcome: Outcome) -> Done {
+        let (log, file) = (outcome.log, outcome.file);
+        let is_copied = outcome.opened.is_ok();
+        let result = outcome.opened.and_then(|opened| {
+            self.logs[log].apply(file, outcome.job, opened, outcome.settled, outcome.table);
+            outcome.written
+        });
+        let state = &mut self.logs[log];
+        if let Some(began) = outcome.write_began {
+            state.writes.record(began.elapsed().as_micros() as u64);
+        }
+        if matches!(outcome.job, Job::Name(_))
+            && let Some((_, began)) = state.naming.take()
+        {
+            Stage::Roll.ended(began);
+        }
+        if let Some(queue) = state.change_queues.get_mut(&file) {
+            queue.is_busy = false;
+            match outcome.job {
+                Job::Separate(_) => queue.may_be_stale = !is_copied,
+                Job::Free(..) => queue.may_be_stale = false,
+                _ => {}
+            }
+            self.start_next_change(log, file);
+        }
+        Done {
+            log,
+            ticket: outcome.ticket,
+            result,
+        }
+    }
+}
+
+impl Log {
+    /// A write with the sync flag has ended, so later writes over its bytes need none.
+    fn settle(&mut self, file: FileId, position: u64, len: u64) {
+        // The checkpoint shows whether this file system settles anything.
+        if self.files[&CHECKPOINT_FILE].settled == 0 {
+            return;
+        }
+        let Some(open) = self.files.get_mut(&file) else {
+            return;
+        };
+        if self.unsettled.len() >= MOST_UNSETTLED {
+            self.unsettled.clear();
+        }
+        let end = self.unsettled.entry((file, position)).or_default();
+        *end = (position + len).max(*end);
+        while let Some((&start, &end)) = self
+            .unsettled
+            .range((file, 0)..=(file, open.settled))
+            .next()
+        {
+            self.unsettled.remove(&start);
+            open.settled = open.settled.max(end);
+        }
+    }
+
+    /// Updates the table of open files after a successful job.
+    fn apply(
+        &mut self,
+        id: FileId,
+        job: Job,
+        opened: Option<File>,
+        settled: u64,
+        table: Option<Table>,
+    ) {
+        let name = match job {
+            Job::Open(name) | Job::Separate(name) => name,
+            Job::Provide { .. } => FileName::Next,
+            Job::Name(base) => {
+                let open = self.files.get_mut(&id).expect("a named file is open");
+                open.name = FileName::Segment(base);
+                return;
+            }
+            Job::Free(..) | Job::Allocate(..) | Job::Keep(_) | Job::SyncDirectory => return,
+        };
+        let open = OpenFile::new(
+            opened.expect("these jobs open a file"),
+            name,
+            settled,
+            table,
+        );
+        let before = self.files.insert(id, open);
+        let replaces = matches!(job, Job::Separate(_));
+        assert!(
+            before.is_some() == replaces,
+            "{} opened twice",
+            file_name(name)
+        );
+    }
+}
+
+#[cfg(test)]
+#[path = "disk_tests.rs"]
+mod tests;

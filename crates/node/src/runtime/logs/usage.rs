@@ -1,0 +1,104 @@
+//! Counts the CPU time and the bytes that each log and each link of a core uses.
+//!
+//! Each visit of a log and each frame of a peer costs two clock reads. `driver.rs` publishes the
+//! totals.
+
+use super::slowest::Slowest;
+use crate::runtime::net::connection::{Connection, Kind};
+use crate::status::{LinkUsage, ShardUsage};
+use millrace_engine::shard::ReplicatedLog;
+use millrace_wire::body::Channel;
+use millrace_wire::frame::FrameHeader;
+use millrace_wire::limits::FRAME_HEADER;
+use millrace_wire::types::NodeId;
+use std::cell::RefCell;
+use std::time::Instant;
+
+/// The totals of each log of one core, in the order of the core's logs.
+pub(crate) struct Usage {
+    logs: RefCell<Vec<ShardUsage>>,
+    pub(super) slowest: RefCell<Slowest>,
+}
+
+impl Usage {
+    pub(crate) fn new(logs: usize) -> Usage {
+        let logs = RefCell::new(vec![ShardUsage::default(); logs]);
+        Usage {
+            logs,
+            slowest: RefCell::default(),
+        }
+    }
+
+    pub(crate) fn of(&self, log: usize) -> ShardUsage {
+        self.logs.borrow()[log].clone()
+    }
+
+    /// Samples how far a log is behind its leader.
+    pub(super) fn note_lag(&self, log: usize, now: Instant, shard: &ReplicatedLog) {
+        let behind = &mut self.logs.borrow_mut()[log].behind;
+        behind.sample(now, shard.committed_there_and_here());
+    }
+
+    /// A log has answered a client `Overloaded`.
+    pub(super) fn note_overload(&self, log: usize) {
+        self.logs.borrow_mut()[log].overloaded_at = Some(Instant::now());
+    }
+
+    /// Counts a frame received from a peer, and the time spent on it since `began`.
+    pub(crate) fn note_received(
+        &self,
+        log: usize,
+        node: NodeId,
+        frame: &FrameHeader,
+        began: Instant,
+    ) {
+        let bytes = FRAME_HEADER + frame.body_len + frame.payload_len;
+        self.note_link(log, node, |link| {
+            link.received_bytes += bytes as u64;
+            link.cpu_ns += elapsed_ns(began);
+        });
+    }
+
+    /// Counts an outgoing frame of `bytes`, and the time spent on it since `began`.
+    pub(super) fn note_sent(
+        &self,
+        log: usize,
+        connection: &Connection,
+        bytes: usize,
+        began: Instant,
+    ) {
+        if let Some(node) = connection.member() {
+            self.note_link(log, node, |link| {
+                link.sent_bytes += bytes as u64;
+                link.cpu_ns += elapsed_ns(began);
+            });
+        }
+    }
+
+    /// Counts the time spent writing to a connection's socket since `began`.
+    pub(super) fn note_socket_write(&self, connection: &Connection, began: Instant) {
+        let Kind::Peer { node, channel, .. } = connection.kind.get() else {
+            return;
+        };
+        // A control connection serves many logs with each write.
+        if channel != Channel::Data {
+            return;
+        }
+        if let Some(&log) = connection.attached_logs.borrow().first() {
+            self.note_link(log, node, |link| link.cpu_ns += elapsed_ns(began));
+        }
+    }
+
+    fn note_link(&self, log: usize, node: NodeId, note: impl FnOnce(&mut LinkUsage)) {
+        note(self.logs.borrow_mut()[log].links.entry(node).or_default());
+    }
+
+    /// Counts the time spent in a shard since `began`.
+    pub(super) fn note_shard(&self, log: usize, began: Instant) {
+        self.logs.borrow_mut()[log].cpu_ns += elapsed_ns(began);
+    }
+}
+
+fn elapsed_ns(began: Instant) -> u64 {
+    began.elapsed().as_nanos() as u64
+}

@@ -1,0 +1,231 @@
+//! Compares the disk ids and member lists of two nodes, on each new connection.
+//!
+//! Nodes accept one disk for each node id, because a replaced disk that came back could complete a
+//! second majority. `wire/src/disks.rs` has the rules. Both sides exchange their lists until the
+//! lists are equal. A node saves each update to disk before it sends its list again. The exchange
+//! is skipped if the peer lacks the capability `DiskNumbers`. Read `hello.rs` for the whole
+//! handshake.
+
+use super::trust::{self, HandshakeError};
+use crate::config::NodeList;
+use crate::datadir::identity;
+use crate::reactor::names;
+use crate::reactor::timer::sleep;
+use crate::runtime::cluster::node::Node;
+use crate::runtime::logs::driver::Core;
+use crate::runtime::net::connection::{Agreed, Connection};
+use crate::runtime::net::reader::{ReadError, Reader};
+use millrace_wire::body::{Body, Disks};
+use millrace_wire::capability::{Capabilities, Capability};
+use millrace_wire::code::Code;
+use millrace_wire::disks::{Member, Membership, Outcome, Proof, Standing};
+use millrace_wire::types::NodeId;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Limit on exchanges. Two nodes need three, or more if other nodes change the lists meanwhile.
+const ROUNDS: usize = 16;
+
+/// How long after its start a blank node listens for a cluster that already has it, before it helps
+/// to found one. The members of such a cluster dial it several times meanwhile (`dial.rs`).
+const LISTEN_FIRST: Duration = Duration::from_millis(400);
+
+/// Compares disks with a node that has announced its capabilities.
+pub(super) async fn agree(
+    core: &Rc<Core>,
+    connection: &Connection,
+    reader: &mut Reader,
+    peer: NodeId,
+    can: Capabilities,
+    dialed: bool,
+) -> Result<Agreed, HandshakeError> {
+    let members = &core.node.members;
+    let mut agreed = None;
+    if can.has(Capability::DiskNumbers) {
+        for _ in 0..ROUNDS {
+            let changes = members.changes();
+            let standing = members.standing();
+            let said = exchange(core, connection, reader, &standing, can).await?;
+            if standing.is_lost() {
+                write(core, move |it| it.members.recall(&it.config, peer, &said)).await?;
+                if members.standing().is_lost() {
+                    return Err(Code::DisksUnknown.into());
+                }
+                continue;
+            }
+            if said.replaces != 0 && standing.membership.is_none() {
+                create_first_list(core, Some((peer, &said))).await?;
+                if members.standing().membership.is_none() {
+                    return Err(Code::DisksUnknown.into());
+                }
+                continue;
+            }
+            let is_address_known =
+                dialed || said.is_new == 0 || is_from_known_address(core, connection, peer).await;
+            let known = standing.membership.clone();
+            let nodes = NodeList::new(&core.node.config, &known);
+            match standing.meet(peer, &said, nodes.ids(), is_address_known) {
+                // Two nodes without a list agree, but they must know each other.
+                Outcome::Agree if core.node.address(peer).is_none() => {
+                    return Err(Code::NotJoined.into());
+                }
+                Outcome::Agree => {
+                    let facts = members.note(&core.node.config, peer, &said);
+                    if standing.proof == Proof::Unchecked {
+                        let confirm = move |it: &Node| it.members.confirm(&it.config, &known);
+                        // A full disk must not part the nodes. The next connection tries again.
+                        let _ = write(core, confirm).await;
+                    }
+                    adopt_finalized(core, facts.finalized).await?;
+                    agreed = Some(changes);
+                    break;
+                }
+                Outcome::Learn(list) => {
+                    write(core, move |it| it.members.learn(&it.config, &known, list)).await?;
+                }
+                Outcome::Store(after) => {
+                    let unless_changed =
+                        move |now: &Standing| (*now == *standing).then_some(*after);
+                    write(core, move |it| {
+                        it.members.recover(&it.config, unless_changed)
+                    })
+                    .await?;
+                }
+                Outcome::Again => {}
+                Outcome::Refuse(code, details) => {
+                    return Err(HandshakeError::Here((code, details)));
+                }
+            }
+        }
+        if agreed.is_none() {
+            return Err(Code::NotReady.into());
+        }
+    } else if members.listed(&core.node.config).is_some() {
+        return Err(Code::NotJoined.into());
+    }
+    Ok(agreed)
+}
+
+/// Delays a blank node's Hello, or its answer to one. A delay within the handshake would let the
+/// peer give the connection up, and the old connection would then displace its successor here.
+pub(super) async fn listen_before_founding(core: &Core) {
+    let standing = core.node.members.standing();
+    if standing.is_new && standing.membership.is_none() && !core.node.config.cluster.is_fixed {
+        sleep(LISTEN_FIRST.saturating_sub(core.net.started.elapsed())).await;
+    }
+}
+
+/// Sends this node's list, and returns the peer's.
+async fn exchange(
+    core: &Core,
+    connection: &Connection,
+    reader: &mut Reader,
+    standing: &Standing,
+    can: Capabilities,
+) -> Result<Disks, HandshakeError> {
+    let mut own = standing.says();
+    own.resized.finalized = core.node.members.finalized().bits();
+    if can.has(Capability::SharedFacts) {
+        own.resized.facts = Some(core.node.members.own_facts(&core.node.config).into());
+    }
+    if !can.has(Capability::Recovery) {
+        own.resized.recoveries = None;
+    }
+    connection.send_body(own, 0, core.node.no_log());
+    let Body::Disks(said) = trust::next(reader).await? else {
+        return Err(Code::WrongDirection.into());
+    };
+    let is_resized = standing.membership.is_resized() || said.resized.shape.is_some();
+    let cluster = &core.node.config.cluster;
+    // The nodes of a new cluster meet before any of them has a list.
+    let may_found = !cluster.join && said.cluster == 0;
+    if cluster.needs_list() && !is_resized && !may_found {
+        return Err(Code::NotJoined.into());
+    }
+    Ok(said)
+}
+
+async fn adopt_finalized(core: &Rc<Core>, finalized: u64) -> io::Result<()> {
+    let theirs = Capabilities::from_bits(finalized & Capabilities::HERE.bits());
+    if theirs.without(core.node.members.finalized()).is_empty() {
+        return Ok(());
+    }
+    write(core, move |it| it.members.adopt(&it.config, theirs)).await
+}
+
+/// Records durably that this node's disk is no longer blank.
+pub(super) async fn clear_new_mark(core: &Rc<Core>) -> io::Result<()> {
+    write(core, |node| node.members.clear_new_mark(&node.config)).await
+}
+
+/// Whether an accepted connection comes from the IP address that is on record for `peer`, and that
+/// node is gone. Otherwise a second node on its machine, with a mistyped id, would expel it.
+async fn is_from_known_address(core: &Rc<Core>, connection: &Connection, peer: NodeId) -> bool {
+    if core.node.members.is_connected(peer) {
+        return false;
+    }
+    let known = core.node.address(peer).unwrap_or_default();
+    let found = names::addresses(&known).await.unwrap_or_default();
+    let from = connection.address.ip();
+    found.iter().any(|address| address.ip() == from)
+}
+
+/// Creates the first member list if this node has the lowest id and all other nodes are connected.
+/// `order` is set for `millrace replace`: the replaced node, and the frame that names its new disk.
+pub(super) async fn create_first_list(
+    core: &Rc<Core>,
+    order: Option<(NodeId, &Disks)>,
+) -> Result<(), ReadError> {
+    let replaced = order.map(|(node, said)| Member {
+        node,
+        generation: 0,
+        disk: said.disk,
+        address: said.address.clone(),
+    });
+    if let Some(entries) = core
+        .node
+        .members
+        .first_member_list(&core.node.config, replaced)
+    {
+        let found = write(core, move |node| {
+            // The new list ends all connections, and the peers adopt this when they meet again.
+            if let Some(common) = node.members.common_to_blank_nodes(&node.config) {
+                node.members.adopt(&node.config, common)?;
+            }
+            let mut list = Membership::found(identity::random()?, entries);
+            list.shape = node.config.first_shape();
+            node.members
+                .learn(&node.config, &Membership::default(), list)
+        });
+        found.await.map_err(ReadError::Io)?;
+    }
+    Ok(())
+}
+
+/// Writes to the disk on a blocking thread.
+async fn write(
+    core: &Rc<Core>,
+    write: impl FnOnce(&Node) -> io::Result<()> + Send + 'static,
+) -> io::Result<()> {
+    let node = core.node.clone();
+    let written = core.blocking().run(move || write(&node)).await;
+    written.inspect_err(|error| {
+        let path = core.node.config.node.data_dir.join("members.toml");
+        let path = path.display();
+        tracing::error!("{path}: {error}; fix: correct its owner or its disk");
+    })
+}
+
+impl From<io::Error> for HandshakeError {
+    fn from(error: io::Error) -> HandshakeError {
+        HandshakeError::Ended(ReadError::Io(error))
+    }
+}
+
+/// Whether the member list has changed since a connection was made. The connection must then be
+/// closed, so that the nodes reconnect and compare again.
+pub(crate) fn is_outdated(core: &Core, connection: &Connection) -> bool {
+    let agreed = connection.agreed.get();
+    agreed.is_some_and(|changes| changes != core.node.members.changes())
+}

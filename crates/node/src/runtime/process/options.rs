@@ -1,0 +1,41 @@
+//! The options of `millrace serve` that no configuration can set.
+
+use crate::config::{Config, ConfigError};
+use crate::datadir::identity;
+
+/// Options that only the command line sets.
+#[derive(Clone, Debug, Default)]
+pub struct ServeOptions {
+    /// This node's disk is blank because it is new, not because it was lost.
+    pub new_member: bool,
+    /// In a resized cluster, that holds only for these shards.
+    pub new_shards: Vec<u16>,
+}
+
+impl ServeOptions {
+    pub(crate) fn check(&self, config: &Config) -> Result<(), ConfigError> {
+        let shards = &self.new_shards;
+        let (rule, fix) = match (
+            self.new_member,
+            identity::is_resized(config),
+            shards.is_empty(),
+        ) {
+            (true, true, true) => (
+                "in a resized cluster, it could make an empty copy of a shard that is intact",
+                "start without it and see `millrace recover`, or name shards, \
+                 as in --new-member=0,3",
+            ),
+            (_, false, false) => ("only a resized cluster takes shards here", "leave them out"),
+            _ if shards.iter().any(|it| *it >= config.cluster.log_count()) => {
+                ("the cluster has no such shard", "see `millrace status`")
+            }
+            _ => return Ok(()),
+        };
+        Err(ConfigError::new(
+            "--new-member",
+            format!("{shards:?}"),
+            rule,
+            fix,
+        ))
+    }
+}
