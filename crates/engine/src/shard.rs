@@ -23,6 +23,7 @@ mod loading;
 mod picking;
 mod reads;
 mod receiving;
+mod refusal;
 pub mod rejoined;
 mod repair;
 pub mod restored;
@@ -50,7 +51,7 @@ use crate::wal::{self, Loaded, ReadError, Recovered, State};
 pub use crate::wal::{HintBudget, ScrubBudget};
 use appends::Appends;
 pub use config::{LinkConfig, LogSettings};
-use context::{Context, error_of};
+use context::Context;
 use disk::DiskWatch;
 pub use event::{Action, CursorOrder, Event, Notice, Part, Request};
 use groups::Groups;
@@ -67,6 +68,7 @@ use millrace_wire::topology::Version;
 use millrace_wire::types::{BlockNo, BufferId, ConnectionId, Epoch, NodeId, Offset, Time};
 use reads::Reads;
 use receiving::Receiving;
+use refusal::Refusal;
 use repair::Repair;
 use retention::Trimming;
 use saves::Saves;
@@ -335,10 +337,10 @@ impl ReplicatedLog {
         let Some(request) = event.request() else {
             return true;
         };
-        let Err((code, details)) = users::admit(&mut self.cx, request.connection, event) else {
+        let Err(refusal) = users::admit(&mut self.cx, request.connection, event) else {
             return true;
         };
-        self.cx.refuse(request, code, details);
+        self.cx.refuse(request, refusal);
         if let Event::Append { buffer, .. } = event {
             self.cx.release(*buffer);
         }
@@ -687,14 +689,14 @@ impl ReplicatedLog {
             ReadError::Corrupt { .. } | ReadError::Disk(_) => Code::LogFailed,
         };
         // If the log has moved away during the load, its ends may already be 0.
-        let (refusal, detail) = match cx.role() {
+        let refusal = match cx.role() {
             Role::Idle => cx.redirect(),
-            _ => (code, [0; 2]),
+            _ => Refusal::Plain(code),
         };
         match purpose {
-            Purpose::Read(read) => cx.refuse(read.request, refusal, detail),
-            Purpose::Blocks(wanted) => cx.refuse(wanted.request, refusal, detail),
-            Purpose::Find(request) => cx.refuse(request, refusal, detail),
+            Purpose::Read(read) => cx.refuse(read.request, refusal),
+            Purpose::Blocks(wanted) => cx.refuse(wanted.request, refusal),
+            Purpose::Find(request) => cx.refuse(request, refusal),
             Purpose::Ahead(_) => {}
             Purpose::Run(run) if repairable => {
                 cx.replica.run_damaged(now, run.connection);

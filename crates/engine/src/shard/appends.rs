@@ -5,16 +5,14 @@
 //! written again: it waits for the block of the first copy, at the retry's own level. `pump` in
 //! `shard.rs` seals the block and replicates it.
 
+use super::Refusal;
 use super::cursors::{self, Outcome};
 use super::groups::Groups;
 use super::held::{self, Release};
 use super::timing::Timing;
-use super::{
-    Context, CursorOrder, Event, Request, Role, View, confirming, error_of, retention, users,
-};
+use super::{Context, CursorOrder, Event, Request, Role, View, confirming, retention, users};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
-use crate::link::Refused;
 use crate::replica::Pending;
 use crate::wal::{AppendRefusal, Common, Sequence};
 use millrace_wire::batch::{self, BatchError, ClientHalf};
@@ -100,7 +98,7 @@ enum Answer {
     /// The entry is not committed (`held.rs`), so the answer also waits for `confirming.rs`.
     Held(Vec<Entry>, Option<Release>),
     /// The request has written nothing, so its answer also waits for `confirming.rs`.
-    Unchanged(Result<Vec<Entry>, Refused>),
+    Unchanged(Result<Vec<Entry>, Refusal>),
 }
 
 impl Asked {
@@ -115,8 +113,8 @@ impl Asked {
 }
 
 impl Waiting {
-    fn refuse(&self, cx: &mut Context, (code, detail): Refused) {
-        cx.refuse(self.asked.request, code, detail);
+    fn refuse(&self, cx: &mut Context, refusal: Refusal) {
+        cx.refuse(self.asked.request, refusal);
         self.release(cx);
     }
 
@@ -137,14 +135,20 @@ fn safe_level(cx: &Context) -> Level {
 }
 
 /// Why a new batch does not meet its condition, if it has one.
-fn unmet(cx: &Context, batch: &Batch) -> Option<Refused> {
+fn unmet(cx: &Context, batch: &Batch) -> Option<Refusal> {
     let ((offset, epoch), end) = (batch.condition?, cx.log.open_end_offset());
     match cx.log.common(epoch, offset) {
-        Common::Parted(from, epoch) => Some((Code::Truncated, [from.0, epoch.0.into()])),
-        _ if offset != end => Some((Code::WrongOffset, [end.0, offset.0])),
+        Common::Parted(from, epoch) => Some(Refusal::Truncated { from, epoch }),
+        _ if offset != end => Some(Refusal::WrongOffset {
+            log_end: end,
+            expected: offset,
+        }),
         // A majority confirms this leader before it refuses, so the log never had that epoch.
-        Common::Behind if epoch > cx.replica.epoch() => Some((Code::Truncated, [offset.0 - 1, 0])),
-        Common::Behind => Some((Code::NotReady, [0; 2])),
+        Common::Behind if epoch > cx.replica.epoch() => Some(Refusal::Truncated {
+            from: Offset(offset.0 - 1),
+            epoch: Epoch(0),
+        }),
+        Common::Behind => Some(Refusal::Plain(Code::NotReady)),
         Common::Same => None,
     }
 }
@@ -182,9 +186,9 @@ impl Appends {
         let bytes = &buffers.bytes(buffer)[start..start + len];
         let half = match self.check(cx, request.connection, bytes) {
             Ok(half) => half,
-            Err((code, detail)) => {
-                cx.counters.crc_failures += u64::from(code == Code::BadCrc);
-                cx.refuse(request, code, detail);
+            Err(refusal) => {
+                cx.counters.crc_failures += u64::from(refusal == Refusal::Plain(Code::BadCrc));
+                cx.refuse(request, refusal);
                 return cx.release(buffer);
             }
         };
@@ -222,11 +226,10 @@ impl Appends {
             && let Some((kind @ (ClaimKind::Attend | ClaimKind::Leave), worker)) = order.claim
         {
             let answer = cursors::attend(cx, now, &order.body, kind, worker);
-            return cx.reply(
-                asked.request,
-                answer.map_or_else(error_of, Body::from),
-                None,
-            );
+            return match answer {
+                Ok(ok) => cx.reply(asked.request, ok.into(), None),
+                Err(refusal) => cx.refuse(asked.request, refusal),
+            };
         }
         self.queue_or_refuse(cx, now, one, buffers);
     }
@@ -278,10 +281,13 @@ impl Appends {
         self.unanswered() >= PENDING_APPENDS - RESERVED_APPENDS
     }
 
-    fn overload(&self, connection: ConnectionId) -> Option<Refused> {
+    fn overload(&self, connection: ConnectionId) -> Option<Refusal> {
         let is_full = self.needs_reserve()
             && (self.unanswered() >= PENDING_APPENDS || self.in_reserve.contains(&connection));
-        is_full.then_some((Code::Overloaded, [PENDING_APPENDS as u64, 0]))
+        is_full.then_some(Refusal::Detailed(
+            Code::Overloaded,
+            [PENDING_APPENDS as u64, 0],
+        ))
     }
 
     /// Checks a batch before it is accepted, cheapest check first.
@@ -290,52 +296,62 @@ impl Appends {
         cx: &Context,
         connection: ConnectionId,
         bytes: &[u8],
-    ) -> Result<ClientHalf, Refused> {
+    ) -> Result<ClientHalf, Refusal> {
         if let Some(refusal) = self.refusal(cx).or(self.overload(connection)) {
             return Err(refusal);
         }
         let max = cx.config.wal.max_batch_bytes;
         if bytes.len() > max {
-            return Err((Code::TooLarge, [bytes.len() as u64, max as u64]));
+            return Err(Refusal::Detailed(
+                Code::TooLarge,
+                [bytes.len() as u64, max as u64],
+            ));
         }
         let half = batch::check_from_client(bytes).map_err(|error| match error {
-            BatchError::ClientCrc | BatchError::HeaderCrc => (Code::BadCrc, [0; 2]),
-            BatchError::RecordCount => (Code::EmptyBatch, [0; 2]),
-            _ => (Code::BadBatch, [0; 2]),
+            BatchError::ClientCrc | BatchError::HeaderCrc => Refusal::Plain(Code::BadCrc),
+            BatchError::RecordCount => Refusal::Plain(Code::EmptyBatch),
+            _ => Refusal::Plain(Code::BadBatch),
         })?;
         let max_records = cx.config.wal.max_block_records;
         if half.record_count > max_records {
             let detail = [u64::from(half.record_count), u64::from(max_records)];
-            return Err((Code::TooLarge, detail));
+            return Err(Refusal::Detailed(Code::TooLarge, detail));
         }
         Ok(half)
     }
 
     /// The reason why this node accepts no appends now, if there is one.
-    fn refusal(&self, cx: &Context) -> Option<Refused> {
-        let redirect = |leader: NodeId| (Code::NotLeader, [u64::from(leader.0), 0]);
+    fn refusal(&self, cx: &Context) -> Option<Refusal> {
+        let redirect =
+            |leader: NodeId| Refusal::Detailed(Code::NotLeader, [u64::from(leader.0), 0]);
         if self.stopped {
             let next = cx.replica.leader().filter(|node| *node != cx.config.node);
-            return Some(next.map_or((Code::Stopping, [0; 2]), redirect));
+            return Some(next.map_or(Refusal::Plain(Code::Stopping), redirect));
         }
-        let not_ready = (Code::NotReady, [0; 2]);
-        let of_star = cx.star.refuses_appends(&View(&cx.log));
+        let not_ready = Refusal::Plain(Code::NotReady);
+        let of_star = cx.star.refuses_appends(&View(&cx.log)).map(Refusal::from);
         match cx.role() {
-            Role::Failed => Some((Code::LogFailed, [0; 2])),
+            Role::Failed => Some(Refusal::Plain(Code::LogFailed)),
             Role::Mirror => of_star.or(Some(not_ready)),
             Role::Idle if cx.star.is_mirror() => of_star.or(Some(not_ready)),
             Role::Leader if of_star.is_some() => of_star,
             Role::Follower | Role::Idle => Some(cx.redirect()),
             Role::Recovering | Role::Opening => Some(not_ready),
-            Role::Leader if cx.log.is_full() => Some((Code::NoSpace, [0; 2])),
-            Role::Leader => Some((Code::RetentionFull, cx.log.retention_refuses()?)),
+            Role::Leader if cx.log.is_full() => Some(Refusal::Plain(Code::NoSpace)),
+            Role::Leader => Some(Refusal::Detailed(
+                Code::RetentionFull,
+                cx.log.retention_refuses()?,
+            )),
         }
     }
 
     /// As `refusal`. A cursor or a tag may be what lets a full log or disk be trimmed.
-    fn refusal_of(&self, cx: &Context, what: &What) -> Option<Refused> {
+    fn refusal_of(&self, cx: &Context, what: &What) -> Option<Refusal> {
         match (what, self.refusal(cx)?) {
-            (What::Cursor(_) | What::Tag(_), (Code::RetentionFull | Code::NoSpace, _)) => None,
+            (
+                What::Cursor(_) | What::Tag(_),
+                Refusal::Detailed(Code::RetentionFull, _) | Refusal::Plain(Code::NoSpace),
+            ) => None,
             (_, refusal) => Some(refusal),
         }
     }
@@ -406,7 +422,7 @@ impl Appends {
                     self.await_level(asked, at.block, answer);
                 }
                 Err(AppendRefusal::Full) => return false,
-                Err(_) => cx.refuse(request, Code::LogFailed, [0; 2]),
+                Err(_) => cx.refuse(request, Refusal::Plain(Code::LogFailed)),
             },
             Sequence::Known(first) => {
                 cx.counters.retries += 1;
@@ -416,15 +432,17 @@ impl Appends {
                 let answer = appended(first.base_offset, first.block, first.epoch);
                 self.await_level(asked, first.block, answer);
             }
-            Sequence::Gap { expected } => {
-                cx.refuse(request, Code::SequenceGap, [expected.into(), 0])
-            }
-            Sequence::Reused { offset } => cx.refuse(request, Code::SequenceReused, [offset.0, 0]),
-            Sequence::TooOld => cx.refuse(request, Code::Unknown, [0; 2]),
-            Sequence::UnknownProducer => cx.refuse(request, Code::UnknownProducer, [0; 2]),
-            Sequence::Fenced { epoch } => {
-                cx.refuse(request, Code::ProducerFenced, [epoch.into(), 0])
-            }
+            Sequence::Gap { expected } => cx.refuse(
+                request,
+                Refusal::Detailed(Code::SequenceGap, [expected.into(), 0]),
+            ),
+            Sequence::Reused { offset } => cx.refuse(request, Refusal::SequenceReused { offset }),
+            Sequence::TooOld => cx.refuse(request, Refusal::Plain(Code::Unknown)),
+            Sequence::UnknownProducer => cx.refuse(request, Refusal::Plain(Code::UnknownProducer)),
+            Sequence::Fenced { epoch } => cx.refuse(
+                request,
+                Refusal::Detailed(Code::ProducerFenced, [epoch.into(), 0]),
+            ),
         }
         if cx.log.open_block().is_none_or(|(open, _)| open != buffer) {
             cx.release(buffer);
@@ -442,8 +460,8 @@ impl Appends {
     ) -> bool {
         let answer = match cursors::carry_out(cx, now, order, buffers) {
             Outcome::Waits => return false,
-            Outcome::Refused((code, detail)) => {
-                cx.refuse(asked.request, code, detail);
+            Outcome::Refused(refusal) => {
+                cx.refuse(asked.request, refusal);
                 return true;
             }
             Outcome::Written(entries) => Answer::Cursors(entries),
@@ -484,7 +502,7 @@ impl Appends {
         }
         if cx.replica.waits_for_space() {
             // The client repeats the order, and each time it trims what was committed meanwhile.
-            cx.refuse(asked.request, Code::NoSpace, [0; 2]);
+            cx.refuse(asked.request, Refusal::Plain(Code::NoSpace));
             return true;
         }
         let (before, epoch) = (
@@ -513,8 +531,8 @@ impl Appends {
                 self.await_log(cx, asked, Answer::Tagged(Box::new(ok)));
             }
             Err(AppendRefusal::Full) => return false,
-            Err(AppendRefusal::NoSpace) => cx.refuse(asked.request, Code::NoSpace, [0; 2]),
-            Err(_) => cx.refuse(asked.request, Code::NotReady, [0; 2]),
+            Err(AppendRefusal::NoSpace) => cx.refuse(asked.request, Refusal::Plain(Code::NoSpace)),
+            Err(_) => cx.refuse(asked.request, Refusal::Plain(Code::NotReady)),
         }
         true
     }
@@ -622,14 +640,18 @@ impl Appends {
                     confirming::reply_held(cx, accepted.request, body, release, accepted.deadline);
                 }
                 (Ok(()), Answer::Unchanged(result)) => {
-                    let body = result.map_or_else(error_of, |entries| cursors_ok(cx, entries));
+                    let start = cx.users.start_of(accepted.request.connection);
+                    let body = result.map_or_else(
+                        |refusal| refusal.to_frame(start).into(),
+                        |entries| cursors_ok(cx, entries),
+                    );
                     confirming::reply(cx, accepted.request, body, accepted.deadline);
                 }
                 // The outcome of a refusal is known: nothing was written.
                 (Err(_), Answer::Unchanged(Err(_))) => {
-                    cx.refuse(accepted.request, Code::NotReady, [0; 2]);
+                    cx.refuse(accepted.request, Refusal::Plain(Code::NotReady));
                 }
-                (Err(code), _) => cx.refuse(accepted.request, code, [0; 2]),
+                (Err(code), _) => cx.refuse(accepted.request, Refusal::Plain(code)),
             }
         }
     }
@@ -664,7 +686,7 @@ impl Appends {
         self.waiting.retain(|one| {
             let expired = one.asked.deadline <= now;
             if expired {
-                one.refuse(cx, (Code::Overloaded, [0; 2]));
+                one.refuse(cx, Refusal::Plain(Code::Overloaded));
             }
             !expired
         });

@@ -4,12 +4,12 @@
 //! nor does a refused condition or a cursor request that changes nothing. A deposed leader would
 //! answer those from a stale log. `replica/leader/confirming.rs` asks the majority.
 
+use super::Refusal;
 use super::held::Release;
 use super::reads::{Read, Reads};
 use super::{Context, Request, Role, View};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
-use crate::link::Refused;
 use crate::replica::{Confirmation, Ticket};
 use millrace_wire::body::Body;
 use millrace_wire::code::Code;
@@ -101,10 +101,10 @@ fn send_change(cx: &mut Context, request: Request, body: Body, release: Option<R
     cx.reply(request, body, None);
 }
 
-fn refuse(cx: &mut Context, request: Request, what: &What, (code, detail): Refused) {
+fn refuse(cx: &mut Context, request: Request, what: &What, refusal: Refusal) {
     match what {
-        What::Change(_) => cx.refuse(request, Code::Unknown, [0; 2]),
-        What::Read(..) | What::Answer(_) => cx.refuse(request, code, detail),
+        What::Change(_) => cx.refuse(request, Refusal::Plain(Code::Unknown)),
+        What::Read(..) | What::Answer(_) => cx.refuse(request, refusal),
     }
 }
 
@@ -114,7 +114,7 @@ fn hold(cx: &mut Context, request: Request, what: What, deadline: Time) {
             cx,
             request,
             &what,
-            (Code::Overloaded, [WAITING_READS as u64, 0]),
+            Refusal::Detailed(Code::Overloaded, [WAITING_READS as u64, 0]),
         );
     }
     cx.unconfirmed.0.push(Held {
@@ -167,22 +167,22 @@ pub(super) fn advance(
                 continue;
             }
         };
-        refuse(cx, held.request, &held.what, (code, [0; 2]));
+        refuse(cx, held.request, &held.what, Refusal::Plain(code));
     }
     has_new_ticket
 }
 
 /// Why this node can confirm nothing now. Only a log that takes the appends is current.
-fn refusal(cx: &Context) -> Option<Refused> {
-    let not_ready = (Code::NotReady, [0; 2]);
-    let of_star = cx.star.refuses_appends(&View(&cx.log));
+fn refusal(cx: &Context) -> Option<Refusal> {
+    let not_ready = Refusal::Plain(Code::NotReady);
+    let of_star = cx.star.refuses_appends(&View(&cx.log)).map(Refusal::from);
     match cx.role() {
-        _ if cx.replica.config().mesh => Some((Code::CannotConfirm, [0; 2])),
-        Role::Failed => Some((Code::LogFailed, [0; 2])),
+        _ if cx.replica.config().mesh => Some(Refusal::Plain(Code::CannotConfirm)),
+        Role::Failed => Some(Refusal::Plain(Code::LogFailed)),
         Role::Mirror => of_star.or(Some(not_ready)),
         Role::Idle if cx.star.is_mirror() => of_star.or(Some(not_ready)),
         Role::Follower | Role::Idle => Some(cx.redirect()),
-        _ if cx.stopping => Some((Code::Stopping, [0; 2])),
+        _ if cx.stopping => Some(Refusal::Plain(Code::Stopping)),
         Role::Recovering | Role::Opening => Some(not_ready),
         Role::Leader => of_star,
     }

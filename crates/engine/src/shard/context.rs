@@ -3,6 +3,7 @@
 //! Appends, reads, repair and the others each own their state, and borrow the [`Context`] for the
 //! length of a call. They reach the shell only through the actions that they queue here.
 
+use super::Refusal;
 use super::confirming::Unconfirmed;
 use super::groups::Groups;
 use super::held::Held;
@@ -10,17 +11,16 @@ use super::loading::Loading;
 use super::stamps::Stamps;
 use super::users::Users;
 use super::{Action, Counters, LogSettings, Notice, Part, Request, Role, View};
-use crate::link::Refused;
 use crate::replica::{self, Replica};
 use crate::star::Star;
 use crate::wal::op::FileEntry;
 use crate::wal::{Log, State};
 use millrace_wire::block::BlockHeader;
-use millrace_wire::body::{Body, Error};
+use millrace_wire::body::Body;
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
 use millrace_wire::roster::ClusterNodes;
-use millrace_wire::types::{BufferId, ConnectionId, Offset, Time};
+use millrace_wire::types::{BufferId, ConnectionId, NodeId, Offset, Time};
 use std::collections::VecDeque;
 
 /// The components that appends, reads, repair and the disk watch borrow for each call.
@@ -93,11 +93,16 @@ impl Context {
         self.log.set_resized();
     }
 
+    /// The leader, or else a mirror.
+    pub fn holder(&self) -> Option<NodeId> {
+        self.replica.leader().or(self.star.holder(&self.replica))
+    }
+
     /// Sends a client on to the leader or a mirror, or asks it to wait for one.
-    pub fn redirect(&self) -> Refused {
-        match self.replica.leader().or(self.star.holder(&self.replica)) {
-            Some(leader) => (Code::NotLeader, [u64::from(leader.0), 0]),
-            None => (Code::NotReady, [0; 2]),
+    pub fn redirect(&self) -> Refusal {
+        match self.holder() {
+            Some(leader) => Refusal::Detailed(Code::NotLeader, [u64::from(leader.0), 0]),
+            None => Refusal::Plain(Code::NotReady),
         }
     }
 
@@ -127,8 +132,9 @@ impl Context {
         });
     }
 
-    pub fn refuse(&mut self, request: Request, code: Code, detail: [u64; 2]) {
-        self.reply(request, error_of((code, detail)), None);
+    pub fn refuse(&mut self, request: Request, refusal: Refusal) {
+        let frame = refusal.to_frame(self.users.start_of(request.connection));
+        self.reply(request, frame.into(), None);
     }
 
     pub fn send(&mut self, connection: ConnectionId, body: Body, parts: Vec<Part>) {
@@ -162,14 +168,4 @@ impl Context {
         }
         self.notice(message, text);
     }
-}
-
-/// The `Error` frame that tells a client why its request failed.
-pub(super) fn error_of((code, detail): Refused) -> Body {
-    let error = Error {
-        code: code.number(),
-        detail: detail[0],
-        detail_two: detail[1],
-    };
-    error.into()
 }

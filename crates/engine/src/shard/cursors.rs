@@ -6,10 +6,10 @@
 //!
 //! Without that wait, a retry could find its own uncommitted entry and take it for done.
 
+use super::Refusal;
 use super::event::CursorOrder;
 use super::{Context, held, stamps};
 use crate::buffers::Buffers;
-use crate::link::Refused;
 use crate::wal::{AppendRefusal, Common};
 use millrace_wire::body::{ClaimOk, Cursor};
 use millrace_wire::code::Code;
@@ -22,9 +22,9 @@ pub(super) enum Outcome {
     /// It must wait for room in the open block.
     Waits,
     /// It has changed nothing, and its refusal rests on no block.
-    Refused(Refused),
+    Refused(Refusal),
     /// It has changed nothing, and gets this answer.
-    Unchanged(Result<Vec<Entry>, Refused>),
+    Unchanged(Result<Vec<Entry>, Refusal>),
     /// The change is in the log. The entry is missing after a deletion.
     Written(Vec<Entry>),
     /// The change is only in this leader's memory.
@@ -38,8 +38,8 @@ pub(super) fn attend(
     body: &Cursor,
     kind: ClaimKind,
     worker: u64,
-) -> Result<ClaimOk, Refused> {
-    let name = body.name.ok_or((Code::NoSuchCursor, [0; 2]))?;
+) -> Result<ClaimOk, Refusal> {
+    let name = body.name.ok_or(Refusal::Plain(Code::NoSuchCursor))?;
     match kind {
         ClaimKind::Leave => cx.groups.forget(name, worker),
         _ => cx.groups.hear(now, name, worker)?,
@@ -62,20 +62,23 @@ pub(super) fn carry_out(
     let name = match (body.name, body.operation) {
         (Some(name), _) => name,
         (None, Operation::List) => return unchanged(Ok(held::applied(cx, cx.log.cursors().all()))),
-        (None, _) => return unchanged(Err((Code::NoSuchCursor, [0; 2]))),
+        (None, _) => return unchanged(Err(Refusal::Plain(Code::NoSuchCursor))),
     };
     let before = held::cursor(cx, name);
     if let Some(stamp) = order.stamp {
         // A copy that finds the work of an earlier copy gets the same answer.
         match (body.operation, before) {
-            (Operation::Delete, None) => return unchanged(Err((Code::NoSuchCursor, [0; 2]))),
+            (Operation::Delete, None) => return unchanged(Err(Refusal::Plain(Code::NoSuchCursor))),
             (Operation::Open | Operation::Set, Some(it))
                 if it.holder == body.holder && it.holder != 0 =>
             {
                 return unchanged(Ok(vec![it]));
             }
             _ if stamps::is_stale(cx, name, stamp) => {
-                return Outcome::Refused((Code::CursorChanged, stamps::current(cx).details()));
+                return Outcome::Refused(Refusal::Detailed(
+                    Code::CursorChanged,
+                    stamps::current(cx).details(),
+                ));
             }
             _ => {}
         }
@@ -91,8 +94,10 @@ pub(super) fn carry_out(
     match change.map(|after| held::store(cx, now, name, after, buffers)) {
         None | Some(Ok(())) => {}
         Some(Err(AppendRefusal::Full)) => return Outcome::Waits,
-        Some(Err(AppendRefusal::NoSpace)) => return Outcome::Refused((Code::NoSpace, [0; 2])),
-        Some(Err(_)) => return Outcome::Refused((Code::LogFailed, [0; 2])),
+        Some(Err(AppendRefusal::NoSpace)) => {
+            return Outcome::Refused(Refusal::Plain(Code::NoSpace));
+        }
+        Some(Err(_)) => return Outcome::Refused(Refusal::Plain(Code::LogFailed)),
     }
     match (order.claim, &after) {
         (Some((ClaimKind::Take, worker)), Ok(Some(entry))) => cx.groups.taken(now, entry, worker),
@@ -121,9 +126,9 @@ fn decide(
     now: Time,
     order: &CursorOrder,
     name: Name,
-) -> Result<Option<Entry>, Refused> {
+) -> Result<Option<Entry>, Refusal> {
     let (body, before) = (&order.body, held::cursor(cx, name));
-    let refuse = |code| Err((code, [0; 2]));
+    let refuse = |code| Err(Refusal::Plain(code));
     let releases = matches!(order.claim, Some((ClaimKind::Release, _)));
     let after = match (body.operation, before) {
         (_, Some(entry)) if releases && entry.holder == body.holder => {
@@ -173,15 +178,15 @@ fn decide(
 }
 
 /// A cursor at offset 0, if the log can take another one.
-fn new(cx: &Context, now: Time, order: &CursorOrder, name: Name) -> Result<Entry, Refused> {
+fn new(cx: &Context, now: Time, order: &CursorOrder, name: Name) -> Result<Entry, Refusal> {
     let count = cx.log.cursors().all().len();
     let most = cursors_of(cx.config.wal.max_block_bytes);
     // Restored and replaced nodes forget that they were finalized, so only the first cursor asks.
     if count == 0 && !order.is_finalized {
-        return Err((Code::NotFinalized, [0; 2]));
+        return Err(Refusal::Plain(Code::NotFinalized));
     }
     if count >= most {
-        return Err((Code::TooManyCursors, [most as u64, 0]));
+        return Err(Refusal::Detailed(Code::TooManyCursors, [most as u64, 0]));
     }
     Ok(Entry {
         name,
@@ -195,7 +200,7 @@ fn new(cx: &Context, now: Time, order: &CursorOrder, name: Name) -> Result<Entry
 
 /// As [`moved`], but refuses an offset below the log start. Only a commit may name one: its reader
 /// has those records.
-fn placed(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, Refused> {
+fn placed(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, Refusal> {
     let moved = moved(cx, now, body, entry)?;
     if moved.offset < cx.log.log_start().offset {
         return Err(out_of_range(cx));
@@ -204,7 +209,7 @@ fn placed(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry,
 }
 
 /// The entry at the position that the request names.
-fn moved(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, Refused> {
+fn moved(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, Refusal> {
     let (offset, epoch) = match body.position {
         Position::Offset => (body.offset, body.epoch),
         Position::Start => {
@@ -216,9 +221,11 @@ fn moved(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, 
     };
     let is_inside = offset <= cx.log.open_end_offset();
     match cx.log.common(epoch, offset) {
-        Common::Parted(from, epoch) => Err((Code::Truncated, [from.0, epoch.0.into()])),
+        Common::Parted(from, epoch) => Err(Refusal::Truncated { from, epoch }),
         // This leader may be deposed, or waits for a repair.
-        Common::Behind if is_inside || epoch > cx.replica.epoch() => Err((Code::NotReady, [0; 2])),
+        Common::Behind if is_inside || epoch > cx.replica.epoch() => {
+            Err(Refusal::Plain(Code::NotReady))
+        }
         _ if !is_inside => Err(out_of_range(cx)),
         _ if offset == entry.offset => Ok(entry),
         _ => Ok(Entry {
@@ -233,7 +240,7 @@ fn moved(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, 
     }
 }
 
-fn out_of_range(cx: &Context) -> Refused {
+fn out_of_range(cx: &Context) -> Refusal {
     let (start, end) = (cx.log.log_start().offset, cx.log.open_end_offset());
-    (Code::OutOfRange, [start.0, end.0])
+    Refusal::OutOfRange { start, end }
 }

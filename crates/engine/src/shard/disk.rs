@@ -7,6 +7,7 @@
 //! Clients whose load waits that long for one operation are refused, so they can try another node.
 
 use super::Context;
+use super::Refusal;
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
 use millrace_wire::types::Time;
@@ -69,7 +70,7 @@ impl DiskWatch {
     pub fn on_time(&mut self, cx: &mut Context, now: Time) {
         if loads_overdue_at(cx).is_some_and(|at| at <= now) {
             for request in cx.loads.abandon() {
-                cx.refuse(request, Code::NotReady, [0; 2]);
+                cx.refuse(request, Refusal::Plain(Code::NotReady));
             }
         }
         if self.space.is_calm(now) {

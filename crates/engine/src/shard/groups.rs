@@ -8,8 +8,8 @@
 //! records waited. It then goes to the worker that has asked longest. So workers that fail and
 //! restart cannot keep it among themselves.
 
+use super::Refusal;
 use crate::faults::{self, Fault};
-use crate::link::Refused;
 use millrace_wire::body::ClaimOk;
 use millrace_wire::code::Code;
 use millrace_wire::cursors::{Entry, Name};
@@ -61,10 +61,10 @@ impl Groups {
     }
 
     /// Notes that a worker lives.
-    pub fn hear(&mut self, now: Time, name: Name, worker: u64) -> Result<(), Refused> {
+    pub fn hear(&mut self, now: Time, name: Name, worker: u64) -> Result<(), Refusal> {
         self.sweep(now);
         if self.heard.len() >= WORKERS && !self.heard.contains_key(&(name, worker)) {
-            return Err((Code::TooManyWorkers, [0; 2]));
+            return Err(Refusal::Plain(Code::TooManyWorkers));
         }
         self.heard.insert((name, worker), now);
         Ok(())
@@ -84,7 +84,7 @@ impl Groups {
     /// Decides whether a worker may take a cursor that it does not hold. A refusal's first detail
     /// is 1 more than the holder's silence in microseconds, and the highest number if none was
     /// heard.
-    pub fn admit_take(&mut self, now: Time, entry: &Entry, worker: u64) -> Result<(), Refused> {
+    pub fn admit_take(&mut self, now: Time, entry: &Entry, worker: u64) -> Result<(), Refusal> {
         self.sweep(now);
         let name = entry.name;
         if self.asked.len() < WORKERS || self.asked.contains_key(&(name, worker)) {
@@ -95,7 +95,7 @@ impl Groups {
                 .renewed
                 .get(&name)
                 .map_or(u64::MAX, |at| now.since_us(*at) + 1);
-            return Err((Code::CursorTaken, [silence, 0]));
+            return Err(Refusal::Detailed(Code::CursorTaken, [silence, 0]));
         }
         let is_dropped = entry.holder != 0 || self.dropped.contains(&name);
         let askers = self.asked.range((name, 0)..=(name, u64::MAX));
@@ -107,7 +107,7 @@ impl Groups {
             && longest.is_some_and(|it| it != worker)
             && !faults::active(Fault::NewestAskerWins)
         {
-            return Err((Code::CursorTaken, [u64::MAX, 0]));
+            return Err(Refusal::Detailed(Code::CursorTaken, [u64::MAX, 0]));
         }
         Ok(())
     }

@@ -8,6 +8,7 @@
 //! longer in the log, the answer is `Truncated`. `answers.rs` limits the memory that answers hold.
 //! A *confirmed* read is a `committed` read that first waits in `confirming.rs`.
 
+use super::Refusal;
 use super::answers::Answers;
 use super::event::BlocksWanted;
 use super::loading::Purpose;
@@ -16,7 +17,6 @@ use super::view::View;
 use super::{Context, Event, LinkStatus, Part, Request, Role, confirming, users};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
-use crate::link::Refused;
 use crate::star::MirrorState;
 use crate::wal::{Common, From, Load, Loaded};
 use millrace_wire::body::{BlocksOk, ReadOk};
@@ -112,7 +112,10 @@ impl Reads {
     ) {
         let request = read.request;
         if cx.loads.len() >= WAITING_READS {
-            return cx.refuse(request, Code::Overloaded, [WAITING_READS as u64, 0]);
+            return cx.refuse(
+                request,
+                Refusal::Detailed(Code::Overloaded, [WAITING_READS as u64, 0]),
+            );
         }
         cx.log.note_reader(now);
         // A read that need not wait is served even if the queue is full.
@@ -122,10 +125,13 @@ impl Reads {
         let all = self.waiting.iter();
         let own = all.filter(|other| other.read.request.connection == request.connection);
         if self.waiting.len() >= WAITING_READS || own.count() >= WAITING_READS_EACH {
-            return cx.refuse(request, Code::Overloaded, [WAITING_READS as u64, 0]);
+            return cx.refuse(
+                request,
+                Refusal::Detailed(Code::Overloaded, [WAITING_READS as u64, 0]),
+            );
         }
         if cx.stopping {
-            return cx.refuse(request, Code::Stopping, [0; 2]);
+            return cx.refuse(request, Refusal::Plain(Code::Stopping));
         }
         self.waiting.push(Waiting {
             read,
@@ -138,8 +144,8 @@ impl Reads {
     /// Serves or refuses the read. Returns false if it has to wait for records or for a buffer.
     fn try_read(&mut self, cx: &mut Context, read: &Read, buffers: &mut dyn Buffers) -> bool {
         let request = read.request;
-        if let Some((code, detail)) = other_stream(cx, read).or_else(|| refusal(cx, read)) {
-            cx.refuse(request, code, detail);
+        if let Some(refusal) = other_stream(cx, read).or_else(|| refusal(cx, read)) {
+            cx.refuse(request, refusal);
             return true;
         }
         let sealed = cx.log.end_offset();
@@ -147,7 +153,7 @@ impl Reads {
         // Until its epoch is open, a new leader may hold acknowledged records above its high
         // watermark. So it must not report the high watermark as the end of the log.
         if (end_offset..sealed).contains(&read.offset) && cx.role() == Role::Opening {
-            cx.refuse(request, Code::NotReady, [0; 2]);
+            cx.refuse(request, Refusal::Plain(Code::NotReady));
             return true;
         }
         if read.offset >= end_offset {
@@ -207,7 +213,7 @@ impl Reads {
         match cx.log.load(id, from, end, read.max_bytes as usize) {
             Load::Now(loaded) => self.answer(cx, read, Some(&loaded), buffers),
             Load::Later => cx.loads.begin(id, Purpose::Read(*read)),
-            Load::NotHeld => cx.refuse(read.request, Code::NotReady, [0; 2]),
+            Load::NotHeld => cx.refuse(read.request, Refusal::Plain(Code::NotReady)),
         }
         true
     }
@@ -221,8 +227,8 @@ impl Reads {
         loaded: &Loaded,
         buffers: &mut dyn Buffers,
     ) {
-        if let Some((code, detail)) = other_stream(cx, &read) {
-            return cx.refuse(read.request, code, detail);
+        if let Some(refusal) = other_stream(cx, &read) {
+            return cx.refuse(read.request, refusal);
         }
         if buffers.may_queue(read.request.connection) || cx.stopping {
             return self.answer(cx, &read, Some(loaded), buffers);
@@ -292,8 +298,8 @@ impl Reads {
         self.room_freed = true;
         let trimmed = read.offset < cx.log.log_start().offset;
         match other_stream(cx, read).or_else(|| refusal(cx, read)) {
-            Some((code, detail)) if trimmed => cx.refuse(read.request, code, detail),
-            _ => cx.refuse(read.request, Code::NotReady, [0; 2]),
+            Some(refusal) if trimmed => cx.refuse(read.request, refusal),
+            _ => cx.refuse(read.request, Refusal::Plain(Code::NotReady)),
         }
     }
 
@@ -322,9 +328,12 @@ impl Reads {
     pub fn on_blocks(&mut self, cx: &mut Context, wanted: BlocksWanted, buffers: &mut dyn Buffers) {
         let BlocksWanted { request, first, .. } = wanted;
         match cx.role() {
-            Role::Failed => return cx.refuse(request, Code::LogFailed, [0; 2]),
-            Role::Recovering => return cx.refuse(request, Code::NotReady, [0; 2]),
-            Role::Idle => return cx.refuse(request, Code::NotLeader, cx.redirect().1),
+            Role::Failed => return cx.refuse(request, Refusal::Plain(Code::LogFailed)),
+            Role::Recovering => return cx.refuse(request, Refusal::Plain(Code::NotReady)),
+            Role::Idle => {
+                let holder = cx.holder().map_or(0, |it| it.0.into());
+                return cx.refuse(request, Refusal::Detailed(Code::NotLeader, [holder, 0]));
+            }
             Role::Opening | Role::Leader | Role::Follower | Role::Mirror => {}
         }
         let end = cx.replica.high_watermark();
@@ -332,7 +341,7 @@ impl Reads {
             return self.answer_blocks(cx, request, None, buffers);
         }
         if cx.loads.len() >= WAITING_READS || !self.has_room(cx, request.connection, buffers) {
-            return cx.refuse(request, Code::Overloaded, [0; 2]);
+            return cx.refuse(request, Refusal::Plain(Code::Overloaded));
         }
         let (id, from) = (cx.loads.next_id(), From::Block(first));
         match cx.log.load(id, from, end, wanted.max_bytes as usize) {
@@ -343,7 +352,7 @@ impl Reads {
                 joined.iter().for_each(|it| cx.release(it.buffer));
             }
             Load::Later => cx.loads.begin(id, Purpose::Blocks(wanted)),
-            Load::NotHeld => cx.refuse(request, Code::NotReady, [0; 2]),
+            Load::NotHeld => cx.refuse(request, Refusal::Plain(Code::NotReady)),
         }
     }
 
@@ -387,17 +396,20 @@ impl Reads {
     pub fn on_find(&self, cx: &mut Context, request: Request, timestamp: u64) {
         // A stopping WAL would find nothing, and the client would conclude that no record matches.
         if cx.stopping {
-            return cx.refuse(request, Code::Stopping, [0; 2]);
+            return cx.refuse(request, Refusal::Plain(Code::Stopping));
         }
         if matches!(cx.role(), Role::Failed | Role::Recovering) {
-            return cx.refuse(request, Code::NotReady, [0; 2]);
+            return cx.refuse(request, Refusal::Plain(Code::NotReady));
         }
         if cx.role() == Role::Idle {
-            let (code, detail) = cx.redirect();
-            return cx.refuse(request, code, detail);
+            let refusal = cx.redirect();
+            return cx.refuse(request, refusal);
         }
         if cx.loads.len() >= WAITING_READS {
-            return cx.refuse(request, Code::Overloaded, [WAITING_READS as u64, 0]);
+            return cx.refuse(
+                request,
+                Refusal::Detailed(Code::Overloaded, [WAITING_READS as u64, 0]),
+            );
         }
         let id = cx.loads.next_id();
         cx.loads.begin(id, Purpose::Find(request));
@@ -425,7 +437,7 @@ impl Reads {
     /// Refuses all waiting reads, because no more records will arrive.
     pub fn stop(&mut self, cx: &mut Context) {
         for waiting in self.waiting.drain(..) {
-            cx.refuse(waiting.read.request, Code::Stopping, [0; 2]);
+            cx.refuse(waiting.read.request, Refusal::Plain(Code::Stopping));
         }
     }
 
@@ -443,17 +455,19 @@ impl Reads {
                 // A reader that does not wait takes `Timeout` for the end of the log.
                 let may_be_acked = read.offset < open_end && cx.replica.awaits_first_commit();
                 match waiting.follows.then(|| why_spent(cx, now)).flatten() {
-                    Some(why) => cx.refuse(read.request, Code::NoSource, [0, why]),
+                    Some(why) => {
+                        cx.refuse(read.request, Refusal::Detailed(Code::NoSource, [0, why]))
+                    }
                     None if may_be_acked && !waiting.follows => {
-                        cx.refuse(read.request, Code::NotReady, [0; 2]);
+                        cx.refuse(read.request, Refusal::Plain(Code::NotReady));
                     }
                     None if waiting.follows && is_cut_off(cx, now) => {
-                        cx.refuse(read.request, Code::Timeout, CUT_OFF);
+                        cx.refuse(read.request, Refusal::Detailed(Code::Timeout, CUT_OFF));
                     }
-                    None => cx.refuse(read.request, Code::Timeout, [end.0, open_end.0]),
+                    None => cx.refuse(read.request, Refusal::Timeout { end, open_end }),
                 }
             } else if waiting.extended {
-                cx.refuse(read.request, Code::Overloaded, [0; 2]);
+                cx.refuse(read.request, Refusal::Plain(Code::Overloaded));
             } else {
                 // The records exist; only room for the answer is missing.
                 waiting.extended = true;
@@ -523,7 +537,7 @@ fn why_spent(cx: &Context, now: Time) -> Option<u64> {
 }
 
 /// The refusal of a read whose stream has left the log since the read arrived.
-fn other_stream(cx: &Context, read: &Read) -> Option<Refused> {
+fn other_stream(cx: &Context, read: &Read) -> Option<Refusal> {
     if faults::active(Fault::ReadCrossesTag) {
         return None;
     }
@@ -531,10 +545,10 @@ fn other_stream(cx: &Context, read: &Read) -> Option<Refused> {
 }
 
 /// The reason to refuse a read at once, if there is one.
-fn refusal(cx: &Context, read: &Read) -> Option<Refused> {
+fn refusal(cx: &Context, read: &Read) -> Option<Refusal> {
     match cx.role() {
-        Role::Failed => return Some((Code::LogFailed, [0; 2])),
-        Role::Recovering => return Some((Code::NotReady, [0; 2])),
+        Role::Failed => return Some(Refusal::Plain(Code::LogFailed)),
+        Role::Recovering => return Some(Refusal::Plain(Code::NotReady)),
         Role::Idle if !faults::active(Fault::IdleReadsEmpty) => return Some(cx.redirect()),
         Role::Opening | Role::Leader | Role::Follower | Role::Mirror | Role::Idle => {}
     }
@@ -545,17 +559,23 @@ fn refusal(cx: &Context, read: &Read) -> Option<Refused> {
     } else {
         end
     };
-    let out_of_range = Some((Code::OutOfRange, [start.0, named_end.0]));
+    let out_of_range = Some(Refusal::OutOfRange {
+        start,
+        end: named_end,
+    });
     if read.offset < start {
         return out_of_range;
     }
     let may_catch_up = matches!(cx.role(), Role::Opening | Role::Follower)
         && !faults::active(Fault::AheadIsOutOfRange);
     match cx.log.common(read.last_epoch, read.offset) {
-        Common::Parted(offset, epoch) => Some((Code::Truncated, [offset.0, u64::from(epoch.0)])),
+        Common::Parted(offset, epoch) => Some(Refusal::Truncated {
+            from: offset,
+            epoch,
+        }),
         Common::Behind if read.offset > end && !may_catch_up => out_of_range,
         // This replica has not caught up. It lacks the reader's last batch, or has stale records.
-        Common::Behind => Some((Code::NotReady, [0; 2])),
+        Common::Behind => Some(Refusal::Plain(Code::NotReady)),
         Common::Same if read.offset > end => out_of_range,
         Common::Same => None,
     }

@@ -14,6 +14,22 @@
 //!
 //! A cursor counts once its entry is committed. While disks are too full for that, the leader's
 //! answer to the reader is enough (`held.rs`): a trim needs no space.
+//!
+//! No other removal rests only on a clock, or on one node's belief that it leads, either:
+//!
+//! - A mirror skips a gap. That needs a source that has committed later blocks; the old records are
+//!   kept unless their stream has removed them.
+//! - A follower truncates. That needs blocks of a leader with a majority's durable votes; never
+//!   what the follower knows to be committed.
+//! - A leader truncates a damaged block. That needs enough voters that lack the block, so it cannot
+//!   be committed.
+//! - A fixed leader truncates a damaged block whose copy it cannot verify. That needs enough other
+//!   voters to hold all that is committed; it then copies from them.
+//! - Recovery erases a torn tail. That needs a doubt that it has saved first.
+//! - A node deletes its copy after a move. That needs a newer roster, written after a majority of
+//!   the new voters held the blocks.
+//! - A packed copy replaces a segment. That needs a saved commit of a later block; every block is
+//!   checked, and the copy is synced and read back.
 
 use super::{Context, Retention, Role, View, WalConfig};
 use crate::faults::{self, Fault};

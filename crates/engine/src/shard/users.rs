@@ -7,10 +7,10 @@
 //!
 //! A client that names no stream sees the log as it is stored. The shell decides who may do that.
 
+use super::Refusal;
 use super::{Context, Event, Role};
-use crate::link::Refused;
-use millrace_wire::body::{Body, Error, ReadOk, StreamReadOk};
-use millrace_wire::code::{CUT_OFF, Code};
+use millrace_wire::body::{Body, ReadOk, StreamReadOk};
+use millrace_wire::code::Code;
 use millrace_wire::streams::{StreamKey, StreamStart};
 use millrace_wire::types::{ConnectionId, Epoch, Offset};
 use std::collections::BTreeMap;
@@ -41,9 +41,14 @@ impl Users {
         self.0.is_empty()
     }
 
+    /// Where the client's stream begins in the log, once a request has found it.
+    pub fn start_of(&self, connection: ConnectionId) -> Option<StreamStart> {
+        self.0.get(&connection)?.start
+    }
+
     /// Rewrites an answer as its client counts.
     pub fn translate(&self, connection: ConnectionId, body: &mut Body) {
-        let Some(start) = self.0.get(&connection).and_then(|it| it.start) else {
+        let Some(start) = self.start_of(connection) else {
             return;
         };
         match body {
@@ -68,37 +73,22 @@ impl Users {
                     (entry.offset, entry.epoch) = shown(&start, entry.offset, entry.epoch);
                 }
             }
-            Body::Error(error) => translate_details(&start, error),
+
             _ => {}
         }
     }
 }
 
 /// An offset, and the epoch of the record before it, as a stream's clients see them.
-fn shown(start: &StreamStart, offset: Offset, epoch: Epoch) -> (Offset, Epoch) {
+pub(super) fn shown(start: &StreamStart, offset: Offset, epoch: Epoch) -> (Offset, Epoch) {
     if offset <= start.offset {
         return Default::default();
     }
     (start.shown_offset(offset), start.shown_epoch(epoch))
 }
 
-fn translate_details(start: &StreamStart, error: &mut Error) {
-    let details = [error.detail, error.detail_two];
-    [error.detail, error.detail_two] = match Code::from_number(error.code) {
-        Some(Code::Timeout) if details == CUT_OFF => details,
-        Some(Code::Timeout | Code::OutOfRange | Code::WrongOffset | Code::SequenceReused) => {
-            details.map(|it| start.shown_offset(Offset(it)).0)
-        }
-        Some(Code::Truncated) => {
-            let (offset, epoch) = shown(start, Offset(details[0]), Epoch(details[1] as u32));
-            [offset.0, epoch.0.into()]
-        }
-        _ => details,
-    };
-}
-
 /// Why the log is not this client's stream now, if it is not.
-pub(super) fn refusal(cx: &Context, connection: ConnectionId) -> Option<Refused> {
+pub(super) fn refusal(cx: &Context, connection: ConnectionId) -> Option<Refusal> {
     let user = cx.users.0.get(&connection)?;
     let code = match (cx.role(), cx.log.tag()) {
         (Role::Idle, _) => return Some(cx.redirect()),
@@ -121,7 +111,7 @@ pub(super) fn refusal(cx: &Context, connection: ConnectionId) -> Option<Refused>
             }
         }
     };
-    Some((code, [0; 2]))
+    Some(Refusal::Plain(code))
 }
 
 /// Rewrites a client's request as the log counts, or says why it is refused.
@@ -129,7 +119,7 @@ pub(super) fn admit(
     cx: &mut Context,
     connection: ConnectionId,
     event: &mut Event,
-) -> Result<(), Refused> {
+) -> Result<(), Refusal> {
     if let Some(refusal) = refusal(cx, connection) {
         return Err(refusal);
     }
@@ -160,6 +150,6 @@ pub(super) fn admit(
     *offset = start.stored_offset(*offset);
     *epoch = start
         .stored_epoch(*epoch)
-        .ok_or((Code::Truncated, [0; 2]))?;
+        .ok_or(Refusal::Plain(Code::Truncated))?;
     Ok(())
 }
