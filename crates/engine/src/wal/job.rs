@@ -1,4 +1,4 @@
-//! A log's background job: recovery, a truncation, or else the scrub.
+//! A log's background job: recovery or a truncation. The scrub runs only while there is none.
 //!
 //! Only one runs at a time, so that none sees another's unfinished changes.
 
@@ -23,12 +23,13 @@ use truncate::{Obstacle, Truncation};
 pub(crate) enum Job {
     Recover(Box<Recovery>),
     Truncate(Box<Truncation>),
-    /// The log keeps the scrub's state, because it outlasts the other jobs.
-    Scrub,
+    Idle,
 }
 
 /// How far a job has come.
 pub(crate) enum Progress {
+    /// There is no job.
+    Idle,
     Waits(Work),
     Recovered(Recovered),
     Refused(RecoveryError),
@@ -42,7 +43,7 @@ impl Job {
     /// Runs a recovery or a truncation until it must wait.
     pub(crate) fn run(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Progress {
         match self {
-            Job::Scrub => Progress::Waits(Work::Scrub),
+            Job::Idle => Progress::Idle,
             Job::Recover(recovery) => match recovery.run(files, buffers) {
                 Ok(recovered) => Progress::Recovered(recovered),
                 Err(Halt::Wait) => Progress::Waits(Work::Recover),

@@ -321,7 +321,7 @@ impl Log {
             files
                 .writer
                 .poll(&mut files.disk, &files.segments, &files.preparer);
-            if let Job::Scrub = self.job {
+            if let Job::Idle = self.job {
                 self.loads.poll(files, buffers);
             }
         }
@@ -396,7 +396,7 @@ impl Log {
     fn run_job(&mut self, buffers: &dyn Buffers) -> Option<Work> {
         let files = &mut self.files;
         match self.job.run(files, buffers) {
-            Progress::Waits(Work::Scrub) => {
+            Progress::Idle => {
                 if self.state != State::Open || self.scrub.run(files, buffers).is_some() {
                     files.reader.release(&mut files.disk);
                 }
@@ -424,7 +424,7 @@ impl Log {
                 self.files.save_damage();
             }
         }
-        self.job = Job::Scrub;
+        self.job = Job::Idle;
         None
     }
 
@@ -521,7 +521,7 @@ impl Log {
             self.discard_open();
             self.files.writer.drop_waiting();
             if self.job.truncation().is_some_and(Truncation::waits) {
-                self.job = Job::Scrub;
+                self.job = Job::Idle;
             }
         }
         let works = self.open.is_some() || self.is_truncating() || self.files.works();
@@ -547,7 +547,7 @@ impl Log {
     }
 
     fn close(&mut self, state: State, output: Output) {
-        (self.state, self.job) = (state, Job::Scrub);
+        (self.state, self.job) = (state, Job::Idle);
         self.loads.close(&mut self.files.disk);
         self.discard_open();
         self.files.close();
