@@ -16,6 +16,7 @@ mod entry;
 mod finalize;
 mod forward;
 mod gateway;
+mod help;
 mod http;
 mod init;
 mod lines;
@@ -185,7 +186,7 @@ struct Serve {
     /// Let this node vote with a blank disk: it is new and has lost no data. On a single node
     /// without a checkpoint, accept the records on disk as the complete log.
     /// Also accepts the loss of blocks that this node may have lost in a crash.
-    /// In a resized cluster, name the shards: --new-member=0,3.
+    /// After `init` or `resize`, name the shards: --new-member=0,3.
     #[arg(long, value_name = "SHARDS", num_args = 0.., require_equals = true)]
     #[arg(value_delimiter = ',')]
     new_member: Option<Vec<u16>>,
@@ -300,7 +301,13 @@ fn parse() -> Arguments {
         let is_gateway = parsed.is_ok_and(|it| it.subcommand_name() == Some("gateway"));
         // SAFETY: no other thread exists yet.
         unsafe { local::export_variables(!is_gateway) };
-        Arguments::parse()
+        Arguments::try_parse().unwrap_or_else(|error| {
+            help::shown()
+                .try_get_matches()
+                .err()
+                .unwrap_or(error)
+                .exit()
+        })
     })
 }
 

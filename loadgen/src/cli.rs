@@ -281,7 +281,21 @@ fn parse(program: &'static str) -> Command {
     let matches = definition(program).try_get_matches().unwrap_or_else(|_| {
         // SAFETY: no other thread exists yet.
         unsafe { export_variables(true) };
-        definition(program).get_matches()
+        definition(program)
+            .try_get_matches()
+            .unwrap_or_else(|error| {
+                // Help and usage lines show --nodes as optional where the local node stands in for
+                // it.
+                let optional = |it: clap::Arg| {
+                    if it.get_env().is_some() {
+                        it.required(false)
+                    } else {
+                        it
+                    }
+                };
+                let shown = definition(program).mut_subcommands(|it| it.mut_args(optional));
+                shown.try_get_matches().err().unwrap_or(error).exit()
+            })
     });
     let parsed = Cli::from_arg_matches(&matches);
     parsed.unwrap_or_else(|error| error.exit()).command

@@ -2,8 +2,8 @@
 //!
 //! Both are generated from the argument definitions, so they cannot go stale.
 
-use super::{Arguments as All, Failure};
-use clap::{Args, CommandFactory};
+use super::{Failure, help};
+use clap::Args;
 use clap_complete::Shell;
 use std::io;
 use std::path::PathBuf;
@@ -26,19 +26,14 @@ pub(super) struct Man {
 
 pub(super) fn complete(arguments: &Completion) -> Result<ExitCode, Failure> {
     let mut script = Vec::new();
-    clap_complete::generate(
-        arguments.shell,
-        &mut All::command(),
-        "millrace",
-        &mut script,
-    );
+    clap_complete::generate(arguments.shell, &mut help::shown(), "millrace", &mut script);
     io::Write::write_all(&mut io::stdout(), &script)?;
     Ok(ExitCode::SUCCESS)
 }
 
 pub(super) fn write_pages(arguments: &Man) -> Result<ExitCode, Failure> {
     let folder = &arguments.folder;
-    clap_mangen::generate_to(All::command(), folder)
+    clap_mangen::generate_to(help::shown(), folder)
         .map_err(|error| Failure::Failed(format!("{}: {error}", folder.display())))?;
     Ok(ExitCode::SUCCESS)
 }
