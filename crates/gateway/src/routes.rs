@@ -19,7 +19,8 @@ use sha2::{Digest, Sha256};
 use std::borrow::Cow;
 use std::sync::Arc;
 
-const OPENAPI: &str = include_str!("../../../docs/openapi.json");
+/// Through a link, so that the crate's archive has the file.
+const OPENAPI: &str = include_str!("../openapi.json");
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -29,7 +29,7 @@ const GROUP: &str = "billing";
 const KINDS: [&str; 3] = ["Rust", "Python", "HTTP"];
 /// They are in the run's own network namespace.
 const GATEWAYS: [&str; 2] = ["127.0.0.1:7080", "127.0.0.1:7081"];
-const NODE_WORKER: &str = include_str!("../../../../examples/http/worker.mjs");
+const NODE_WORKER: &str = include_str!("../../../worker.mjs");
 const PYTHON_WORKER: &str = r#"
 import millrace, signal, sys
 with millrace.Reader(sys.argv[1], stream="orders", group="billing", follow=True) as reader:
