@@ -7,7 +7,7 @@
 use super::Failure;
 use super::nodes::{Nodes, statuses};
 use super::table::cell;
-use millrace::status::cluster::{Cluster, Member, NoStatus};
+use millrace::status::cluster::{AskedNode, Cluster, NoStatus};
 use millrace::status_json::{Log, Status};
 use std::collections::BTreeSet;
 
@@ -48,7 +48,7 @@ pub(super) fn ask(nodes: &Nodes) -> Result<Cluster, Failure> {
     let missing = members.iter().filter(|(.., status)| status.is_none());
     let missing: Vec<String> = missing.map(|(_, address, _)| address.clone()).collect();
     let mut answers = statuses(&missing).into_iter();
-    let members = members.into_iter().map(|(id, address, status)| Member {
+    let members = members.into_iter().map(|(id, address, status)| AskedNode {
         id,
         status: status.or_else(|| answers.next()).expect("each was asked"),
         address,

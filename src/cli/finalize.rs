@@ -38,15 +38,15 @@ const READERS_FIRST: &str = "upgrade every program that reads this cluster first
     of its star. Older readers stop with an error at the first compact batch";
 
 /// One configured node, and its status.
-struct Member {
+struct NodeVersion {
     node: u32,
     address: String,
     status: Result<Status, String>,
 }
 
-impl Member {
+impl NodeVersion {
     /// Asks a member of `cluster` for its status, and checks that no other node answers.
-    fn ask(listed: &status_json::Member, cluster: u32) -> Member {
+    fn ask(listed: &status_json::Member, cluster: u32) -> NodeVersion {
         let check = |found: Status| {
             if (found.node, found.cluster) == (listed.node, cluster) {
                 return Ok(found);
@@ -56,7 +56,7 @@ impl Member {
                 "node {node} of cluster {cluster} answers at its address"
             ))
         };
-        Member {
+        NodeVersion {
             node: listed.node,
             address: listed.address.clone(),
             status: status(&listed.address).and_then(check),
@@ -78,7 +78,7 @@ impl Member {
     }
 }
 
-const COLUMNS: &[Column<Member>] = &[
+const COLUMNS: &[Column<NodeVersion>] = &[
     ("node", |it| cell(it.node)),
     ("address", |it| cell(&it.address)),
     ("answers", |it| {
@@ -106,11 +106,13 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         return Err(Failure::Failed(text));
     }
     let members = first.members.iter();
-    let members: Vec<Member> = members.map(|it| Member::ask(it, first.cluster)).collect();
+    let members: Vec<NodeVersion> = members
+        .map(|it| NodeVersion::ask(it, first.cluster))
+        .collect();
     table(COLUMNS, &members)?;
     let wanted = wanted(&members, arguments.compact_records);
     let all = joined(&wanted);
-    let done = |one: &Member| one.finalized().is_superset(&wanted);
+    let done = |one: &NodeVersion| one.finalized().is_superset(&wanted);
     say(format_args!(""))?;
     if let Some(note) = compact_note(&members, arguments.compact_records) {
         say(format_args!("{note}"))?;
@@ -138,8 +140,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
 }
 
 /// The capabilities to finalize: all that any node has, but compact records only on request.
-fn wanted(members: &[Member], with_compact: bool) -> BTreeSet<String> {
-    let all = members.iter().flat_map(Member::capabilities);
+fn wanted(members: &[NodeVersion], with_compact: bool) -> BTreeSet<String> {
+    let all = members.iter().flat_map(NodeVersion::capabilities);
     let mut wanted: BTreeSet<String> = all.collect();
     let compact = Capability::CompactRecords.name();
     if with_compact {
@@ -151,14 +153,14 @@ fn wanted(members: &[Member], with_compact: bool) -> BTreeSet<String> {
 }
 
 /// What the operator must know about compact records; none if no node has that capability.
-fn compact_note(members: &[Member], with_compact: bool) -> Option<String> {
+fn compact_note(members: &[NodeVersion], with_compact: bool) -> Option<String> {
     let name = Capability::CompactRecords.name();
-    let count = |names: fn(&Member) -> BTreeSet<String>| {
-        let has = |one: &&Member| names(one).contains(name);
+    let count = |names: fn(&NodeVersion) -> BTreeSet<String>| {
+        let has = |one: &&NodeVersion| names(one).contains(name);
         members.iter().filter(has).count()
     };
-    let (on, all) = (count(Member::finalized), members.len());
-    if count(Member::capabilities) == 0 {
+    let (on, all) = (count(NodeVersion::finalized), members.len());
+    if count(NodeVersion::capabilities) == 0 {
         None
     } else if on == all {
         Some(format!("{name} is on: producers write compact batches"))
@@ -176,7 +178,7 @@ fn compact_note(members: &[Member], with_compact: bool) -> Option<String> {
 }
 
 /// Warns if a node could not keep all the packed segments open that fit its disk.
-fn few_descriptors(member: &Member) -> Option<String> {
+fn few_descriptors(member: &NodeVersion) -> Option<String> {
     let (status, name) = (
         member.status.as_ref().ok()?,
         Capability::PackedSegments.name(),
@@ -200,7 +202,7 @@ fn few_descriptors(member: &Member) -> Option<String> {
 }
 
 /// Sends the finalize request to all nodes, after checking that every node accepts admin requests.
-fn send_orders(members: &[Member], with_compact: bool) -> Result<(), Failure> {
+fn send_orders(members: &[NodeVersion], with_compact: bool) -> Result<(), Failure> {
     let mut ports = Vec::new();
     for member in members {
         let node = member.node;
@@ -232,7 +234,7 @@ fn at_node(node: u32, why: Failure) -> Failure {
 }
 
 /// Why the cluster cannot be finalized because of this node.
-fn obstacle(member: &Member, wanted: &BTreeSet<String>) -> Option<String> {
+fn obstacle(member: &NodeVersion, wanted: &BTreeSet<String>) -> Option<String> {
     let node = member.node;
     if let Err(why) = &member.status {
         let address = &member.address;

@@ -7,7 +7,7 @@ use crate::parts::rng::Rng;
 use crate::runs::scaled;
 use millrace::membership::{changed, hears_unknown_peers, may_found, may_replace, trim_limits};
 use millrace::types::NodeId;
-use millrace::wire::disks::{Member, Membership, Outcome, Proof, Standing};
+use millrace::wire::disks::{ListedDisk, Membership, Outcome, Proof, Standing};
 use millrace::wire::node_facts::TrimLimits;
 use millrace::wire::node_list::{Change, Place};
 use std::collections::BTreeSet;
@@ -107,7 +107,7 @@ impl Site {
             .map(|it| &it.standing);
         if may_found(standing, configured, *joins) && all.clone().all(|it| it.membership.is_none())
         {
-            let entry = |it: &Standing| Member {
+            let entry = |it: &Standing| ListedDisk {
                 node: it.node,
                 generation: 0,
                 disk: it.disk,

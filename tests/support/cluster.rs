@@ -35,13 +35,13 @@ pub struct Cluster {
     /// The folder with the secrets of `init`. A secondary has that of its primary.
     pub secrets: Option<Home>,
     is_by_hand: bool,
-    members: Vec<Member>,
+    members: Vec<TestNode>,
     running: BTreeMap<usize, Node>,
     // After `running`, so that the nodes end before their files go.
     directory: tempfile::TempDir,
 }
 
-struct Member {
+struct TestNode {
     port: u16,
     /// Where this node dials each node. Usually that is the node's own address.
     routes: Vec<String>,
@@ -65,7 +65,7 @@ impl Cluster {
     /// files do (released data, founding by agreement, `finalize`, no TLS).
     pub fn by_hand(nodes: usize) -> Cluster {
         let ports: Vec<u16> = (0..nodes).map(|_| ports::reserve(PORTS)).collect();
-        let member = |port: &u16| Member {
+        let member = |port: &u16| TestNode {
             port: *port,
             routes: ports.iter().copied().map(loopback).collect(),
             settings: Config::default(),
@@ -153,7 +153,7 @@ impl Cluster {
     /// Makes room for one more node, with the settings of node 1. No configuration lists it yet.
     /// In a set of `init`, its first start runs `init --join`.
     pub fn add_node(&mut self) -> usize {
-        self.members.push(Member {
+        self.members.push(TestNode {
             port: ports::reserve(PORTS),
             routes: Vec::new(),
             settings: self.members[0].settings.clone(),

@@ -163,16 +163,16 @@ impl Resolver for Counters {
 
 /// Orders writes by record time, then origin, then log position. Every node knows this total order,
 /// so the same write wins everywhere.
-type Stamp = (u64, OriginId, ShardId, Offset);
+type MergeKey = (u64, OriginId, ShardId, Offset);
 
-fn stamp(source: Source, record: &Record<'_>) -> Stamp {
+fn stamp(source: Source, record: &Record<'_>) -> MergeKey {
     (record.timestamp, source.origin, source.shard, source.offset)
 }
 
 /// One register per key; the last writer wins, by (record time, origin).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Registers {
-    values: BTreeMap<Vec<u8>, (Stamp, Vec<u8>)>,
+    values: BTreeMap<Vec<u8>, (MergeKey, Vec<u8>)>,
 }
 
 impl Registers {
@@ -185,7 +185,7 @@ impl Registers {
 impl Resolver for Registers {
     fn apply(&mut self, source: Source, record: &Record<'_>) {
         let stamp = stamp(source, record);
-        let wins = |(before, _): &(Stamp, Vec<u8>)| *before < stamp;
+        let wins = |(before, _): &(MergeKey, Vec<u8>)| *before < stamp;
         if self.values.get(record.key).is_none_or(wins) {
             let value = (stamp, record.value.to_vec());
             self.values.insert(record.key.to_vec(), value);
@@ -206,7 +206,7 @@ pub enum Change {
 #[derive(Clone, Debug)]
 pub struct Sets {
     change: fn(&Record<'_>) -> Option<Change>,
-    elements: BTreeMap<(Vec<u8>, Vec<u8>), (Stamp, Change)>,
+    elements: BTreeMap<(Vec<u8>, Vec<u8>), (MergeKey, Change)>,
 }
 
 impl Sets {
@@ -236,7 +236,7 @@ impl Resolver for Sets {
         };
         let stamp = stamp(source, record);
         let element = (record.key.to_vec(), record.value.to_vec());
-        let wins = |(before, _): &(Stamp, Change)| *before < stamp;
+        let wins = |(before, _): &(MergeKey, Change)| *before < stamp;
         if self.elements.get(&element).is_none_or(wins) {
             self.elements.insert(element, (stamp, change));
         }

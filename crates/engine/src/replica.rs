@@ -29,7 +29,7 @@ mod view;
 
 pub use crate::link::credit::Account;
 pub use crate::link::{LinkView, Pulses, Refused, SendRun};
-pub use config::{Config, Membership};
+pub use config::{Config, StarTerms};
 pub use election::doubts::DoubtView;
 pub use election::fresh_epoch::fresh_epoch;
 pub use follower::PAUSED_THERE;
@@ -694,7 +694,7 @@ impl Replica {
 impl Replica {
     /// Sets the conditions that the star imposes on this replica. With `None`, the log is a mirror:
     /// the replica does not vote, lead or follow, but keeps its control connections.
-    pub fn set_membership(&mut self, membership: Option<Membership>) {
+    pub fn set_membership(&mut self, membership: Option<StarTerms>) {
         let state = &mut self.state;
         if state.set_membership(membership) && state.is_running() {
             self.follower.forget_leaders(state);

@@ -71,7 +71,7 @@
 //! positions are block numbers unless their type is `Offset`. Every end is exclusive.
 
 use super::cursors;
-use super::disks::Member;
+use super::disks::ListedDisk;
 use super::field::{Field, struct_fields};
 use super::frame;
 use super::grants::Grant;
@@ -614,7 +614,7 @@ frames! {
         /// Number of the sender's cluster; 0 if it has no list of members yet.
         cluster: u64,
         /// The members of the cluster.
-        members: Vec<Member>,
+        members: Vec<ListedDisk>,
         /// The rest of a resized cluster's list.
         resized: super::node_list::Resized,
     }

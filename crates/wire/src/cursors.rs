@@ -41,6 +41,8 @@ impl Name {
 
     /// None if the text breaks the rule.
     pub fn new(text: &str) -> Option<Name> {
+        // Allow no more: with a dot in one name, released clients could not read the list of
+        // streams.
         let is_good = |byte: u8| byte.is_ascii_alphanumeric() || b"_-".contains(&byte);
         let mut bytes = [0; CURSOR_NAME_BYTES];
         bytes

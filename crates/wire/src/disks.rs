@@ -5,11 +5,49 @@
 //! logs only if their lists are equal and name both their disks. Otherwise a replaced disk could
 //! come back, and one node id could count in two different majorities.
 //!
-//! A list without [`Proof`] never overrules another one. `docs/reference/protocol.md` has the full
-//! rule and the argument. `datadir/members.rs` stores the list. `node_list.rs` has what resizing
-//! adds.
+//! A list without [`Proof`] never overrules another one, or one wrong digit on one node could shut
+//! out a sound node. `datadir/members.rs` stores the list. `node_list.rs` has what resizing adds.
 //!
-//! Without the rule about [`Proof`], one wrong digit on one node could shut out a sound node.
+//! 1. **Founding.** The node with the lowest id creates the list once all other nodes have reported
+//!    their disks and have no list. If some nodes lack the capability `disk_numbers`, that happens
+//!    after the last of them is upgraded. Until then no disk is refused. If all nodes started
+//!    blank, it finalizes what they all can do. A node with `cluster.join` never founds: `millrace
+//!    init` writes its first list.
+//! 2. **Meeting.** On each new connection both nodes send their disk and list. Different cluster
+//!    numbers are refused. Otherwise both store the newer entry for each node id and compare again.
+//!    Frames flow only when the lists are equal and name both disks.
+//! 3. **Replacing.** A blank (empty) disk takes over its node's entry, and raises the entry's
+//!    generation number by 1. This is automatic at the node's known address; any other address
+//!    needs `millrace node replace`. A disk with records is never accepted as a replacement,
+//!    because it may lack records that its node acknowledged. A disk stays blank until it takes
+//!    part in a vote or gets blocks.
+//! 4. **Changes.** A node whose list changes closes all connections made under the old list.
+//! 5. **Disputes.** Two entries contradict each other if they have the same generation but differ
+//!    otherwise, or if they differ only in the generation. A list is checked if its file has a
+//!    checksum; `Disks` then has the address `checked`, unless it is an order. An unchecked list
+//!    gets its checksum once a peer holds the same list. In a dispute:
+//!    - A checked list overrules an unchecked one.
+//!    - Two unchecked lists are refused with `DisksUnknown`, and so are two checked lists that
+//!      differ in generation 0.
+//!    - In a later generation, two checked entries are two real replacements, and the larger one
+//!      wins.
+//! 6. **Damage.** A node whose list is damaged accepts no peer until half of the cluster's nodes,
+//!    rounded up, have sent their lists. One of them belongs to every majority that has stored a
+//!    replacement.
+//! 7. **Resizing.** The list of a resized cluster also has addresses, racks, the number of copies
+//!    and the removed ids, under a version: a count and the node that wrote it. Lists merge by
+//!    union; a removal wins, then the higher version. A node adopts the capabilities that such a
+//!    peer has finalized. A removed node gets the list, stores it, erases its records and exits. A
+//!    plan names the version that it was made from, and raises it.
+//! 8. **Recovering.** `millrace recover` gives the answering disks a new cluster number. `Disks`
+//!    then has, before the sender's facts, the byte 4 and two lists of u64: the former numbers, and
+//!    the disks that took part. If a listed disk names a node's number as a former one, that node
+//!    takes the new number if it took part. Otherwise it is shut out, and refuses peers and writes.
+//!
+//! A blank disk counts towards a majority only after it has caught up with a leader. That leader
+//! needs a majority that does not include the blank disk's node. By rules 2 and 4, that majority
+//! has stored the new entry. So the old disk cannot form a second majority. This holds for an odd
+//! number of nodes. With an even number, replace one node at a time while all others run.
 
 use super::body::{Body, Disks};
 use super::code::Code;
@@ -24,6 +62,13 @@ const ADDRESS_MAX: usize = 300;
 /// The `address` of a `Disks` frame that is no order, if the sender's list is [`Proof::Checked`].
 /// Releases without checksums send an empty address there, and ignore this one.
 const CHECKED: &str = "checked";
+
+impl Disks {
+    /// Whether the sender's list is [`Proof::Checked`].
+    fn has_checked_list(&self) -> bool {
+        self.address == CHECKED
+    }
+}
 
 /// Whether `text` is empty or a plausible `host:port`. A peer's address is checked because it is
 /// printed in commands that operators copy.
@@ -47,7 +92,7 @@ pub fn starts_history(body: &Body) -> bool {
 
 /// The disk that a cluster accepts for a node id.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Member {
+pub struct ListedDisk {
     /// The id that the disk belongs to.
     pub node: NodeId,
     /// How often its disk was replaced.
@@ -58,10 +103,10 @@ pub struct Member {
     pub address: String,
 }
 
-impl Member {
+impl ListedDisk {
     /// Whether one wrong number could explain the difference between two entries of a node. A
     /// replacement changes the generation together with the disk or the address.
-    pub fn contradicts(&self, other: &Member) -> bool {
+    pub fn contradicts(&self, other: &ListedDisk) -> bool {
         let is_same = (self.disk, &self.address) == (other.disk, &other.address);
         is_same != (self.generation == other.generation)
     }
@@ -73,7 +118,7 @@ pub struct Membership {
     /// Random number of the cluster; 0 if there is no list yet.
     pub cluster: u64,
     /// One entry for each node, by ascending id.
-    pub members: Vec<Member>,
+    pub members: Vec<ListedDisk>,
     /// The rest of the list, once the cluster is resized.
     pub shape: Option<Shape>,
 }
@@ -125,8 +170,8 @@ pub enum Outcome {
 
 impl Membership {
     /// Creates a cluster's first member list. `cluster` is a random number, not 0.
-    pub fn found(cluster: u64, disks: impl IntoIterator<Item = Member>) -> Membership {
-        let mut members: Vec<Member> = disks.into_iter().collect();
+    pub fn found(cluster: u64, disks: impl IntoIterator<Item = ListedDisk>) -> Membership {
+        let mut members: Vec<ListedDisk> = disks.into_iter().collect();
         members.sort();
         Membership {
             cluster,
@@ -176,7 +221,7 @@ impl Membership {
     }
 
     /// The entry of a node.
-    pub fn of(&self, node: NodeId) -> Option<&Member> {
+    pub fn of(&self, node: NodeId) -> Option<&ListedDisk> {
         self.members.iter().find(|member| member.node == node)
     }
 
@@ -186,8 +231,8 @@ impl Membership {
     }
 
     /// This list with those entries of `other` that `wins` prefers to the own one.
-    fn merged(&self, other: &Membership, wins: fn(&Member, &Member) -> bool) -> Membership {
-        let entry = |own: &Member| {
+    fn merged(&self, other: &Membership, wins: fn(&ListedDisk, &ListedDisk) -> bool) -> Membership {
+        let entry = |own: &ListedDisk| {
             let winner = other.of(own.node).filter(|other| wins(own, other));
             winner.unwrap_or(own).clone()
         };
@@ -251,7 +296,7 @@ impl Standing {
         }
         let is_own = |list: &Membership| list.of(self.node).is_some_and(|it| it.disk == self.disk);
         if mine.cluster == theirs.cluster {
-            after.membership = if said.address == CHECKED {
+            after.membership = if said.has_checked_list() {
                 theirs.updated(mine)
             } else {
                 mine.updated(&theirs)
@@ -297,11 +342,11 @@ impl Standing {
 
     /// Combines this node's list with a peer's list of the same cluster. Fails with an entry on
     /// which the lists contradict each other, if nothing shows which list is right.
-    fn reconcile(&self, theirs: &Membership, is_checked: bool) -> Result<Membership, &Member> {
+    fn reconcile(&self, theirs: &Membership, is_checked: bool) -> Result<Membership, &ListedDisk> {
         let mine = &self.membership;
         let is_fixed = !mine.is_resized() && !theirs.is_resized();
         let is_disputed =
-            |it: &&Member| theirs.of(it.node).map_or(is_fixed, |to| it.contradicts(to));
+            |it: &&ListedDisk| theirs.of(it.node).map_or(is_fixed, |to| it.contradicts(to));
         let mut disputed = mine.members.iter().filter(is_disputed);
         match (self.proof == Proof::Checked, is_checked) {
             (true, false) => Ok(mine.updated(theirs)),
@@ -343,7 +388,7 @@ impl Standing {
             (false, false) if mine.cluster != theirs.cluster => {
                 return Outcome::Refuse(Code::ForeignDisk, [mine.cluster, theirs.cluster]);
             }
-            (false, false) => match self.reconcile(&theirs, said.address == CHECKED) {
+            (false, false) => match self.reconcile(&theirs, said.has_checked_list()) {
                 Ok(list) => list,
                 Err(entry) => return Outcome::Refuse(Code::DisksUnknown, [entry.node.0.into(), 0]),
             },
@@ -408,8 +453,8 @@ mod tests {
         }
     }
 
-    fn member(node: u32, generation: u32, disk: u64) -> Member {
-        Member {
+    fn member(node: u32, generation: u32, disk: u64) -> ListedDisk {
+        ListedDisk {
             node: NodeId(node),
             generation,
             disk,
@@ -547,14 +592,14 @@ mod tests {
 
     /// Node 3 with a list from a release without checksums, once for each number that can be wrong.
     fn with_one_wrong_number(sound: &Standing) -> Vec<Standing> {
-        let changes: [fn(&mut Member); 5] = [
+        let changes: [fn(&mut ListedDisk); 5] = [
             |it| it.disk += 8,
             |it| it.disk -= 8,
             |it| it.generation ^= 1,
             |it| it.generation += 4,
             |it| it.address.push('1'),
         ];
-        let wrong = |at: usize, change: fn(&mut Member)| {
+        let wrong = |at: usize, change: fn(&mut ListedDisk)| {
             let mut standing = sound.clone();
             standing.proof = Proof::Unchecked;
             change(&mut standing.membership.members[at]);

@@ -6,7 +6,7 @@
 
 use super::body::{BodyError, Channel, CreditLimits, NodeAddress, PauseReason, ReplicaHistory};
 use super::cursors::{ClaimKind, Marking, Operation, Position};
-use super::disks::Member;
+use super::disks::ListedDisk;
 use crate::limits::{EPOCH_MAX, POSITION_MAX};
 use crate::types::{BlockNo, Epoch, NodeId, Offset, OriginId};
 
@@ -169,15 +169,15 @@ impl Field for NodeAddress {
     }
 }
 
-impl Field for Member {
+impl Field for ListedDisk {
     fn put(&self, out: &mut Vec<u8>) {
         self.node.put(out);
         self.generation.put(out);
         self.disk.put(out);
         self.address.put(out);
     }
-    fn take(from: &mut &[u8]) -> Result<Member, BodyError> {
-        Ok(Member {
+    fn take(from: &mut &[u8]) -> Result<ListedDisk, BodyError> {
+        Ok(ListedDisk {
             node: Field::take(from)?,
             generation: Field::take(from)?,
             disk: Field::take(from)?,

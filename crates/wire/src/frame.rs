@@ -3,7 +3,7 @@
 //! ```text
 //! offset size field
 //!      0    4 len           bytes behind this header: typed body and payload
-//!      4    1 type          see the table in body.rs
+//!      4    1 type          the frame's number
 //!      5    1 version
 //!      6    2 flags         zero
 //!      8    4 header_crc    over the header, this field as zero, and the typed body

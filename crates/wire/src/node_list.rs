@@ -5,7 +5,7 @@
 //! with the same list, in whichever order it meets the others.
 
 use super::body::BodyError;
-use super::disks::{Member, Membership, Standing, is_address};
+use super::disks::{ListedDisk, Membership, Standing, is_address};
 use super::field::Field;
 use super::node_facts::NodeFacts;
 use super::recoveries::Recoveries;
@@ -93,7 +93,7 @@ impl Shape {
     }
 
     /// Whether it describes exactly these members, within the limits.
-    pub(super) fn fits(&self, members: &[Member]) -> bool {
+    pub(super) fn fits(&self, members: &[ListedDisk]) -> bool {
         let ids = members.iter().map(|member| &member.node);
         let is_sound = |(node, place): (&NodeId, &Place)| {
             let is_live = node.0 > 0 && !self.removed.contains(node);
@@ -110,7 +110,7 @@ impl Change {
     /// A node's list after this change, or why it is refused. A node without a list founds one
     /// with the random number `cluster`.
     pub fn apply(&self, standing: &Standing, cluster: u64) -> Result<Membership, String> {
-        let entry = |node, disk| Member {
+        let entry = |node, disk| ListedDisk {
             node,
             generation: 0,
             disk,
@@ -243,7 +243,7 @@ mod tests {
 
     /// A node of the cluster 1, 2, 3, or a blank one.
     fn node(id: u32) -> Standing {
-        let member = |node: NodeId| Member {
+        let member = |node: NodeId| ListedDisk {
             node,
             generation: 0,
             disk: 100 + u64::from(node.0),

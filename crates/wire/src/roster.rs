@@ -14,7 +14,7 @@ pub(super) const PACKED: usize = 15;
 
 /// Orders the rosters of a log. The first roster has the stamp (0, 0).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Stamp {
+pub struct RosterStamp {
     /// The epoch of the leader that wrote it.
     pub epoch: Epoch,
     /// How many rosters that leader wrote before it.
@@ -47,7 +47,7 @@ pub enum Step {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Roster {
     /// A higher stamp wins.
-    pub stamp: Stamp,
+    pub stamp: RosterStamp,
     /// The voters. During the joint step, the former ones.
     pub voters: Group,
     /// The move, if any.
@@ -102,17 +102,17 @@ impl ClusterNodes {
         let leader = nodes[0];
         nodes.sort();
         Some(Roster {
-            stamp: Stamp::default(),
+            stamp: RosterStamp::default(),
             voters: Group { nodes, leader },
             step: Step::Stable,
         })
     }
 }
 
-impl Stamp {
+impl RosterStamp {
     /// Whether no leader wrote it.
     pub fn is_first(self) -> bool {
-        self == Stamp::default()
+        self == RosterStamp::default()
     }
 }
 
@@ -193,7 +193,7 @@ impl Roster {
         let leader = members[usize::from(shard.0).checked_rem(members.len())?];
         let nodes = members.to_vec();
         Some(Roster {
-            stamp: Stamp::default(),
+            stamp: RosterStamp::default(),
             voters: Group { nodes, leader },
             step: Step::Stable,
         })
@@ -256,7 +256,7 @@ impl Roster {
     /// The reverse of [`Roster::pack`]. None unless `pack` would give these very bytes.
     pub(super) fn unpack(bytes: &[u8], holders: &[NodeId]) -> Option<Roster> {
         let from = &mut &*bytes;
-        let stamp = Stamp::take(from).ok()?;
+        let stamp = RosterStamp::take(from).ok()?;
         let masks = [u16::take(from).ok()?, u16::take(from).ok()?];
         let [leader, other_leader, step] = *from.first_chunk()?;
         let group = |mask: u16, leader: u8| {
@@ -294,14 +294,14 @@ impl fmt::Display for Roster {
     }
 }
 
-impl Field for Stamp {
+impl Field for RosterStamp {
     fn put(&self, out: &mut Vec<u8>) {
         self.epoch.put(out);
         self.count.put(out);
     }
-    fn take(from: &mut &[u8]) -> Result<Stamp, BodyError> {
+    fn take(from: &mut &[u8]) -> Result<RosterStamp, BodyError> {
         let (epoch, count) = (Field::take(from)?, Field::take(from)?);
-        Ok(Stamp { epoch, count })
+        Ok(RosterStamp { epoch, count })
     }
 }
 
@@ -339,7 +339,7 @@ mod tests {
 
     fn joint() -> Roster {
         Roster {
-            stamp: Stamp {
+            stamp: RosterStamp {
                 epoch: Epoch(0x0102_0304),
                 count: 0x0506_0708,
             },

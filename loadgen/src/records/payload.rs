@@ -100,7 +100,7 @@ impl Payload {
     }
 
     /// Checks the CRC of a value under its key and reads its stamp.
-    pub fn read(self, key: &[u8], value: &[u8]) -> Result<Stamp, PayloadError> {
+    pub fn read(self, key: &[u8], value: &[u8]) -> Result<PayloadHeader, PayloadError> {
         let json = value.starts_with(OPEN) && value.ends_with(CLOSE);
         if value.len() < self.min_bytes() || (self == Payload::Json && !json) {
             return Err(PayloadError::Shape);
@@ -112,17 +112,17 @@ impl Payload {
     }
 
     /// The stamp of a value whose CRC may not fit: only good for saying what was there once.
-    pub fn stamp(self, value: &[u8]) -> Result<Stamp, PayloadError> {
+    pub fn stamp(self, value: &[u8]) -> Result<PayloadHeader, PayloadError> {
         if value.len() < self.min_bytes() {
             return Err(PayloadError::Shape);
         }
         match self {
-            Payload::Json => Ok(Stamp {
+            Payload::Json => Ok(PayloadHeader {
                 run: digits(value, RUN_AT)?,
                 producer: digits(value, FROM_AT)?,
                 sequence: digits(value, SEQ_AT)?,
             }),
-            Payload::Random | Payload::Constant => Ok(Stamp {
+            Payload::Random | Payload::Constant => Ok(PayloadHeader {
                 run: number(value, 0),
                 producer: number(value, 4),
                 sequence: number(value, 8),
@@ -143,7 +143,7 @@ impl fmt::Display for Payload {
 
 /// What a payload says about itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Stamp {
+pub struct PayloadHeader {
     /// The run that made it.
     pub run: u32,
     /// The producer in that run.

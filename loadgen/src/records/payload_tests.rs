@@ -31,7 +31,7 @@ fn a_payload_reads_back_as_it_was_stamped() {
         for bytes in [payload.min_bytes(), 100, 1021] {
             let mut maker = maker(payload, bytes);
             for sequence in [0, 1, 99, u32::MAX] {
-                let expected = Stamp {
+                let expected = PayloadHeader {
                     run: 0xdead_beef,
                     producer: 7,
                     sequence,

@@ -13,7 +13,7 @@ use millrace_wire::types::ShardId;
 use super::finding::{Findings, Kind, Location};
 use crate::records::keys;
 use crate::records::ledger::{Entry, Ledger};
-use crate::records::payload::{Payload, Stamp};
+use crate::records::payload::{Payload, PayloadHeader};
 
 /// A record that does not fit its own CRC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,7 +67,7 @@ pub fn check(
 fn all_right(ledger: &Ledger, entry: &Entry, body: Records<'_>) -> bool {
     let mut sequence = entry.first;
     for record in body {
-        let expected = Stamp {
+        let expected = PayloadHeader {
             run: ledger.run,
             producer: entry.producer,
             sequence,

@@ -6,7 +6,7 @@ use crate::cli::nodes::{status, statuses};
 use crate::cli::resize::{newest, whole_cluster};
 use millrace::membership::needed_to_replace;
 use millrace::recover::{LogCopy, Participant};
-use millrace::status::cluster::{Cluster, Member};
+use millrace::status::cluster::{AskedNode, Cluster};
 use millrace::status_json::{Log, Role, Status, number_of};
 use millrace::types::{BlockNo, Epoch, NodeId, ShardId};
 use millrace::wire::capability::Capability;
@@ -160,7 +160,7 @@ impl Survey {
     }
 
     /// The members that neither answer nor have a new machine.
-    pub(super) fn silent(&self) -> impl Iterator<Item = &Member> {
+    pub(super) fn silent(&self) -> impl Iterator<Item = &AskedNode> {
         self.cluster
             .members
             .iter()

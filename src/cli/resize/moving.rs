@@ -14,7 +14,7 @@ use crate::cli::cluster::progress;
 use crate::cli::http::{admin_port_of, post};
 use millrace::limits::SPACE_RESERVE;
 use millrace::plans::cluster::Version;
-use millrace::status::cluster::{Cluster, Member};
+use millrace::status::cluster::{AskedNode, Cluster};
 use millrace::status_json::{LinkState, Log, Role, Status};
 use millrace::types::NodeId;
 use millrace::wire::capability::Capability;
@@ -88,7 +88,7 @@ pub(super) fn carry_out(
     run.until_done(Run::scrub)?;
     run.until_done(|run, cluster| Ok(run.list(cluster, &[])))?;
     run.until_done(|run, cluster| Ok(run.shards(cluster)))?;
-    let stays = |it: &&Member| !plan.removed.contains(&it.id);
+    let stays = |it: &&AskedNode| !plan.removed.contains(&it.id);
     let staying = ask_newest(&run.addresses)?;
     run.addresses = staying
         .members
@@ -324,7 +324,7 @@ impl Run<'_> {
     /// Gives each leader the targets that it lacks.
     fn shards(&self, cluster: &Cluster) -> Waits {
         let (mut waits, mut later) = (Waits::new(), Waits::new());
-        let mut targets: BTreeMap<u32, (&Member, Vec<Value>)> = BTreeMap::new();
+        let mut targets: BTreeMap<u32, (&AskedNode, Vec<Value>)> = BTreeMap::new();
         for (shard, planned) in self.plan.shards.iter().enumerate() {
             let (to, name) = (&planned.to, format!("shard {}", planned.name));
             let Some((leader, log)) = led(cluster, shard) else {
@@ -376,7 +376,7 @@ fn full_disks(cluster: &Cluster, log: &Log) -> String {
 
 /// After a shard's move, waits for the deletions, and hands over to the preferred leader. A node
 /// that does not answer does both when it returns.
-fn finish(cluster: &Cluster, leader: &Member, log: &Log, preferred: NodeId) -> Option<Wait> {
+fn finish(cluster: &Cluster, leader: &AskedNode, log: &Log, preferred: NodeId) -> Option<Wait> {
     let (shard, roster) = (log.shard, log.roster.as_ref()?);
     let mut former = cluster
         .answering()
@@ -399,7 +399,7 @@ fn finish(cluster: &Cluster, leader: &Member, log: &Log, preferred: NodeId) -> O
 }
 
 /// Sends an order. Returns why it failed.
-fn order(member: &Member, path: &str, body: &str) -> Option<Wait> {
+fn order(member: &AskedNode, path: &str, body: &str) -> Option<Wait> {
     let port = admin_port_of(&member.address, member.status.as_ref().ok()?);
     match port.and_then(|port| post(&port, path, body)) {
         Ok(()) => None,

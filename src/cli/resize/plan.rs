@@ -8,7 +8,7 @@ use millrace::limits::{SPACE_RESERVE, THINNEST_RATIO, UNPACKED_SEGMENTS};
 use millrace::placement::{self, Machine};
 use millrace::plans::cluster::{Node, Wanted};
 use millrace::star::change;
-use millrace::status::cluster::{Cluster, Member};
+use millrace::status::cluster::{AskedNode, Cluster};
 use millrace::status::problems::Problem;
 use millrace::status_json::{Log, Status};
 use millrace::types::{NodeId, OriginId, ShardId};
@@ -56,7 +56,7 @@ pub(super) fn group(nodes: &[u32], leader: u32) -> Group {
 }
 
 /// A shard's leader, and its status there.
-pub(in crate::cli) fn led(cluster: &Cluster, shard: usize) -> Option<(&Member, &Log)> {
+pub(in crate::cli) fn led(cluster: &Cluster, shard: usize) -> Option<(&AskedNode, &Log)> {
     let (_, first) = cluster.answering().next()?;
     let log = (first.shards.first()?.origin, shard as u16);
     let leader = cluster.leader(log)?;
@@ -343,7 +343,7 @@ impl Plan {
         } else if let Some((_, _, rack)) = self.fullest_rack().filter(|it| 2 * it.0 >= copies) {
             all.push(format!("some shards stop while rack {rack} is down"));
         }
-        for Member { id, address, .. } in &cluster.members {
+        for AskedNode { id, address, .. } in &cluster.members {
             if let Some(node) = self.wanted.node(*id).filter(|it| it.address != *address) {
                 all.push(format!(
                     "node {id} is at {address}, not at {}; the file's address counts only where \

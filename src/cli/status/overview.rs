@@ -3,7 +3,7 @@
 use crate::cli::cluster::{bytes_to_move, progress, role_in_star};
 use crate::cli::say;
 use crate::cli::table::{age, aligned, bytes, cell};
-use millrace::status::cluster::{BEHIND_S, Cluster, LogKey, Member, NoStatus, is_behind};
+use millrace::status::cluster::{AskedNode, BEHIND_S, Cluster, LogKey, NoStatus, is_behind};
 use millrace::status_json::{Link, LinkState, Log, MirrorState, Role};
 use std::collections::BTreeMap;
 use std::io;
@@ -209,7 +209,7 @@ fn print_cursors(cluster: &Cluster, title: &str) -> io::Result<()> {
 }
 
 /// The state of a node's replica of a log, in a word or two.
-fn state(cluster: &Cluster, log: LogKey, member: &Member) -> String {
+fn state(cluster: &Cluster, log: LogKey, member: &AskedNode) -> String {
     if let Err(why) = &member.status {
         let votes = cluster.is_voter(log, member.id);
         return if votes { in_short(why) } else { "-".to_owned() };

@@ -7,7 +7,7 @@ use super::facts::BlockFacts;
 use super::verdict::{Checked, Name, ensure};
 use millrace::types::{Epoch, NodeId};
 use millrace::wire::checkpoint::{Checkpoint, History};
-use millrace::wire::roster::{Group, Roster, Stamp, Step};
+use millrace::wire::roster::{Group, Roster, RosterStamp, Step};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Whether the nodes that fulfil `counts` are a majority of each half.
@@ -44,17 +44,17 @@ struct Written {
 /// Every roster that was ever on a disk.
 #[derive(Debug)]
 pub struct Rosters {
-    written: BTreeMap<Stamp, Written>,
+    written: BTreeMap<RosterStamp, Written>,
     /// The roster that the leader of each epoch inherited.
     inherited: BTreeMap<Epoch, Roster>,
     /// The highest stamp that has a successor. No later leader may start below it.
-    settled: Stamp,
+    settled: RosterStamp,
     counts: BTreeMap<&'static str, u64>,
 }
 
 impl Rosters {
     pub fn new(voters: Group) -> Rosters {
-        let (stamp, step) = (Stamp::default(), Step::Stable);
+        let (stamp, step) = (RosterStamp::default(), Step::Stable);
         let first = Written {
             roster: Roster {
                 stamp,
@@ -73,7 +73,7 @@ impl Rosters {
     }
 
     pub fn first(&self) -> &Roster {
-        &self.written[&Stamp::default()].roster
+        &self.written[&RosterStamp::default()].roster
     }
 
     pub fn newest(&self) -> &Roster {
@@ -81,7 +81,7 @@ impl Rosters {
     }
 
     /// An operator has emptied the last disks with a roster after `stamp`.
-    pub fn rewind(&mut self, stamp: Stamp) {
+    pub fn rewind(&mut self, stamp: RosterStamp) {
         self.written.retain(|it, _| *it <= stamp);
         self.settled = self.settled.min(stamp);
     }
@@ -146,7 +146,7 @@ impl Rosters {
         next: &Roster,
         holds: impl Fn(NodeId, &BlockFacts) -> bool,
     ) -> Checked {
-        let Stamp { epoch, count } = next.stamp;
+        let RosterStamp { epoch, count } = next.stamp;
         let Some(count) = count.checked_sub(1) else {
             let own = |it: &Roster| (&it.voters, &it.step) == (&next.voters, &next.step);
             let inherited = self.inherited.get(&epoch).unwrap_or(self.first());
@@ -158,7 +158,7 @@ impl Rosters {
             *self.counts.entry("inherited_move").or_default() += u64::from(step);
             return Ok(());
         };
-        let before = &self.written[&Stamp { epoch, count }];
+        let before = &self.written[&RosterStamp { epoch, count }];
         let (last, witnesses) = (&before.roster, &before.witnesses);
         let Some(kind) = kind_of_step(last, next) else {
             return broken(false, || format!("{last:?} and {next:?} need not overlap"));

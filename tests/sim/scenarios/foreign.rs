@@ -14,7 +14,7 @@ use millrace::wire::block::{self, BatchesCrc, BlockHeader};
 use millrace::wire::body::{self, Body, Channel, Position, ReplicaHistory, Replicate, Where};
 use millrace::wire::capability::Capabilities;
 use millrace::wire::code::Code;
-use millrace::wire::roster::{Group, Roster, Stamp, Step};
+use millrace::wire::roster::{Group, Roster, RosterStamp, Step};
 
 use crate::parts::buffers::SimBuffers;
 use crate::parts::disk::{Disk, DiskFault, DiskOptions};
@@ -300,7 +300,7 @@ fn a_roster_without_a_node_list_holds_up_only_the_vote_of_its_sender() {
     let mut lone = Lone::on(Disk::new(DiskOptions::sound(SEGMENT_BYTES), 1));
     lone.follow(1);
     let saved = Roster {
-        stamp: Stamp {
+        stamp: RosterStamp {
             epoch: Epoch(1),
             count: 1,
         },

@@ -8,7 +8,7 @@ use super::world::World;
 use crate::checks::verdict::{Checked, Verdict};
 use millrace::types::NodeId;
 use millrace::wire::body::Channel;
-use millrace::wire::disks::{Member, Membership, Outcome, Proof, Standing};
+use millrace::wire::disks::{ListedDisk, Membership, Outcome, Proof, Standing};
 
 /// The cluster id in every run.
 const CLUSTER: u64 = 7;
@@ -23,7 +23,7 @@ pub fn founded(index: usize, members: usize) -> Standing {
 /// The membership state of a node in the set `cluster`.
 pub fn foreign(cluster: u64, index: usize, members: usize) -> Standing {
     let disk = |index: usize| cluster * 1000 + index as u64;
-    let member = |index| Member {
+    let member = |index| ListedDisk {
         node: node_id(index),
         generation: 0,
         disk: disk(index),

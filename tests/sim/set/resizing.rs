@@ -18,7 +18,7 @@ use millrace::shard::status::{LogStatus, Role};
 use millrace::types::ConnectionId;
 use millrace::wal::op::FileName;
 use millrace::wire::body::Body;
-use millrace::wire::roster::{Group, Roster, Stamp, Step};
+use millrace::wire::roster::{Group, Roster, RosterStamp, Step};
 
 /// How often the operator repeats its order.
 const ORDER_EVERY_US: u64 = 40_000;
@@ -34,7 +34,7 @@ pub struct Resizing {
     pub repeats: bool,
     /// While the log may come to have fewer than three copies: the newest roster at the last sign
     /// of that.
-    few_at: Option<Stamp>,
+    few_at: Option<RosterStamp>,
     rng: Rng,
 }
 
@@ -86,7 +86,7 @@ impl World {
             target: voters,
             draws: false,
             repeats: true,
-            few_at: (first < 3).then(Stamp::default),
+            few_at: (first < 3).then(RosterStamp::default),
             rng: rng.fork(),
         };
         let mut world = World::new(options, rng, trace);
@@ -347,7 +347,7 @@ impl World {
         let at = &self.nodes[node];
         let process = at.process.as_ref().expect("it answers");
         let own = process.shard.status(at.time(self.now_us)).roster;
-        let own = own.map_or(Stamp::default(), |it| it.stamp);
+        let own = own.map_or(RosterStamp::default(), |it| it.stamp);
         let [_, asked] = self.stamps[&connection];
         ensure(own == asked, Name::RosterBroken, || {
             format!("node {node} has the stamp {own:?}, and answers a request with {asked:?}")

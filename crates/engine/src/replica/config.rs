@@ -174,7 +174,7 @@ impl Config {
 
 /// The conditions that a star imposes on a replica. The default applies without a star.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Membership {
+pub struct StarTerms {
     /// The topology version that made this cluster the primary. Replicas vote for and follow each
     /// other only if their reigns are equal.
     pub reign: Version,
@@ -186,7 +186,7 @@ pub struct Membership {
     pub is_leaving: bool,
 }
 
-impl Membership {
+impl StarTerms {
     /// Whether blocks of this epoch came from another cluster before this one was promoted by
     /// force. No replica here acknowledged them, and the promotion may leave them behind.
     pub(super) fn may_abandon(&self, epoch: Epoch) -> bool {

@@ -27,7 +27,7 @@ use millrace_wire::body::{
 use millrace_wire::capability::Capability;
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
-use millrace_wire::roster::Stamp;
+use millrace_wire::roster::RosterStamp;
 use millrace_wire::topology::Version;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use pausing::Pausing;
@@ -41,12 +41,12 @@ pub struct Follower {
     /// The data connections that peers dialed, and the control connections.
     data: BTreeMap<NodeId, ConnectionId>,
     control: BTreeMap<NodeId, ConnectionId>,
-    /// The reign (see `Membership`) that the peer announced on each data connection, if any.
+    /// The reign (see `StarTerms`) that the peer announced on each data connection, if any.
     reigns: BTreeMap<ConnectionId, Version>,
     /// See `Replica::set_missed_reign`.
     pub missed_reign: Option<Version>,
     /// The stamp of the roster that the peer last sent on each data connection, if any.
-    stamps: BTreeMap<ConnectionId, Stamp>,
+    stamps: BTreeMap<ConnectionId, RosterStamp>,
     /// Requests that wait for recovery or for a save.
     requests: VecDeque<Request>,
     /// The connection on which `epoch` was promised. Only this connection has credit.
@@ -450,7 +450,7 @@ impl Follower {
     }
 
     /// The peer sent its roster on this connection.
-    pub fn on_stamp(&mut self, connection: ConnectionId, stamp: Stamp) {
+    pub fn on_stamp(&mut self, connection: ConnectionId, stamp: RosterStamp) {
         if self.data.values().any(|data| *data == connection) {
             self.stamps.insert(connection, stamp);
         }

@@ -17,7 +17,7 @@ use crate::faults::{Fault, active};
 use millrace_wire::body::{self, Ping, ReplicaHistory};
 use millrace_wire::capability::Capabilities;
 
-use millrace_wire::roster::{ClusterNodes, Roster, Stamp, Step};
+use millrace_wire::roster::{ClusterNodes, Roster, RosterStamp, Step};
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Report {
     /// None if it has saved no roster.
-    pub stamp: Option<Stamp>,
+    pub stamp: Option<RosterStamp>,
     pub promised: Epoch,
     pub history: ReplicaHistory,
 }
@@ -98,7 +98,7 @@ impl Rosters {
         }
     }
 
-    pub fn stamp(&self) -> Stamp {
+    pub fn stamp(&self) -> RosterStamp {
         self.current().map(|it| it.stamp).unwrap_or_default()
     }
 
@@ -128,7 +128,7 @@ impl Rosters {
         let votes = |peer| self.current().is_some_and(|it| it.voters.has(peer));
         let is_new = |peer, it: Report| {
             let is_blank = it.history == ReplicaHistory::Blank;
-            it.stamp.is_none_or(Stamp::is_first) && (is_blank || votes(peer))
+            it.stamp.is_none_or(RosterStamp::is_first) && (is_blank || votes(peer))
         };
         !self.is_resized() || self.all_report(node, is_new) || active(Fault::FoundAmongVoters)
     }

@@ -6,7 +6,7 @@
 use super::election::doubts::TailReport;
 use super::election::{Election, Heard};
 use super::roster::Rosters;
-use super::{Config, Membership, Output, Promise, SaveToken};
+use super::{Config, Output, Promise, SaveToken, StarTerms};
 use millrace_wire::body::{Body, CreditLimits, Nack, ReplicaHistory};
 use millrace_wire::code::Code;
 use millrace_wire::doubt::Doubt;
@@ -31,7 +31,7 @@ pub struct State {
     high_watermark: BlockNo,
     started: bool,
     failed: bool,
-    membership: Option<Membership>,
+    membership: Option<StarTerms>,
     election: Election,
     outputs: VecDeque<Output>,
 }
@@ -56,7 +56,7 @@ impl State {
             high_watermark: BlockNo(0),
             started: false,
             failed: false,
-            membership: Some(Membership::default()),
+            membership: Some(StarTerms::default()),
             outputs: VecDeque::new(),
         }
     }
@@ -88,12 +88,12 @@ impl State {
     }
 
     /// None while the log is a mirror.
-    pub fn membership(&self) -> Option<Membership> {
+    pub fn membership(&self) -> Option<StarTerms> {
         self.membership
     }
 
     /// Returns whether the replica has entered or left a reign (a cluster's time as primary).
-    pub fn set_membership(&mut self, membership: Option<Membership>) -> bool {
+    pub fn set_membership(&mut self, membership: Option<StarTerms>) -> bool {
         let changes = membership.map(|it| it.reign) != self.membership.map(|it| it.reign);
         self.membership = membership;
         changes

@@ -15,7 +15,7 @@
 
 use super::output::{Config, Seat};
 use crate::faults::{Fault, active};
-use crate::replica::{LogView, Membership};
+use crate::replica::{LogView, StarTerms};
 use core::ops::Range;
 use millrace_wire::topology::{Topology, Version};
 use millrace_wire::types::{BlockNo, OriginId};
@@ -138,12 +138,12 @@ impl Standing {
     }
 
     /// The conditions under which the replica votes, leads and follows; none for a mirror.
-    pub fn membership(&self, log: &dyn LogView) -> Option<Membership> {
+    pub fn membership(&self, log: &dyn LogView) -> Option<StarTerms> {
         let own = self
             .known()
             .or(log.topology())
             .and_then(|it| it.cluster(self.cluster));
-        self.is_member().then(|| Membership {
+        self.is_member().then(|| StarTerms {
             reign: self.joined,
             slot: own.map(|cluster| cluster.slot).or(self.borrowed_slot),
             // The successor continues at the block after the topology that names it. Later

@@ -9,7 +9,7 @@
 use super::files::create_directory;
 use crate::atomic_file;
 use crate::config::Config;
-use millrace_wire::disks::{Member, Membership, Proof, Standing};
+use millrace_wire::disks::{ListedDisk, Membership, Proof, Standing};
 use millrace_wire::node_list::{Place, Shape};
 use millrace_wire::recoveries::Recoveries;
 use millrace_wire::sealed::{self, Contents};
@@ -142,14 +142,14 @@ fn number(text: &str) -> Option<u64> {
 fn parse(node: NodeId, text: &str, proof: Proof) -> Option<Standing> {
     let found: Members = toml::from_str(text).ok()?;
     let member = |row: Row| {
-        Some(Member {
+        Some(ListedDisk {
             node: NodeId(row.node),
             generation: row.generation,
             disk: number(&row.disk)?,
             address: row.address,
         })
     };
-    let members: Option<Vec<Member>> = found.members.into_iter().map(member).collect();
+    let members: Option<Vec<ListedDisk>> = found.members.into_iter().map(member).collect();
     let cluster = match found.cluster.as_str() {
         "" => 0,
         text => number(text)?,
@@ -176,7 +176,7 @@ fn parse(node: NodeId, text: &str, proof: Proof) -> Option<Standing> {
 
 fn text_of(standing: &Standing) -> String {
     let membership = &standing.membership;
-    let row = |member: &Member| Row {
+    let row = |member: &ListedDisk| Row {
         node: member.node.0,
         disk: format!("{:016x}", member.disk),
         generation: member.generation,

@@ -26,7 +26,7 @@ pub fn credentials(security: &Arc<Security>) -> Credentials {
     if security.keys().is_none() && security.rules_version().is_none() {
         return Credentials::default();
     }
-    Credentials::of_opener(Arc::new(Member(security.clone())))
+    Credentials::of_opener(Arc::new(MemberOpener(security.clone())))
 }
 
 /// Connects to a node, with TLS if both sides can. The caller judges the session.
@@ -76,9 +76,9 @@ fn requires(security: &Security) -> bool {
     security.tls().mode == TlsMode::Require
 }
 
-struct Member(Arc<Security>);
+struct MemberOpener(Arc<Security>);
 
-impl Opener for Member {
+impl Opener for MemberOpener {
     fn open(&self, address: &str, timeout: Duration) -> io::Result<Stream> {
         let (mut stream, session) = dial(&self.0, address, timeout)?;
         let session = session.as_ref();

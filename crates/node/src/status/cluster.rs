@@ -19,7 +19,7 @@ pub type LogKey = (u32, u16);
 #[derive(Clone, Debug)]
 pub struct Cluster {
     /// The members, in the order of the node list.
-    pub members: Vec<Member>,
+    pub members: Vec<AskedNode>,
     /// Messages about command-line addresses that match no member. Either another cluster answered
     /// there, or nothing answered and no member has that address.
     pub strangers: Vec<String>,
@@ -33,7 +33,7 @@ pub struct Cluster {
 
 /// A node of the cluster.
 #[derive(Clone, Debug)]
-pub struct Member {
+pub struct AskedNode {
     /// The node's id.
     pub id: u32,
     /// Where the node was asked.
@@ -54,7 +54,7 @@ pub struct NoStatus {
     pub is_refusal: bool,
 }
 
-impl Member {
+impl AskedNode {
     /// Whether the node answers or refuses here, or is connected to one that answers.
     pub fn is_alive(&self) -> bool {
         self.status.as_ref().err().is_none_or(|it| it.is_refusal) || self.is_connected
@@ -73,7 +73,7 @@ impl NoStatus {
 
 impl Cluster {
     /// Members that answered, with their status.
-    pub fn answering(&self) -> impl Iterator<Item = (&Member, &Status)> {
+    pub fn answering(&self) -> impl Iterator<Item = (&AskedNode, &Status)> {
         let members = self.members.iter();
         members.filter_map(|member| Some((member, member.status.as_ref().ok()?)))
     }
@@ -121,12 +121,12 @@ impl Cluster {
     }
 
     /// A member's copy of a log.
-    pub fn replica<'a>(&self, member: &'a Member, log: LogKey) -> Option<&'a Log> {
+    pub fn replica<'a>(&self, member: &'a AskedNode, log: LogKey) -> Option<&'a Log> {
         member.status.as_ref().ok()?.log(log)
     }
 
     /// The leader of a log. If several members claim to lead, the highest epoch wins.
-    pub fn leader(&self, log: LogKey) -> Option<&Member> {
+    pub fn leader(&self, log: LogKey) -> Option<&AskedNode> {
         let replicas = self
             .members
             .iter()
@@ -146,7 +146,7 @@ impl Cluster {
     }
 
     /// The link from a log's leader to a follower, as the leader sees it.
-    pub fn link(&self, log: LogKey, to: &Member) -> Option<&Link> {
+    pub fn link(&self, log: LogKey, to: &AskedNode) -> Option<&Link> {
         let status = self.leader(log)?.status.as_ref().ok()?;
         let mut links = status.links.iter();
         links.find(|link| link.log() == log && link.peer == to.id)

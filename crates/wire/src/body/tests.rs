@@ -104,7 +104,7 @@ fn later_peer_bodies() -> Vec<Body> {
             replaces: 1,
             address: "n3:7000".to_owned(),
             cluster: U64 + 1,
-            members: vec![Member {
+            members: vec![ListedDisk {
                 node: NODE,
                 generation: C,
                 disk: U64,

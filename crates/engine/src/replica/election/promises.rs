@@ -11,7 +11,7 @@ use crate::faults::{Fault, active};
 use crate::replica::{LogView, Promise, State};
 use millrace_wire::body::{CreditLimits, Position, ReplicaHistory, Where};
 use millrace_wire::code::Code;
-use millrace_wire::roster::Stamp;
+use millrace_wire::roster::RosterStamp;
 use millrace_wire::topology::Version;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId};
 
@@ -23,7 +23,7 @@ pub struct Request {
     pub body: Where,
     pub reign: Version,
     /// The stamp of the sender's roster.
-    pub stamp: Stamp,
+    pub stamp: RosterStamp,
 }
 
 impl Request {

@@ -22,7 +22,7 @@ use crate::faults::{Fault, active};
 use crate::replica::{LogView, State};
 use millrace_wire::body::ReplicaHistory;
 use millrace_wire::message::Message;
-use millrace_wire::roster::{Group, Roster, Stamp, Step};
+use millrace_wire::roster::{Group, Roster, RosterStamp, Step};
 use millrace_wire::types::{BlockNo, Epoch, NodeId};
 
 /// What a move waits for.
@@ -117,7 +117,7 @@ impl Moves {
             // A new leader first rewrites the roster unchanged, under its own epoch.
             Ok(Some((roster.voters.clone(), roster.step.clone())))
         };
-        let stamp = Stamp {
+        let stamp = RosterStamp {
             epoch: self.epoch,
             count: if is_own { roster.stamp.count + 1 } else { 0 },
         };

@@ -18,7 +18,7 @@ use millrace_engine::shard::status::Refused;
 use millrace_wire::body::Disks;
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
-use millrace_wire::disks::{Member as Entry, Membership, Proof, Standing};
+use millrace_wire::disks::{ListedDisk, Membership, Proof, Standing};
 use millrace_wire::message::Message;
 use millrace_wire::node_facts::{NodeFacts, TrimLimits};
 use millrace_wire::roster::ClusterNodes;
@@ -35,7 +35,7 @@ const ANNOUNCED: u64 = 1;
 #[derive(Debug)]
 pub(crate) struct Members {
     /// Each gets its entry when it is first asked about.
-    others: Mutex<BTreeMap<NodeId, Arc<Member>>>,
+    others: Mutex<BTreeMap<NodeId, Arc<PeerState>>>,
     security: Arc<Security>,
     /// The finalized capabilities, as recorded in `node.toml`.
     finalized: AtomicU64,
@@ -55,7 +55,7 @@ pub(crate) struct Members {
 }
 
 #[derive(Debug, Default)]
-struct Member {
+struct PeerState {
     announced: AtomicU64,
     /// The disk number that the node reported, or 0 if it has reported none.
     disk: AtomicU64,
@@ -111,7 +111,7 @@ fn log_changes(standing: &Standing, after: &Membership) {
 }
 
 /// Counts one connection with a node until it is dropped.
-pub(crate) struct Connected(Arc<Member>);
+pub(crate) struct Connected(Arc<PeerState>);
 
 impl Drop for Connected {
     fn drop(&mut self) {
@@ -119,7 +119,7 @@ impl Drop for Connected {
     }
 }
 
-impl Member {
+impl PeerState {
     fn capabilities(&self) -> Option<Capabilities> {
         let said = self.announced.load(Ordering::SeqCst);
         (said & ANNOUNCED != 0).then(|| Capabilities::from_bits(said))
@@ -154,7 +154,7 @@ impl Members {
         members
     }
 
-    fn other(&self, node: NodeId) -> Arc<Member> {
+    fn other(&self, node: NodeId) -> Arc<PeerState> {
         lock(&self.others).entry(node).or_default().clone()
     }
 
@@ -260,7 +260,7 @@ impl Members {
     }
 
     /// The other nodes of the cluster.
-    fn peers(&self, config: &Config) -> Vec<Arc<Member>> {
+    fn peers(&self, config: &Config) -> Vec<Arc<PeerState>> {
         let peers = self
             .nodes(config)
             .into_iter()
@@ -394,15 +394,15 @@ impl Members {
     pub(crate) fn first_member_list(
         &self,
         config: &Config,
-        replaced: Option<Entry>,
-    ) -> Option<Vec<Entry>> {
+        replaced: Option<ListedDisk>,
+    ) -> Option<Vec<ListedDisk>> {
         let standing = self.standing();
         let nodes = NodeList::new(config, &standing.membership).ids().to_vec();
         let (_, others) = nodes.split_first()?;
         if !membership::may_found(&standing, &nodes, config.cluster.join) || others.is_empty() {
             return None;
         }
-        let entry = |node, disk| Entry {
+        let entry = |node, disk| ListedDisk {
             node,
             generation: 0,
             disk,

@@ -18,7 +18,7 @@ use crate::runtime::net::reader::{ReadError, Reader};
 use millrace_wire::body::{Body, Disks};
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
-use millrace_wire::disks::{Member, Membership, Outcome, Proof, Standing};
+use millrace_wire::disks::{ListedDisk, Membership, Outcome, Proof, Standing};
 use millrace_wire::types::NodeId;
 use std::io;
 use std::rc::Rc;
@@ -177,7 +177,7 @@ pub(super) async fn create_first_list(
     core: &Rc<Core>,
     order: Option<(NodeId, &Disks)>,
 ) -> Result<(), ReadError> {
-    let replaced = order.map(|(node, said)| Member {
+    let replaced = order.map(|(node, said)| ListedDisk {
         node,
         generation: 0,
         disk: said.disk,

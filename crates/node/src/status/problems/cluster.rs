@@ -4,7 +4,7 @@
 //! every release reports, and use a newer key only where it is present.
 
 use super::{NodeFlag, Problem, Remedy, StarNode, Tally, redundancy};
-use crate::status::cluster::{Cluster, LogKey, Member, is_behind};
+use crate::status::cluster::{AskedNode, Cluster, LogKey, is_behind};
 use crate::status_json::{CauseCode, LinkState, Log, MirrorState, Role, Severity, Status, Subject};
 use millrace_wire::limits::NEAR_LIMIT_PERCENT;
 use millrace_wire::types::{LogId, OriginId, ShardId};
@@ -235,7 +235,7 @@ fn percent_of_limit(replica: &Log) -> Option<u64> {
 }
 
 /// Finds the problems that concern a whole node instead of one log.
-fn whole_node(found: &mut Vec<Problem>, cluster: &Cluster, member: &Member) {
+fn whole_node(found: &mut Vec<Problem>, cluster: &Cluster, member: &AskedNode) {
     let node = member.id;
     let status = match &member.status {
         Ok(status) => status,
@@ -306,7 +306,7 @@ fn different_rules(found: &mut Vec<Problem>, cluster: &Cluster) {
 }
 
 /// Finds why a node's copy of a log is incomplete or closed.
-fn replica(found: &mut Vec<Problem>, member: &Member, replica: &Log) {
+fn replica(found: &mut Vec<Problem>, member: &AskedNode, replica: &Log) {
     let (log, node) = (log_id(replica.id()), member.id);
     match replica.role {
         Role::Failed => {
@@ -361,8 +361,8 @@ fn replica(found: &mut Vec<Problem>, member: &Member, replica: &Log) {
 }
 
 /// Checks that a log's leader can commit, and that each follower keeps up with it.
-fn replication(found: &mut Vec<Problem>, cluster: &Cluster, key: LogKey, leader: &Member) {
-    let takes_records = |member: &Member| {
+fn replication(found: &mut Vec<Problem>, cluster: &Cluster, key: LogKey, leader: &AskedNode) {
+    let takes_records = |member: &AskedNode| {
         let state = cluster.link(key, member).map(|link| &link.status);
         let is_stopped = matches!(
             state,
@@ -379,7 +379,12 @@ fn replication(found: &mut Vec<Problem>, cluster: &Cluster, key: LogKey, leader:
     found.extend(followers.filter_map(|follower| link(cluster, key, leader, follower)));
 }
 
-fn link(cluster: &Cluster, key: LogKey, leader: &Member, follower: &Member) -> Option<Problem> {
+fn link(
+    cluster: &Cluster,
+    key: LogKey,
+    leader: &AskedNode,
+    follower: &AskedNode,
+) -> Option<Problem> {
     let link = cluster.link(key, follower)?;
     let (log, from, to, why) = (log_id(key), leader.id, follower.id, link.cause.clone());
     match link.status {
@@ -416,7 +421,7 @@ fn link(cluster: &Cluster, key: LogKey, leader: &Member, follower: &Member) -> O
 }
 
 /// Counts the voters of a log that are able.
-fn tally(cluster: &Cluster, key: LogKey, is_able: impl Fn(&Member) -> bool) -> Tally {
+fn tally(cluster: &Cluster, key: LogKey, is_able: impl Fn(&AskedNode) -> bool) -> Tally {
     let of_half = |voters: Vec<u32>| {
         let members = cluster.members.iter().filter(|it| voters.contains(&it.id));
         Tally {
@@ -446,7 +451,7 @@ fn no_leader(cluster: &Cluster, key: LogKey) -> Option<Problem> {
         link.is_some_and(|link| link.status == LinkState::Replicating)
     };
     let followed = replicas.iter().find(follows).and_then(|it| it.leader);
-    let may_lead_unseen = |member: &Member| {
+    let may_lead_unseen = |member: &AskedNode| {
         let is_followed = Some(member.id) == followed && member.is_connected;
         let error = member.status.as_ref().err();
         error.is_some_and(|error| error.is_refusal || is_followed)
@@ -455,12 +460,12 @@ fn no_leader(cluster: &Cluster, key: LogKey) -> Option<Problem> {
         return None;
     }
     let (log, voters) = (log_id(key), tally(cluster, key, |it| it.status.is_ok()));
-    let is_lost_voter = |member: &Member| {
+    let is_lost_voter = |member: &AskedNode| {
         let replica = cluster.replica(member, key);
         replica.is_some_and(has_lost_history) && cluster.is_voter(key, member.id)
     };
     let mut logs = cluster.answering().flat_map(|(_, status)| &status.shards);
-    let is_empty = |member: &Member| {
+    let is_empty = |member: &AskedNode| {
         let replica = cluster.replica(member, key);
         replica.is_some_and(|it| it.roster.is_some() && it.log_end == 0)
     };

@@ -23,7 +23,7 @@ fn leaderless(change: impl FnOnce(&mut Status)) -> Cluster {
         Ok(changed),
         Err(NoStatus::absent("down".into())),
     ];
-    let member = |(id, status)| Member {
+    let member = |(id, status)| AskedNode {
         id,
         address: format!("host:{id}"),
         status,
