@@ -275,7 +275,8 @@ impl Run<'_> {
         let node = |node: &millrace::plans::cluster::Node| {
             let disk = added
                 .get(&node.id)
-                .and_then(|it| it.resize.clone()?.waiting_disk);
+                .and_then(|it| it.resize.clone())
+                .and_then(|it| it.waiting_disk.or(it.disk));
             json!({ "id": node.id, "address": node.address, "rack": node.rack, "disk": disk })
         };
         let nodes: Vec<Value> = wanted.nodes.iter().map(node).collect();

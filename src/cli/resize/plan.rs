@@ -491,12 +491,15 @@ fn newcomer(Node { id, address, .. }: &Node, member: &Status) -> Result<Status, 
         .finalized
         .iter()
         .find(|it| !found.capabilities.contains(it));
+    // A founder that loses its list before any shard has moved is alone again.
+    let is_forgotten =
+        member.members.len() == 1 && member.number() != 0 && found.number() == member.number();
     let why = if (found.node, found.cluster) != (*id, member.cluster) {
         let (node, cluster) = (found.node, found.cluster);
         format!("is node {node} of cluster {cluster}; fix: correct the file or its configuration")
     } else if let Some(name) = lacks {
         format!("lacks the capability {name}; fix: upgrade it")
-    } else if !found.waits_to_join() {
+    } else if !found.waits_to_join() && !is_forgotten {
         "does not wait to join; fix: make it with `millrace init --join`, or start it with \
          cluster.join = true and an empty data directory"
             .to_owned()
