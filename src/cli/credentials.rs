@@ -32,6 +32,13 @@ pub(super) fn act_as_node(config: &Config) -> Result<Arc<Security>, ConfigError>
     Ok(security)
 }
 
+/// Those of this machine's node, if this user may read them.
+pub(super) fn of_local_node() -> Option<Credentials> {
+    let config = super::ConfigArguments::default().load().ok()?;
+    let security = Security::load(&config, secret::read(&config).ok()?).ok()?;
+    Some(member::credentials(&Arc::new(security)))
+}
+
 /// The credentials of the process.
 pub(super) fn credentials() -> Credentials {
     CREDENTIALS.get().cloned().unwrap_or_default()

@@ -145,6 +145,7 @@ fn replace(id: u32, address: &String, options: &Options) -> Result<(), Failure> 
             options,
         )?;
     } else {
+        check_other_id(id, address, &status, &cluster)?;
         let is_stuck = |it: Cluster| it.logs().into_iter().any(|log| it.leader(log).is_none());
         if cluster.listed(id).is_some() && is_stuck(with_leaders(&options.nodes)?) {
             return Err(Failure::Failed(format!(
@@ -158,6 +159,33 @@ fn replace(id: u32, address: &String, options: &Options) -> Result<(), Failure> 
     }
     warn_of_secrets(options);
     Ok(())
+}
+
+/// Refuses what looks like a mistyped id or address, because the node that leaves is erased.
+fn check_other_id(id: u32, address: &str, new: &Status, cluster: &Cluster) -> Result<(), Failure> {
+    let runs = cluster
+        .members
+        .iter()
+        .any(|it| it.id == id && it.is_alive());
+    let dead = cluster.members.iter().find(|it| !it.is_alive());
+    // After an interrupted run the new node is a member, and `init` has given it the highest id.
+    let is_old = new.node != id
+        && new.number() == newest(cluster).number()
+        && cluster.members.iter().any(|it| it.id > new.node);
+    let why = match dead {
+        _ if is_old => format!(
+            "{address} is node {} already; fix: name the new machine, or go on without one: \
+             `millrace node remove {id}`",
+            new.node
+        ),
+        Some(dead) if runs && new.waits_to_join() => format!(
+            "node {id} runs, and node {0} does not; fix: start node {0}, or run `millrace node \
+             replace {0} {address}`",
+            dead.id
+        ),
+        _ => return Ok(()),
+    };
+    Err(Failure::Failed(format!("nothing was changed: {why}")))
 }
 
 /// Says what a machine that has left still knows. Scripts may rely on that token, so it stays.
@@ -191,17 +219,7 @@ fn change(
             patiently(|| status(address)).map_err(Failure::Failed)?,
         ));
     }
-    // A founder that has lost its list during an earlier run gets it back from the new nodes.
-    _ = patiently(|| match whole_cluster(&options.nodes.addresses) {
-        Ok(cluster)
-            if arriving
-                .iter()
-                .any(|(_, it)| is_ahead(it, newest(&cluster))) =>
-        {
-            Err(())
-        }
-        _ => Ok(()),
-    });
+
     let cluster = with_leaders(&options.nodes)?;
     let now = newest(&cluster);
     let mut wanted = Wanted::of(now);
@@ -240,11 +258,6 @@ fn change(
     carry_out(&plan, &cluster, options.wait).map(drop)
 }
 
-/// Whether `node` has a later list of the same cluster than `member`.
-fn is_ahead(node: &Status, member: &Status) -> bool {
-    node.number() == member.number() && node.list_version() > member.list_version()
-}
-
 /// The cluster, after a short wait for elections. The plan names a shard that still has no leader.
 fn with_leaders(nodes: &Nodes) -> Result<Cluster, Failure> {
     let is_led = |it: &Cluster| (0..it.logs().len()).all(|shard| led(it, shard).is_some());
@@ -268,6 +281,12 @@ fn is_new(wanted: &Wanted, now: &Status, address: &str, found: &Status) -> Resul
         _ if found.cluster != now.cluster => "belongs to another cluster".to_owned(),
         None => return Ok(true),
         Some(listed) if listed.address == address || !found.waits_to_join() => return Ok(false),
+        Some(_) if id != now.node && !now.is_connected_to(id) => {
+            return Err(Failure::Failed(format!(
+                "the node at {address} has the id {id}, of a node that is down; fix: to take its \
+                 place, run `millrace node replace {id} {address}`"
+            )));
+        }
         Some(listed) => format!("has the id {id}, like the node at {}", listed.address),
     };
     Err(Failure::Failed(format!(

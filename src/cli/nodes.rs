@@ -4,9 +4,10 @@
 //! `--node A,B`, or the variable `MILLRACE_NODES`. All are asked at the same time, so a dead host
 //! costs nothing as long as another node answers.
 
-use super::credentials::credentials;
+use super::credentials::{credentials, of_local_node};
 use super::{Failure, node_address};
 use clap::Args;
+use millrace::Code;
 use millrace::Error;
 use millrace::client::driver::blocking::Client;
 use millrace::status::cluster::NoStatus;
@@ -88,8 +89,15 @@ impl Nodes {
 
 /// The status of a node as it sends it.
 pub(super) fn status_text(address: &str) -> Result<String, NoStatus> {
-    let answer =
-        Client::connect_with(address, &credentials()).and_then(|mut client| client.status());
+    let ask = |credentials| Client::connect_with(address, &credentials)?.status();
+    let answer = ask(credentials()).or_else(|error| match error.failure() {
+        // An empty node does not know the tokens that were made since its `init`.
+        Some(millrace::Failure::Refused {
+            code: Some(Code::TokensUnknown),
+            ..
+        }) => of_local_node().and_then(|it| ask(it).ok()).ok_or(error),
+        _ => Err(error),
+    });
     answer.map_err(|error| NoStatus {
         why: error.to_string(),
         is_refusal: is_refusal(&error),

@@ -8,10 +8,13 @@ use super::{ConfigArguments, Failure, say};
 use clap::Args;
 use millrace::config::{Config, Kind};
 use millrace::datadir::identity;
+use millrace::local::OPERATOR_TOKEN;
 use millrace::offline::backup::Backup;
 use millrace::offline::restore::{
     RestoreError, makes_secondary, restore, restore_shard, shortfalls,
 };
+use millrace::security::rules::hash;
+use millrace::status::problems::ShellWord;
 use millrace::status_json::Status;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -62,6 +65,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         print_age(&backup)?;
     }
     print_next_steps(&config)?;
+    if config.access_file.is_some() && !makes_secondary(&config) {
+        print_tokens(&config, arguments.config.file())?;
+    }
     print_repair(&config)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -134,6 +140,30 @@ pub(super) fn print_repair(config: &Config) -> Result<(), Failure> {
         say(format_args!(
             "warning: each stream is trimmed by the limits that it had in the backup; if you have \
              raised one since, keep this backup, and repeat `millrace stream set`"
+        ))?;
+    }
+    Ok(())
+}
+
+/// A backup has no tokens, so the cluster goes back to those of the access file.
+fn print_tokens(config: &Config, config_file: Option<PathBuf>) -> Result<(), Failure> {
+    say(format_args!(
+        "warning: only the tokens of access.file work now, even those that you had revoked; see \
+         `millrace token list`"
+    ))?;
+    let (Some(file), Some(rules)) = (config_file, &config.access_file) else {
+        return Ok(());
+    };
+    let (path, rules) = (
+        file.with_file_name(OPERATOR_TOKEN),
+        std::fs::read_to_string(rules).unwrap_or_default(),
+    );
+    if super::token::token_in(&path).is_ok_and(|it| !rules.contains(&hash(it.as_bytes()))) {
+        say(format_args!(
+            "the operator's token was replaced, so run this as soon as the node has started:\n    \
+             millrace token revoke operator --last\n    \
+             millrace token new operator --append --read --cursors --control --from {}",
+            ShellWord(path.display().to_string())
         ))?;
     }
     Ok(())

@@ -145,7 +145,6 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         Action::List(place) => {
             let sites = place.sites()?;
             print(&sites.tokens())?;
-            sites.warn_of_files();
             if let silent @ [_, ..] = &sites.silent()[..] {
                 return Err(Failure::Failed(format!(
                     "the list may lack the changes of\n{}",
@@ -301,7 +300,7 @@ fn remove(revoke: &Revoke) -> Result<(), Failure> {
         chosen.len(),
         revoke.name
     );
-    sites.warn_of_files();
+    sites.warn_of_files(&revoke.name);
     match &sites.silent()[..] {
         [] => Ok(()),
         silent => Err(Failure::Failed(format!(

@@ -63,6 +63,16 @@ fn printed<'a>(said: &'a str, start: &str) -> &'a str {
     found.unwrap_or_else(|| panic!("no `{start}` in: {said}"))
 }
 
+/// Types the indented lines of an output, which must be `count`.
+#[track_caller]
+fn follow(machine: &Machine, said: &str, count: usize) {
+    let lines = Vec::from_iter(said.lines().filter_map(|it| it.strip_prefix("    ")));
+    assert_eq!(lines.len(), count, "{said}");
+    lines
+        .iter()
+        .for_each(|line| drop(succeeds(machine.shell(line))));
+}
+
 /// What `status` prints, once it has these words.
 #[track_caller]
 fn status_with(machine: &Machine, words: &str) -> String {
@@ -123,6 +133,7 @@ fn a_refused_command_changes_nothing() {
     c.kill();
     // The operator has meant node 3.
     let e = with_id(&a, 2);
+    let new_id = Machine::joining(&a.invitation());
     let file = succeeds(a.command("resize"));
     let swapped = file
         .replace(&a.address, "A")
@@ -136,6 +147,16 @@ fn a_refused_command_changes_nothing() {
         (&a, format!("node replace 2 {new}"), "node 2 runs"),
         (&a, format!("node replace 3 {new}"), "has the id 2"),
         (&a, format!("node replace 3 {nowhere}"), "refused"),
+        (
+            &a,
+            format!("node replace 2 {}", new_id.address),
+            "node 3 does not",
+        ),
+        (
+            &a,
+            format!("node replace 3 {}", b.address),
+            "node 2 already",
+        ),
         (&a, format!("node add {new}"), "has the id 2"),
         (&a, "node remove 9".to_owned(), "no node 9"),
         (&a, "node remove 3".to_owned(), "too few nodes"),

@@ -252,7 +252,8 @@ codes! {
         "have tls.node_ca_file sign a current certificate for its host in [[cluster.nodes]]; \
          without that CA, set cluster.secret_file";
     WrongToken 72 Final "the token is unknown, revoked or expired",
-        "send the whole token, in HTTP after `Bearer`, or make another with `millrace token new`";
+        "send the whole token, in HTTP after `Bearer`, or make another with `millrace token new`; \
+         if operator.token was replaced, copy the new one here";
     WrongCertificate 73 Final "the client certificate is not valid, or not in the access file",
         "have tls.client_ca_file sign a current one with CA:FALSE, and list its DNS name in the \
          access file";
@@ -317,7 +318,7 @@ codes! {
     ShutOut 111 Later "the cluster was recovered without this node",
         "stop this node, and name only nodes of the recovered cluster";
     TokensUnknown 112 Later "this empty node has not got the cluster's tokens yet",
-        "retry, or ask another node";
+        "ask another node; to add this one, run the command in the folder of a member";
 }
 
 impl Code {

@@ -46,6 +46,16 @@ pub(super) fn in_cluster(
     settings: &mut Settings,
 ) -> Result<Place, Failure> {
     let id = arguments.node_id.unwrap_or(invitation.id);
+    if member
+        .resize
+        .as_ref()
+        .is_some_and(|it| it.removed.contains(&id))
+    {
+        return Err(Failure::Input(format!(
+            "nothing was written: node {id} was removed, and an id is never used again; fix: see \
+             `millrace node list`, or leave --node-id out"
+        )));
+    }
     if invitation.nodes.contains_key(&id) {
         if member.is_connected_to(id) {
             eprintln!(

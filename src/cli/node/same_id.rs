@@ -65,7 +65,8 @@ impl Running {
         let is_known = status.number() == member.number() && listed == Some(status.disk());
         let certificate = status.security.iter().flat_map(|it| it.reasons()).next();
         let why = if status.cluster != member.cluster {
-            "belongs to another cluster; fix: correct the address".to_owned()
+            "belongs to another cluster; fix: correct the address, or run this at its site"
+                .to_owned()
         } else if listed.is_none() {
             format!("has the new id {id}; fix: make it again, with the --node-id of the lost node")
         } else if status.number() != 0 && !is_known {

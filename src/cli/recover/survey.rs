@@ -1,6 +1,7 @@
 //! Finds the nodes that take part in a recovery, and refuses if one that runs would be left out.
 
 use crate::cli::Failure;
+use crate::cli::http::admin_port_of;
 use crate::cli::node::same_id::Running;
 use crate::cli::nodes::{status, statuses};
 use crate::cli::resize::{newest, whole_cluster};
@@ -100,7 +101,12 @@ impl Survey {
     /// Tries each node's HTTP port, and a member's handshake with each new machine.
     pub(super) fn check_orders(&self) -> Result<(), Failure> {
         for node in &self.nodes {
-            node.order("/resize/moves", &[(); 0])?;
+            if node.status.number() == 0 {
+                // An empty node may learn the operator's token only when it joins.
+                admin_port_of(&node.address, &node.status)?;
+            } else {
+                node.order("/resize/moves", &[(); 0])?;
+            }
             if self.named.contains(&node.status.node)
                 && let Some(member) = self.peers(node).next()
             {

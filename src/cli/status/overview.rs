@@ -46,7 +46,11 @@ pub(super) fn print(cluster: &Cluster) -> io::Result<()> {
     let titles = [title, "records"].map(str::to_owned);
     let mut lines: Vec<Vec<String>> = vec![titles.into_iter().chain(nodes).collect()];
     let is_light = |log: &LogKey| cluster.best_copy(*log).is_some_and(Log::is_light);
-    let (light, used): (Vec<_>, Vec<_>) = cluster.logs().into_iter().partition(is_light);
+    let (light, mut used): (Vec<_>, Vec<_>) = cluster.logs().into_iter().partition(is_light);
+    used.sort_by_cached_key(|log| {
+        let stream = cluster.best_copy(*log)?.stream.as_ref()?;
+        Some((&stream.name, stream.shard))
+    });
     for &log in &used {
         let leader = cluster
             .leader(log)

@@ -126,11 +126,11 @@ impl Sites {
         merged(self.lists())
     }
 
-    /// Warns of revoked tokens that an access file lists. A restore would bring those back.
-    pub(super) fn warn_of_files(&self) {
+    /// Warns if an access file lists revoked tokens of this name. A restore would bring them back.
+    pub(super) fn warn_of_files(&self, revoked: &str) {
         let (all, listed) = (self.tokens(), self.lists().flat_map(|it| &it.of_file));
         for Grant { name, hash, .. } in Grants::from_iter(listed.map(|it| it.0.clone())).iter() {
-            if all.of(hash).is_some_and(|it| !it.is_valid(now_s())) {
+            if name == revoked && all.of(hash).is_some_and(|it| !it.is_valid(now_s())) {
                 eprintln!(
                     "millrace: warning: access.file lists the revoked token {} of {name}, which \
                      `millrace restore` would bring back; `millrace init --from-backup` does not",

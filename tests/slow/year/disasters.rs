@@ -63,6 +63,7 @@ fn the_printed_fixes_lead_from_two_lost_machines_to_a_working_cluster() {
 #[test]
 fn one_of_three_survives_kills_and_the_old_nodes_return() {
     let [a, mut b, mut c] = cluster();
+    succeeds(b.command("token new shop --read --out shop.token"));
     b.stop();
     c.kill();
     let (e, f) = (with_id(&a, 2), with_id(&a, 3));
@@ -84,6 +85,8 @@ fn one_of_three_survives_kills_and_the_old_nodes_return() {
             "one\n"
         );
     }
+    let read = "read --shard 0 --level local --timeout-ms 1000 --token-file shop.token";
+    assert!(!finish(b.command(read)).status.success());
     assert!(copies::segments(&b.file("data/1-0")) == before);
     assert_works(&a, "one\nmore\n");
 }
@@ -96,7 +99,7 @@ fn the_better_of_two_survivors_of_five_wins() {
     append(&b, "two\n");
     wait_until_holds(&b, "one\ntwo\n");
     lost.iter_mut().for_each(Machine::kill);
-    status_with(&b, "millrace recover");
+    status_with(&b, "orders/0: no leader");
     a.start();
     let new = [3, 4].map(|id| with_id(&a, id));
     recover_with_kills(&a, &new.each_ref());

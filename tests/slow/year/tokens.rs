@@ -85,10 +85,7 @@ fn two_sites_keep_200_changes_under_kills_a_switch_and_a_promotion() {
 #[test]
 fn a_removed_machines_token_opens_nothing_after_the_printed_commands() {
     let [a, b, _c, d] = cluster();
-    let removal = said(a.command("node remove 4"));
-    let lines = Vec::from_iter(removal.lines().filter_map(|it| it.strip_prefix("    ")));
-    assert_eq!(lines.len(), 3, "{removal}");
-    lines.iter().for_each(|line| drop(succeeds(a.shell(line))));
+    follow(&a, &said(a.command("node remove 4")), 3);
     let delete = format!("stream delete orders --yes --node {}", b.address);
     refused(d.command(&delete), "revoked", &[&a, &b]);
     refused(
@@ -105,6 +102,11 @@ fn a_removed_machines_token_opens_nothing_after_the_printed_commands() {
         &[&a, &b, &e],
     );
     fs::copy(a.file("operator.token"), e.file("operator.token")).unwrap();
+    refused(
+        e.init(&format!("{init} --node-id 4")),
+        "was removed",
+        &[&a, &e],
+    );
     succeeds(e.init(&init));
     e.start();
     assert!(!admits(
@@ -113,6 +115,33 @@ fn a_removed_machines_token_opens_nothing_after_the_printed_commands() {
     ));
     succeeds(a.command(&format!("node add {}", e.address)));
     assert_works(&e, "one\n");
+}
+
+#[test]
+fn a_recovery_and_a_restore_work_after_the_operators_token_was_replaced() {
+    let [mut a, mut b, mut c, d] = cluster();
+    let mut new = [2, 3].map(|id| with_id(&a, id));
+    new.iter_mut().for_each(Machine::kill);
+    follow(&a, &said(a.command("node remove 4")), 3);
+    b.kill();
+    c.kill();
+    new.iter_mut().for_each(Machine::start);
+    let addresses = format!("{} {}", new[0].address, new[1].address);
+    succeeds(a.command(&format!("recover {addresses} --yes")));
+    succeeds(a.command("backup --to backup"));
+
+    a.wipe();
+    new.iter_mut().for_each(Machine::wipe);
+    let restored = succeeds(a.command("restore --from backup --new-cluster"));
+    a.start();
+    follow(&a, &restored, 2);
+    new.iter_mut().for_each(Machine::start);
+    succeeds(a.command(&format!("node add {addresses}")));
+    assert_works(&a, "one\n");
+    assert!(!admits(
+        &a,
+        &fs::read_to_string(d.file("operator.token")).unwrap()
+    ));
 }
 
 #[test]

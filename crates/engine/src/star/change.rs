@@ -126,7 +126,10 @@ impl OrderError {
             }
             TooLarge => "use shorter host names, or reuse the id of a removed cluster",
             Unchanged => "none is needed",
-            NoStar => "run `millrace star apply` on the primary",
+            NoStar => {
+                "on the primary, run `millrace star add HOST:PORT --yes` with a node of the new \
+                 site, or `millrace star apply FILE`"
+            }
             LostStar => {
                 "keep the secondaries' data; stop the primary, run `millrace star promote --force` \
                  on a secondary, then start the old primary with star.origin, star.join and new \

@@ -321,6 +321,9 @@ problems! {
             text("node {node} does not answer: {why}; if its machine is lost, {new}, and run \
                   `millrace node replace {node} HOST:PORT` (with a hand-written configuration, \
                   `millrace replace {node} --config FILE`)");
+        NodeDownWithMost { node: u32, why: String } => Unhealthy,
+            text("node {node} does not answer: {why}; if most machines are lost, see \
+                  `millrace recover`");
         NodeStopping { node: u32 } => Unhealthy,
             text("node {node} is stopping");
         NodeListedAlone { node: u32, shards: usize } => Unhealthy,

@@ -101,10 +101,24 @@ fn writes(body: &Body) -> bool {
     }
 }
 
+/// A node that is shut out hears of no more revocations, so only an operator may read there.
+fn is_rescue(core: &Core, connection: &Connection, body: &Body) -> bool {
+    !writes(body)
+        && connection
+            .pass
+            .borrow_mut()
+            .has(&core.node.security, Need::Control)
+}
+
 /// Whether the client may send this frame. If not, refuses it.
 pub(super) fn admits(core: &Core, connection: &Connection, body: &Body, of: &FrameHeader) -> bool {
     let need = match body {
-        _ if core.node.members.is_shut_out() && writes(body) => Err(Code::ShutOut),
+        _ if core.node.members.is_shut_out()
+            && is_for_log(body)
+            && !is_rescue(core, connection, body) =>
+        {
+            Err(Code::ShutOut)
+        }
         _ if is_for_log(body) => connection.using.need_of(&core.node.config, body, of.log),
         Body::Status(_) => Ok(Need::Status),
         // The right `control` must not be able to make itself other rights.

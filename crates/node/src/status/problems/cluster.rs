@@ -6,6 +6,7 @@
 use super::{NodeFlag, Problem, Remedy, StarNode, Tally, redundancy};
 use crate::status::cluster::{AskedNode, Cluster, LogKey, is_behind};
 use crate::status_json::{CauseCode, LinkState, Log, MirrorState, Role, Severity, Status, Subject};
+use millrace_engine::membership::needed_to_replace;
 use millrace_wire::limits::NEAR_LIMIT_PERCENT;
 use millrace_wire::types::{LogId, OriginId, ShardId};
 use std::collections::BTreeMap;
@@ -190,7 +191,7 @@ pub fn other_tokens(own: &Status, other: &Status) -> Option<Problem> {
         .clients_digest
         .as_ref()
         .zip(there.clients_digest.as_ref());
-    if is_other_site && (here.own_grants || there.own_grants) {
+    if own.is_shut_out() || is_other_site && (here.own_grants || there.own_grants) {
         None
     } else if here.grants_digest != there.grants_digest {
         Some(Problem::OtherTokens { node })
@@ -241,6 +242,7 @@ fn whole_node(found: &mut Vec<Problem>, cluster: &Cluster, member: &AskedNode) {
         Ok(status) => status,
         Err(error) => {
             let why = error.why.clone();
+            let alive = cluster.members.iter().filter(|it| it.is_alive());
             found.push(if cluster.shut_out.contains(&node) {
                 Problem::NodeShutOut {
                     node,
@@ -250,6 +252,8 @@ fn whole_node(found: &mut Vec<Problem>, cluster: &Cluster, member: &AskedNode) {
                 Problem::NodeRefuses { node, why }
             } else if member.is_connected {
                 Problem::NodeUnreachable { node, why }
+            } else if cluster.is_set && alive.count() < needed_to_replace(cluster.members.len()) {
+                Problem::NodeDownWithMost { node, why }
             } else {
                 Problem::NodeDown {
                     node,
