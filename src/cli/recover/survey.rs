@@ -1,13 +1,13 @@
 //! Finds the nodes that take part in a recovery, and refuses if one that runs would be left out.
 
 use crate::cli::Failure;
-use crate::cli::http::admin_port_of;
 use crate::cli::node::same_id::Running;
 use crate::cli::nodes::{status, statuses};
 use crate::cli::resize::{newest, whole_cluster};
 use millrace::membership::needed_to_replace;
 use millrace::recover::{LogCopy, Participant};
 use millrace::status::cluster::{AskedNode, Cluster};
+use millrace::status::problems::cluster::other_tokens;
 use millrace::status_json::{Log, Role, Status, number_of};
 use millrace::types::{BlockNo, Epoch, NodeId, ShardId};
 use millrace::wire::capability::Capability;
@@ -101,10 +101,10 @@ impl Survey {
     /// Tries each node's HTTP port, and a member's handshake with each new machine.
     pub(super) fn check_orders(&self) -> Result<(), Failure> {
         for node in &self.nodes {
-            if node.status.number() == 0 {
-                // An empty node may learn the operator's token only when it joins.
-                admin_port_of(&node.address, &node.status)?;
-            } else {
+            // An empty node may learn the operator's token only when it joins.
+            let lacks_tokens =
+                node.status.number() == 0 && other_tokens(self.first(), &node.status).is_some();
+            if !lacks_tokens || !node.status.takes_orders() {
                 node.order("/resize/moves", &[(); 0])?;
             }
             if self.named.contains(&node.status.node)

@@ -13,7 +13,7 @@ use crate::reactor::local::Clock;
 use crate::runtime::process::options::ServeOptions;
 use crate::runtime::process::preflight::Connections;
 use crate::security::Security;
-use crate::status::{Board, BucketDesk, CoreReport, Mailbox, ProcessCounters, Slot, StarOrder};
+use crate::status::{BucketDesk, CoreReport, Mailbox, ProcessCounters, Slot, StarOrder};
 use millrace_engine::shard::{LogStatus, ScrubBudget};
 use millrace_wire::capability::Capability;
 use millrace_wire::types::{LogId, NodeId, ShardId};
