@@ -281,7 +281,7 @@ fn is_new(wanted: &Wanted, now: &Status, address: &str, found: &Status) -> Resul
         _ if found.cluster != now.cluster => "belongs to another cluster".to_owned(),
         None => return Ok(true),
         Some(listed) if listed.address == address || !found.waits_to_join() => return Ok(false),
-        Some(_) if id != now.node && !now.is_connected_to(id) => {
+        Some(_) if id != now.node && now.member(id).is_some() && !now.is_connected_to(id) => {
             return Err(Failure::Failed(format!(
                 "the node at {address} has the id {id}, of a node that is down; fix: to take its \
                  place, run `millrace node replace {id} {address}`"
