@@ -186,7 +186,7 @@ struct Serve {
     /// Let this node vote with a blank disk: it is new and has lost no data. On a single node
     /// without a checkpoint, accept the records on disk as the complete log.
     /// Also accepts the loss of blocks that this node may have lost in a crash.
-    /// After `init` or `resize`, name the shards: --new-member=0,3.
+    /// After `init` or `resize`, or with cluster.copies, name the shards: --new-member=0,3.
     #[arg(long, value_name = "SHARDS", num_args = 0.., require_equals = true)]
     #[arg(value_delimiter = ',')]
     new_member: Option<Vec<u16>>,

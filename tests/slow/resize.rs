@@ -211,10 +211,10 @@ fn a_lost_shard_starts_again_only_when_it_is_named() {
     rig.cluster.stop(2);
     std::fs::remove_dir_all(rig.cluster.data(2).join(format!("7-{shard}"))).unwrap();
     let plain = finish(rig.cluster.command_on(2, "serve --new-member"));
-    assert!(text(&plain.stderr).contains("name the shards"), "{plain:?}");
+    assert!(text(&plain.stderr).contains("name shards"), "{plain:?}");
     rig.cluster.start_node(2);
     rig.cluster
-        .wait_until_logged(2, &format!("--new-member={shard}"));
+        .wait_until_logged(2, &format!("--shard {shard}`, or see `millrace recover`"));
     rig.cluster.stop(2);
     rig.cluster
         .start_node_with(2, &format!("serve --new-member={shard}"));

@@ -35,7 +35,7 @@ fn missing_copies_and_the_last_majority_are_reported_everywhere() {
     let ordered = order(&rig.cluster, rig.cluster.leader(0), "/resize/nodes", &list);
     assert_eq!(ordered.0, 200, "{ordered:?}");
     assert_eq!(
-        rig.status_says("shards 0, 1, 2, 3, 4: only 3 of 5 wanted copies"),
+        rig.status_says("shards 0, 1: only 3 of 5 wanted copies"),
         Some(1)
     );
     wait_for_problem(&rig, "too_few_copies");
@@ -134,11 +134,11 @@ fn a_new_holders_full_disk_ends_the_wait_and_is_named() {
             rig.cluster.status(2)["resources"].is_object()
         });
     };
-    // The records would fit, but not the file that a log makes in advance.
+    // The records would fit, but not the next file and four that wait to be packed.
     restart(&mut rig, 128);
     fails(
         rig.resizing(&[1, 2], 2, " --yes"),
-        &["node 2 needs 256 MiB"],
+        &["node 2 needs 768 MiB"],
     );
     restart(&mut rig, 4);
 

@@ -79,7 +79,7 @@ fn a_restore_of_half_the_nodes_is_completed_shard_by_shard() {
         start(&mut rig.cluster, node);
     }
     // Node 3 has shard 2.
-    rig.status_says("--new-member");
+    rig.status_says("too many copies are empty");
     rig.cluster.stop(4);
     rig.cluster.start_node_with(4, "serve --new-member=2");
     assert_whole(&rig);

@@ -21,7 +21,7 @@ impl ServeOptions {
             shards.is_empty(),
         ) {
             (true, true, true) => (
-                "in a resized cluster, it could make an empty copy of a shard that is intact",
+                "without shards, it could make an empty copy of a shard that is intact",
                 "start without it and see `millrace recover`, or name shards, \
                  as in --new-member=0,3",
             ),
