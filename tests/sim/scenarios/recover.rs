@@ -8,7 +8,7 @@ use super::Traced;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::rng::Rng;
 use crate::runs::report::Report;
-use crate::runs::runs;
+use crate::runs::{runs, runs_exactly};
 use crate::set::node::node_index;
 use crate::set::options::Options;
 use crate::set::world::World;
@@ -205,7 +205,8 @@ fn a_lagging_node_that_returns_is_shut_out() {
         silent: &[2],
         ..ONE_OF_THREE
     };
-    runs(|seed, trace| CASE.run(seed, trace), "returning_node", 8);
+    // Only some seeds kill the command right after an adoption.
+    runs_exactly(|seed, trace| CASE.run(seed, trace), "returning_node", 12);
 }
 
 #[test]
