@@ -368,6 +368,10 @@ impl Cluster {
         let nodes = Vec::from_iter(self.ids());
         wait_until("the nodes lead the shards in turn", || {
             let logs = Vec::from_iter(self.ids().map(|node| self.default_shards(node)));
+            // A core that has not reported yet is missing from the status.
+            if logs.iter().any(|it| it.len() < self.shards.into()) {
+                return false;
+            }
             let is_settled = |shard: usize| {
                 let wanted = nodes[shard % nodes.len()];
                 let leads = |node: &usize| logs[node - 1][shard]["role"] == "leader";
@@ -503,8 +507,12 @@ impl Cluster {
 
     /// The status of each shard of `default`, without the catalog and the pool.
     pub fn default_shards(&self, node: usize) -> Vec<Value> {
-        let logs = self.logs(node).into_iter();
-        logs.take(self.shards.into()).collect()
+        let is_default = |log: &Value| log["shard"].as_u64() < Some(self.shards.into());
+        self.logs(node)
+            .into_iter()
+            .filter(is_default)
+            .take(self.shards.into())
+            .collect()
     }
 
     /// The node's role in each shard of `default`.
