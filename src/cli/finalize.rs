@@ -46,7 +46,7 @@ struct NodeVersion {
 
 impl NodeVersion {
     /// Asks a member of `cluster` for its status, and checks that no other node answers.
-    fn ask(listed: &status_json::Member, cluster: u32) -> NodeVersion {
+    fn ask(listed: &status_json::ListedNode, cluster: u32) -> NodeVersion {
         let check = |found: Status| {
             if (found.node, found.cluster) == (listed.node, cluster) {
                 return Ok(found);

@@ -359,6 +359,7 @@ fn paused_from_either_side(set: &Cluster) {
     let is_paused = |link: &Value| link["status"] == "paused";
     let link = wait_for_link(set, 2, "paused by the leader", is_paused);
     assert_eq!(link["cause"], "manual");
+    assert_eq!(link["cause_code"], "paused_here");
     append_lines(set, 200);
     let lags = |link: &Value| link["lag"]["records"].as_u64() >= Some(200);
     let link = wait_for_link(set, 2, "a paused link lags", |link| {
@@ -390,11 +391,13 @@ fn paused_from_either_side(set: &Cluster) {
     assert_eq!(code, Some(0), "{said}");
     let link = wait_for_link(set, 2, "paused by the follower", is_paused);
     assert_eq!(link["cause"], "follower: manual");
+    assert_eq!(link["cause_code"], "paused_there");
     let status: Value = serde_json::from_str(&get(set, 2, "/status").1).unwrap();
     let following = &status["shards"][0]["following"];
     assert_eq!(following["leader"], 1, "{following}");
     assert_eq!(following["status"], "paused", "{following}");
     assert_eq!(following["cause"], "manual", "{following}");
+    assert_eq!(following["cause_code"], "paused_here");
     append_lines(set, 10);
     assert_eq!(order_link(set, 2, "resume", 1).0, Some(0));
     wait_for_link(set, 2, "even again", even);

@@ -19,7 +19,7 @@ mod status;
 pub use backoff::Backoff;
 pub use pacing::Pace;
 pub use pulses::{LastPulse, Pulses};
-pub use status::{Cause, LinkStatus, LinkView, PEER_FULL, Refused};
+pub use status::{Cause, CauseKind, LinkStatus, LinkView, Refused};
 
 use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{CreditLimits, Nack, PauseReason, Replicate};

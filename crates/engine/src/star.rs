@@ -28,7 +28,7 @@ pub use addresses::Neighbour;
 pub use output::{Config, MirrorState, MirrorView, NodeView, Output, Peer, Seat, Status};
 
 use crate::faults::{Fault, active};
-use crate::link::{LinkView, Refused};
+use crate::link::{CauseKind, LinkView, Refused};
 use crate::replica::admit::Place;
 use crate::replica::{self, Damaged, LogView, Replica, Role, Verdict};
 use change::{Order, OrderError};
@@ -808,7 +808,8 @@ impl Star {
         if let Part::Mirror(mirroring) = &mut self.part
             && mirroring.set_state(state, self.now)
         {
-            let text = format!("mirror is {}: {}", state.name(), self.cause(replica, log));
+            let (_, cause) = self.cause(replica, log);
+            let text = format!("mirror is {}: {cause}", state.name());
             let message = match state {
                 MirrorState::Replicating | MirrorState::Removed => Message::MirrorChanged,
                 MirrorState::NoSource | MirrorState::Stalled => Message::MirrorWaits,
@@ -1164,7 +1165,7 @@ impl Star {
     }
 
     /// What the mirror's state means, and its fix.
-    fn cause(&self, replica: &Replica, log: &dyn LogView) -> String {
+    fn cause(&self, replica: &Replica, log: &dyn LogView) -> (CauseKind, String) {
         self.choice(replica, log).cause(self.part.state())
     }
 
@@ -1180,10 +1181,14 @@ impl Star {
         let has_forgotten = self.sources.seen().map(|it| it.report).any(|it| {
             Some(it.cluster) == primary && it.leads.0 > 0 && !it.sound && it.reign.0 == 0
         });
-        let cause = match (state, self.sources.refusal()) {
-            (MirrorState::NoSource, _) if has_forgotten => OrderError::LostStar.to_string(),
+        let (cause_kind, cause) = match (state, self.sources.refusal()) {
+            (MirrorState::NoSource, _) if has_forgotten => {
+                (CauseKind::Other, OrderError::LostStar.to_string())
+            }
             (MirrorState::NoSource, Some(refusal)) => refusal,
-            _ if self.standing.known().is_none() => OrderError::NoStar.to_string(),
+            _ if self.standing.known().is_none() => {
+                (CauseKind::Other, OrderError::NoStar.to_string())
+            }
             _ => self.cause(replica, log),
         };
         let reached = log
@@ -1198,6 +1203,7 @@ impl Star {
         MirrorView {
             state,
             cause,
+            cause_kind,
             since_us: self.part.mirror().map_or(0, |it| now.since_us(it.since)),
             source: self.mirror.source().map(|it| it.0),
             lag_records: lag.filter(|lag| is_comparable || *lag > 0),

@@ -9,6 +9,7 @@
 //! required, so a missing number is an error and never a 0. A new key must therefore be optional.
 
 mod bucket;
+mod cause;
 mod link;
 mod log;
 mod problem;
@@ -18,7 +19,8 @@ mod star;
 mod times;
 
 pub use bucket::{Bucket, Task};
-pub use link::{CauseCode, Credit, Lag, LagPercentiles, Link, LinkState, Network, Units};
+pub use cause::CauseCode;
+pub use link::{Credit, Lag, LagPercentiles, Link, LinkState, Network, Units};
 pub use log::{
     Behind, CatchUp, Cursor, Damage, DamagedRange, Doubt, Following, Granted, Log, LogCounters,
     Role, ScrubPass, Size, StreamShard, Tag,
@@ -54,7 +56,7 @@ pub struct Status {
     /// The capabilities that it requires of its peers.
     pub finalized: Vec<String>,
     /// Every node of its cluster, itself included.
-    pub members: Vec<Member>,
+    pub members: Vec<ListedNode>,
     /// Time since its start.
     pub uptime_s: f64,
     /// The number of its cores.
@@ -108,7 +110,7 @@ pub struct Status {
 /// A node of the cluster, as the answering node sees it.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[non_exhaustive]
-pub struct Member {
+pub struct ListedNode {
     /// The member's id.
     pub node: u32,
     /// Where clients reach the member.
@@ -262,7 +264,7 @@ impl Status {
     }
 
     /// A member, as this node sees it.
-    pub fn member(&self, node: u32) -> Option<&Member> {
+    pub fn member(&self, node: u32) -> Option<&ListedNode> {
         self.members.iter().find(|member| member.node == node)
     }
 
@@ -346,7 +348,7 @@ impl Status {
     }
 }
 
-impl Member {
+impl ListedNode {
     /// The number of the disk that is accepted for it; 0 if none is known.
     pub fn disk_number(&self) -> u64 {
         number_of(self.disk.as_deref())

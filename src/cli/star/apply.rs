@@ -11,7 +11,7 @@ use crate::cli::{Failure, plan_file, say};
 use clap::Args;
 use millrace::plans;
 use millrace::star::change::{self, Order, OrderError, Plan, Planned};
-use millrace::status_json::{Role, Settings};
+use millrace::status_json::{CauseCode, Role, Settings};
 use millrace::types::OriginId;
 use millrace::wire::code::Code;
 use millrace::wire::topology::{Node, Topology, Version};
@@ -235,12 +235,8 @@ fn check_identity(seen: &Seen, planned: &Planned) -> Result<(), Failure> {
 
 /// The refusal that a joining node gets if its secret is not the primary's.
 fn secret_refusal(node: &Seen) -> Option<&str> {
-    let cause = node.shard(0)?.mirror()?.cause.as_str();
-    let codes = [Code::WrongSecret, Code::SecretMissing];
-    codes
-        .iter()
-        .any(|code| cause.contains(code.name()))
-        .then_some(cause)
+    let mirror = node.shard(0)?.mirror()?;
+    (mirror.code() == CauseCode::WrongSecret).then_some(&mirror.cause)
 }
 
 /// Finds a secondary that knows more of the primary's past than the primary does. The secondary may

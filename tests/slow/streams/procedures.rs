@@ -259,7 +259,9 @@ fn wait_for_advice(cluster: &Cluster, node: usize, log: u16, state: &str) {
     wait_until(state, || {
         let logs = cluster.logs(node);
         logs.get(usize::from(log)).map(mirror).is_some_and(|it| {
-            it["state"] == state && it["cause"].to_string().contains("star rejoin")
+            it["state"] == state
+                && it["cause"].to_string().contains("star rejoin")
+                && it["cause_code"] == "needs_rejoin"
         })
     });
 }

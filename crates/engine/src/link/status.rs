@@ -43,8 +43,27 @@ impl LinkStatus {
     }
 }
 
-/// The text of [`Cause::PeerFull`].
-pub const PEER_FULL: &str = "the follower's disk is full";
+/// What programs need to know of the cause of a link or a mirror. Its text is only for people.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum CauseKind {
+    /// An operator paused the link at this node.
+    PausedHere,
+    /// An operator paused the link at its other end.
+    PausedThere,
+    /// The follower's disk is full.
+    PeerFull,
+    /// The other end refused the connection.
+    Refused,
+    /// The mirror's source has another secret.
+    WrongSecret,
+    /// The mirror waits for `millrace star rejoin`.
+    NeedsRejoin,
+    /// The mirror makes no progress, and does not know why.
+    UnknownStall,
+    /// Any other cause, or none.
+    #[default]
+    Other,
+}
 
 /// Why a connection was refused: the error code and its details.
 pub type Refused = (Code, [u64; 2]);
@@ -73,6 +92,10 @@ pub enum Cause {
     Peer(PauseReason),
     /// An operator asked for a pause.
     Operator,
+    /// An operator asked this follower's leader for a pause.
+    OperatorAtLeader,
+    /// This follower has lost its history, and is whole again at this block.
+    CatchesUpTo(BlockNo),
     /// The committed logs differ at this block, and possibly before it.
     Diverged(BlockNo),
     /// The next block is damaged in the sender's log.
@@ -89,6 +112,18 @@ impl Cause {
         )
     }
 
+    /// The cause for programs.
+    pub fn kind(self) -> CauseKind {
+        match self {
+            Cause::Operator => CauseKind::PausedHere,
+            Cause::Peer(PauseReason::Manual) | Cause::OperatorAtLeader => CauseKind::PausedThere,
+            Cause::PeerFull => CauseKind::PeerFull,
+            Cause::Refused((Code::NameUnknown | Code::PortUnreachable, _)) => CauseKind::Other,
+            Cause::Refused(_) => CauseKind::Refused,
+            _ => CauseKind::Other,
+        }
+    }
+
     /// The cause in a few words.
     pub fn text(self) -> String {
         let text = match self {
@@ -102,12 +137,14 @@ impl Cause {
             }
             Cause::Refused((code, details)) => &format!("refused: {}", code.explain(details)),
             Cause::Credit => "credit exhausted",
-            Cause::PeerFull => PEER_FULL,
+            Cause::PeerFull => "the follower's disk is full",
             Cause::PeerTruncates => "the follower is truncating or repairing its log",
             Cause::Peer(PauseReason::SlowDisk) => "follower: slow_disk",
             Cause::Peer(PauseReason::HighLoad) => "follower: high_load",
             Cause::Peer(PauseReason::Manual) => "follower: manual",
             Cause::Operator => "manual",
+            Cause::OperatorAtLeader => "paused at its leader",
+            Cause::CatchesUpTo(end) => &format!("lost its history; catching up to block {end}"),
             Cause::Diverged(at) => &format!("diverged: the logs differ at block {at}"),
             Cause::Damaged => "the next block is damaged here and being fetched from another node",
             Cause::Protocol(text) => text,
@@ -180,6 +217,7 @@ impl Report {
         LinkView {
             status: self.status,
             cause: self.cause.text(),
+            cause_kind: self.cause.kind(),
             since_us: self.since.map_or(0, |since| now.since_us(since)),
             last_error: self.last_error.map(Cause::text).unwrap_or_default(),
             ..LinkView::default()
@@ -196,6 +234,8 @@ pub struct LinkView {
     pub status: LinkStatus,
     /// Why the link has this status, in a few words.
     pub cause: String,
+    /// The same for programs.
+    pub cause_kind: CauseKind,
     /// A block at which the logs differ; they may also differ before it.
     pub diverged_at: Option<BlockNo>,
     /// Age of the status.

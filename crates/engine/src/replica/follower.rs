@@ -33,9 +33,6 @@ use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use pausing::Pausing;
 use std::collections::{BTreeMap, VecDeque};
 
-/// The cause that a follower shows when an operator paused its link at the leader.
-pub const PAUSED_THERE: &str = "paused at its leader";
-
 #[derive(Debug, Default)]
 pub struct Follower {
     /// The data connections that peers dialed, and the control connections.
@@ -868,15 +865,16 @@ impl Follower {
         };
         let cause = match (self.connected_leader(state), self.refused) {
             // The role already says that the log is recovering or has failed.
-            _ if !state.is_running() => String::new(),
-            (None, Some(why)) => Cause::Refused(why).text(),
-            (None, None) => "no connection from the leader".to_owned(),
+            _ if !state.is_running() => Cause::None,
+            (None, Some(why)) => Cause::Refused(why),
+            (None, None) => Cause::Protocol("no connection from the leader"),
             (Some(_), _) => pause.unwrap_or_else(|| self.wait_cause(state)),
         };
         let silence_us = state.is_started().then(|| self.silence_us(now));
         Following {
             status,
-            cause,
+            cause: cause.text(),
+            cause_kind: cause.kind(),
             silence_us,
         }
     }
@@ -890,21 +888,21 @@ impl Follower {
         }
     }
 
-    fn pause_cause(&self) -> Option<String> {
+    fn pause_cause(&self) -> Option<Cause> {
         let stopped = self.stopped.as_ref().filter(|it| it.epoch == self.epoch);
-        let text = match (self.diverged_at, stopped.map(|it| (it.why, it.block))) {
-            (Some(at), _) | (_, Some((STOPPED_DIVERGED, at))) => &Cause::Diverged(at).text(),
-            (_, Some((STOPPED_BY_OPERATOR, _))) => PAUSED_THERE,
+        let cause = match (self.diverged_at, stopped.map(|it| (it.why, it.block))) {
+            (Some(at), _) | (_, Some((STOPPED_DIVERGED, at))) => Cause::Diverged(at),
+            (_, Some((STOPPED_BY_OPERATOR, _))) => Cause::OperatorAtLeader,
             _ => match self.pause()? {
-                PauseReason::SlowDisk => "slow_disk",
-                PauseReason::HighLoad => "high_load",
-                PauseReason::Manual => "manual",
+                PauseReason::SlowDisk => Cause::Protocol("slow_disk"),
+                PauseReason::HighLoad => Cause::Protocol("high_load"),
+                PauseReason::Manual => Cause::Operator,
             },
         };
-        Some(text.to_owned())
+        Some(cause)
     }
 
-    fn wait_cause(&self, state: &State) -> String {
+    fn wait_cause(&self, state: &State) -> Cause {
         let is_learner = !state.config().is_voter(state.config().node);
         let text = match (self.following, state.promise().history, self.whole_at) {
             _ if is_learner && self.full => "its disk is full",
@@ -912,13 +910,11 @@ impl Follower {
             (None, ReplicaHistory::Lost, _) => "lost its history; waiting for the leader",
             (None, ReplicaHistory::Blank, _) => "holds nothing yet; waiting for the leader",
             (None, ReplicaHistory::Whole, _) => "waiting for the leader to open an epoch",
-            (.., Some(end)) if !state.is_whole() => {
-                &format!("lost its history; catching up to block {end}")
-            }
+            (.., Some(end)) if !state.is_whole() => return Cause::CatchesUpTo(end),
             _ if self.full => "its disk is full",
-            _ => "",
+            _ => return Cause::None,
         };
-        text.to_owned()
+        Cause::Protocol(text)
     }
 }
 

@@ -3,7 +3,7 @@
 //! Everything here is plain data. The owner carries outputs out in the order it polled them, and
 //! keeps that order on each connection.
 
-use crate::link::{LinkStatus, SendRun};
+use crate::link::{CauseKind, LinkStatus, SendRun};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{Body, FetchOk, ReplicaHistory, Replicate};
 use millrace_wire::checkpoint::LogStart;
@@ -181,6 +181,8 @@ pub struct Following {
     pub status: LinkStatus,
     /// Why, in a few words; empty if nothing is wrong.
     pub cause: String,
+    /// The same for programs.
+    pub cause_kind: CauseKind,
     /// Time since the leader was last heard; none during recovery.
     pub silence_us: Option<u64>,
 }

@@ -3,8 +3,8 @@
 //! It holds numbers and enums; the code that displays them chooses the words. End positions are
 //! exclusive and times are in microseconds. The leader measures lag, per link.
 
-pub use crate::link::{LinkStatus, PEER_FULL};
-pub use crate::replica::{Account, Following, LinkView, Obstacle, PAUSED_THERE, Refused};
+pub use crate::link::{CauseKind, LinkStatus};
+pub use crate::replica::{Account, Following, LinkView, Obstacle, Refused};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::cursors::Name;
 use millrace_wire::streams::{DEFAULT_ID, Label, Tag};

@@ -15,6 +15,7 @@ use super::skip::Skip;
 use super::sources::{Seen, Sources};
 use super::standing::Standing;
 use crate::faults::{Fault, active};
+use crate::link::CauseKind;
 use crate::replica::{LogView, Replica};
 use millrace_wire::limits::SOURCE_RETRY_MS;
 use millrace_wire::types::{BlockNo, NodeId, OriginId, Time};
@@ -138,8 +139,8 @@ impl<'a> Choice<'a> {
     }
 
     /// What the mirror's `state` means, and its fix.
-    pub fn cause(&self, state: MirrorState) -> String {
-        match state {
+    pub fn cause(&self, state: MirrorState) -> (CauseKind, String) {
+        let text = match state {
             MirrorState::Stalled if let Some(stall) = self.stall() => stall.to_owned(),
             MirrorState::Stalled
                 if let Some(Seen {
@@ -158,8 +159,13 @@ impl<'a> Choice<'a> {
                  lacks the room to keep the older ones in salvaged/; fix: free space, or stop \
                  this node and move the log's directory to another disk"
             ),
+            MirrorState::Gap(..) | MirrorState::Diverged(_) => {
+                return (CauseKind::NeedsRejoin, state.cause());
+            }
+            MirrorState::Stalled => return (CauseKind::UnknownStall, state.cause()),
             _ => state.cause(),
-        }
+        };
+        (CauseKind::Other, text)
     }
 
     /// Why this node's disk takes no blocks, with the fix.

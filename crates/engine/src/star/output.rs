@@ -1,7 +1,7 @@
 //! The settings, inputs, outputs and status of a log's part in a star, as plain data.
 
 use super::Neighbour;
-use crate::link::LinkView;
+use crate::link::{CauseKind, LinkView};
 use crate::replica;
 use core::fmt;
 use millrace_wire::body::Body;
@@ -213,6 +213,8 @@ pub struct MirrorView {
     pub state: MirrorState,
     /// Why it does not replicate; empty if it does.
     pub cause: String,
+    /// The same for programs.
+    pub cause_kind: CauseKind,
     /// Age of the state.
     pub since_us: u64,
     /// The node that feeds it.

@@ -7,7 +7,7 @@
 //! depose the primary.
 
 use super::output::{Output, Outputs, Peer};
-use crate::link::{Backoff, Cause, Refused};
+use crate::link::{Backoff, Cause, CauseKind, Refused};
 use crate::replica::Config;
 use millrace_wire::body::{Report, Watch};
 use millrace_wire::code::Code;
@@ -201,12 +201,17 @@ impl Sources {
     }
 
     /// Why a node refuses the connection, for operators.
-    pub fn refusal(&self) -> Option<String> {
+    pub fn refusal(&self) -> Option<(CauseKind, String)> {
         let all = self.all.iter();
         let refusals = all.filter_map(|(peer, it)| Some((peer, it.refused?)));
         // A node that is down must not hide the reason why a running node refuses.
         let is_down = |code| matches!(code, Code::PortUnreachable | Code::NameUnknown);
         let (peer, why) = refusals.min_by_key(|(_, why)| is_down(why.0))?;
-        Some(format!("{peer}: {}", Cause::Refused(why).text()))
+        let cause = Cause::Refused(why);
+        let kind = match why.0 {
+            Code::WrongSecret | Code::SecretMissing => CauseKind::WrongSecret,
+            _ => cause.kind(),
+        };
+        Some((kind, format!("{peer}: {}", cause.text())))
     }
 }

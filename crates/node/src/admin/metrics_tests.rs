@@ -30,6 +30,7 @@ fn log_of_every_role(topology: Topology) -> LogStatus {
     log.following = Some(Following {
         status: LinkStatus::Replicating,
         cause: String::new(),
+        cause_kind: Default::default(),
         silence_us: Some(0),
     });
     log.cursors.push(Entry {

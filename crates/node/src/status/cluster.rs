@@ -100,7 +100,7 @@ impl Cluster {
     }
 
     /// The newest entry that any node has for a member.
-    pub fn listed(&self, node: u32) -> Option<&status_json::Member> {
+    pub fn listed(&self, node: u32) -> Option<&status_json::ListedNode> {
         self.answering()
             .filter_map(|(_, it)| it.member(node))
             .max_by_key(|it| it.replaced)

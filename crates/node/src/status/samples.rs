@@ -1,13 +1,13 @@
 //! Parts of a healthy node's status, which unit tests change and combine.
 
 use super::{CoreReport, Counters, LinkStatus, LinkView, LogStatus, Role, Snapshot};
-use crate::status_json::{Member, Status, tests::primary};
+use crate::status_json::{ListedNode, Status, tests::primary};
 use millrace_wire::types::{BlockNo, Buckets, Epoch, LogId, NodeId, Offset, OriginId, ShardId};
 use std::sync::Arc;
 
 pub(crate) fn document(kind: &str, node: u32, members: &[(u32, &str)]) -> Status {
     let real = primary();
-    let member = |(node, address): &(u32, &str)| Member {
+    let member = |(node, address): &(u32, &str)| ListedNode {
         node: *node,
         address: (*address).to_owned(),
         ..real.members[0].clone()
@@ -82,6 +82,7 @@ pub(crate) fn link(peer: u32, status: LinkStatus, since_us: u64) -> LinkView {
         peer: NodeId(peer),
         status,
         cause: String::new(),
+        cause_kind: Default::default(),
         diverged_at: None,
         since_us,
         last_error: String::new(),

@@ -2,8 +2,8 @@
 //!
 //! The sending node measures everything here, the lag included.
 
-use super::Durations;
-use millrace_engine::shard::status::{PAUSED_THERE, PEER_FULL};
+use super::{CauseCode, Durations};
+
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -26,6 +26,9 @@ pub struct Link {
     pub status: LinkState,
     /// Why the link is in this state; empty if nothing is wrong.
     pub cause: String,
+    /// The cause for programs. Read it with [`Self::code`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cause_code: Option<CauseCode>,
     /// The two copies differ at this block or before it.
     pub diverged_at: Option<u64>,
     /// Time since the state changed.
@@ -78,32 +81,6 @@ pub enum LinkState {
 impl fmt::Display for LinkState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.serialize(f)
-    }
-}
-
-/// The values of a link's `cause` that are fixed words. Any other value is only for people.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum CauseCode {
-    /// An operator paused the link at the node that reports it.
-    PausedHere,
-    /// An operator paused the link at its other end.
-    PausedThere,
-    /// The follower's disk is full.
-    PeerFull,
-    /// The other end refused the connection. The explanation follows the code.
-    Refused,
-}
-
-impl CauseCode {
-    /// The code in a `cause`, at either end of a link. Every release spells the codes alike.
-    pub fn of(cause: &str) -> Option<CauseCode> {
-        match cause {
-            "manual" => Some(CauseCode::PausedHere),
-            "follower: manual" | PAUSED_THERE => Some(CauseCode::PausedThere),
-            PEER_FULL => Some(CauseCode::PeerFull),
-            _ => cause.starts_with("refused: ").then_some(CauseCode::Refused),
-        }
     }
 }
 
@@ -175,6 +152,12 @@ pub struct LagPercentiles {
 }
 
 impl Link {
+    /// The cause for programs.
+    pub fn code(&self) -> CauseCode {
+        self.cause_code
+            .unwrap_or_else(|| CauseCode::of_released(&self.cause))
+    }
+
     /// The origin and shard of the link's log.
     pub fn log(&self) -> (u32, u16) {
         (self.origin, self.shard)

@@ -2,7 +2,7 @@
 //!
 //! End positions are exclusive. Positions count blocks, unless their name ends in `offset`.
 
-use super::{Durations, LinkState, LogStar, Mirror, MirrorState, Units};
+use super::{CauseCode, Durations, LinkState, LogStar, Mirror, MirrorState, Units};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fmt;
@@ -199,6 +199,17 @@ pub struct Following {
     pub status: LinkState,
     /// Why the link is in this state; empty if nothing is wrong.
     pub cause: String,
+    /// The cause for programs. Read it with [`Self::code`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cause_code: Option<CauseCode>,
+}
+
+impl Following {
+    /// The cause for programs.
+    pub fn code(&self) -> CauseCode {
+        self.cause_code
+            .unwrap_or_else(|| CauseCode::of_released(&self.cause))
+    }
 }
 
 /// The committed blocks that a node lacks.

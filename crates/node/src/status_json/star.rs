@@ -2,6 +2,7 @@
 //!
 //! A topology's version is text of the form `BRANCH.NUMBER`.
 
+use super::CauseCode;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -93,6 +94,9 @@ pub struct Mirror {
     pub state: MirrorState,
     /// What the state means, and the fix; empty if nothing is wrong.
     pub cause: String,
+    /// The cause for programs. Read it with [`Self::code`].
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) cause_code: Option<CauseCode>,
     /// Time since the state changed.
     pub since_ms: u64,
     /// The node that sends it blocks.
@@ -102,6 +106,14 @@ pub struct Mirror {
     /// Whether it is connected to the primary's leader. Older nodes report a lag just then.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hears_leader: Option<bool>,
+}
+
+impl Mirror {
+    /// The cause for programs.
+    pub fn code(&self) -> CauseCode {
+        self.cause_code
+            .unwrap_or_else(|| CauseCode::of_released_mirror(&self.cause))
+    }
 }
 
 /// The state of a mirror.

@@ -9,7 +9,7 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-use millrace_node::status_json::MirrorState;
+use millrace_node::status_json::{CauseCode, Mirror, MirrorState};
 use serde::Deserialize;
 
 use super::{Offsets, PATIENCE, Star, nodes_of, other, require, retry};
@@ -180,19 +180,22 @@ fn restart(star: &Star, nodes: &mut impl Processes, old: u16) -> Result<bool, Fa
 fn has_gap(star: &Star, node: u16) -> Result<bool, Failure> {
     let status = star.status(node)?;
     let logs = status.shards.iter();
-    let states: Vec<_> = logs
-        .map(|log| log.mirror().map(|it| (&it.state, &it.cause)))
-        .collect();
-    let knows = |state: &Option<(&MirrorState, &String)>| match state {
-        Some((MirrorState::Diverged | MirrorState::Replicating, _)) => true,
-        // The new primary has deleted a stream meanwhile.
-        Some((MirrorState::Gap, cause)) => cause.contains("star rejoin"),
-        _ => false,
+    let states: Vec<_> = logs.map(|log| log.mirror()).collect();
+    let knows = |mirror: &Option<&Mirror>| {
+        mirror.is_some_and(|it| match it.state {
+            MirrorState::Diverged | MirrorState::Replicating => true,
+            // The new primary has deleted a stream meanwhile.
+            MirrorState::Gap => it.code() == CauseCode::NeedsRejoin,
+            _ => false,
+        })
     };
     require(!states.is_empty() && states.iter().all(knows), || {
         format!("node {node} has not found the new primary; its mirrors: {states:?}")
     })?;
-    Ok(states.iter().flatten().any(|it| *it.0 == MirrorState::Gap))
+    Ok(states
+        .iter()
+        .flatten()
+        .any(|it| it.state == MirrorState::Gap))
 }
 
 #[cfg(test)]

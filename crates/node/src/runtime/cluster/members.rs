@@ -539,7 +539,7 @@ impl Members {
     }
 
     /// The address, connection state and announced capabilities of each node.
-    pub(crate) fn status(&self, config: &Config) -> Vec<status_json::Member> {
+    pub(crate) fn status(&self, config: &Config) -> Vec<status_json::ListedNode> {
         let standing = self.standing();
         let row = |node: NodeId| {
             let entry = standing.membership.of(node);
@@ -551,7 +551,7 @@ impl Members {
             };
             let shape = standing.membership.shape.as_ref();
             let rack = shape.and_then(|it| Some(it.places.get(&node)?.rack.clone()));
-            status_json::Member {
+            status_json::ListedNode {
                 node: node.0,
                 address: self.address(config, node).unwrap_or_default(),
                 rack: rack.filter(|it| !it.is_empty()),

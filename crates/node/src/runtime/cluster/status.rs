@@ -210,6 +210,7 @@ fn log(status: &LogStatus, kind: LogKind, usage: Option<&ShardUsage>) -> json::L
             leader,
             status: link.status.into(),
             cause: link.cause.clone(),
+            cause_code: json::CauseCode::beside(&link.cause, link.cause_kind),
         }),
         behind: usage.and_then(behind),
         leader_silence_us: status.following.as_ref().and_then(|link| link.silence_us),
@@ -354,6 +355,7 @@ fn mirror(view: &MirrorView) -> json::Mirror {
             MirrorState::Removed => json::MirrorState::Removed,
         },
         cause: view.cause.clone(),
+        cause_code: json::CauseCode::beside(&view.cause, view.cause_kind),
         since_ms: view.since_us / 1000,
         source: view.source.map(|it| json::Source {
             cluster: it.cluster.0,
@@ -398,6 +400,7 @@ fn link(status: &LogStatus, view: &LinkView, usage: Option<&ShardUsage>) -> json
         peer: view.peer.0,
         status: view.status.into(),
         cause: view.cause.clone(),
+        cause_code: json::CauseCode::beside(&view.cause, view.cause_kind),
         diverged_at: view.diverged_at.map(|block| block.0),
         since_ms: view.since_us / 1000,
         last_error: view.last_error.clone(),

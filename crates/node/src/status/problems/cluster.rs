@@ -400,9 +400,9 @@ fn link(
             follower: NodeFlag::at(&follower.address),
         }),
         LinkState::Paused => {
-            let (peer, paused_by) = match CauseCode::of(&why) {
-                Some(CauseCode::PausedHere) => (to, leader),
-                Some(CauseCode::PausedThere) => (from, follower),
+            let (peer, paused_by) = match link.code() {
+                CauseCode::PausedHere => (to, leader),
+                CauseCode::PausedThere => (from, follower),
                 _ => return Some(Problem::LinkPaused { log, from, to, why }),
             };
             let at = NodeFlag::at(&paused_by.address);

@@ -10,7 +10,8 @@ use super::{Lag, NodeFlag, Problem, Remedy, ShellWord, Tally};
 use crate::status::{
     Behind, BucketReport, LinkStatus, LinkView, LogStatus, Role, Snapshot, TaskReport,
 };
-use crate::status_json::{CauseCode, Security, Status};
+use crate::status_json::{Security, Status};
+use millrace_engine::shard::status::CauseKind;
 use millrace_engine::star::MirrorState;
 use millrace_wire::roster::Roster;
 use millrace_wire::types::NodeId;
@@ -278,7 +279,7 @@ fn damage(status: &Status, shard: &LogStatus) -> Option<Problem> {
 
 /// Checks whether this leader has too few replicating followers to commit.
 fn cannot_commit(status: &Status, shard: &LogStatus) -> Option<Problem> {
-    let is_full = |link: &LinkView| CauseCode::of(&link.cause) == Some(CauseCode::PeerFull);
+    let is_full = |link: &LinkView| link.cause_kind == CauseKind::PeerFull;
     let is_gone = |link: &&LinkView| {
         let takes_nothing = matches!(link.status, LinkStatus::Disconnected | LinkStatus::Paused);
         (takes_nothing || is_full(link)) && link.since_us >= GONE_US
@@ -293,9 +294,9 @@ fn cannot_commit(status: &Status, shard: &LogStatus) -> Option<Problem> {
     if voters.is_majority() {
         return None;
     }
-    let resume = |link: &LinkView| match CauseCode::of(&link.cause)? {
-        CauseCode::PausedHere => Some(Remedy::resume_here(status, link.peer.0)),
-        CauseCode::PausedThere => Some(Remedy::resume_there(status, link.peer.0)),
+    let resume = |link: &LinkView| match link.cause_kind {
+        CauseKind::PausedHere => Some(Remedy::resume_here(status, link.peer.0)),
+        CauseKind::PausedThere => Some(Remedy::resume_there(status, link.peer.0)),
         _ => None,
     };
     let remedy = match shard.links.iter().find_map(resume) {
@@ -322,7 +323,7 @@ fn silent_leader(status: &Status, shard: &LogStatus) -> Option<Problem> {
             seconds,
             there: NodeFlag::of(status, leader.0),
         },
-        None if CauseCode::of(&following.cause) == Some(CauseCode::Refused) => {
+        None if following.cause_kind == CauseKind::Refused => {
             let why = following.cause.clone();
             Problem::LeaderRefuses { log, seconds, why }
         }
@@ -340,13 +341,14 @@ fn stale_follower(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Optio
     }
     let seconds = age.as_secs();
     let lag = Lag { blocks, seconds };
-    let (leader, why) = (shard.leader?.0, shard.following.as_ref()?.cause.clone());
-    Some(match CauseCode::of(&why) {
-        Some(CauseCode::PausedHere) => {
+    let following = shard.following.as_ref()?;
+    let (leader, why) = (shard.leader?.0, following.cause.clone());
+    Some(match following.cause_kind {
+        CauseKind::PausedHere => {
             let remedy = Remedy::resume_here(status, leader);
             Problem::BehindPausedHere { log, lag, remedy }
         }
-        Some(CauseCode::PausedThere) => {
+        CauseKind::PausedThere => {
             let remedy = Remedy::resume_there(status, leader);
             Problem::BehindPausedAtLeader { log, lag, remedy }
         }
@@ -373,7 +375,7 @@ fn stale_mirror(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<
             (age >= BEHIND).then_some(Problem::MirrorBehind { log, seconds, here })
         }
         // Only the general cause of a stall has no fix of its own.
-        MirrorState::Stalled if why == MirrorState::Stalled.cause() => {
+        MirrorState::Stalled if mirror.cause_kind == CauseKind::UnknownStall => {
             Some(Problem::MirrorStalled {
                 log,
                 seconds,

@@ -4,7 +4,7 @@ use super::*;
 use crate::status::samples::{document, link, node, shard};
 use crate::status::{CoreReport, Following, Resources, ShardUsage};
 use crate::status_json::Severity;
-use millrace_engine::shard::status::PAUSED_THERE;
+use millrace_engine::shard::status::CauseKind;
 use millrace_wire::types::BlockNo;
 
 fn lines(node: &Snapshot, now: Instant, is_listed: fn(Severity) -> bool) -> Vec<String> {
@@ -110,6 +110,7 @@ fn a_follower_needs_its_leader_and_a_log_its_space() {
         following: Some(Following {
             status,
             cause: String::new(),
+            cause_kind: CauseKind::Other,
             silence_us,
         }),
         ..shard(Role::Follower)
@@ -155,9 +156,9 @@ fn a_disk_that_hangs_is_a_reason_on_leaders_and_followers() {
 /// A pause must be lifted on the node that requested it: this node or the follower.
 #[test]
 fn a_leader_without_a_majority_names_the_command_that_ends_a_pause() {
-    let help = |cause: &str| {
+    let help = |cause_kind| {
         let link = LinkView {
-            cause: cause.to_owned(),
+            cause_kind,
             ..link(2, LinkStatus::Paused, GONE_US)
         };
         let led = LogStatus {
@@ -174,22 +175,23 @@ fn a_leader_without_a_majority_names_the_command_that_ends_a_pause() {
             .and_then(|last| Some(last.split_once("fix: ")?.1.to_owned()))
     };
     let here = "`millrace link resume 2 --node a:1`";
-    assert_eq!(help("manual").as_deref(), Some(here));
+    assert_eq!(help(CauseKind::PausedHere).as_deref(), Some(here));
     let there = "`millrace link resume 1 --node b:1`";
-    assert_eq!(help("follower: manual").as_deref(), Some(there));
+    assert_eq!(help(CauseKind::PausedThere).as_deref(), Some(there));
     let start = "start the other nodes, and check that this node reaches them";
-    assert_eq!(help("connection lost").as_deref(), Some(start));
+    assert_eq!(help(CauseKind::Other).as_deref(), Some(start));
 }
 
 /// The cause does not matter: a pause at either end, divergence or a slow link.
 #[test]
 fn a_follower_that_lacks_what_was_committed_is_unwell() {
     let now = Instant::now();
-    let behind = |seconds: u64, status, cause: &str, catches_up| {
+    let behind = |seconds: u64, status, cause: &str, cause_kind, catches_up| {
         let shard = LogStatus {
             following: Some(Following {
                 status,
                 cause: cause.to_owned(),
+                cause_kind,
                 silence_us: Some(100_000),
             }),
             catches_up,
@@ -211,19 +213,19 @@ fn a_follower_that_lacks_what_was_committed_is_unwell() {
         reasons(&node, now)
     };
     let (runs, paused) = (LinkStatus::Replicating, LinkStatus::Paused);
-    assert!(behind(4, runs, "", false).is_empty());
+    assert!(behind(4, runs, "", CauseKind::Other, false).is_empty());
     let lacks = "log 7-0 is 7 blocks and 6 s behind its leader, so reads here return old records";
     let see = "; fix: see `millrace status --node a:1`";
     let there = ": its leader was told to pause the link; fix: `millrace link resume 3 --node a:1`";
     let here = ": the link was paused here; fix: `millrace link resume 1 --node c:1`";
-    for (status, cause, catches_up, why) in [
-        (runs, "", false, see),
-        (paused, PAUSED_THERE, false, there),
-        (runs, "", true, ": it is catching up"),
-        (paused, "manual", false, here),
-        (paused, "slow_disk", false, ": slow_disk"),
+    for (status, cause, kind, catches_up, why) in [
+        (runs, "", CauseKind::Other, false, see),
+        (paused, "any words", CauseKind::PausedThere, false, there),
+        (runs, "", CauseKind::Other, true, ": it is catching up"),
+        (paused, "any words", CauseKind::PausedHere, false, here),
+        (paused, "slow_disk", CauseKind::Other, false, ": slow_disk"),
     ] {
-        let said = behind(6, status, cause, catches_up);
+        let said = behind(6, status, cause, kind, catches_up);
         assert_eq!(said, [format!("{lacks}{why}")]);
     }
 }

@@ -3,7 +3,7 @@
 //! None of them fails a probe, because restarting or avoiding this node would not help.
 
 use super::{Lacks, NodeFlag, Problem, Remedy, redundancy};
-use crate::status_json::{CauseCode, Link, LinkState, Log, Member, Role, Status};
+use crate::status_json::{CauseCode, Link, LinkState, ListedNode, Log, Role, Status};
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -37,7 +37,7 @@ pub(super) fn find(status: &Status) -> Vec<Problem> {
     found
 }
 
-fn peer(status: &Status, member: &Member) -> Option<Problem> {
+fn peer(status: &Status, member: &ListedNode) -> Option<Problem> {
     let peer = member.node;
     let links = || status.links.iter().filter(|link| link.peer == peer);
     // Until a follower first answers, the leader reports its whole log as lag.
@@ -49,12 +49,9 @@ fn peer(status: &Status, member: &Member) -> Option<Problem> {
         return Some(Problem::PeerNotConnected { peer, lacks, there });
     }
     let paused = links().find(|link| link.status == LinkState::Paused);
-    let code = paused.and_then(|link| CauseCode::of(&link.cause));
+    let code = paused.map(Link::code);
     let has_paused_leader = |log: &Log| {
-        let code = log
-            .following
-            .as_ref()
-            .and_then(|it| CauseCode::of(&it.cause));
+        let code = log.following.as_ref().map(|it| it.code());
         log.leader == Some(peer) && code == Some(CauseCode::PausedHere)
     };
     if code == Some(CauseCode::PausedHere) || status.shards.iter().any(has_paused_leader) {

@@ -77,7 +77,7 @@ pub(super) fn stuck_moves(status: &Status) -> Vec<Problem> {
         let (mut shards, mut why) = (Vec::new(), None);
         for link in status.links.iter().filter(|it| it.peer == node) {
             let is_stopped = matches!(link.status, LinkState::Disconnected | LinkState::Paused)
-                || CauseCode::of(&link.cause) == Some(CauseCode::PeerFull);
+                || link.code() == CauseCode::PeerFull;
             let moves = |log: &Log| log.roster.as_ref().is_some_and(|it| it.is_learner(node));
             if is_stopped && link.since_ms >= STUCK_MS && status.log(link.log()).is_some_and(moves)
             {

@@ -1,0 +1,68 @@
+//! The key `cause_code` of a link or a mirror: what programs need to know of its `cause`.
+//!
+//! The key is absent while the cause is empty. Released nodes lack it, so their fixed texts stand
+//! here. No other code reads a cause's text, and today's texts may change.
+
+use millrace_engine::shard::status::CauseKind;
+use serde::{Deserialize, Serialize};
+
+/// Why a link or a mirror is in its state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum CauseCode {
+    /// An operator paused the link at the node that reports it.
+    PausedHere,
+    /// An operator paused the link at its other end.
+    PausedThere,
+    /// The follower's disk is full.
+    PeerFull,
+    /// The other end refused the connection.
+    Refused,
+    /// The mirror's source has another secret.
+    WrongSecret,
+    /// The mirror waits for `millrace star rejoin`.
+    NeedsRejoin,
+    /// Any other cause, or none.
+    #[serde(other)]
+    Other,
+}
+
+impl CauseCode {
+    /// The code that a node reports beside this text.
+    pub(crate) fn beside(text: &str, kind: CauseKind) -> Option<CauseCode> {
+        (!text.is_empty()).then_some(match kind {
+            CauseKind::PausedHere => CauseCode::PausedHere,
+            CauseKind::PausedThere => CauseCode::PausedThere,
+            CauseKind::PeerFull => CauseCode::PeerFull,
+            CauseKind::Refused => CauseCode::Refused,
+            CauseKind::WrongSecret => CauseCode::WrongSecret,
+            CauseKind::NeedsRejoin => CauseCode::NeedsRejoin,
+            CauseKind::UnknownStall | CauseKind::Other => CauseCode::Other,
+        })
+    }
+
+    /// The code of a released node's link, at either end.
+    pub(super) fn of_released(cause: &str) -> CauseCode {
+        match cause {
+            "manual" => CauseCode::PausedHere,
+            "follower: manual" | "paused at its leader" => CauseCode::PausedThere,
+            "the follower's disk is full" => CauseCode::PeerFull,
+            _ if cause.starts_with("refused: ") => CauseCode::Refused,
+            _ => CauseCode::Other,
+        }
+    }
+
+    /// The code of a released node's mirror.
+    pub(super) fn of_released_mirror(cause: &str) -> CauseCode {
+        if cause.contains("WrongSecret") || cause.contains("SecretMissing") {
+            CauseCode::WrongSecret
+        } else if cause.contains(": refused: ") {
+            CauseCode::Refused
+        } else if cause.ends_with("run `millrace star rejoin`") {
+            CauseCode::NeedsRejoin
+        } else {
+            CauseCode::Other
+        }
+    }
+}
