@@ -63,10 +63,25 @@ const ADDRESS_MAX: usize = 300;
 /// Releases without checksums send an empty address there, and ignore this one.
 const CHECKED: &str = "checked";
 
+/// Why a node sends a `Disks` frame. The frame has this in its fields `replaces` and `address`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Purpose<'a> {
+    /// To compare a list that is [`Proof::Checked`].
+    CheckedList,
+    /// To compare any other list.
+    UncheckedList,
+    /// An operator orders that the sender's disk be listed, with this address.
+    Replacement(&'a str),
+}
+
 impl Disks {
-    /// Whether the sender's list is [`Proof::Checked`].
-    fn has_checked_list(&self) -> bool {
-        self.address == CHECKED
+    /// Why the frame was sent.
+    pub fn purpose(&self) -> Purpose<'_> {
+        match (self.replaces, self.address.as_str()) {
+            (0, CHECKED) => Purpose::CheckedList,
+            (0, _) => Purpose::UncheckedList,
+            (_, address) => Purpose::Replacement(address),
+        }
     }
 }
 
@@ -291,12 +306,14 @@ impl Standing {
         let Proof::Lost(heard) = &mut after.proof else {
             return after;
         };
-        if said.replaces != 0 || !theirs.fits(mine.fixed_nodes(nodes)) {
+        if matches!(said.purpose(), Purpose::Replacement(_))
+            || !theirs.fits(mine.fixed_nodes(nodes))
+        {
             return after;
         }
         let is_own = |list: &Membership| list.of(self.node).is_some_and(|it| it.disk == self.disk);
         if mine.cluster == theirs.cluster {
-            after.membership = if said.has_checked_list() {
+            after.membership = if said.purpose() == Purpose::CheckedList {
                 theirs.updated(mine)
             } else {
                 mine.updated(&theirs)
@@ -319,15 +336,28 @@ impl Standing {
 
     /// The `Disks` frame that this node sends on a new connection.
     pub fn says(&self) -> Disks {
-        let (address, list) = match self.proof {
-            Proof::Checked => (CHECKED, self.membership.clone()),
-            Proof::Unchecked => ("", self.membership.clone()),
-            Proof::Lost(_) => ("", Membership::default()),
+        self.frame(match self.proof {
+            Proof::Checked => Purpose::CheckedList,
+            Proof::Unchecked | Proof::Lost(_) => Purpose::UncheckedList,
+        })
+    }
+
+    /// This node's disk and list, in a frame with this purpose.
+    pub fn frame(&self, purpose: Purpose<'_>) -> Disks {
+        let (replaces, address) = match purpose {
+            Purpose::CheckedList => (0, CHECKED),
+            Purpose::UncheckedList => (0, ""),
+            Purpose::Replacement(address) => (1, address),
+        };
+        let list = if self.is_lost() {
+            Membership::default()
+        } else {
+            self.membership.clone()
         };
         Disks {
             disk: self.disk,
             is_new: u8::from(self.is_new),
-            replaces: 0,
+            replaces,
             address: address.to_owned(),
             cluster: list.cluster,
             members: list.members,
@@ -388,7 +418,8 @@ impl Standing {
             (false, false) if mine.cluster != theirs.cluster => {
                 return Outcome::Refuse(Code::ForeignDisk, [mine.cluster, theirs.cluster]);
             }
-            (false, false) => match self.reconcile(&theirs, said.has_checked_list()) {
+            (false, false) => match self.reconcile(&theirs, said.purpose() == Purpose::CheckedList)
+            {
                 Ok(list) => list,
                 Err(entry) => return Outcome::Refuse(Code::DisksUnknown, [entry.node.0.into(), 0]),
             },
@@ -408,7 +439,10 @@ impl Standing {
             return Outcome::Again;
         }
         let accepted = known(&merged, peer);
-        let order = (said.replaces != 0).then_some(said.address.as_str());
+        let order = match said.purpose() {
+            Purpose::Replacement(address) => Some(address),
+            Purpose::CheckedList | Purpose::UncheckedList => None,
+        };
         if accepted != said.disk {
             let disks = [accepted, said.disk];
             if said.is_new == 0 || !theirs.is_none() {

@@ -10,10 +10,10 @@ use crate::runtime::cluster::node::Node;
 use crate::security::{Security, Session, member};
 use crate::status::Replacement;
 use millrace_client::transport::Stream;
-use millrace_wire::body::{Body, Channel, Disks, Hello, PROTOCOL, Trusted};
+use millrace_wire::body::{Body, Channel, Hello, PROTOCOL, Trusted};
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
-use millrace_wire::disks::{Membership, Standing, is_address};
+use millrace_wire::disks::{Membership, Purpose, Standing, is_address};
 use millrace_wire::frame;
 use millrace_wire::limits::{FRAME_HEADER, HANDSHAKE_MS};
 use millrace_wire::trust::{HAS_SECRET, Meeting};
@@ -73,11 +73,7 @@ pub fn order(
         if entry.is_some_and(|entry| entry.disk == standing.disk && entry.address == own) {
             return Ok(Membership::of_frame(&said));
         }
-        wire.send(Disks {
-            replaces: 1,
-            address: own.to_owned(),
-            ..standing.says()
-        })?;
+        wire.send(standing.frame(Purpose::Replacement(own)))?;
     }
     Err("it refused the order; fix: try again".to_owned())
 }

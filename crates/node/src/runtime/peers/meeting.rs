@@ -18,7 +18,7 @@ use crate::runtime::net::reader::{ReadError, Reader};
 use millrace_wire::body::{Body, Disks};
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
-use millrace_wire::disks::{ListedDisk, Membership, Outcome, Proof, Standing};
+use millrace_wire::disks::{ListedDisk, Membership, Outcome, Proof, Purpose, Standing};
 use millrace_wire::types::NodeId;
 use std::io;
 use std::rc::Rc;
@@ -54,7 +54,7 @@ pub(super) async fn agree(
                 }
                 continue;
             }
-            if said.replaces != 0 && standing.membership.is_none() {
+            if matches!(said.purpose(), Purpose::Replacement(_)) && standing.membership.is_none() {
                 create_first_list(core, Some((peer, &said))).await?;
                 if members.standing().membership.is_none() {
                     return Err(Code::DisksUnknown.into());
