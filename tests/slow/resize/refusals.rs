@@ -195,7 +195,7 @@ fn settings_that_do_not_fit_the_directory_are_refused() {
     );
     refused(&mut rig, "cluster.join", "true", &["former configuration"]);
     rig.resize(&[1, 2, 3], 3);
-    let words = ["belongs to a resized cluster"];
+    let words = ["needs elections"];
     refused(&mut rig, "cluster.election", "false", &words);
     rig.resize(&[1, 2, 3], 2);
     refused(

@@ -25,7 +25,10 @@ impl ServeOptions {
                 "start without it and see `millrace recover`, or name shards, \
                  as in --new-member=0,3",
             ),
-            (_, false, false) => ("only a resized cluster takes shards here", "leave them out"),
+            (_, false, false) => (
+                "in this cluster the flag applies to all shards",
+                "leave the shards out",
+            ),
             _ if shards.iter().any(|it| *it >= config.cluster.log_count()) => {
                 ("the cluster has no such shard", "see `millrace status`")
             }

@@ -54,7 +54,7 @@ pub fn stored_members(config: &Config) -> Result<(), ConfigError> {
         format!("nodes {}", ids.join(", "))
     };
     let rule = format!(
-        "the logs in {} were created for {}, and the cluster is not resized",
+        "the logs in {} were created for {}, and an edit cannot change that",
         config.node.data_dir.display(),
         ids(&theirs)
     );
@@ -172,7 +172,9 @@ fn check_settings(config: &Config, finalized: Capabilities) -> Result<(), Config
         .as_ref()
         .is_some_and(|it| it.membership.is_resized());
     if is_resized && config.cluster.is_fixed {
-        let rule = format!("{directory} belongs to a resized cluster, which holds elections");
+        let rule = format!(
+            "{directory} belongs to a cluster that can move its shards, and so needs elections"
+        );
         return Err(ConfigError::new(
             "cluster.election",
             false,
@@ -195,7 +197,7 @@ fn check_settings(config: &Config, finalized: Capabilities) -> Result<(), Config
     let has_list = standing.as_ref().is_some_and(|it| !it.membership.is_none());
     let is_used = standing.is_some_and(|it| !it.is_new && !it.is_lost());
     let is_old = is_used && !finalized.has(Capability::Resize);
-    let rule = format!("{directory} belongs to a cluster that is not resized");
+    let rule = format!("{directory} belongs to a cluster whose nodes are configured by hand");
     match config.cluster.first_copies() {
         _ if is_resized => Ok(()),
         Some(copies) if is_old || has_list => {
