@@ -21,6 +21,7 @@ pub enum Codec {
     /// zstd.
     Zstd,
     /// zstd at a faster setting, and only while a shard's batches shrink by an eighth or more.
+    /// It is not the default, because a reader without zstd could not read its batches.
     Auto,
 }
 

@@ -277,7 +277,7 @@ impl Trial<'_> {
         wait_until("the damaged node has recovered", || {
             self.set.roles(damaged).iter().any(|it| it != "recovering")
         });
-        // docs/concepts/guarantees.md: it heals "unless files are missing or too short".
+        // docs/concepts/guarantees.md: a log whose file "is missing or too short may close".
         let may_close = matches!(damage.harm, Harm::Shortened(_) | Harm::Missing);
         let is_closed = self.set.roles(damaged) == ["failed"];
         if is_closed {

@@ -93,8 +93,8 @@ impl Reader {
         self.handle.stopper()
     }
 
-    /// Commits what is done, and hands a worker's shards back. `Ok` means that the commits are
-    /// durable.
+    /// Commits what is done, and hands a worker's shards back. `Ok` promises the same as from
+    /// [`commit`](Reader::commit).
     pub async fn finish(self) -> Result<(), Error> {
         self.handle.close(true).await
     }
@@ -161,7 +161,9 @@ impl Reader {
     }
 
     /// Moves the reader's [cursor](ReaderConfig::cursor) past the records returned so far. It is
-    /// durable when this returns. If a newer reader holds the cursor, the error's kind is
+    /// durable when this returns, unless the log has no room: the leader then holds it in memory.
+    ///
+    /// If a newer reader holds the cursor, the error's kind is
     /// `CursorTaken`. A group's worker has then lost one shard, and goes on with its others.
     pub async fn commit(&self) -> Result<(), Error> {
         self.handle.commit(None).await
