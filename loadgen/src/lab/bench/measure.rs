@@ -59,19 +59,20 @@ impl Side<'_> {
     }
 }
 
-/// The sides of a case, and whether they take turns. A case of one load compares the builds. Any
-/// other case runs on the last build, and its old variants on the first.
+/// The sides of a case, and whether they take turns. A case of one variant compares the builds.
+/// Any other case runs on the last build, and its old variants on the first.
 fn sides<'a>(case: &'a Case, builds: &'a [Build]) -> (Vec<Side<'a>>, bool) {
     let side = |variant, build| Side {
         case,
         variant,
         build,
     };
-    if let [variant] = &case.variants[..]
-        && variant.only_load().is_some()
-    {
+    if let [variant] = &case.variants[..] {
         let sides = builds.iter().map(|build| side(variant, build));
-        return (sides.collect(), builds.len() > 1);
+        return (
+            sides.collect(),
+            builds.len() > 1 && variant.only_load().is_some(),
+        );
     }
     let sides = case.variants.iter().map(|variant| {
         let index = if variant.is_old { 0 } else { builds.len() - 1 };
