@@ -12,6 +12,8 @@ use super::{ask_newest, newest};
 use crate::cli::Failure;
 use crate::cli::cluster::progress;
 use crate::cli::http::{admin_port_of, post};
+use crate::cli::node::same_id::Running;
+use crate::cli::nodes::status;
 use millrace::limits::SPACE_RESERVE;
 use millrace::plans::cluster::Version;
 use millrace::status::cluster::{AskedNode, Cluster};
@@ -179,6 +181,52 @@ fn greet_new_nodes(plan: &Plan, cluster: &Cluster) -> Result<(), Failure> {
     Ok(())
 }
 
+/// Lists a node's address anew wherever a member looks for that node on a lost machine.
+///
+/// Configurations still name the machines that were replaced. Only the node list overruled them,
+/// and a restore begins a new list. In any other cluster, such an address is a deliberate route.
+fn overrule_old_addresses(plan: &Plan, cluster: &Cluster) -> Waits {
+    let mut waits = Waits::new();
+    let is_restored = |it: &Status| {
+        it.resize
+            .as_ref()
+            .is_some_and(|it| it.restored_from.is_some())
+    };
+    if !cluster.answering().any(|(_, it)| is_restored(it)) {
+        return waits;
+    }
+    for (member, own) in cluster.answering().filter(|(_, it)| it.number() != 0) {
+        for peer in own
+            .members
+            .iter()
+            .filter(|it| it.node != member.id && !it.connected)
+        {
+            let find = |address: &String| {
+                let status = status(address).ok()?;
+                (status.disk() == peer.disk_number()).then(|| Running {
+                    address: address.clone(),
+                    status,
+                })
+            };
+            if let Some(node) = plan.wanted.node(peer.node)
+                && node.address != peer.address
+                && let Some(found) = find(&node.address)
+                && find(&peer.address).is_none()
+            {
+                let misled = Running {
+                    address: member.address.clone(),
+                    status: own.clone(),
+                };
+                waits.push(Wait::from(match misled.list(&found, false) {
+                    Ok(()) => format!("node {} learns where node {} is", member.id, node.id),
+                    Err(Failure::Failed(why) | Failure::Input(why)) => why,
+                }));
+            }
+        }
+    }
+    waits
+}
+
 /// Whether a link between two nodes that answer is down.
 fn is_reconnecting(cluster: &Cluster) -> bool {
     let answers = |node| cluster.answering().any(|(it, _)| it.id == node);
@@ -200,7 +248,9 @@ impl Run<'_> {
                         .newest()
                         .map_or(Ok(()), |it| self.check_version(it))?;
                     waiting.measure(&cluster);
-                    stage(self, &cluster)?
+                    let mut waits = overrule_old_addresses(self.plan, &cluster);
+                    waits.extend(stage(self, &cluster)?);
+                    waits
                 }
                 Err(Failure::Failed(why) | Failure::Input(why)) => vec![why.into()],
             };
@@ -245,7 +295,7 @@ impl Run<'_> {
                 if done < *needed {
                     let (read, id) = (running.map_or(0, |it| it.bytes) >> 20, member.id);
                     waits.push(
-                        format!("shard {}: scrubbing node {id}, {read} MiB", log.shard).into(),
+                        format!("shard {}: scrubbing node {id}, {read} MiB", shard.name).into(),
                     );
                     needs_order |= running.is_none();
                 }
@@ -379,12 +429,13 @@ fn full_disks(cluster: &Cluster, log: &Log) -> String {
 /// that does not answer does both when it returns.
 fn finish(cluster: &Cluster, leader: &AskedNode, log: &Log, preferred: NodeId) -> Option<Wait> {
     let (shard, roster) = (log.shard, log.roster.as_ref()?);
+    let name = log.name();
     let mut former = cluster
         .answering()
         .filter(|(it, _)| !roster.to.contains(&it.id));
     let has_copy = |it: &Status| it.shard(shard).is_some_and(|it| it.damage.bytes > 0);
     if let Some((member, _)) = former.find(|(_, status)| has_copy(status)) {
-        return Some(format!("shard {shard}: node {} still has its copy", member.id).into());
+        return Some(format!("shard {name}: node {} still has its copy", member.id).into());
     }
     let (_, successor) = cluster.answering().find(|(it, _)| it.id == preferred.0)?;
     // Each order takes a moment, so the free logs follow together at the end.
@@ -392,10 +443,10 @@ fn finish(cluster: &Cluster, leader: &AskedNode, log: &Log, preferred: NodeId) -
         // With an older roster it would get no votes, and appends would wait for a timeout.
         let known = successor.shard(shard).and_then(|it| it.roster.as_ref());
         if known.is_none_or(|it| !it.is_stable() || it.preferred != preferred.0) {
-            return format!("shard {shard}: node {preferred} lacks the new roster").into();
+            return format!("shard {name}: node {preferred} lacks the new roster").into();
         }
         let refused = order(leader, &format!("/shards/{shard}/promote/{preferred}"), "");
-        refused.unwrap_or_else(|| format!("shard {shard}: handing over to node {preferred}").into())
+        refused.unwrap_or_else(|| format!("shard {name}: handing over to node {preferred}").into())
     })
 }
 

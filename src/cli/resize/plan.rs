@@ -142,8 +142,9 @@ impl Plan {
         }
         match self.fullest_rack() {
             Some((count, shard, rack)) if 2 * count > copies => Err(format!(
-                "rack {rack} would have {count} of the {copies} copies of shard {shard}; fix: \
-                 lower `copies`, or add nodes in other racks"
+                "rack {rack} would have {count} of the {copies} copies of shard {}; fix: \
+                 lower `copies`, or add nodes in other racks",
+                self.shards[shard].name
             )),
             _ => Ok(()),
         }
@@ -177,9 +178,9 @@ impl Plan {
                 let log = status.shard(shard as u16);
                 if log.is_some_and(|it| !it.damage.faulty.is_empty() || !it.failed.is_empty()) {
                     return Err(format!(
-                        "shard {shard} is damaged or closed on node {}, which is to keep it; fix: \
+                        "shard {} is damaged or closed on node {}, which is to keep it; fix: \
                          repair that first, see `millrace status`",
-                        member.id
+                        it.name, member.id
                     ));
                 }
             }
@@ -190,7 +191,7 @@ impl Plan {
     /// With fewer copies, a dead node's copy must not stay in the place of a live one.
     fn check_live_copies(&self, cluster: &Cluster) -> Result<(), String> {
         let answers = |id: u32| cluster.answering().any(|(it, _)| it.id == id);
-        for (shard, it) in self.shards.iter().enumerate() {
+        for it in &self.shards {
             let Some(dead) = it.keepers().find(|id| !answers(*id)) else {
                 continue;
             };
@@ -205,8 +206,9 @@ impl Plan {
             let lacks_majority = 2 * live.count() <= it.to.nodes.len();
             if it.to.nodes.len() < it.from.nodes.len() && (drops_live || lacks_majority) {
                 return Err(format!(
-                    "shard {shard} would drop a live copy and keep that of node {dead}, which does \
-                     not answer; fix: start node {dead}, or remove it"
+                    "shard {} would drop a live copy and keep that of node {dead}, which does \
+                     not answer; fix: start node {dead}, or remove it",
+                    it.name
                 ));
             }
         }
@@ -441,7 +443,9 @@ fn check_address(Node { id, address, .. }: &Node, cluster: &Cluster) -> Result<(
 /// A shard's voters, the target of its move, and its size.
 fn whereabouts(cluster: &Cluster, shard: usize) -> Result<(Group, Group, u64), String> {
     let (_, log) = led(cluster, shard).ok_or_else(|| {
-        format!("shard {shard} has no leader; fix: see `millrace status`, and try again")
+        let log = cluster.logs().into_iter().nth(shard);
+        let name = log.map_or(shard.to_string(), |it| cluster.name(it));
+        format!("shard {name} has no leader; fix: see `millrace status`, and try again")
     })?;
     let Some(roster) = &log.roster else {
         let ids = Vec::from_iter(cluster.members.iter().map(|it| NodeId(it.id)));

@@ -136,12 +136,6 @@ fn a_recovery_and_a_restore_work_after_the_operators_token_was_replaced() {
     a.start();
     follow(&a, &restored, 2);
     // Their files name the lost machines, and only the lost node list had overruled that.
-    for path in new.iter().map(|it| it.file("millrace.toml")) {
-        let file = fs::read_to_string(&path)
-            .unwrap()
-            .replace(&b.address, &new[0].address);
-        fs::write(path, file.replace(&c.address, &new[1].address)).unwrap();
-    }
     new.iter_mut().for_each(Machine::start);
     succeeds(a.command(&format!("node add {addresses}")));
     assert_works(&a, "one\n");
