@@ -58,9 +58,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
 fn scrub(arguments: &Arguments, node: &str) -> Result<bool, Failure> {
     let Arguments { now, repair, .. } = arguments;
     if !now && !repair {
-        for shard in &shards(node)? {
-            say(format_args!("{}", line(shard)))?;
-        }
+        print(&shards(node)?)?;
         return Ok(false);
     }
     let address = admin_port(node)?;
@@ -88,9 +86,7 @@ fn scrub(arguments: &Arguments, node: &str) -> Result<bool, Failure> {
         }
         let open = shards.iter().any(is_damaged);
         if !open || Instant::now() > until {
-            for shard in &shards {
-                say(format_args!("{}", line(shard)))?;
-            }
+            print(&shards)?;
             let is_skipped = |log: &Log| !log.damage.scrubbed && log.role != Role::Idle;
             let is_unchecked = |log: &Log| !log.failed.is_empty() || *now && is_skipped(log);
             return Ok(open || shards.iter().any(is_unchecked));
@@ -134,11 +130,22 @@ fn is_damaged(log: &Log) -> bool {
     !log.damage.faulty.is_empty()
 }
 
+/// Prints the logs, except for free ones that are sound.
+fn print(logs: &[Log]) -> std::io::Result<()> {
+    let is_sound =
+        |log: &Log| log.failed.is_empty() && !is_damaged(log) && log.role != Role::Recovering;
+    let mut shown = logs.iter().filter(|it| !it.is_light() || !is_sound(it));
+    shown.try_for_each(|log| say(format_args!("{}", line(log))))
+}
+
 /// One log on one line.
 fn line(log: &Log) -> String {
     let (damage, counters) = (&log.damage, &log.counters);
     let seconds = |us: u64| us as f64 / 1e6;
     let mut parts = Vec::new();
+    if let Some(stream) = &log.stream {
+        parts.push(format!("shard {} of stream {}", stream.shard, stream.name));
+    }
     if !log.failed.is_empty() {
         parts.push(format!("closed: {}", log.failed));
     } else if log.role == Role::Recovering {

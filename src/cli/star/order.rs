@@ -192,6 +192,7 @@ pub(super) fn await_appends(
         ))?;
     }
     if let Some(shard) = closed(watch) {
+        let shard = watch.name(shard);
         return Err(Failure::Failed(format!(
             "topology {from} makes cluster {cluster} the primary, but shard {shard} takes no \
              appends there yet; the change is not undone; fix: see `millrace star show`, and \

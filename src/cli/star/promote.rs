@@ -128,7 +128,7 @@ fn primary_answers(watch: &Watch) -> Failure {
     }
     let answering = watch.nodes(primary).count();
     let why = match watch.shards().find(|it| watch.leader(*it).is_none()) {
-        Some(shard) => format!("has no leader for shard {shard}"),
+        Some(shard) => format!("has no leader for shard {}", watch.name(shard)),
         None if answering < watch.majority(primary) => "has lost its majority".to_owned(),
         None => return OrderError::PrimaryAnswers(primary).into(),
     };
@@ -182,6 +182,7 @@ fn receiver(watch: &Watch, here: OriginId) -> Result<&Seen, Failure> {
             None if voters < needed && !watch.nodes(here).any(has_roster) => needed,
             None => continue,
         };
+        let shard = watch.name(shard);
         return Err(Failure::Failed(format!(
             "fewer than {needed} nodes of cluster {here} can vote in shard {shard}; fix: start all \
              its nodes, with empty data directories if their disks are lost"
@@ -214,24 +215,27 @@ fn compare(watch: &Watch, here: OriginId) -> Result<(), Failure> {
             let log = it.shard(shard);
             log.is_some_and(|log| log.mirror_is(MirrorState::Diverged))
         };
-        let mut line = vec![shard.to_string()];
+        let name = watch.name(shard);
+        let mut line = vec![name.clone()];
         for &id in &clusters {
             line.push(end(id).map_or("unknown".to_owned(), |end| end.to_string()));
             let lead = end(id).unwrap_or(0).saturating_sub(end(here).unwrap_or(0));
             if watch.nodes(id).any(has_diverged) {
                 warnings.push(format!(
-                    "cluster {id} has diverged in shard {shard}, so it lacks the last primary's \
+                    "cluster {id} has diverged in shard {name}, so it lacks the last primary's \
                      records"
                 ));
             } else if lead > 0 {
                 warnings.push(format!(
-                    "cluster {id} is ahead of cluster {here} by {lead} records in shard {shard}; \
+                    "cluster {id} is ahead of cluster {here} by {lead} records in shard {name}; \
                      to keep them, wait until cluster {here} has copied them, or promote cluster \
                      {id}"
                 ));
             }
         }
-        lines.push(line);
+        if watch.best_copy(shard).is_none_or(|it| !it.is_light()) {
+            lines.push(line);
+        }
     }
     aligned(&lines)?;
     for warning in warnings {

@@ -51,6 +51,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let roster = |shard| watch.leader(shard)?.shard(shard)?.roster.as_ref();
     let moves = |shard: &u16| roster(*shard).is_some_and(|it| !it.is_stable());
     if let Some(shard) = watch.shards().find(moves) {
+        let shard = watch.name(shard);
         return Err(Failure::Failed(format!(
             "shard {shard} is moving to other nodes; fix: finish `millrace resize` first"
         )));
@@ -141,7 +142,7 @@ fn check_target(watch: &mut Watch, to: OriginId) -> Result<(), Failure> {
         Some(format!("\n  node {}: {why}", node.id))
     });
     let why = match weak(watch) {
-        Some(shard) => format!("most voters of shard {shard} must be ready"),
+        Some(shard) => format!("most voters of shard {} must be ready", watch.name(shard)),
         None => format!("{} of its nodes are ready, {needed} must be", ready(watch)),
     };
     Err(Failure::Failed(format!(
@@ -205,6 +206,9 @@ fn obstacle(node: &Seen, ends: &[u64]) -> Option<String> {
             _ if lag > 0 => format!("lacks {lag} records; fix: retry when it has caught up"),
             _ => return None,
         };
-        Some(format!("shard {shard} {why}"))
+        Some(format!(
+            "shard {} {why}",
+            log.map_or(shard.to_string(), Log::name)
+        ))
     })
 }

@@ -218,6 +218,18 @@ impl Watch {
         self.first.as_ref().expect("a star starts with an answer")
     }
 
+    /// The copy of a log that has committed most.
+    pub(super) fn best_copy(&self, shard: u16) -> Option<&Log> {
+        self.all()
+            .filter_map(|it| it.shard(shard))
+            .max_by_key(|it| it.high_watermark)
+    }
+
+    /// What users call a log, such as `orders/3`.
+    pub(super) fn name(&self, shard: u16) -> String {
+        self.best_copy(shard).map_or(shard.to_string(), Log::name)
+    }
+
     pub(super) fn shards(&self) -> std::ops::Range<u16> {
         0..self.first().setting(|it| it.logs())
     }
