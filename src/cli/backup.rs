@@ -111,9 +111,16 @@ pub(super) fn print(backup: &Backup, held: &Held, what: &str) -> std::io::Result
     if log.shard.0 >= backup.shards() && start.offset == end.offset && held.before.is_empty() {
         return Ok(());
     }
+    let tag = backup.tag(held)?;
+    let owner = match tag.label {
+        Some(label) => format!(" (shard {} of stream {})", label.shard, label.name),
+        None if log.shard.0 == backup.shards() => " (list of streams)".to_owned(),
+        None => String::new(),
+    };
+    let [from, to] = [start, end].map(|it| tag.start.shown_offset(it.offset));
     say(format_args!(
-        "log {log}: blocks {} to {}, offsets {} to {}, {what}",
-        start.block, end.block, start.offset, end.offset
+        "log {log}: blocks {} to {}, offsets {from} to {to}, {what}{owner}",
+        start.block, end.block
     ))?;
     for (from, to) in &held.before {
         say(format_args!(

@@ -13,7 +13,7 @@ use millrace::offline::backup::Backup;
 use millrace::offline::restore::{
     RestoreError, makes_secondary, restore, restore_shard, shortfalls,
 };
-use millrace::security::rules::hash;
+use millrace::security::rules::{Rules, hash};
 use millrace::status::problems::ShellWord;
 use millrace::status_json::Status;
 use std::path::{Path, PathBuf};
@@ -29,6 +29,7 @@ pub(super) struct Arguments {
     #[arg(long)]
     incomplete: bool,
     /// Restore only these shards, on a stopped node of a running cluster that has lost them.
+    /// `millrace recover` prints the numbers, also for the shards of streams.
     #[arg(long, value_delimiter = ',')]
     shard: Vec<u16>,
     /// Found a new cluster on this one node, although its configuration has cluster.join.
@@ -154,11 +155,11 @@ fn print_tokens(config: &Config, config_file: Option<PathBuf>) -> Result<(), Fai
     let (Some(file), Some(rules)) = (config_file, &config.access_file) else {
         return Ok(());
     };
-    let (path, rules) = (
-        file.with_file_name(OPERATOR_TOKEN),
-        std::fs::read_to_string(rules).unwrap_or_default(),
-    );
-    if super::token::token_in(&path).is_ok_and(|it| !rules.contains(&hash(it.as_bytes()))) {
+    let path = file.with_file_name(OPERATOR_TOKEN);
+    let rules = Rules::parse(&std::fs::read(rules).unwrap_or_default());
+    let listed = rules.map(|it| it.tokens()).unwrap_or_default();
+    let operator = super::token::token_in(&path).map(|it| hash(it.as_bytes()));
+    if operator.is_ok_and(|hash| listed.iter().all(|it| it.hash != hash)) {
         say(format_args!(
             "the operator's token was replaced, so run this as soon as the node has started:\n    \
              millrace token revoke operator --last\n    \

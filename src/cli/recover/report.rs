@@ -91,7 +91,18 @@ fn without_copies(survey: &Survey, lost: &[ShardId]) -> Failure {
         lost.len()
     );
     for node in survey.participants() {
-        let holds = |it: &&ShardId| node.logs[it].voters.concat().contains(&node.node);
+        // Once most holders have a shard, it has a leader, and a further restore is refused.
+        let holds = |it: &&ShardId| {
+            node.logs[it].voters.iter().any(|voters| {
+                let present = survey
+                    .participants()
+                    .into_iter()
+                    .filter(|it| voters.contains(&it.node));
+                present
+                    .take(voters.len() / 2 + 1)
+                    .any(|it| it.node == node.node)
+            })
+        };
         let shards = Vec::from_iter(lost.iter().filter(holds).map(ShardId::to_string)).join(",");
         if !shards.is_empty() {
             let NodeId(id) = node.node;

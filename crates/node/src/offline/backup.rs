@@ -30,6 +30,7 @@ use millrace_wire::limits::MAX_NODES;
 use millrace_wire::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
 use millrace_wire::packed::is_thin;
 use millrace_wire::segment::{self, file_name};
+use millrace_wire::streams::Tag;
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{BlockNo, LogId, Offset, OriginId};
 use millrace_wire::{batch, block};
@@ -334,6 +335,19 @@ impl Backup {
         }
     }
 
+    /// Says whose records a log holds now. Each segment begins with the tag, and each stream with a
+    /// new segment.
+    pub fn tag(&self, held: &Held) -> io::Result<Tag> {
+        if held.log.shard.0 <= self.shards() || held.start.block == held.end.block {
+            return Ok(Tag::default());
+        }
+        let segments = segments(&self.directory.join(held.log.to_string()), held.log)?;
+        let newest = segments.iter().rfind(|one| one.named < held.end.block);
+        let mut file = Padded::open(&newest.ok_or(io::ErrorKind::NotFound)?.path)?;
+        let (header, bytes) = block_at(&mut file, SEGMENT_HEADER as u64)?;
+        Ok(Tag::in_block(bytes, &header).unwrap_or_default())
+    }
+
     /// Checks a log's newest file and opens the log for appending. Returns any damage in that file.
     /// Checks all files if they are smaller than after the last complete run.
     pub fn copy(&self, log: LogId) -> io::Result<Result<Copy, Damage>> {
@@ -623,9 +637,7 @@ fn newest_topology(scan: &Scan) -> io::Result<Option<Topology>> {
     let mut file = Padded::open(&segment.path)?;
     let (mut position, mut newest) = (SEGMENT_HEADER as u64, None);
     for _ in segment.named.0..end.0 {
-        let header = block::read_header(file.view(position, DISK_ALIGNMENT)?)
-            .map_err(|_| io::ErrorKind::InvalidData)?;
-        let bytes = file.view(position, header.padded_len())?;
+        let (header, bytes) = block_at(&mut file, position)?;
         position += bytes.len() as u64;
         for (batch, prefix) in block::walk(bytes, &header) {
             if prefix.kind == batch::Kind::Config.number() {
@@ -635,6 +647,14 @@ fn newest_topology(scan: &Scan) -> io::Result<Option<Topology>> {
         }
     }
     Ok(newest)
+}
+
+/// A block of a file that was checked.
+fn block_at(file: &mut Padded, position: u64) -> io::Result<(block::BlockHeader, &[u8])> {
+    let header = block::read_header(file.view(position, DISK_ALIGNMENT)?)
+        .map_err(|_| io::ErrorKind::InvalidData)?;
+    let bytes = file.view(position, header.padded_len())?;
+    Ok((header, bytes))
 }
 
 /// Durably records that a log holds the blocks from `start` to `end`.

@@ -15,6 +15,7 @@ use millrace_engine::shard::restored::Restored;
 use millrace_wire::capability::Capability;
 use millrace_wire::checkpoint::Checkpoint;
 use millrace_wire::roster::{Group, Roster, Step};
+use millrace_wire::streams::StreamStart;
 use millrace_wire::types::{Epoch, LogId, NodeId, ShardId, Time};
 use std::fs;
 use std::path::Path;
@@ -50,7 +51,8 @@ pub fn restore_shard(
     }
     let roster = roster(config, log, &folder, reported).map_err(refused)?;
     let scan = backup.scan(log, true)?.map_err(RestoreError::Damaged)?;
-    check_holders(config, &roster, &scan.held, peers).map_err(refused)?;
+    let start = backup.tag(&scan.held)?.start;
+    check_holders(config, &roster, &scan.held, start, peers).map_err(refused)?;
 
     let now = Time(
         SystemTime::UNIX_EPOCH
@@ -114,7 +116,7 @@ fn reported<'a>(config: &Config, log: LogId, peers: &'a [Status]) -> Result<&'a 
     let Some((_, newest)) = placed.max_by_key(|(epoch, _)| *epoch) else {
         let fix = "start the other nodes; if all disks are lost, restore without --shard";
         return refuse(
-            "needs a running node of a resized cluster that knows the shard",
+            "needs a running node that knows which nodes hold the shard",
             fix,
         );
     };
@@ -175,6 +177,7 @@ fn check_holders(
     config: &Config,
     roster: &Roster,
     held: &Held,
+    stream: StreamStart,
     peers: &[Status],
 ) -> Result<(), Refusal> {
     for node in roster
@@ -194,9 +197,11 @@ fn check_holders(
                 fix,
             ));
         };
-        let is_equal = (copy.log_end, copy.durable_offset) == (held.end.block.0, held.end.offset.0);
+        // A status counts from the start of the stream, once the node has read the log's tag.
+        let ends = [stream.shown_offset(held.end.offset).0, held.end.offset.0];
+        let is_equal = copy.log_end == held.end.block.0 && ends.contains(&copy.durable_offset);
         if copy.log_end > 0 && !is_equal {
-            let fix = "keep that copy: see \"Recover after a majority lost data\" in the manual";
+            let fix = "keep that copy: see `millrace recover`";
             return Err((
                 format!("node {node} has other blocks of the shard than the backup"),
                 fix,
