@@ -50,6 +50,11 @@ fn assert_works(machine: &Machine, records: &str) {
     wait_until_holds(machine, &format!("{records}more\n"));
 }
 
+fn holds(machine: &Machine, shard: usize) -> bool {
+    let status: serde_json::Value = succeeds(machine.command("status --json")).parse().unwrap();
+    status["shards"][shard]["role"] != "idle"
+}
+
 /// Both outputs of a command.
 fn said(command: Command) -> String {
     let output = finish(command);
@@ -217,6 +222,50 @@ fn a_refused_command_changes_nothing() {
             "is running",
         ),
         (&b, "init --renew".to_owned(), "join.token"),
+        (
+            &a,
+            format!("node replace 2 {}", a.address),
+            "node 1 already",
+        ),
+        (&a, "link pause 9".to_owned(), "no link with node 9"),
+        (&a, "link resume 1".to_owned(), "no link with node 1"),
+        (&a, format!("scrub --now --node {nowhere}"), "refused"),
+        (&a, "salvage --log 1-0 --yes".to_owned(), "holds the lock"),
+        (
+            &a,
+            "diverge resolve --log 1-0 --from 0 --keep 2 --yes".to_owned(),
+            "holds the lock",
+        ),
+        (
+            &a,
+            format!("star rejoin --node {} --yes", b.address),
+            "holds the lock",
+        ),
+        (
+            &a,
+            "cursor set billing --shard 1 --from 99".to_owned(),
+            "from: 0, to: 0",
+        ),
+        (&a, "cursor delete billing".to_owned(), "NoSuchCursor"),
+        (&a, "forward remove copy".to_owned(), "no bucket"),
+        (&a, "backup --to data".to_owned(), "is not a backup"),
+        (
+            &a,
+            "stream delete default --yes".to_owned(),
+            "cannot be deleted",
+        ),
+        (
+            &a,
+            "stream set mail --retention-age 1d".to_owned(),
+            "NoSuchStream",
+        ),
+        (&a, "append --stream mail".to_owned(), "NoSuchStream"),
+        (&a, "read --stream mail".to_owned(), "NoSuchStream"),
+        (&a, "dump nowhere".to_owned(), "no folder of salvaged"),
+        (&a, format!("gateway --listen {}", a.address), "in use"),
+        (&a, "serve".to_owned(), "holds the lock"),
+        (&a, "check --set log.sink=none".to_owned(), "sink"),
+        (&a, "config --set log.sink=none".to_owned(), "sink"),
         (&b, format!("init --address {nowhere}"), "never overwrites"),
         (
             &a,
@@ -224,6 +273,16 @@ fn a_refused_command_changes_nothing() {
             "never sent",
         ),
     ];
+    let help = succeeds(a.command("--help"));
+    let listed = help
+        .lines()
+        .filter_map(|it| it.strip_prefix("  ")?.split(' ').next());
+    for name in listed.filter(|it| it.starts_with(char::is_alphabetic) && *it != "completion") {
+        let is_tried = cases
+            .iter()
+            .any(|(_, words, _)| words.split(' ').next() == Some(name));
+        assert!(is_tried, "no case refuses `{name}`");
+    }
     wait_until_holds(&a, "one\n");
     // Several of them wait for ten seconds before they give up.
     let members = [&a, &b, &c];

@@ -407,7 +407,8 @@ impl Code {
         let one = !names[0].is_empty() && names[1].is_empty();
         let numbers: Vec<String> = named.take(if one { 1 } else { 2 }).map(said).collect();
         let numbers = match details {
-            [0, 0] => String::new(),
+            // The range of an empty log is worth telling.
+            [0, 0] if self != Code::OutOfRange => String::new(),
             [end_s, 0] if self == Code::WrongCertificate => {
                 format!(" (by the node's clock it expired at Unix time {end_s})")
             }

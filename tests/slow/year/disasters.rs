@@ -28,11 +28,6 @@ fn recover_with_kills(at: &Machine, new: &[&Machine]) {
     assert!(succeeds(command).contains("recovered"));
 }
 
-fn holds(machine: &Machine, shard: usize) -> bool {
-    let status: serde_json::Value = succeeds(machine.command("status --json")).parse().unwrap();
-    status["shards"][shard]["role"] != "idle"
-}
-
 #[test]
 fn the_printed_fixes_lead_from_two_lost_machines_to_a_working_cluster() {
     let [a, mut b, mut c] = cluster();
@@ -311,4 +306,46 @@ fn a_killed_node_add_is_repeated_although_a_list_is_damaged() {
         succeeds(machines[0].command(&add));
         assert_works(&machines[2], "one\n");
     }
+}
+
+#[test]
+fn the_printed_fixes_correct_a_mistyped_replacement() {
+    let [a, b, mut c, d] = cluster();
+    c.kill();
+    status_with(&a, "millrace node replace 3");
+    let mut e = with_id(&a, 3);
+    let add = a.command(&format!("node add {}", e.address));
+    let refusal = refused(add, "a node that is down", &[&a, &b, &d]);
+    succeeds(a.shell(printed(&refusal, "millrace node")));
+    succeeds(a.command("status --wait 30"));
+
+    e.kill();
+    let f = Machine::joining(&a.invitation());
+    let wrong_id = a.command(&format!("node replace 2 {}", f.address));
+    let refusal = refused(wrong_id, "node 3 does not", &[&a, &b, &d]);
+    succeeds(a.shell(printed(&refusal, "millrace node")));
+
+    // The newest member looks most like the new node of an interrupted run.
+    let wrong_address = a.command(&format!("node replace 2 {}", f.address));
+    let refusal = refused(wrong_address, "already", &[&a, &b, &d, &f]);
+    succeeds(a.shell(printed(&refusal, "millrace node")));
+    assert_works(&f, "one\n");
+}
+
+#[test]
+fn the_printed_fixes_lead_to_a_second_site_that_can_take_over() {
+    let [mut a] = cluster();
+    let b = Machine::joining(&a.invitation().replace("--join", "--mirror-of"));
+    let refusal = refused(a.command("star show"), "not part of a star", &[&a]);
+    let add = printed(&refusal, "millrace star add").replace("HOST:PORT", &b.address);
+    succeeds(a.shell(&add));
+    succeeds(b.command("status --wait 30"));
+    wait_until_holds(&b, "one\n");
+    a.kill();
+    let promoted = succeeds(b.command("star promote --force --yes"));
+    assert!(
+        promoted.contains("\norders/0 ") && !promoted.contains("(free)"),
+        "{promoted}"
+    );
+    append(&b, "two\n");
 }

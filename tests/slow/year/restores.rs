@@ -69,3 +69,61 @@ fn a_drill_restores_a_star_with_new_secrets_and_stops_nothing() {
         );
     }
 }
+
+/// The log's own offsets are then ahead of the stream's.
+#[test]
+fn a_stream_in_a_reused_log_is_named_and_restored_on_each_holder() {
+    let mut machines = cluster::<4>();
+    let a = &machines[0];
+    for record in ["old\n", "one\n"] {
+        succeeds(a.command("stream delete orders --yes"));
+        succeeds(a.command("stream create orders --shards 2"));
+        for shard in 0..2 {
+            let append = a.command(&format!("append --stream orders --shard {shard}"));
+            assert_appended(&feed(append, record));
+        }
+    }
+    let backup = a.file("backup").display().to_string();
+    succeeds(a.command(&format!("backup --to {backup}")));
+    let verified = succeeds(a.command(&format!("backup --verify {backup}")));
+    let scrubbed = succeeds(a.command("scrub"));
+    for name in ["shard 0 of stream orders", "shard 1 of stream orders"] {
+        assert!(
+            verified.contains(&format!("offsets 0 to 1, sound ({name})")),
+            "{verified}"
+        );
+        assert!(scrubbed.contains(name), "{scrubbed}");
+    }
+
+    let is_lost = machines.each_ref().map(|it| holds(it, 3));
+    for change in [Machine::wipe, Machine::start] {
+        let lost = machines
+            .iter_mut()
+            .zip(is_lost)
+            .filter(|(_, is_lost)| *is_lost);
+        lost.for_each(|(machine, _)| change(machine));
+    }
+    let survivor = is_lost.iter().position(|it| !it).unwrap();
+    status_with(&machines[survivor], "millrace recover");
+    let fixes = said(machines[survivor].command("recover --yes"));
+    let steps = Vec::from_iter(
+        fixes
+            .lines()
+            .filter_map(|it| it.strip_prefix("  stop node ")),
+    );
+    assert_eq!(steps.len(), 2, "{fixes}");
+    for step in steps {
+        let machine = &mut machines[step[..1].parse::<usize>().unwrap() - 1];
+        machine.stop();
+        succeeds(machine.shell(&printed(step, "millrace restore").replace("BACKUP", &backup)));
+        machine.start();
+        wait_until("it has read its logs", || {
+            !said(machine.command("status --json")).contains("recovering")
+        });
+    }
+    succeeds(machines[survivor].command("status --wait 30"));
+    for shard in 0..2 {
+        let read = format!("read --stream orders --shard {shard} --level confirmed");
+        assert_eq!(succeeds(machines[survivor].command(&read)), "one\n");
+    }
+}

@@ -192,7 +192,9 @@ async fn order(State(desk): State<Desk>, Path((peer, action)): Path<(String, Str
         } else {
             format!("its peers are {}", known.join(", "))
         };
-        let text = format!("this node has no link with node {peer}: {known}");
+        let text = format!(
+            "this node has no link with node {peer}: {known}; fix: see `millrace node list`"
+        );
         return refuse(StatusCode::NOT_FOUND, text);
     };
     match give(&desk, Wish::Pause { peer: node, pause }).await {
