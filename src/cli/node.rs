@@ -200,12 +200,15 @@ fn warn_of_secrets(options: &Options) {
     let [old, new] = [token.clone(), token.with_added_extension("new")]
         .map(|it| ShellWord(it.display().to_string()));
     eprintln!(
-        "millrace: a machine that has left still has the operator's token. To replace it, run this \
-         on a member,\nand copy the file to the other machines and beside join.token:\n    \
+        "millrace: unless its disk is destroyed, a machine that has left still has the operator's \
+         token.\nTo replace it, run this on a member, and copy the file to the other machines and \
+         beside join.token:\n    \
          millrace token new operator --append --read --cursors --control --out {new}\n    \
          millrace token revoke operator --from {old}\n    \
          mv {new} {old}\n\
-         It also has the nodes' secret: see \"When a key leaks\" in the manual."
+         Then restart the commands that still run with it, such as `read --follow` in a node's \
+         folder.\nThe machine also has the nodes' secret, and perhaps join.token; with either it \
+         can make tokens.\nSee \"When a key leaks\" in the manual's operating/security.md."
     );
 }
 

@@ -301,9 +301,9 @@ codes! {
         "in a set, give every node cluster.stream_shards = 32 and restart them one at a time";
     OrdersOff 91 Final "the node takes no orders, so streams cannot be changed",
         "on every node, set node.admin and node.admin_control = true";
-    NoStreamRight 92 Final "the caller lacks the right `append` or `read` on this stream",
-        "make a token with --append=STREAM or --read=STREAM, or add the stream's name to that \
-         right in the access file";
+    NoStreamRight 92 Final "the caller lacks the right for this request on this stream",
+        "appending needs a token made with --append=STREAM, and reading one with --read=STREAM; \
+         or add the stream's name to `append` or `read` in the access file";
     TooManyWorkers 93 Final "the shard has as many workers as it takes, over all its groups",
         "stop the workers that exceed the stream's shards: they stay idle anyway";
     CursorChanged 100 Later "the cursor may have been opened, set or deleted since the stamp",

@@ -197,7 +197,9 @@ fn print_cursors(cluster: &Cluster, title: &str) -> io::Result<()> {
             .map(str::to_owned)
             .to_vec(),
     ];
-    lines.extend(cluster.cursors().map(|(log, it)| {
+    let mut cursors = Vec::from_iter(cluster.cursors());
+    cursors.sort_by_cached_key(|(log, _)| cluster.stream(*log).map(|it| (&it.name, it.shard)));
+    lines.extend(cursors.into_iter().map(|(log, it)| {
         vec![
             cell(&it.name),
             cluster.name(log),

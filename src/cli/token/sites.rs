@@ -132,8 +132,8 @@ impl Sites {
         for Grant { name, hash, .. } in Grants::from_iter(listed.map(|it| it.0.clone())).iter() {
             if name == revoked && all.of(hash).is_some_and(|it| !it.is_valid(now_s())) {
                 eprintln!(
-                    "millrace: warning: access.file lists the revoked token {} of {name}, which \
-                     `millrace restore` would bring back; `millrace init --from-backup` does not",
+                    "millrace: warning: the access file still lists the revoked token {} of \
+                     {name}; nothing is needed now, but revoke it again after `millrace restore`",
                     super::shown(hash)
                 );
             }

@@ -47,8 +47,8 @@ impl fmt::Display for NewMachine {
         let NewMachine { node, join } = self;
         write!(
             f,
-            "run `millrace init --join {join} --address HOST:PORT --node-id {node} --token-file \
-             join.token` on a new machine, start its node"
+            "copy join.token to a new machine, run `millrace init --join {join} --address \
+             HOST:PORT --node-id {node} --token-file join.token` there, start its node"
         )
     }
 }
@@ -122,7 +122,12 @@ impl fmt::Display for Shards {
         match self.0.len() {
             1 => write!(f, "shard {names}"),
             ..=NAMED => write!(f, "shards {names}"),
-            count => write!(f, "shards {names} and {} more", count - NAMED),
+            count => {
+                // The shards of `default` come first, and must not hide that streams are hit too.
+                let [first, last] =
+                    [&self.0[..NAMED / 2], &self.0[count - NAMED / 2..]].map(|it| it.join(", "));
+                write!(f, "shards {first}, {last} and {} more", count - NAMED)
+            }
         }
     }
 }
