@@ -12,6 +12,7 @@ pub(super) use copying::is_later;
 use millrace::limits::CATCH_UP_BYTES_PER_S;
 use millrace::offline::backup::{Backup, Held, LastRun};
 use millrace::offline::salvage::Damage;
+use millrace::types::Offset;
 use millrace::types::whole;
 use run::Run;
 use std::path::{Path, PathBuf};
@@ -117,20 +118,29 @@ pub(super) fn print(backup: &Backup, held: &Held, what: &str) -> std::io::Result
         None if log.shard.0 == backup.shards() => " (list of streams)".to_owned(),
         None => String::new(),
     };
-    let [from, to] = [start, end].map(|it| tag.start.shown_offset(it.offset));
+    // Clients count from the start of their stream, which may not be the log's first.
+    let offsets = |from: u64, to: u64| {
+        if from < to && to <= tag.start.offset.0 {
+            return format!("offsets {from} to {to} of deleted streams");
+        }
+        let [from, to] = [from, to].map(|it| tag.start.shown_offset(Offset(it)));
+        format!("offsets {from} to {to}")
+    };
+    let range = offsets(start.offset.0, end.offset.0);
     say(format_args!(
-        "log {log}: blocks {} to {}, offsets {from} to {to}, {what}{owner}",
+        "log {log}: blocks {} to {}, {range}, {what}{owner}",
         start.block, end.block
     ))?;
-    for (from, to) in &held.before {
+    for &(from, to) in &held.before {
+        let range = offsets(from, to);
         say(format_args!(
-            "log {log}: offsets {from} to {to} are kept separately in {log}.offsets-{from}-{to}"
+            "log {log}: {range} are kept separately in {log}.offsets-{from}-{to}"
         ))?;
     }
     for (from, to) in held.missing() {
+        let range = offsets(from, to);
         say(format_args!(
-            "log {log}: offsets {from} to {to} are missing: the cluster trimmed them before they \
-             were copied"
+            "log {log}: {range} are missing: the cluster trimmed them before they were copied"
         ))?;
     }
     Ok(())
