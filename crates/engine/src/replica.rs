@@ -32,7 +32,6 @@ pub use crate::link::{LinkView, Pulses, Refused, SendRun};
 pub use config::{Config, StarTerms};
 pub use election::doubts::DoubtView;
 pub use election::fresh_epoch::fresh_epoch;
-
 pub use leader::confirming::{Confirmation, Ticket};
 pub use leader::empty_run;
 pub use leader::member::link_view;

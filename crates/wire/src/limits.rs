@@ -702,7 +702,7 @@ pub const GATEWAY_BODY_BYTES: usize = 16 << 20;
 pub const GATEWAY_ROOM_BYTES: usize = 48 << 20;
 /// A body of up to this size never waits behind larger ones.
 pub const GATEWAY_SMALL_BYTES: usize = 16 << 10;
-/// Bytes of all batches that the gateway has sent and that have no outcome yet.
+/// Bytes of the batches that the gateway has sent to one stream and that have no outcome yet.
 pub const GATEWAY_BATCHES_BYTES: usize = 32 << 20;
 /// One shard's share of those: enough to keep its link busy, and little if its leader is gone.
 pub const GATEWAY_SHARD_BYTES: usize = 4 << 20;

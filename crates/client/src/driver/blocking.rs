@@ -81,9 +81,9 @@ impl PendingBulk {
 /// The records of a shard reach the log in the order of `send`, each once. The exception
 /// is a retry of the first batch after the log has forgotten this producer, which is stored twice.
 ///
-/// Clones are cheap, and
-/// share connections, batches and limits. Dropping the last clone waits until every record has its
-/// outcome. End with [`finish`](Producer::finish) to learn whether one of them failed.
+/// Clones are cheap, and share connections, batches and limits. Dropping the last clone waits until
+/// every record has its outcome. End with [`finish`](Producer::finish) to learn whether one of them
+/// failed.
 #[derive(Clone)]
 #[doc(alias("Client", "Publisher"))]
 pub struct Producer {

@@ -39,10 +39,10 @@ impl Machine for Producing<Token> {
 /// The records of a shard reach the log in the order of `send`, each once. The exception
 /// is a retry of the first batch after the log has forgotten this producer, which is stored twice.
 ///
-/// Clones are cheap, and
-/// share connections, batches and limits. After the last clone is dropped, the producer runs in the
-/// background until every record has its outcome. If the runtime shuts down first, the other
-/// records fail. So end with [`finish`](Producer::finish), which waits for the outcomes.
+/// Clones are cheap, and share connections, batches and limits. After the last clone is dropped,
+/// the producer runs in the background until every record has its outcome. If the runtime shuts
+/// down first, the other records fail. So end with [`finish`](Producer::finish), which waits for
+/// the outcomes.
 #[derive(Clone)]
 #[doc(alias("Client", "Publisher"))]
 pub struct Producer {

@@ -163,8 +163,8 @@ impl Reader {
     /// Moves the reader's [cursor](ReaderConfig::cursor) past the records returned so far. It is
     /// durable when this returns, unless the log has no room: the leader then holds it in memory.
     ///
-    /// If a newer reader holds the cursor, the error's kind is
-    /// `CursorTaken`. A group's worker has then lost one shard, and goes on with its others.
+    /// If a newer reader holds the cursor, the error's kind is `CursorTaken`. A group's worker has
+    /// then lost one shard, and goes on with its others.
     pub async fn commit(&self) -> Result<(), Error> {
         self.handle.commit(None).await
     }

@@ -1,7 +1,7 @@
 //! The key `cause_code` of a link or a mirror: what programs need to know of its `cause`.
 //!
 //! The key is absent while the cause is empty. Released nodes lack it, so their fixed texts stand
-//! here. No other code reads a cause's text, and today's texts may change.
+//! here. Released commands still match those texts, so a node must go on sending them.
 
 use millrace_engine::shard::status::CauseKind;
 use serde::{Deserialize, Serialize};

@@ -3,7 +3,6 @@
 //! The sending node measures everything here, the lag included.
 
 use super::{CauseCode, Durations};
-
 use serde::{Deserialize, Serialize};
 use std::fmt;
 

@@ -69,10 +69,8 @@ fn sides<'a>(case: &'a Case, builds: &'a [Build]) -> (Vec<Side<'a>>, bool) {
     };
     if let [variant] = &case.variants[..] {
         let sides = builds.iter().map(|build| side(variant, build));
-        return (
-            sides.collect(),
-            builds.len() > 1 && variant.only_load().is_some(),
-        );
+        let in_turns = builds.len() > 1 && variant.only_load().is_some();
+        return (sides.collect(), in_turns);
     }
     let sides = case.variants.iter().map(|variant| {
         let index = if variant.is_old { 0 } else { builds.len() - 1 };
