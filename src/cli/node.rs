@@ -16,6 +16,7 @@ use millrace::plans::cluster::Wanted;
 use millrace::status::cluster::Cluster;
 use millrace::status::problems::{Problem, ShellWord};
 use millrace::status_json::Status;
+use millrace::wire::capability::Capability;
 use std::process::ExitCode;
 
 /// A cluster with every shard on every node gains copies up to this many, as nodes arrive.
@@ -264,11 +265,13 @@ fn change(
     carry_out(&plan, &cluster, options.wait).map(drop)
 }
 
-/// The cluster, after a short wait for elections. The plan names a shard that still has no leader.
+/// The cluster, after a short wait for elections, and for a damaged list to be repaired.
+/// The plan names a shard that still has no leader.
 fn with_leaders(nodes: &Nodes) -> Result<Cluster, Failure> {
     let is_led = |it: &Cluster| (0..it.logs().len()).all(|shard| led(it, shard).is_some());
+    let lacks_list = |it: &Status| it.can(Capability::Recovery) && it.number() == 0;
     let found = patiently(|| match whole_cluster(&nodes.addresses) {
-        Ok(cluster) if !is_led(&cluster) => Err(cluster),
+        Ok(cluster) if !is_led(&cluster) || lacks_list(newest(&cluster)) => Err(cluster),
         outcome => Ok(outcome),
     });
     found.unwrap_or_else(Ok)
