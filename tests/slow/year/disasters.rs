@@ -349,3 +349,17 @@ fn the_printed_fixes_lead_to_a_second_site_that_can_take_over() {
     );
     append(&b, "two\n");
 }
+
+#[test]
+fn a_blank_node_on_the_same_machine_does_not_expel_a_node_that_restarts() {
+    let [a, mut b, c] = cluster();
+    b.stop();
+    let _mistyped = with_id(&a, 2);
+    wait_until("a member refuses it", || {
+        fs::read_to_string(c.file("log"))
+            .unwrap()
+            .contains("NotReplaced")
+    });
+    b.start();
+    assert_works(&b, "one\n");
+}

@@ -242,19 +242,13 @@ async fn compare_lists(core: Rc<Core>, node: NodeId) {
     while !members.has_removed(node) && !config.cluster.is_fixed {
         sleep(std::mem::replace(&mut pause, longest)).await;
         let is_resized = members.standing().membership.is_resized();
-        let may_resize = config.cluster.join || members.finalized().has(Capability::Resize);
-        if !may_resize || members.is_connected(node) {
+        if !may_dial_for_list(&core) || members.is_connected(node) {
             if is_resized {
                 pause = 2 * ABSENT_RETRY;
             }
             continue;
         }
-        // No core has this index, so the connection carries no log.
-        let own = Hello {
-            core: u16::MAX,
-            ..hello(&core, node, Channel::Control)
-        };
-        match dial(&core, own, None, core.node.no_log(), None).await {
+        match dial_for_list(&core, node).await {
             Err(DialError::Io(_) | DialError::Here((Code::PortUnreachable, _))) if is_resized => {
                 pause = ABSENT_RETRY
             }
@@ -270,6 +264,35 @@ async fn compare_lists(core: Rc<Core>, node: NodeId) {
             }
         }
     }
+}
+
+/// Whether the peers take a connection that only compares lists.
+fn may_dial_for_list(core: &Core) -> bool {
+    let cluster = &core.node.config.cluster;
+    !cluster.is_fixed && (cluster.join || core.node.members.finalized().has(Capability::Resize))
+}
+
+async fn dial_for_list(core: &Rc<Core>, node: NodeId) -> Result<Dialed, DialError> {
+    // No core has this index, so the connection carries no log.
+    let own = Hello {
+        core: u16::MAX,
+        ..hello(core, node, Channel::Control)
+    };
+    dial(core, own, None, core.node.no_log(), None).await
+}
+
+/// The disk that answers at a node's address.
+pub(super) async fn disk_of(core: &Rc<Core>, node: NodeId) -> Option<u64> {
+    if !may_dial_for_list(core) {
+        return None;
+    }
+    let mut dialed = dial_for_list(core, node).await.ok()?;
+    let (connection, reader) = (&dialed.connection, &mut dialed.reader);
+    let members = &core.node.members;
+    let (standing, can) = (members.standing(), members.announced(node));
+    let said = super::meeting::exchange(core, connection, reader, &standing, can).await;
+    lifecycle::end(core, connection, reader, Ok(())).await;
+    said.ok().map(|it| it.disk)
 }
 
 /// Hands the frames of an open connection to its shards until it ends.

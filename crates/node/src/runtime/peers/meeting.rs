@@ -61,11 +61,15 @@ pub(super) async fn agree(
                 }
                 continue;
             }
-            let is_address_known =
-                dialed || said.is_new == 0 || is_from_known_address(core, connection, peer).await;
             let known = standing.membership.clone();
             let nodes = NodeList::new(&core.node.config, &known);
-            match standing.meet(peer, &said, nodes.ids(), is_address_known) {
+            let mut outcome = standing.meet(peer, &said, nodes.ids(), dialed);
+            if matches!(outcome, Outcome::Refuse(Code::NotReplaced, _))
+                && is_at_home(core, connection, peer, said.disk).await
+            {
+                outcome = standing.meet(peer, &said, nodes.ids(), true);
+            }
+            match outcome {
                 // Two nodes without a list agree, but they must know each other.
                 Outcome::Agree if core.node.address(peer).is_none() => {
                     return Err(Code::NotJoined.into());
@@ -117,7 +121,7 @@ pub(super) async fn listen_before_founding(core: &Core) {
 }
 
 /// Sends this node's list, and returns the peer's.
-async fn exchange(
+pub(super) async fn exchange(
     core: &Core,
     connection: &Connection,
     reader: &mut Reader,
@@ -159,16 +163,25 @@ pub(super) async fn clear_new_mark(core: &Rc<Core>) -> io::Result<()> {
     write(core, |node| node.members.clear_new_mark(&node.config)).await
 }
 
-/// Whether an accepted connection comes from the IP address that is on record for `peer`, and that
-/// node is gone. Otherwise a second node on its machine, with a mistyped id, would expel it.
-async fn is_from_known_address(core: &Rc<Core>, connection: &Connection, peer: NodeId) -> bool {
+/// Whether the blank `disk` that has dialed this node runs at the address on record for `peer`.
+///
+/// The connection shows only its machine. A second node there, with a mistyped id, must not expel
+/// the first, so this node dials back.
+async fn is_at_home(core: &Rc<Core>, connection: &Connection, peer: NodeId, disk: u64) -> bool {
     if core.node.members.is_connected(peer) {
         return false;
     }
     let known = core.node.address(peer).unwrap_or_default();
     let found = names::addresses(&known).await.unwrap_or_default();
     let from = connection.address.ip();
-    found.iter().any(|address| address.ip() == from)
+    if !found.iter().any(|address| address.ip() == from) {
+        return false;
+    }
+    match super::dial::disk_of(core, peer).await {
+        Some(answering) => answering == disk,
+        // Hand-written clusters may have nodes that take no such connection.
+        None => !core.node.members.standing().membership.is_resized(),
+    }
 }
 
 /// Creates the first member list if this node has the lowest id and all other nodes are connected.
