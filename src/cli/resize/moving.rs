@@ -196,11 +196,8 @@ fn overrule_old_addresses(plan: &Plan, cluster: &Cluster) -> Waits {
         return waits;
     }
     for (member, own) in cluster.answering().filter(|(_, it)| it.number() != 0) {
-        for peer in own
-            .members
-            .iter()
-            .filter(|it| it.node != member.id && !it.connected)
-        {
+        // A connection proves nothing, because the peer may have dialed it.
+        for peer in own.members.iter().filter(|it| it.node != member.id) {
             let find = |address: &String| {
                 let status = status(address).ok()?;
                 (status.disk() == peer.disk_number()).then(|| Running {
