@@ -159,8 +159,8 @@ messages! {
         "the only member of the log lost its checkpoint and cannot tell whether the log is \
          complete",
         "restore a backup (`millrace restore`), or start the node once with --new-member to accept \
-         the records on disk as the complete log; after `init` or a resize, run \
-         `millrace recover --yes` instead";
+         the records on disk as the complete log; after `init` or a resize, with \
+         --new-member=SHARD";
     LogAdopted 28 Warn
         "--new-member accepted the records on disk as the complete log",
         "none";
