@@ -170,12 +170,13 @@ fn check_other_id(id: u32, address: &str, new: &Status, cluster: &Cluster) -> Re
         .any(|it| it.id == id && it.is_alive());
     let dead = cluster.members.iter().find(|it| !it.is_alive());
     // After an interrupted run the new node is a member too. But `init` has given it the highest
-    // id, and each log that moves to it leaves the other node.
+    // id, and each log that moves to it leaves the other node. The successor of a dead node may
+    // also have been added with `node add`.
     let mut rosters = new.shards.iter().filter_map(|it| it.roster.as_ref());
     let shares_log = rosters.any(|it| it.to.contains(&id) && it.to.contains(&new.node));
     let is_old = new.node != id
         && new.number() == newest(cluster).number()
-        && (shares_log || cluster.members.iter().any(|it| it.id > new.node));
+        && ((runs && shares_log) || cluster.members.iter().any(|it| it.id > new.node));
     let why = match dead {
         _ if is_old => format!(
             "{address} is node {} already; fix: name the new machine, or go on without one: \

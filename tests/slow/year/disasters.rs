@@ -333,6 +333,15 @@ fn the_printed_fixes_correct_a_mistyped_replacement() {
 }
 
 #[test]
+fn a_node_that_was_just_added_replaces_a_dead_one() {
+    let [a, _b, mut c, d] = cluster();
+    c.kill();
+    status_with(&a, "millrace node replace 3");
+    succeeds(a.command(&format!("node replace 3 {}", d.address)));
+    assert_works(&d, "one\n");
+}
+
+#[test]
 fn the_printed_fixes_lead_to_a_second_site_that_can_take_over() {
     let [mut a] = cluster();
     let b = Machine::joining(&a.invitation().replace("--join", "--mirror-of"));
