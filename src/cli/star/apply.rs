@@ -77,7 +77,13 @@ pub(super) fn carry_out(mut plan: Plan, is_meant: bool) -> Result<(), Failure> {
         return end_preview();
     }
     order::commit(&mut watch, &order, version)?;
-    watch.find_leaders(order::COMPLETION)?;
+    if watch.find_leaders(order::COMPLETION).is_err() {
+        return Err(Failure::Failed(format!(
+            "topology {} is committed, but has not reached every shard yet; the change is not \
+             undone; fix: see `millrace star show`, and start the nodes that are down",
+            next.version
+        )));
+    }
     say(format_args!("topology {} is in force", next.version))?;
     for Planned { id, .. } in added {
         if !watch.wait(PATIENCE, |it| {
