@@ -46,6 +46,10 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         }
         next => next?,
     };
+    // The time to connect must not count as the new primary's lag.
+    watch.wait(PATIENCE, |it| {
+        it.is_complete() || it.nodes(to).count() >= it.majority(to)
+    });
     watch.check_pools(&[current.primary, to])?;
     led?;
     let roster = |shard| watch.leader(shard)?.shard(shard)?.roster.as_ref();

@@ -8,6 +8,7 @@ use crate::support::streams::{rest_of, values};
 use crate::support::{
     Cluster, copies, die_with_us, fails, finish, http, millrace, succeeds, text, wait_until,
 };
+use millrace::limits::SWITCH_LAG_MS;
 use millrace::types::{BlockNo, Epoch};
 use millrace::wire::checkpoint;
 use millrace::{ReaderConfig, StreamInfo};
@@ -73,7 +74,7 @@ fn released_data_gets_a_pool_under_load() {
 }
 
 #[test]
-fn a_switched_star_gets_a_pool_under_load_and_switches_its_streams() {
+fn a_switched_star_gets_a_pool_under_load_and_switches_its_streams_run_alone() {
     let [mut first, second] = star_of([3, 3], "cluster.stream_shards = 0");
     first.switch_to(&second);
     let mut rig = Rig::of(second);
@@ -92,6 +93,18 @@ fn a_switched_star_gets_a_pool_under_load_and_switches_its_streams() {
         finish(rig.command("star switch 1 --yes")).status.success()
     });
     use_stream(&first, &orders, 1);
+}
+
+#[test]
+fn a_switch_names_the_other_pool_of_a_cluster_that_answers_late() {
+    let [primary, mut secondary] = star_of([1, 1], "cluster.stream_shards = 0");
+    raise(&mut secondary, 1);
+    secondary.signal_all(libc::SIGSTOP);
+    let switch = primary.command("star switch 2 --yes");
+    let refusal = std::thread::spawn(|| fails(switch, &["cluster.stream_shards"]));
+    std::thread::sleep(Duration::from_millis(SWITCH_LAG_MS + 300));
+    secondary.signal_all(libc::SIGCONT);
+    refusal.join().unwrap();
 }
 
 #[test]
