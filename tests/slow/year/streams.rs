@@ -85,7 +85,7 @@ fn the_manuals_rights_suffice_for_each_job_and_open_no_other_stream() {
 }
 
 #[test]
-fn streams_have_even_leaders_right_after_node_add_and_fit_one_screen() {
+fn streams_have_even_leaders_right_after_node_add_and_fit_one_screen_run_alone() {
     let a = Machine::founder("--set cluster.shards=12");
     succeeds(a.command("stream create one --shards 4"));
     succeeds(a.command("stream create two --shards 4"));
