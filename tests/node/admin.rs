@@ -452,6 +452,19 @@ fn a_taken_port_is_refused_by_its_key() {
 }
 
 #[test]
+fn a_node_waits_for_the_port_of_its_last_run() {
+    let mut set = led_by_node_1(1);
+    let taken = std::net::TcpListener::bind(set.admin(1)).unwrap();
+    std::thread::spawn(|| {
+        std::thread::sleep(Duration::from_millis(500));
+        drop(taken);
+    });
+    set.start_node(1);
+    wait_until("the node answers", || set.try_status(1).is_some());
+    assert_eq!(get(&set, 1, "/status").0, 200);
+}
+
+#[test]
 fn lines_are_json_with_an_entry_of_the_catalogue_and_a_normal_start_is_calm() {
     let mut set = fixed_on_node_1(2);
     set.start_node_with(1, "serve --set node.log=json");

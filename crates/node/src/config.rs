@@ -16,6 +16,7 @@ mod keys;
 mod layers;
 mod node_list;
 mod paths;
+mod ports;
 pub mod presets;
 mod resize;
 mod security;
@@ -26,7 +27,6 @@ mod star;
 use millrace_wire::streams::{LogKind, log_count};
 use millrace_wire::types::{LogId, NodeId, OriginId, ShardId};
 use std::fmt;
-use std::net::TcpListener;
 use std::path::PathBuf;
 
 pub use bucket::Bucket;
@@ -35,6 +35,8 @@ pub use keys::KEYS;
 pub use layers::{Overrides, list, load};
 pub(crate) use layers::{known_key, scalar};
 pub use node_list::NodeList;
+pub(crate) use ports::bind_patiently;
+pub use ports::open_port;
 pub use security::{Tls, TlsMode};
 pub use star::Star;
 
@@ -354,20 +356,6 @@ impl ConfigError {
             fix: fix.into(),
         }
     }
-}
-
-/// Binds a non-blocking HTTP listener. `key` names the address's setting in an error.
-pub fn open_port(key: &str, address: &str) -> Result<TcpListener, ConfigError> {
-    // The resolver knows zones, as in `[fe80::1%eth0]:7900`, but only without the brackets.
-    let parts = address.strip_prefix('[').and_then(|it| it.split_once("]:"));
-    let parts = parts.and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-    let listener = parts.map_or_else(|| TcpListener::bind(address), TcpListener::bind);
-    let listener = listener.and_then(|listener| listener.set_nonblocking(true).map(|()| listener));
-    listener.map_err(|error| {
-        let value = format!("{address} ({error})");
-        let rule = "the address must be this machine's and the port free";
-        ConfigError::new(key, value, rule, "name another one, or \"off\"")
-    })
 }
 
 impl fmt::Display for ConfigError {

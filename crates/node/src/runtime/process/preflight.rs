@@ -10,7 +10,7 @@ pub use crate::datadir::files::nearest_directory;
 pub use logs::{few_producers, stored_members, usable_files};
 pub use space::{few_descriptors, space};
 
-use crate::config::{Config, ConfigError};
+use crate::config::{Config, ConfigError, bind_patiently};
 use crate::datadir::files::{AlignedBytes, create_directory, rename_new};
 use crate::datadir::identity;
 use crate::machine::cpus::Cpus;
@@ -27,7 +27,6 @@ use std::io;
 use std::net::SocketAddr;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 /// Memory that glommio registers with each of its three io_uring rings. It is small so that several
 /// executors fit an ordinary user's locked-memory limit. The buffer pool uses the heap instead.
@@ -39,9 +38,6 @@ const MEMLOCK_LEAST: u64 = 512 << 10;
 /// Sizes in bytes of the queues and submission entries of an executor's rings: glommio's three,
 /// then the core's own (`reactor/ring.rs`).
 const RINGS: [(u64, u64); 4] = [(4672, 8192), (4672, 8192), (4672, 8192), (9280, 16_384)];
-
-/// How long to retry a port that is in use, before assuming that another process owns it.
-const BIND_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Checks that io_uring is permitted and supports the required operations.
 pub fn io_uring() -> Result<(), ConfigError> {
@@ -469,20 +465,9 @@ fn warn_if_cut_off(config: &Config, listens: Vec<SocketAddr>) {
     }
 }
 
-/// Binds a socket to an address that no other process listens on. A killed process frees its port
-/// after a short delay, once the kernel has torn down its rings.
+/// Binds a socket to an address that no other process listens on.
 pub fn bind(address: SocketAddr) -> Result<Socket, ConfigError> {
-    let until = Instant::now() + BIND_TIMEOUT;
-    loop {
-        match try_bind(address) {
-            Err(error)
-                if error.raw_os_error() == Some(libc::EADDRINUSE) && Instant::now() < until =>
-            {
-                std::thread::sleep(Duration::from_millis(5));
-            }
-            bound => return bound.map_err(|error| refused_address(address, &error)),
-        }
-    }
+    bind_patiently(|| try_bind(address)).map_err(|error| refused_address(address, &error))
 }
 
 fn try_bind(address: SocketAddr) -> io::Result<Socket> {
