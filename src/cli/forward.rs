@@ -132,7 +132,7 @@ fn list(nodes: &Nodes) -> Result<ExitCode, Failure> {
     }
     for (reason, count) in bucket.left_out.iter().filter(|(_, count)| **count > 0) {
         let text = match reason.as_str() {
-            "key" => "records whose key is missing or not a valid entry name",
+            "key" => "records whose key is missing or not a valid entry name, or of another shard",
             "taken" => "records whose time was already taken in their entry",
             "no_record" => "new labels for records that are not there",
             "trimmed" => "records that retention removed before they were indexed",

@@ -347,7 +347,7 @@ fn check_connections(node: &Seen, plan: &Plan) -> Result<(), Failure> {
     Err(Failure::Failed(format!(
         "a star of {nodes} nodes needs {needed} connections for the {logs} logs of a core on node \
          {} of cluster {}, more than half of its limit of {limit}; fix: raise cores.count or a low \
-         open-file limit there, or list fewer clusters",
+         open-file limit or node.max_clients there, or list fewer clusters",
         node.node, node.cluster
     )))
 }

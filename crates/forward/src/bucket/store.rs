@@ -93,7 +93,7 @@ impl Trouble {
 /// Why records were not indexed or not queued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeftOut {
-    /// The key is not a valid entry name.
+    /// The key is not a valid entry name, or belongs to another shard.
     Key,
     /// The entry has a record with that time.
     Taken,
@@ -180,8 +180,8 @@ impl Base {
         if count > 0 {
             let (why, fix) = match reason {
                 LeftOut::Key => (
-                    "a key is not a valid entry name",
-                    "use up to 255 letters, digits, _ and -, and / between parts",
+                    "a key is not a valid entry name, or belongs to another shard",
+                    "use up to 255 letters, digits, _ and -, and / between parts; append by key",
                 ),
                 LeftOut::Taken => (
                     "an entry has two records with one time; the first one counts",
