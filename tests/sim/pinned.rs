@@ -45,6 +45,11 @@ pinned! {
 }
 
 pinned! {
+    |number, trace| seed::run(long::WANTED, number, trace);
+    a_leader_that_failed_to_commit_a_promotion_skips_a_gap: 1798852315454,
+}
+
+pinned! {
     workers::run;
     a_worker_that_waits_for_a_free_shard_keeps_its_place: 5122,
     a_repeated_request_that_has_released_a_shard_reports_no_loss: 7011,

@@ -31,8 +31,15 @@ impl Skip {
         let writer = log
             .topology()
             .map_or(replica.config().log.origin, |it| it.primary);
+        // An uncommitted copy of the last promotion names this cluster too. Its leader took no
+        // appends, and the copy does not say who wrote the blocks before it.
+        let branch = standing.version().branch();
+        let has_promotion = is_on_branch
+            || log
+                .topology()
+                .is_some_and(|it| it.version.branch() == branch);
         let is_former_primary =
-            writer == here && !is_on_branch && !active(Fault::FormerPrimarySkips);
+            writer == here && !has_promotion && !active(Fault::FormerPrimarySkips);
         if is_former_primary || standing.fork_below(log.log_end(), log).is_some() {
             return Skip::Forbidden;
         }
