@@ -5,6 +5,7 @@ use super::{FIRST, LEADER, SECOND, Traced, world};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::runs::report::Report;
 use crate::set::world::World;
+use millrace::shard::Event;
 use millrace::shard::status::Role;
 use millrace::wire::body::Channel;
 
@@ -84,6 +85,8 @@ pub fn silent_leader(seed: u64, trace: Traced) -> Result<Report, Verdict> {
 pub fn short_stalls(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut world = resting(seed, trace)?;
     for node in [LEADER, FIRST, SECOND] {
+        // The world polls a log after a pause. A core polls only a log that has seen the pulses.
+        world.deliver(node, Event::Timer)?;
         world.pause_for(node, 190_000);
         world.keeps_its_leader(3_000_000)?;
     }
