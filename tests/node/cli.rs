@@ -534,14 +534,14 @@ fn numbers_beyond_any_are_refused_with_flag_value_and_range() {
     );
 }
 
+/// `scripts/package` searches the installed programs for the same words.
 #[test]
-fn release_binary_knows_no_faults() {
+fn only_a_build_with_faults_has_their_switches() {
     let binary = std::fs::read(env!("CARGO_BIN_EXE_millrace")).expect("the binary");
     let text = String::from_utf8_lossy(&binary);
     let holds = |word: &str| text.contains(word);
     // A name that every binary knows: the search finds what is there.
     assert!(holds("MILLRACE_LOG"), "the search finds nothing at all");
     let knows = ["MILLRACE_FAULT", "ack_early", "MILLRACE_CLOCK_OFFSET_MS"].map(holds);
-    let knows = knows.contains(&true);
-    assert_eq!(knows, cfg!(feature = "faults"));
+    assert_eq!(knows, [millrace::faults::ARE_BUILT; 3]);
 }

@@ -6,7 +6,7 @@
 //! Every node's files and answers are compared with the original batches, and the files with each
 //! other.
 //!
-//! As a control: with the feature `faults` and `MILLRACE_FAULT=re_encode` or
+//! As a control: with `MILLRACE_FAULT=re_encode` or
 //! `re_encode_on_catch_up` the nodes' files differ, and the run says so in a line `verdict: `.
 
 use crate::support::{Cluster, PATIENCE, succeeds, wait_until};

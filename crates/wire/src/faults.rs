@@ -1,8 +1,12 @@
 //! Deliberate bugs that test the tests: `scripts/mutants` checks that each one is caught.
 //!
-//! Without the feature `faults`, every fault check is false at compile time. With the feature, the
-//! variable `MILLRACE_FAULT` is read once and enables one fault for the whole process. A new fault
-//! needs a row in `tests/sim/mutants.txt`, which names the test that catches it.
+//! Only the tests' build and a build with the feature `faults` have them. There the variable
+//! `MILLRACE_FAULT` is read once and enables one fault for the whole process. Elsewhere every fault
+//! check is false at compile time. A new fault needs a row in `tests/sim/mutants.txt`, which names
+//! the test that catches it.
+
+/// Whether this build has the faults.
+pub const ARE_BUILT: bool = cfg!(faults);
 
 /// A deliberate fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -525,14 +529,15 @@ impl Fault {
 }
 
 /// Whether `fault` is switched on.
-#[cfg(not(feature = "faults"))]
+#[cfg(not(faults))]
 #[inline(always)]
 pub fn active(_fault: Fault) -> bool {
     false
 }
 
 /// Whether `fault` is switched on.
-#[cfg(feature = "faults")]
+#[cfg(faults)]
+#[inline]
 pub fn active(fault: Fault) -> bool {
     use std::sync::OnceLock;
     static CHOSEN: OnceLock<Option<Fault>> = OnceLock::new();

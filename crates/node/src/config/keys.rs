@@ -106,7 +106,7 @@ pub const NODES: &str = "cluster.nodes";
 /// The forwarding tasks, a list of tables.
 pub const FORWARD: &str = "forward";
 
-/// Environment variables that are not keys. They set the log level, test faults, the program that
+/// Environment variables that are not keys. They set the log level, the program that
 /// `scripts/cluster` starts, and how commands reach the nodes. Any other `MILLRACE_` variable
 /// counts as a mistyped key.
 pub const OTHER_VARIABLES: &[&str] = &[
@@ -118,11 +118,14 @@ pub const OTHER_VARIABLES: &[&str] = &[
     "MILLRACE_KEY_FILE",
     "MILLRACE_TOKEN_FILE",
     "MILLRACE_SYSTEM_CONFIG",
-    #[cfg(feature = "faults")]
-    "MILLRACE_FAULT",
-    #[cfg(feature = "faults")]
-    "MILLRACE_CLOCK_OFFSET_MS",
 ];
+
+/// The variables that switch on deliberate faults.
+pub const FAULT_VARIABLES: &[&str] = if millrace_wire::faults::ARE_BUILT {
+    &["MILLRACE_FAULT", "MILLRACE_CLOCK_OFFSET_MS"]
+} else {
+    &[]
+};
 
 /// The known key or variable with the smallest edit distance to `name`. If `name` contains "token",
 /// known names that also contain "token" are preferred.

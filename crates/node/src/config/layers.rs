@@ -5,7 +5,9 @@
 
 use super::file::{Document, is_beyond};
 use super::forward::{self, Task};
-use super::keys::{FORWARD, KEYS, Key, NODES, OTHER_VARIABLES, nearest, shown, variable};
+use super::keys::{
+    FAULT_VARIABLES, FORWARD, KEYS, Key, NODES, OTHER_VARIABLES, nearest, shown, variable,
+};
 use super::paths::{IsUsed, holds_data, place};
 use super::{Config, ConfigError, Source, Value, check, presets, source};
 use std::collections::BTreeMap;
@@ -311,7 +313,9 @@ fn key_of_variable(name: &str, text: &str) -> Result<Option<&'static str>, Confi
     if name == variable(NODES) {
         return Err(no_scalar(name, text));
     }
-    let other = OTHER_VARIABLES.contains(&name) || is_of_service(name, text);
+    let other = OTHER_VARIABLES.contains(&name)
+        || FAULT_VARIABLES.contains(&name)
+        || is_of_service(name, text);
     if !name.starts_with("MILLRACE_") || other {
         return Ok(None);
     }

@@ -108,15 +108,11 @@ impl WaitQueue {
     }
 }
 
-/// The wall clock as it is.
-#[cfg(not(feature = "faults"))]
-fn with_test_offset(us: u64) -> u64 {
-    us
-}
-
 /// The wall clock shifted by `MILLRACE_CLOCK_OFFSET_MS`, so that tests never set the system clock.
-#[cfg(feature = "faults")]
 fn with_test_offset(us: u64) -> u64 {
+    if !millrace_wire::faults::ARE_BUILT {
+        return us;
+    }
     let Ok(offset) = std::env::var("MILLRACE_CLOCK_OFFSET_MS") else {
         return us;
     };
