@@ -1,9 +1,9 @@
 //! Measures the cost of the formats: a follower's single pass over a block, and the client's
 //! encoding.
 //!
-//! Run with `cargo bench --bench formats --features criterion`. Throughput is in bytes of block or
-//! batch, on one core. The input size decides whether the data fits in the cache. Every block
-//! passes this check before a follower writes it, so its rate bounds replication on a core.
+//! Run with `cargo bench`. Throughput is in bytes of block or batch, on one core. The input size
+//! decides whether the data fits in the cache. Every block passes this check before a follower
+//! writes it, so its rate bounds replication on a core.
 
 use criterion::{Criterion, Throughput};
 use millrace::limits::{BATCH_HEADER, BLOCK_HEADER};
