@@ -2,6 +2,7 @@
 
 use super::*;
 use proptest::prelude::*;
+use std::hint::black_box;
 
 const NOW: u64 = 1_767_225_600_000_000;
 
@@ -404,16 +405,34 @@ fn answers_of_others_settle_nothing() {
     assert_eq!(Answer::read(200, strange, None).status, 0);
 }
 
-/// Each of these inputs would take minutes if parsing took quadratic time.
+/// The CPU time of this thread, which other work on the machine hardly changes.
+fn cpu_ns() -> i64 {
+    let time = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+    time.tv_sec * 1_000_000_000 + time.tv_nsec
+}
+
+/// The CPU time to parse a megabyte of `piece`, divided into so many texts.
+fn parsing_ns(piece: &str, texts: usize) -> i64 {
+    let text = format!("1,,{}", piece.repeat(1_000_000 / texts / piece.len()));
+    let as_value = format!("1,,a={}", &text[3..]);
+    let began = cpu_ns();
+    for _ in 0..texts {
+        let _ = black_box(Head::from_batch(NOW, &text));
+        let _ = black_box(Head::from_batch(NOW, &as_value));
+        let _ = black_box(RecordError::from_header(&text));
+    }
+    cpu_ns() - began
+}
+
+/// One long text costs a linear parser as much as 1,000 short ones, and a quadratic parser 1,000
+/// times as much. The bound lies between them, and a disturbed try is repeated.
 #[test]
-fn long_hostile_texts_are_read_quickly() {
+fn long_hostile_texts_are_read_in_linear_time() {
     for piece in [
         ",", "=", "\"", "a=", "a=,", "a,", "a=b,c,", "a=\"\",", " ", "a=\"", ",=", "\u{e9}",
     ] {
-        let text = format!("1,,{}", piece.repeat(1_000_000 / piece.len()));
-        let _ = Head::from_batch(NOW, &text);
-        let _ = Head::from_batch(NOW, &format!("1,,a={}", &text[3..]));
-        let _ = RecordError::from_header(&text);
+        let is_linear = |_| parsing_ns(piece, 1) < 30 * parsing_ns(piece, 1000);
+        assert!((0..3).any(is_linear), "{piece:?}");
     }
 }
 
