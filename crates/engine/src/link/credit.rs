@@ -271,8 +271,8 @@ mod tests {
         (receiver, sender)
     }
 
-    /// The specification's worked example: sending 10 records leaves 90 of 100 credits, and the ack
-    /// returns 10. The same holds for the next ten records.
+    /// Sending 10 records leaves 90 of 100 credits, and the ack returns 10. The same holds for the
+    /// next ten records.
     #[test]
     fn worked_example_reads_100_90_100() {
         let (mut receiver, mut sender) = pair(100, 1 << 20);

@@ -30,8 +30,7 @@ pub const PRESETS: &[Preset] = &[
             ("link.retry_backoff_ms", 1_000),
         ],
     },
-    // The specification leaves the credit at 100 records, which is less than one block of this
-    // preset. So the preset keeps millrace's default credit of 262,144 records.
+    // It keeps the default credit of 262,144 records: a credit of 100 is less than one such block.
     Preset {
         name: "throughput",
         meaning: "fuller blocks: 1,000 records, up to 100 ms",

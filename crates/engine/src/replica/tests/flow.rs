@@ -233,8 +233,8 @@ fn a_link_that_never_connected_has_a_sensible_age() {
     assert_eq!(link.since_us, 700_000);
 }
 
-/// A small block can pin a large buffer, so a link counts buffer sizes, not block sizes. With the
-/// specification's credit, a link holds at most 10 MB for any block size.
+/// A small block can pin a large buffer, so a link counts buffer sizes, not block sizes. With a
+/// credit of 100 records, a link holds at most 10 MB for any block size.
 #[test]
 fn what_a_link_keeps_is_bounded_however_little_its_blocks_fill() {
     const MOST: usize = 10_000_000;

@@ -27,7 +27,7 @@ fn told(net: &mut Net, word: &str) -> usize {
     notices.filter(|text| text.contains(word)).count()
 }
 
-/// The worked examples: offsets 1-10 and 11-20 in the specification are 0-9 and 10-19 here.
+/// Two blocks of ten records each take 10 of 100 credits, until the follower acknowledges them.
 #[test]
 fn worked_examples_reproduce() {
     let mut net = granting(2, 100, 1 << 20);
