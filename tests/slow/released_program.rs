@@ -74,7 +74,7 @@ fn a_cluster_made_by_init_is_upgraded_node_by_node() {
     let append = "append --stream orders";
     assert_appended(&feed(as_released(a.command(append)), "0\n"));
 
-    let mut book = Runbook::of("operations.md", "Upgrade");
+    let mut book = Runbook::of("upgrades.md", "Upgrade");
     for (upgraded, machine) in (1..).zip(&mut machines) {
         machine.stop();
         machine.start();

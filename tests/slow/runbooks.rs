@@ -153,6 +153,7 @@ fn every_runbook_has_a_test() {
         "resize",
         "security",
         "star",
+        "upgrades",
     ] {
         let page = format!("{page}.md");
         for (heading, text) in sections(&page) {

@@ -26,7 +26,7 @@ fn wait_until_status_says(machine: &Machine, words: &str) {
 fn a_running_cluster_takes_every_order() {
     let [a, b, c] = cluster();
 
-    let mut book = Runbook::of("by-hand.md", "Switch on compact records");
+    let mut book = Runbook::of("upgrades.md", "Switch on compact records");
     let said = succeeds(book.typed(&a, "millrace finalize --compact-records --yes"));
     assert!(said.contains("compact_records is on"), "{said}");
 
