@@ -1,6 +1,7 @@
 //! A node runs as a user without rights, who may lock little memory.
 
 use crate::need_root;
+use crate::support::machine::Machine;
 use crate::support::{
     Cluster, Node, Place, append, assert_appended, die_with_us, feed, finish, lines, lock_at_most,
     need_two_cpus, succeeds, text, wait_until,
@@ -78,6 +79,52 @@ fn an_ordinary_user_can_run_it() {
     assert!(output.status.success(), "{}", text(&output.stderr));
     assert!(output.stdout == lines(0, 5000));
     assert!(node.stop().success());
+}
+
+#[test]
+fn files_made_for_a_user_work_under_a_strict_umask() {
+    need_root();
+    for umask in ["027", "077"] {
+        let (place, program, _) = place_of(NOBODY);
+        let (top, machine) = (place.directory.path(), Machine::new());
+        let (address, admin) = (&machine.address, &machine.admin);
+        let millrace = |words: &str| {
+            let mut command = Command::new("sh");
+            let line = format!("umask {umask}; exec \"$0\" {words} --config etc/node/node.toml");
+            command.args(["-c", &line]).arg(&program).current_dir(top);
+            command
+        };
+        let serves = || {
+            let mut command = millrace("serve");
+            as_nobody(&mut command);
+            let node = Node::spawn(command, address);
+            assert_appended(&append(address, 0, "one\n", &[]));
+            assert!(node.stop().success());
+        };
+        succeeds(millrace(&format!(
+            "init --address {address} --user nobody --data-dir srv/node/data \
+             --set cores.count=1 --set node.admin={admin} {}",
+            Machine::SMALL
+        )));
+        serves();
+
+        for lost in ["etc/node/node.key", "etc/node/node.pem"] {
+            fs::remove_file(top.join(lost)).expect("written");
+        }
+        succeeds(millrace("init --renew"));
+        serves();
+
+        for (name, user, mode) in [
+            ("etc/node", 0, 0o755),
+            ("etc/node/join.token", 0, 0o600),
+            ("etc/node/node.key", NOBODY, 0o600),
+            ("etc/node/secret", NOBODY, 0o600),
+            ("srv/node/data", NOBODY, 0o700),
+        ] {
+            let found = fs::metadata(top.join(name)).expect("written");
+            assert_eq!((found.uid(), found.mode() & 0o777), (user, mode), "{name}");
+        }
+    }
 }
 
 /// io_uring cancels a sync while it cannot start a worker thread.

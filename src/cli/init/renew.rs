@@ -7,7 +7,7 @@ use crate::cli::token::file::replace;
 use crate::cli::{Failure, say};
 use millrace::config::Config;
 use millrace::datadir::identity;
-use millrace::init::Settings;
+use millrace::init::{Owner, Settings};
 use millrace::local::CA;
 use millrace::transport::Flags;
 use std::fs;
@@ -53,8 +53,14 @@ pub(super) fn run(arguments: &Arguments, flags: &Flags) -> Result<(), Failure> {
         text = Some(edited.ok_or_else(|| refuse(by_hand))?);
     }
     let (certificate, key) = token.certify(settings.host())?;
-    replace(key_file, &key, true)?;
-    replace(cert_file, &certificate, true)?;
+    for (file, pem) in [(key_file, key), (cert_file, certificate)] {
+        // A lost file has no owner that its replacement could keep.
+        let was_lost = !file.exists();
+        replace(file, &pem, true)?;
+        if was_lost && let Some(owner) = Owner::of_data(&config.node.data_dir) {
+            owner.take(file)?;
+        }
+    }
     text.map_or(Ok(()), |it| replace(path, &it, false))?;
     say(format_args!(
         "{} names {} now",

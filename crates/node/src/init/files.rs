@@ -3,7 +3,7 @@
 use crate::datadir::files::{rename_new, sync_directory};
 use std::fs::{self, File, Permissions};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt, lchown};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -21,6 +21,15 @@ impl Owner {
             contents(path)?.try_for_each(|it| self.take(&it))?;
         }
         lchown(path, Some(self.user), Some(self.group))
+    }
+
+    /// The owner of an existing data directory, if root acts for that user.
+    pub fn of_data(data: &Path) -> Option<Owner> {
+        let found = fs::metadata(data).ok()?;
+        rustix::process::geteuid().is_root().then(|| Owner {
+            user: found.uid(),
+            group: found.gid(),
+        })
     }
 
     /// Looks a user up, wherever this machine keeps its users.
@@ -72,6 +81,13 @@ fn contents(folder: &Path) -> io::Result<impl Iterator<Item = PathBuf>> {
         .filter(|it| !it.ends_with("lost+found")))
 }
 
+/// Lets the node's user through a new folder, whatever the umask. The folder stays the operator's,
+/// so the node cannot replace its files. Each secret in it has its own mode.
+fn open_to_all(folder: &Path) -> io::Result<()> {
+    let mode = fs::metadata(folder)?.mode();
+    fs::set_permissions(folder, Permissions::from_mode(mode | 0o755))
+}
+
 fn at(path: &Path) -> impl Fn(io::Error) -> io::Error {
     move |error| {
         let path = path.display();
@@ -111,6 +127,9 @@ impl Files {
         for folder in missing.into_iter().rev() {
             fs::create_dir(folder).map_err(at(path))?;
             self.folders.push(folder.to_owned());
+            if self.owner.is_some() {
+                open_to_all(folder).map_err(at(folder))?;
+            }
             sync_directory(folder.parent().unwrap_or(folder)).map_err(at(path))?;
         }
         Ok(())
