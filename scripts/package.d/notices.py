@@ -20,7 +20,7 @@ PERMISSIVE = {
     *("0BSD", "Apache-2.0", "BSD-2-Clause", "BSD-3-Clause", "CDLA-Permissive-2.0"),
     *("ISC", "MIT", "Unicode-3.0", "Zlib"),
 }
-# glommio needs bitmaps. Its license binds only its own files, which are used unchanged.
+# Accepted: glommio needs bitmaps. Its license binds only its own files, which are used unchanged.
 EXCEPTIONS = {("bitmaps", "MPL-2.0+")}
 PROGRAMS = ("--features", "loadgen")
 PYTHON = ("--manifest-path", "clients/python/Cargo.toml")
