@@ -93,6 +93,17 @@ fn broken_links_are_found() {
     );
 }
 
+#[test]
+fn the_readme_gives_its_two_commands_within_20_lines() {
+    let readme = read("README.md");
+    let first_screen = readme.lines().take(20);
+    let commands = first_screen.filter_map(|line| line.strip_prefix("    ")?.split('#').next());
+    assert_eq!(
+        Vec::from_iter(commands.map(str::trim).take(2)),
+        ["scripts/demo", "cargo test --workspace"]
+    );
+}
+
 /// The format tests compare the layouts in `crates/wire/src` with the golden bytes.
 #[test]
 fn the_protocol_page_has_every_layout_frame_and_code() {
