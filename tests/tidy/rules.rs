@@ -36,12 +36,22 @@ const READERS_OF_FIRST_VOTERS: &[&str] = &[
     "crates/node/src/runtime/executor.rs",
 ];
 
+/// How an absolute path may begin. Any other first folder exists only on somebody's machine.
+const FIRST_FOLDERS: &[&str] = &[
+    // On every Linux.
+    "bin dev etc lib proc run sbin srv sys tmp usr var",
+    // In examples, and in machines that tests make.
+    "a backup data modules no somewhere the",
+    // Relative to the checkout.
+    "demo-data examples scripts src tests",
+    // Routes of millrace, ReductStore and WebDriver.
+    "api b catch-up execute finalize forward goog io links recover resize scrub se session star v1",
+    // JSON pointers.
+    "cases checks comparisons counters network shards used",
+];
+
 /// Built from halves, so that this file does not contain them.
 const FORBIDDEN_TEXTS: &[(&str, &str)] = &[
-    (
-        concat!("/wo", "rk/"),
-        "a path of one machine: use a relative path or a setting",
-    ),
     (concat!("tod", "o!("), "finish it, or leave it out"),
     (concat!("unimple", "mented!("), "finish it, or leave it out"),
     (
@@ -128,6 +138,29 @@ fn words(path: &str, text: &str) -> Vec<String> {
     })
 }
 
+fn machine_paths(path: &str, text: &str) -> Vec<String> {
+    let is_known = |name: &&str| {
+        let mut known = FIRST_FOLDERS.iter().flat_map(|row| row.split(' '));
+        known.any(|it| it == *name)
+    };
+    each_line(path, text, |line| {
+        let folder = first_folders(line).find(|name| !is_known(name))?;
+        Some(format!(
+            "not every machine has /{folder}; use a relative path or a setting. If this is no \
+             file's path, extend `FIRST_FOLDERS`"
+        ))
+    })
+}
+
+/// The first folder of each absolute path in a line.
+fn first_folders(line: &str) -> impl Iterator<Item = &str> {
+    line.split([' ', '\t', '=', '(', '[', ':'])
+        .map(|word| word.trim_start_matches(['"', '\'', '`', '-', '>']))
+        .filter_map(|word| Some(word.strip_prefix('/')?.split_once('/')?.0))
+        .filter(|name| name.starts_with(char::is_alphabetic))
+        .filter(|name| !name.contains(|c: char| !c.is_alphanumeric() && !"-_".contains(c)))
+}
+
 /// The Rust files, Markdown files and scripts that a line names. URLs and patterns do not count.
 fn file_names(line: &str) -> impl Iterator<Item = &str> {
     line.split_whitespace()
@@ -201,6 +234,17 @@ fn files_named_in_comments_exist() {
     apply(&rust_files(), |path, text| named_files(path, text, &tree));
     let comment = "// Read `lib.rs` first.\n// Then `none.rs`.";
     assert_eq!(named_files("a.rs", comment, &tree).len(), 1);
+}
+
+#[test]
+fn no_path_belongs_to_one_machine() {
+    apply(&tracked(), machine_paths);
+    for start in ["", "cd ", "open(\"", "DIR=", "see `", "${DIR:-"] {
+        for (folder, problems) in [("home", 1), ("builds", 1), ("etc", 0)] {
+            let line = format!("{start}/{folder}/millrace");
+            assert_eq!(machine_paths("a", &line).len(), problems, "{line}");
+        }
+    }
 }
 
 #[test]
