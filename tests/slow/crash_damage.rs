@@ -9,7 +9,6 @@
 pub mod damage;
 mod trial;
 
-use crate::support::counts::{repeats, seed, setting};
 use crate::support::{Cluster, finish, text, wait_until};
 use damage::{Damage, File, Harm, Spot};
 use std::collections::BTreeMap;
@@ -128,12 +127,6 @@ fn run_all(plans: Vec<Plan>) -> Vec<Outcome> {
 }
 
 #[test]
-fn one_damaged_file_after_a_crash_loses_no_acknowledged_record() {
-    let (first, trials) = (seed(), setting("TRIALS", repeats(10, 200)));
-    run_all((first..first + trials).map(random_plan).collect());
-}
-
-#[test]
 fn a_flipped_bit_on_either_crashed_node_loses_nothing_in_any_start_order() {
     let plan = |damaged, order| Plan {
         name: format!("node {damaged} damaged, order {order:?}"),
@@ -184,27 +177,6 @@ fn destroyed_last_batch(harm: Harm, is_reused: bool, power: Power) -> Plan {
     }
 }
 
-#[test]
-fn a_last_block_that_a_power_loss_destroyed_is_not_lost() {
-    let harms = [
-        Harm::NoisySector(512),
-        Harm::ZeroedTail,
-        Harm::NoisySector(4096),
-        Harm::NoisyTail,
-        Harm::ZeroedSector(512),
-        Harm::ZeroedSector(4096),
-    ];
-    let plans = harms.map(|harm| {
-        [true, false].map(|is_reused| destroyed_last_batch(harm, is_reused, Power::Fails))
-    });
-    let plans = plans.into_iter().flatten().take(repeats(1, 12) as usize);
-    assert!(
-        run_all(plans.collect())
-            .iter()
-            .all(|it| *it == Outcome::Healed)
-    );
-}
-
 /// The trial judges each outcome. If a checkpoint recorded the block in time, nothing is lost.
 #[test]
 fn a_loss_after_a_kill_or_an_expired_wait_is_never_silent() {
@@ -233,4 +205,36 @@ fn status_names_the_node_that_a_majority_waits_for_and_a_new_disk_ends_the_wait(
     set.start_node(3);
     set.append(10..20);
     set.assert_holds(0..20);
+}
+
+mod counted {
+    use super::*;
+    use crate::support::counts::{repeats, seed, setting};
+
+    #[test]
+    fn one_damaged_file_after_a_crash_loses_no_acknowledged_record() {
+        let (first, trials) = (seed(), setting("TRIALS", repeats(10, 200)));
+        run_all((first..first + trials).map(random_plan).collect());
+    }
+
+    #[test]
+    fn a_last_block_that_a_power_loss_destroyed_is_not_lost() {
+        let harms = [
+            Harm::NoisySector(512),
+            Harm::ZeroedTail,
+            Harm::NoisySector(4096),
+            Harm::NoisyTail,
+            Harm::ZeroedSector(512),
+            Harm::ZeroedSector(4096),
+        ];
+        let plans = harms.map(|harm| {
+            [true, false].map(|is_reused| destroyed_last_batch(harm, is_reused, Power::Fails))
+        });
+        let plans = plans.into_iter().flatten().take(repeats(1, 12) as usize);
+        assert!(
+            run_all(plans.collect())
+                .iter()
+                .all(|it| *it == Outcome::Healed)
+        );
+    }
 }

@@ -76,19 +76,23 @@ fn followers_notice_a_killed_leader_without_a_timeout() {
     kill_leaders(2, 2_000);
 }
 
-#[test]
-#[ignore = "it judges the machine's speed; `scripts/lab kill --leaders 30` runs it"]
-fn a_killed_leader_is_replaced_in_300_ms() {
-    let gaps = kill_leaders(setting("KILL_LEADERS", 30), setting("KILL_RATE", 30_000));
-    let (median, worst) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
-    println!(
-        "{} kills of a leader, time without an ack: median {} ms (at most {}), worst {} ms (at \
-         most {})",
-        gaps.len(),
-        median.as_millis(),
-        MEDIAN.as_millis(),
-        worst.as_millis(),
-        WORST.as_millis()
-    );
-    assert!(median <= MEDIAN && worst <= WORST, "too slow");
+mod timed {
+    use super::*;
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn a_killed_leader_is_replaced_in_300_ms() {
+        let gaps = kill_leaders(setting("KILL_LEADERS", 30), setting("KILL_RATE", 30_000));
+        let (median, worst) = (gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
+        println!(
+            "{} kills of a leader, time without an ack: median {} ms (at most {}), worst {} ms (at \
+             most {})",
+            gaps.len(),
+            median.as_millis(),
+            MEDIAN.as_millis(),
+            worst.as_millis(),
+            WORST.as_millis()
+        );
+        assert!(median <= MEDIAN && worst <= WORST, "too slow");
+    }
 }

@@ -10,15 +10,14 @@ mod edge;
 mod exact;
 mod kit;
 mod kit_checks;
-mod long;
 mod others;
 mod pairs;
 mod released;
 mod site;
+mod soak;
 mod state;
 mod way;
 
-use crate::support::counts::repeats;
 use crate::support::wait_until;
 use edge::{Edge, assert_has, task};
 use kit::proxy::Proxy;
@@ -109,22 +108,6 @@ fn a_backlog_drains_without_a_new_record() {
     edge.run(&["forward", "resume", "copy"]);
     edge.wait_until_sent("copy", 500);
     assert_has(&store, "camera-1", 1..=500);
-}
-
-/// reductstore 422: a record whose request was cut stayed unfinished, and 409 counted as delivered.
-#[test]
-fn cut_requests_lose_nothing() {
-    let store = store();
-    let proxy = Proxy::to(&store.address());
-    let edge = Edge::start("", &task("copy", &proxy.url(), &store, ""));
-    proxy.cut_every(9);
-    let records = repeats(600, 1500);
-    edge.append("camera-1", 1..=records);
-    edge.wait_until_sent("copy", records);
-    assert!(proxy.cuts() > 2, "{}", proxy.cuts());
-    assert_has(&store, "camera-1", 1..=records);
-    let log = store.log();
-    assert!(!log.contains("orrupted"), "{log}");
 }
 
 /// Users of ReductStore reported that a busy target dropped whole batches.
@@ -538,29 +521,6 @@ fn two_edges_with_one_name_are_told_apart() {
     assert_has(&store, "camera-1", 1..=300);
 }
 
-/// Users of Mosquitto reported that a bridge never connected again after its queue had been full.
-#[test]
-fn a_queue_that_was_full_delivers_again_each_time() {
-    let store = store();
-    let proxy = Proxy::to(&store.address());
-    let few = "capacity = 20";
-    let edge = Edge::start("", &task("copy", &proxy.url(), &store, few));
-    for round in 1..=repeats(4, 20) {
-        proxy.refuse(true);
-        edge.append("camera-1", round * 100 - 99..=round * 100 - 60);
-        wait_until("the queue overflows", || {
-            edge.task("copy")["lost"]["overflow"].as_u64() >= Some(20 * round)
-        });
-        proxy.refuse(false);
-        edge.run(&["forward", "resume", "copy"]);
-        wait_until("all are there", || {
-            store.records("central", "camera-1").len() as u64 == 40 * round
-        });
-    }
-    let ring = edge.place.data().join("edge/camera-1/copy.log");
-    assert_eq!(std::fs::metadata(ring).unwrap().len(), 16 + 9 * 21);
-}
-
 /// mosquitto 3400: what came between the death of the line and its discovery was missing.
 #[test]
 fn records_from_before_the_loss_is_noticed_arrive() {
@@ -598,7 +558,7 @@ fn times_may_come_in_any_order() {
 /// waited for the next one.
 #[test]
 fn a_single_record_follows_a_restart_of_the_target() {
-    long::follow_restarts(5);
+    soak::follow_restarts(5);
 }
 
 /// Each entry has a queue of its own.
@@ -645,4 +605,50 @@ fn only_what_was_acknowledged_is_queued() {
     let held = all.lines().count() as u64;
     assert!((1000..8000).contains(&held), "{held} of 8000 were taken");
     assert_eq!(task["counts"]["queued"], held);
+}
+
+mod counted {
+    use super::*;
+    use crate::support::counts::repeats;
+
+    /// reductstore 422: a record whose request was cut stayed unfinished, and 409 counted as
+    /// delivered.
+    #[test]
+    fn cut_requests_lose_nothing() {
+        let store = store();
+        let proxy = Proxy::to(&store.address());
+        let edge = Edge::start("", &task("copy", &proxy.url(), &store, ""));
+        proxy.cut_every(9);
+        let records = repeats(600, 1500);
+        edge.append("camera-1", 1..=records);
+        edge.wait_until_sent("copy", records);
+        assert!(proxy.cuts() > 2, "{}", proxy.cuts());
+        assert_has(&store, "camera-1", 1..=records);
+        let log = store.log();
+        assert!(!log.contains("orrupted"), "{log}");
+    }
+
+    /// Users of Mosquitto reported that a bridge never connected again after its queue had been
+    /// full.
+    #[test]
+    fn a_queue_that_was_full_delivers_again_each_time() {
+        let store = store();
+        let proxy = Proxy::to(&store.address());
+        let few = "capacity = 20";
+        let edge = Edge::start("", &task("copy", &proxy.url(), &store, few));
+        for round in 1..=repeats(4, 20) {
+            proxy.refuse(true);
+            edge.append("camera-1", round * 100 - 99..=round * 100 - 60);
+            wait_until("the queue overflows", || {
+                edge.task("copy")["lost"]["overflow"].as_u64() >= Some(20 * round)
+            });
+            proxy.refuse(false);
+            edge.run(&["forward", "resume", "copy"]);
+            wait_until("all are there", || {
+                store.records("central", "camera-1").len() as u64 == 40 * round
+            });
+        }
+        let ring = edge.place.data().join("edge/camera-1/copy.log");
+        assert_eq!(std::fs::metadata(ring).unwrap().len(), 16 + 9 * 21);
+    }
 }

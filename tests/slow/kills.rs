@@ -7,7 +7,6 @@
 //! for how acks are measured.
 
 use crate::support::Cluster;
-use crate::support::counts::{repeats, setting};
 use crate::support::load::{Acks, BATCH, CONNECTIONS, IN_FLIGHT, Load, Run, now_ms, verify};
 use serde_json::Value;
 use std::fmt::Write as _;
@@ -195,12 +194,17 @@ fn print_verdict(verdict: &Value, took: Duration) {
     );
 }
 
-#[test]
-fn three_nodes_survive_kills_under_load() {
-    let outcome = carry_out(&Plan {
-        rounds: setting("KILL_ROUNDS", repeats(1, 3)) as usize,
-        rate: setting("KILL_RATE", 30_000),
-        down: Duration::from_millis(setting("KILL_DOWN_MS", 1000)),
-    });
-    outcome.assert_holds();
+mod counted {
+    use super::*;
+    use crate::support::counts::{repeats, setting};
+
+    #[test]
+    fn three_nodes_survive_kills_under_load() {
+        let outcome = carry_out(&Plan {
+            rounds: setting("KILL_ROUNDS", repeats(1, 3)) as usize,
+            rate: setting("KILL_RATE", 30_000),
+            down: Duration::from_millis(setting("KILL_DOWN_MS", 1000)),
+        });
+        outcome.assert_holds();
+    }
 }

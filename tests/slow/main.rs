@@ -1,7 +1,17 @@
 //! Tests with real processes that need root, another program, or more than ten seconds.
 //!
-//! `scripts/check` runs them, and `scripts/setup` installs their tools. A test that lacks something
-//! fails and says so. The longest runs are ignored: `-- --ignored` starts them.
+//! `scripts/setup` installs their tools. A test that lacks something fails and says so.
+//!
+//! `scripts/check all` runs each test that is not ignored, and plain `scripts/check` the tests of
+//! `sample.txt`. Both fail if no phase runs a test. These modules have a meaning, at any depth:
+//!
+//! | module | its tests | how they run |
+//! |---|---|---|
+//! | `alone`, `guide` | keep two CPUs busy | one at a time |
+//! | `counted` | take a count or a seed | again in `long`, in full; if ignored, only there |
+//! | `soak` | wait for minutes | ignored; in `long`, all at once and beside other phases |
+//! | `timed` | judge or measure a time | ignored; in `long`, one at a time |
+//! | `released_program` | need the last release | ignored; in `release` |
 
 #[path = "../support/mod.rs"]
 mod support;
@@ -37,6 +47,7 @@ mod pki;
 mod procedures;
 mod queues;
 mod reach;
+mod readme;
 mod released_program;
 mod repair;
 mod resize;

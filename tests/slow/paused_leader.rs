@@ -1,6 +1,5 @@
 //! A leader is paused while an operator raises its stream's limit, and resumes past the old one.
 
-use crate::support::counts::repeats;
 use crate::support::{Cluster, succeeds, wait_until};
 use std::thread::{scope, sleep};
 use std::time::{Duration, Instant};
@@ -53,14 +52,20 @@ fn pause_across_a_raise(set: &Cluster, stream: &str) {
     set.streams().delete(stream).unwrap();
 }
 
-#[test]
-fn a_paused_leader_deletes_nothing_by_a_limit_that_was_raised() {
-    let rounds = || {
-        let set = Cluster::new(3)
-            .shards(1)
-            .with("log = { segment_bytes = 1048576, max_block_bytes = 65536 }")
-            .started();
-        (0..repeats(1, 10)).for_each(|round| pause_across_a_raise(&set, &format!("orders{round}")));
-    };
-    scope(|scope| (0..repeats(1, 5)).for_each(|_| drop(scope.spawn(rounds))));
+mod counted {
+    use super::*;
+    use crate::support::counts::repeats;
+
+    #[test]
+    fn a_paused_leader_deletes_nothing_by_a_limit_that_was_raised() {
+        let rounds = || {
+            let set = Cluster::new(3)
+                .shards(1)
+                .with("log = { segment_bytes = 1048576, max_block_bytes = 65536 }")
+                .started();
+            (0..repeats(1, 10))
+                .for_each(|round| pause_across_a_raise(&set, &format!("orders{round}")));
+        };
+        scope(|scope| (0..repeats(1, 5)).for_each(|_| drop(scope.spawn(rounds))));
+    }
 }

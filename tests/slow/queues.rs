@@ -1,7 +1,6 @@
 //! Consumers that commit each record, on logs and disks that have no room for so many commits.
 
 use crate::mount::Mount;
-use crate::support::counts::repeats;
 use crate::support::star::record;
 use crate::support::{Cluster, finish, succeeds, text, wait_until};
 use millrace::blocking::{Cursors, Producer, Reader};
@@ -33,38 +32,6 @@ fn cursors(set: &Cluster) -> Cursors {
 fn file_bytes(set: &Cluster, node: usize) -> u64 {
     let files = fs::read_dir(set.data(node).join("1-0")).unwrap().flatten();
     files.flat_map(|it| it.metadata()).map(|it| it.len()).sum()
-}
-
-#[test]
-fn a_consumer_that_commits_each_record_misses_none() {
-    let records = repeats(25_000, 100_000);
-    let fifo = "log = { retention = 'fifo', retention_bytes = 8388608 }";
-    let mut set = Cluster::of_star(1, 3, 1).with(fifo).founded();
-    let producer = set.producer();
-    let send = |number| {
-        producer
-            .send(NewRecord::new(format!("{number:040}")))
-            .unwrap()
-    };
-    let sent: Vec<_> = (0..records).map(send).collect();
-    sent.into_iter().for_each(|it| _ = it.wait().unwrap());
-    assert_eq!(commit_each(&set), records);
-    for node in set.ids() {
-        let bytes = file_bytes(&set, node);
-        println!("node {node} has {} MiB of files", bytes / MIB);
-        // The limit and twice the allowance. A block for each commit would be 98 MiB or more.
-        assert!(bytes <= (8 + 2 * 32) * MIB, "{bytes} bytes on node {node}");
-    }
-    set.kill_all();
-    set.start_all();
-    set.append(records..records + 1);
-    assert_eq!(cursors(&set).get(0, "queue").unwrap().offset.0, records);
-    assert_eq!(cursors(&set).offsets(0).unwrap(), 0..records + 1);
-    // Records still push records out, and the commits with them.
-    set.append(records + 1..records + 10_000);
-    wait_until("the log is within its limit", || {
-        set.ids().all(|node| file_bytes(&set, node) <= 11 * MIB)
-    });
 }
 
 /// Fills and drains a queue twice. The nodes in `small` have a disk of 16 MiB each.
@@ -178,4 +145,41 @@ fn check_counts_the_segments_that_are_made_in_advance() {
         "ok, but at log.retention_bytes the 16 logs may take",
     );
     node.kill_all();
+}
+
+mod counted {
+    use super::*;
+    use crate::support::counts::repeats;
+
+    #[test]
+    fn a_consumer_that_commits_each_record_misses_none() {
+        let records = repeats(25_000, 100_000);
+        let fifo = "log = { retention = 'fifo', retention_bytes = 8388608 }";
+        let mut set = Cluster::of_star(1, 3, 1).with(fifo).founded();
+        let producer = set.producer();
+        let send = |number| {
+            producer
+                .send(NewRecord::new(format!("{number:040}")))
+                .unwrap()
+        };
+        let sent: Vec<_> = (0..records).map(send).collect();
+        sent.into_iter().for_each(|it| _ = it.wait().unwrap());
+        assert_eq!(commit_each(&set), records);
+        for node in set.ids() {
+            let bytes = file_bytes(&set, node);
+            println!("node {node} has {} MiB of files", bytes / MIB);
+            // The limit and twice the allowance. A block for each commit would be 98 MiB or more.
+            assert!(bytes <= (8 + 2 * 32) * MIB, "{bytes} bytes on node {node}");
+        }
+        set.kill_all();
+        set.start_all();
+        set.append(records..records + 1);
+        assert_eq!(cursors(&set).get(0, "queue").unwrap().offset.0, records);
+        assert_eq!(cursors(&set).offsets(0).unwrap(), 0..records + 1);
+        // Records still push records out, and the commits with them.
+        set.append(records + 1..records + 10_000);
+        wait_until("the log is within its limit", || {
+            set.ids().all(|node| file_bytes(&set, node) <= 11 * MIB)
+        });
+    }
 }

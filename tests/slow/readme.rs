@@ -3,12 +3,12 @@
 //! The shell has a network of its own, so the printed port is free. Two commands would build for
 //! minutes, and use the build of the tests instead: `cargo install` and `cargo run`.
 
+use crate::support::loadgen::build_test;
 use crate::support::{die_with_us, millrace, text};
 use millrace::local::SYSTEM_CONFIG_VARIABLE;
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::Path;
 use std::process::Command;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
@@ -49,19 +49,8 @@ fn example() -> String {
 
 /// The path of the library that `cargo test --workspace` builds. Only cargo knows its name.
 fn library() -> String {
-    let mut cargo = Command::new(env!("CARGO"));
-    cargo
-        .current_dir(ROOT)
-        .args("test --workspace --no-run --test tidy --message-format json".split(' '))
-        .arg("--target-dir")
-        .arg(Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap());
-    // Cargo and the gate set these for a test. Build scripts watch them, and would run again.
-    let watched = ["CARGO_PKG_", "CARGO_MANIFEST_", "RUSTC_BOOTSTRAP"];
-    for (name, _) in std::env::vars() {
-        if watched.iter().any(|start| name.starts_with(start)) {
-            cargo.env_remove(name);
-        }
-    }
+    let mut cargo = build_test("tidy");
+    cargo.args(["--message-format", "json"]);
     // There is no time limit, because cargo may wait for another build.
     let output = cargo.output().expect("cargo runs");
     assert!(output.status.success(), "{}", text(&output.stderr));

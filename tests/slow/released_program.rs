@@ -54,7 +54,7 @@ fn start_released(cluster: &mut Cluster) {
 }
 
 #[test]
-#[ignore = "scripts/check long runs it"]
+#[ignore = "scripts/check release runs it"]
 fn a_cluster_made_by_init_is_upgraded_node_by_node() {
     let older = released_version();
     let mut machines = [(); 3].map(|()| Machine::new());
@@ -105,7 +105,7 @@ fn a_cluster_made_by_init_is_upgraded_node_by_node() {
 }
 
 #[test]
-#[ignore = "scripts/check long runs it"]
+#[ignore = "scripts/check release runs it"]
 fn an_upgraded_cluster_takes_a_node_made_by_init() {
     let mut cluster = with_secret();
     start_released(&mut cluster);
@@ -120,7 +120,7 @@ fn an_upgraded_cluster_takes_a_node_made_by_init() {
 }
 
 #[test]
-#[ignore = "scripts/check long runs it"]
+#[ignore = "scripts/check release runs it"]
 fn a_released_cluster_is_upgraded_and_grows_under_released_clients() {
     let mut cluster = Cluster::by_hand(3).shards(12);
     start_released(&mut cluster);
@@ -147,7 +147,7 @@ fn a_released_cluster_is_upgraded_and_grows_under_released_clients() {
 }
 
 #[test]
-#[ignore = "scripts/check long runs it"]
+#[ignore = "scripts/check release runs it"]
 fn new_workers_share_a_group_with_a_released_one_at_released_nodes() {
     let mut cluster = Cluster::by_hand(3).shards(6);
     start_released(&mut cluster);
@@ -192,7 +192,7 @@ fn new_workers_share_a_group_with_a_released_one_at_released_nodes() {
 }
 
 #[test]
-#[ignore = "scripts/check long runs it"]
+#[ignore = "scripts/check release runs it"]
 fn the_release_opens_what_this_version_wrote_until_finalize_packs_it() {
     let mut cluster = Cluster::by_hand(3).shards(1).with(SMALL);
     start_released(&mut cluster);

@@ -6,7 +6,6 @@
 //! table. The index has no row: it exists only in memory and is built from block headers.
 
 use crate::mount::Mount;
-use crate::support::counts::repeats;
 use crate::support::{self, Cluster, assert_appended, finish, millrace, text, wait_until};
 use millrace::wire::block::{self, BlockHeader};
 use millrace::wire::checkpoint;
@@ -247,52 +246,6 @@ fn place_of(
     (name.clone(), at + pick(range), at)
 }
 
-#[test]
-fn a_flipped_bit_in_any_part_is_repaired() {
-    let mut set = set().started();
-    let mut lines = 0;
-    while segments(&set, set.leader(0)).len() < 4 {
-        append(&set, lines..lines + 1500);
-        lines += 1500;
-    }
-    set.wait_until_equal();
-    let mut table: Vec<String> = Vec::new();
-    let mut bytes = [Byte::First, Byte::Last, Byte::Random(104_729)]
-        .into_iter()
-        .cycle();
-    let mut turn = 0;
-    for stopped in [false, true] {
-        for leads in [true, false] {
-            for byte in bytes.by_ref().take(repeats(1, 3) as usize) {
-                for part in PARTS {
-                    turn += 1;
-                    let row = cell(&mut set, stopped, leads, part, byte, turn);
-                    println!("{row}");
-                    table.push(row);
-                }
-                let leader = set.leader(0);
-                append(&set, lines..lines + 10);
-                lines += 10;
-                set.wait_until_equal();
-                check_records(&set, leader, lines);
-            }
-        }
-    }
-    for node in 1..=NODES {
-        check_records(&set, node, lines);
-    }
-    println!("{} cells: found, repaired, second pass clean", table.len());
-    // No index lies on the disk: every file of a log is one of these.
-    for node in 1..=NODES {
-        for entry in fs::read_dir(log_path(&set, node)).expect("readable") {
-            let name = entry.expect("an entry").file_name();
-            let name = name.to_string_lossy();
-            assert!(name.ends_with(".seg") || name == "checkpoint", "{name}");
-        }
-    }
-    set.stop_all();
-}
-
 /// One flip, to its end: the row of the table.
 fn cell(
     set: &mut Cluster,
@@ -443,4 +396,55 @@ fn sectors_that_cannot_be_read_are_repaired() {
     set.wait_until_equal();
     check_records(&set, NODE, LINES + 10);
     set.stop_all();
+}
+
+mod counted {
+    use super::*;
+    use crate::support::counts::repeats;
+
+    #[test]
+    fn a_flipped_bit_in_any_part_is_repaired() {
+        let mut set = set().started();
+        let mut lines = 0;
+        while segments(&set, set.leader(0)).len() < 4 {
+            append(&set, lines..lines + 1500);
+            lines += 1500;
+        }
+        set.wait_until_equal();
+        let mut table: Vec<String> = Vec::new();
+        let mut bytes = [Byte::First, Byte::Last, Byte::Random(104_729)]
+            .into_iter()
+            .cycle();
+        let mut turn = 0;
+        for stopped in [false, true] {
+            for leads in [true, false] {
+                for byte in bytes.by_ref().take(repeats(1, 3) as usize) {
+                    for part in PARTS {
+                        turn += 1;
+                        let row = cell(&mut set, stopped, leads, part, byte, turn);
+                        println!("{row}");
+                        table.push(row);
+                    }
+                    let leader = set.leader(0);
+                    append(&set, lines..lines + 10);
+                    lines += 10;
+                    set.wait_until_equal();
+                    check_records(&set, leader, lines);
+                }
+            }
+        }
+        for node in 1..=NODES {
+            check_records(&set, node, lines);
+        }
+        println!("{} cells: found, repaired, second pass clean", table.len());
+        // No index lies on the disk: every file of a log is one of these.
+        for node in 1..=NODES {
+            for entry in fs::read_dir(log_path(&set, node)).expect("readable") {
+                let name = entry.expect("an entry").file_name();
+                let name = name.to_string_lossy();
+                assert!(name.ends_with(".seg") || name == "checkpoint", "{name}");
+            }
+        }
+        set.stop_all();
+    }
 }

@@ -1,7 +1,6 @@
 //! Clusters that change their size under load. Several cases were met by users of other systems.
 //! The simulator has the faults inside a move: `tests/sim/scenarios/moves.rs`.
 
-mod figures;
 mod one_cluster;
 mod plans;
 mod redundancy;
@@ -9,6 +8,7 @@ mod refusals;
 mod restores;
 pub mod rig;
 mod star;
+mod timed;
 
 use crate::support::{finish, succeeds, text, wait_until};
 use rig::{Load, Rig, SMALL_BLOCKS};
@@ -280,8 +280,12 @@ fn a_few_kills_during_moves_lose_nothing() {
     kills_during_moves(4);
 }
 
-#[test]
-#[ignore = "takes minutes"]
-fn a_hundred_kills_during_moves_lose_nothing() {
-    kills_during_moves(100);
+mod counted {
+    use super::*;
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn a_hundred_kills_during_moves_lose_nothing() {
+        kills_during_moves(100);
+    }
 }

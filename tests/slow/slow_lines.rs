@@ -224,9 +224,13 @@ fn status_names_a_leader_behind_a_slow_line() {
     load.join().unwrap();
 }
 
-/// Heartbeats take four times the share of this line.
-#[test]
-#[ignore = "takes three minutes"]
-fn a_megabyte_crosses_64_kbit_once_on_every_kind_of_connection() {
-    all_finish(64_000, 150);
+mod soak {
+    use super::*;
+
+    /// Heartbeats take four times the share of this line.
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn a_megabyte_crosses_64_kbit_once_on_every_kind_of_connection() {
+        all_finish(64_000, 150);
+    }
 }

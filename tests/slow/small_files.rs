@@ -70,8 +70,7 @@ fn small_files(directory: PathBuf) -> Vec<PathBuf> {
     found
 }
 
-fn flip_bits(count: usize) {
-    let seed = crate::support::counts::seed();
+fn flip_bits(count: usize, seed: u64) {
     let mut cluster = cluster();
     cluster.stop(3);
     let sound = all_texts(&cluster);
@@ -96,17 +95,6 @@ fn flip_bits(count: usize) {
     for node in [2, 3] {
         assert!(cluster.segments(node, "7-0") == cluster.segments(1, "7-0"));
     }
-}
-
-#[test]
-fn a_flipped_bit_costs_only_its_node() {
-    flip_bits(9);
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn two_hundred_flipped_bits_cost_only_their_node() {
-    flip_bits(200);
 }
 
 /// The file as a release without checksums wrote it.
@@ -183,4 +171,20 @@ fn a_wholly_lost_file_heals_or_names_its_fix() {
     }
     fs::remove_file(cluster.data(3).join("node.toml")).unwrap();
     refuses(cluster.command_on(3, "serve"), &["empty data directory"]);
+}
+
+mod counted {
+    use super::*;
+    use crate::support::counts::seed;
+
+    #[test]
+    fn a_flipped_bit_costs_only_its_node() {
+        flip_bits(9, seed());
+    }
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn two_hundred_flipped_bits_cost_only_their_node() {
+        flip_bits(200, seed());
+    }
 }

@@ -99,14 +99,6 @@ fn milvus_50871_a_living_old_primary_does_not_block_the_promoted_cluster() {
     promote_beside_a_frozen_primary();
 }
 
-#[test]
-#[ignore = "needs an idle machine"]
-fn milvus_50871_writable_within_5_s() {
-    let took = promote_beside_a_frozen_primary();
-    println!("writable after {took:?}");
-    assert!(took < Duration::from_secs(5));
-}
-
 /// Kills a command at its `step`th fsync. False if it succeeds with fewer.
 fn is_killed_at(command: &Command, step: u32) -> bool {
     let mut traced = Command::new("strace");
@@ -313,14 +305,6 @@ fn no_mirror_skips_to_a_primary_that_was_founded_again() {
 }
 
 #[test]
-#[ignore = "needs an idle machine"]
-fn kafka_22451_22819_gap_within_5_s() {
-    let took = report_a_gap();
-    println!("gap after {took:?}");
-    assert!(took < Duration::from_secs(5));
-}
-
-#[test]
 fn redpanda_30785_each_cluster_keeps_its_own_retention_over_a_switch() {
     let short = Cluster::of_star(1, 1, 1).with(TWO_SEGMENTS).founded();
     let long = short.secondary(2, 1).started();
@@ -369,12 +353,6 @@ fn bursts_and_restarts(rounds: u64) {
 #[test]
 fn pulsar_25097_26002_mirrors_resume_after_bursts_and_restarts() {
     bursts_and_restarts(4);
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn pulsar_25097_26002_a_hundred_restarts_of_each_side() {
-    bursts_and_restarts(200);
 }
 
 #[test]
@@ -451,12 +429,6 @@ fn switches_under_load(round_trips: u32) {
 #[test]
 fn redis_6062_a_switch_under_load_loses_and_doubles_nothing() {
     switches_under_load(1);
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn redis_6062_a_hundred_switches() {
-    switches_under_load(50);
 }
 
 #[test]
@@ -628,4 +600,40 @@ fn nats_server_8633_a_stalled_link_has_a_status_a_cause_and_an_age() {
     });
     a.signal_all(libc::SIGCONT);
     b.wait_level_with(&a);
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn milvus_50871_writable_within_5_s() {
+        let took = promote_beside_a_frozen_primary();
+        println!("writable after {took:?}");
+        assert!(took < Duration::from_secs(5));
+    }
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn kafka_22451_22819_gap_within_5_s() {
+        let took = report_a_gap();
+        println!("gap after {took:?}");
+        assert!(took < Duration::from_secs(5));
+    }
+}
+
+mod counted {
+    use super::*;
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn pulsar_25097_26002_a_hundred_restarts_of_each_side() {
+        bursts_and_restarts(200);
+    }
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn redis_6062_a_hundred_switches() {
+        switches_under_load(50);
+    }
 }

@@ -6,7 +6,6 @@ mod workers;
 
 use crate::mount::Mount;
 use crate::resize::rig::{Load, Rig};
-use crate::support::counts::{repeats, seed};
 use crate::support::{Cluster, assert_appended, fails, feed, finish, succeeds, text, wait_until};
 use loadgen::local::init::Home;
 use loadgen::random::Random;
@@ -33,30 +32,6 @@ fn timed(what: &str, holds: impl FnMut() -> bool) {
     println!("{what} after {:.2?}", began.elapsed());
 }
 
-#[test]
-fn creates_fail_no_append() {
-    let (mut rig, load) = loaded();
-    for nodes in [3, 2] {
-        if nodes == 2 {
-            rig.cluster.kill(3);
-        }
-        let mut times = Vec::from_iter((0..repeats(10, 50)).map(|_| {
-            let began = Instant::now();
-            succeeds(rig.command("stream create orders --shards 4"));
-            let took = began.elapsed();
-            succeeds(rig.command("stream delete orders --yes"));
-            took
-        }));
-        times.sort();
-        println!(
-            "{nodes} nodes: a create takes {:.1?}, at most {:.1?}",
-            times[times.len() / 2],
-            times[times.len() - 1]
-        );
-    }
-    load.finish(&rig);
-}
-
 /// Appends to the stream that has this name now, and reads it. All records must name one stream.
 fn visit(nodes: &str, name: &str) -> millrace::Result<()> {
     let streams = millrace::blocking::Streams::connect(nodes, &Default::default())?;
@@ -73,7 +48,7 @@ fn visit(nodes: &str, name: &str) -> millrace::Result<()> {
 }
 
 /// Gives orders. Each is killed once, and repeated. Returns how many visits succeeded.
-fn give_orders(nodes: &str, home: &Home, seed: u64) -> usize {
+fn give_orders(nodes: &str, home: &Home, orders: u64, seed: u64) -> usize {
     let mut random = Random::new(seed);
     let order = |_: &u64| {
         let name = random.pick(&["a", "b", "c", "d", "e"]);
@@ -106,29 +81,7 @@ fn give_orders(nodes: &str, home: &Home, seed: u64) -> usize {
         });
         visit(nodes, name).is_ok()
     };
-    (0..repeats(8, 25)).filter(order).count()
-}
-
-#[test]
-fn table_and_tags_agree_after_killed_commands() {
-    let (mut rig, load) = loaded();
-    let (nodes, mut kills) = (&rig.cluster.addresses().join(","), 0);
-    let home = &rig.cluster.home(1);
-    let visits: usize = thread::scope(|scope| {
-        let give = |seed| scope.spawn(move || give_orders(nodes, home, seed));
-        let threads = Vec::from_iter((seed()..seed() + 8).map(give));
-        while !threads.iter().all(|it| it.is_finished()) {
-            rig.cluster.kill(kills % 3 + 1);
-            rig.cluster.start_node(kills % 3 + 1);
-            kills += 1;
-            thread::sleep(Duration::from_millis(2_500));
-        }
-        threads.into_iter().map(|it| it.join().unwrap()).sum()
-    });
-    println!("{kills} kills of nodes, {visits} whole reads");
-    assert!(visits > 0);
-    rig.cluster.wait_until_tags_agree();
-    load.finish(&rig);
+    (0..orders).filter(order).count()
 }
 
 #[test]
@@ -213,5 +166,56 @@ fn a_token_opens_only_its_stream() {
         fails(shop(&format!("read --stream {stream}")), &["shop"]);
         let output = feed(shop(&format!("append --stream {stream}")), "a\n");
         assert!(!output.status.success() && text(&output.stderr).contains("shop"));
+    }
+}
+
+mod counted {
+    use super::*;
+    use crate::support::counts::{repeats, seed};
+
+    #[test]
+    fn creates_fail_no_append() {
+        let (mut rig, load) = loaded();
+        for nodes in [3, 2] {
+            if nodes == 2 {
+                rig.cluster.kill(3);
+            }
+            let mut times = Vec::from_iter((0..repeats(10, 50)).map(|_| {
+                let began = Instant::now();
+                succeeds(rig.command("stream create orders --shards 4"));
+                let took = began.elapsed();
+                succeeds(rig.command("stream delete orders --yes"));
+                took
+            }));
+            times.sort();
+            println!(
+                "{nodes} nodes: a create takes {:.1?}, at most {:.1?}",
+                times[times.len() / 2],
+                times[times.len() - 1]
+            );
+        }
+        load.finish(&rig);
+    }
+
+    #[test]
+    fn table_and_tags_agree_after_killed_commands() {
+        let (mut rig, load) = loaded();
+        let (nodes, mut kills) = (&rig.cluster.addresses().join(","), 0);
+        let home = &rig.cluster.home(1);
+        let visits: usize = thread::scope(|scope| {
+            let give = |seed| scope.spawn(move || give_orders(nodes, home, repeats(8, 25), seed));
+            let threads = Vec::from_iter((seed()..seed() + 8).map(give));
+            while !threads.iter().all(|it| it.is_finished()) {
+                rig.cluster.kill(kills % 3 + 1);
+                rig.cluster.start_node(kills % 3 + 1);
+                kills += 1;
+                thread::sleep(Duration::from_millis(2_500));
+            }
+            threads.into_iter().map(|it| it.join().unwrap()).sum()
+        });
+        println!("{kills} kills of nodes, {visits} whole reads");
+        assert!(visits > 0);
+        rig.cluster.wait_until_tags_agree();
+        load.finish(&rig);
     }
 }

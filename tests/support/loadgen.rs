@@ -17,8 +17,10 @@ pub fn loadgen() -> Command {
     Command::new(path)
 }
 
-fn build(path: &Path) {
-    let folder = path.parent().expect("a folder");
+/// Cargo, set to bring the test program `name` up to date in the folder of this build.
+pub fn build_test(name: &str) -> Command {
+    let program = Path::new(env!("CARGO_BIN_EXE_millrace"));
+    let folder = program.parent().expect("a folder");
     let profile = folder.file_name().and_then(|name| name.to_str());
     let profile = match profile.expect("the folder of a profile") {
         "debug" => "dev",
@@ -28,14 +30,7 @@ fn build(path: &Path) {
     command
         .current_dir(env!("CARGO_MANIFEST_DIR"))
         // With the features of `cargo test --workspace`, so that nothing is built twice.
-        .args([
-            "test",
-            "--quiet",
-            "--workspace",
-            "--no-run",
-            "--test",
-            "loadgen",
-        ])
+        .args(["test", "--quiet", "--workspace", "--no-run", "--test", name])
         .args(["--profile", profile, "--target-dir"])
         .arg(folder.parent().expect("the build directory"));
     // Cargo and the gate set these for a test. Build scripts watch them, and would run again.
@@ -46,7 +41,11 @@ fn build(path: &Path) {
     for name in std::env::vars().map(|(name, _)| name).filter(is_of_test) {
         command.env_remove(name);
     }
-    let status = command.status().expect("cargo runs");
+    command
+}
+
+fn build(path: &Path) {
+    let status = build_test("loadgen").status().expect("cargo runs");
     assert!(
         status.success() && path.exists(),
         "{}: not built",

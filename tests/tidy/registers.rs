@@ -93,6 +93,42 @@ fn only_slow_tests_are_ignored() {
     assert!(ignored.is_empty(), "move these to tests/slow: {ignored:#?}");
 }
 
+/// `scripts/check long` gives full counts and fresh seeds only to the modules named `counted`.
+#[test]
+fn only_counted_tests_take_a_count_or_a_seed() {
+    let takes_one_outside = |text: &str| {
+        let (before, rest) = text.split_once("\nmod counted {").unwrap_or((text, ""));
+        let after = rest.split_once("\n}\n").map_or("", |(_, after)| after);
+        let is_import = |line: &str| {
+            line.contains("counts::") && (line.contains("repeats") || line.contains("seed"))
+        };
+        before.lines().chain(after.lines()).any(is_import)
+    };
+    let mut files = rust_files();
+    files.retain(|path| path.starts_with("tests/slow/") && takes_one_outside(&read(path)));
+    assert!(files.is_empty(), "use `mod counted` in {files:#?}");
+    assert!(takes_one_outside("use crate::support::counts::seed;"));
+}
+
+/// Cargo says nothing about a file that no module declares, so its tests would never run.
+#[test]
+fn every_file_of_tests_is_a_module() {
+    let files = rust_files();
+    let is_declared = |path: &str| {
+        let module = path.trim_end_matches(".rs").trim_end_matches("/mod");
+        let (folder, name) = module.rsplit_once('/').expect("it is in a folder");
+        let declarations = [format!("mod {name};"), format!("{name}.rs\"]")];
+        let neighbours = files.iter().filter(|it| it.starts_with(folder));
+        let mut texts = neighbours.map(|it| read(it));
+        let is_root = ["main", "lib"].contains(&name) || folder == "loadgen/tests";
+        is_root || texts.any(|text| declarations.iter().any(|it| text.contains(it)))
+    };
+    let with_tests = files.iter().filter(|path| read(path).contains("#[test]"));
+    let lost = with_tests.filter(|path| !is_declared(path));
+    assert_none(lost.map(|path| format!("{path}: no `mod` declares it")));
+    assert!(!is_declared("tests/slow/forgotten.rs"));
+}
+
 #[test]
 fn every_command_and_probe_has_a_test_that_withdraws_its_claim() {
     let claims: Table = read("tests/claims.toml").parse().unwrap();

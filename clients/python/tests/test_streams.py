@@ -113,6 +113,7 @@ class Service:
             return [record.value for record in reader]
 
 
+@pytest.mark.counted
 def test_the_example_bills_every_order_while_workers_and_leaders_die(tmp_path: Path) -> None:
     kills = int(os.environ.get("TEST_KILLS", "2"))
     with contextlib.ExitStack() as stack:
@@ -131,6 +132,7 @@ def test_the_example_bills_every_order_while_workers_and_leaders_die(tmp_path: P
     print(f"{kills} kills: {len(orders)} orders, {len(invoices) - len(orders)} handled twice")
 
 
+@pytest.mark.counted
 def test_the_example_outlives_an_outage_and_repeats_nothing_at_sigterm(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         service = Service(tmp_path, stack)

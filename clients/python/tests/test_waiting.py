@@ -51,6 +51,7 @@ pendings = [producer.send(b"x", shard=1) for _ in range(1000)]
 """
 
 
+@pytest.mark.counted
 def test_exit_with_pending_calls_is_clean(nodes: str, shard: int) -> None:
     for _ in range(EXITS):
         python(EXIT, nodes, str(shard))

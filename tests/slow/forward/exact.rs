@@ -229,8 +229,7 @@ fn labels() -> impl Strategy<Value = Labels> {
 }
 
 /// Records, updates for some of them, and records whose keys are not entry names.
-fn random_records() -> [Contents; 3] {
-    let seed = crate::support::counts::seed();
+fn random_records(seed: u64) -> [Contents; 3] {
     let mut runner = TestRunner::new(Config {
         rng_seed: RngSeed::Fixed(seed),
         ..Config::default()
@@ -257,51 +256,6 @@ fn random_records() -> [Contents; 3] {
         others.insert((key.into_bytes(), time), Default::default());
     }
     [written, updates, others]
-}
-
-/// The edge sends to a ReductStore and to a millrace, which sends on to another millrace.
-#[test]
-fn random_names_and_labels_arrive_equal_or_are_counted() {
-    let [mut written, updates, others] = random_records();
-    let store = store();
-    let (last, to_last) = central("");
-    let (middle, to_middle) = central(&to_last);
-    let edge = Edge::start("", &(task("copy", &store.url(), &store, "") + &to_middle));
-    let (mut held, mut differ, mut queued) = (Contents::new(), 0, 0);
-    append(&edge, &others, false);
-    for (round, is_update) in [(&written.clone(), false), (&updates, true)] {
-        append(&edge, round, is_update);
-        queued += round.len() as u64;
-        for (place, (labels, value)) in round {
-            let (arrives, count) = as_held(&place.0, labels, is_update);
-            differ += count;
-            if is_update {
-                change(&mut held.get_mut(place).unwrap().0, arrives);
-                change(&mut written.get_mut(place).unwrap().0, labels.clone());
-            } else {
-                held.insert(place.clone(), (arrives, value.clone()));
-            }
-        }
-        for (from, to) in [(&edge, &middle), (&middle, &last)] {
-            let task = from.wait_until_sent("on", queued);
-            assert_arrives(to, &written);
-            assert_lost(&task, 0);
-            assert_eq!(task["counts"]["encoded_labels"], 0);
-        }
-        let task = edge.wait_until_sent("copy", queued);
-        assert_stored(&store, &held);
-        assert_lost(&task, 0);
-        assert_eq!(task["counts"]["encoded_labels"], differ);
-    }
-    let row = format!("millrace_forward_encoded_labels_total{{task=\"copy\"}} {differ}\n");
-    assert!(edge.page("metrics").contains(&row));
-    let list = edge.run(&["forward", "list"]);
-    assert!(
-        list.contains(&format!("copy: {differ} labels arrived changed")),
-        "{list}"
-    );
-    let status = edge.node.as_ref().unwrap().status();
-    assert_eq!(status["bucket"]["left_out"]["key"], others.len());
 }
 
 fn one(entry: &str, time: u64, labels: Labels, value: &str) -> Contents {
@@ -382,4 +336,54 @@ fn a_full_store_makes_the_task_wait_and_smaller_records_pass() {
     edge.run(&["forward", "resume", "copy"]);
     assert_lost(&edge.wait_until_sent("copy", 5), 0);
     assert_eq!(stored(&store, "camera-1")[&0].1.len(), 300_000);
+}
+
+mod counted {
+    use super::*;
+    use crate::support::counts::seed;
+
+    /// The edge sends to a ReductStore and to a millrace, which sends on to another millrace.
+    #[test]
+    fn random_names_and_labels_arrive_equal_or_are_counted() {
+        let [mut written, updates, others] = random_records(seed());
+        let store = store();
+        let (last, to_last) = central("");
+        let (middle, to_middle) = central(&to_last);
+        let edge = Edge::start("", &(task("copy", &store.url(), &store, "") + &to_middle));
+        let (mut held, mut differ, mut queued) = (Contents::new(), 0, 0);
+        append(&edge, &others, false);
+        for (round, is_update) in [(&written.clone(), false), (&updates, true)] {
+            append(&edge, round, is_update);
+            queued += round.len() as u64;
+            for (place, (labels, value)) in round {
+                let (arrives, count) = as_held(&place.0, labels, is_update);
+                differ += count;
+                if is_update {
+                    change(&mut held.get_mut(place).unwrap().0, arrives);
+                    change(&mut written.get_mut(place).unwrap().0, labels.clone());
+                } else {
+                    held.insert(place.clone(), (arrives, value.clone()));
+                }
+            }
+            for (from, to) in [(&edge, &middle), (&middle, &last)] {
+                let task = from.wait_until_sent("on", queued);
+                assert_arrives(to, &written);
+                assert_lost(&task, 0);
+                assert_eq!(task["counts"]["encoded_labels"], 0);
+            }
+            let task = edge.wait_until_sent("copy", queued);
+            assert_stored(&store, &held);
+            assert_lost(&task, 0);
+            assert_eq!(task["counts"]["encoded_labels"], differ);
+        }
+        let row = format!("millrace_forward_encoded_labels_total{{task=\"copy\"}} {differ}\n");
+        assert!(edge.page("metrics").contains(&row));
+        let list = edge.run(&["forward", "list"]);
+        assert!(
+            list.contains(&format!("copy: {differ} labels arrived changed")),
+            "{list}"
+        );
+        let status = edge.node.as_ref().unwrap().status();
+        assert_eq!(status["bucket"]["left_out"]["key"], others.len());
+    }
 }

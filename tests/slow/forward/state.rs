@@ -334,28 +334,6 @@ fn a_few_records_do_not_rewrite_the_index() {
 }
 
 #[test]
-#[ignore = "takes 11 minutes"]
-fn a_quiet_edge_writes_at_most_12_kb_a_record() {
-    let mut site = Site::new(1);
-    site.set_task("");
-    site.edge
-        .set("link.preset = 'edge'\nlog.segment_bytes = 16777216");
-    site.edge.start_all();
-    let written = || {
-        let io = fs::read_to_string(format!("/proc/{}/io", site.edge.node(1).pid())).unwrap();
-        let mut lines = io.lines();
-        let bytes = lines.find_map(|line| line.strip_prefix("write_bytes: "));
-        bytes.unwrap().parse::<u64>().unwrap()
-    };
-    trickle(&site, 1..=20);
-    let before = written();
-    trickle(&site, 21..=620);
-    let each = (written() - before) / 600;
-    println!("{each} bytes written for each record");
-    assert!((1..=12_000).contains(&each), "{each}");
-}
-
-#[test]
 fn awaited_readings_wait_in_packed_segments_beyond_their_padded_size() {
     let mut site = Site::new(1);
     site.edge.set(crate::packing::SMALL);
@@ -378,4 +356,30 @@ fn awaited_readings_wait_in_packed_segments_beyond_their_padded_size() {
     crate::packing::wait_until_packed(&site.edge);
     site.resume();
     site.assert_arrive("sensor", 1..=2400);
+}
+
+mod soak {
+    use super::*;
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn a_quiet_edge_writes_at_most_12_kb_a_record() {
+        let mut site = Site::new(1);
+        site.set_task("");
+        site.edge
+            .set("link.preset = 'edge'\nlog.segment_bytes = 16777216");
+        site.edge.start_all();
+        let written = || {
+            let io = fs::read_to_string(format!("/proc/{}/io", site.edge.node(1).pid())).unwrap();
+            let mut lines = io.lines();
+            let bytes = lines.find_map(|line| line.strip_prefix("write_bytes: "));
+            bytes.unwrap().parse::<u64>().unwrap()
+        };
+        trickle(&site, 1..=20);
+        let before = written();
+        trickle(&site, 21..=620);
+        let each = (written() - before) / 600;
+        println!("{each} bytes written for each record");
+        assert!((1..=12_000).contains(&each), "{each}");
+    }
 }

@@ -143,19 +143,23 @@ fn a_clean_stop_lets_the_request_under_way_finish() {
     assert!(proxy.bytes_up() < 260_000, "no further request begins");
 }
 
-/// `crates/forward/src/bucket/target/line_tests.rs` has the small version.
-#[test]
-#[ignore = "minutes"]
-fn a_record_of_a_megabyte_crosses_64_kbit_once() {
-    let store = store();
-    let proxy = Proxy::to(&store.address());
-    proxy.limit(8_000);
-    let edge = Edge::start("", &task("copy", &proxy.url(), &store, ""));
-    append_large(&edge, 1, 1_000_000);
-    wait_up_to(Duration::from_secs(300), "it arrives", || {
-        thread::sleep(Duration::from_secs(1));
-        edge.task("copy")["counts"]["delivered"] == 1
-    });
-    assert!(proxy.bytes_up() < 1_100_000, "{}", proxy.bytes_up());
-    assert!(edge.task("copy")["errors"]["0"].is_null(), "no timeout");
+mod soak {
+    use super::*;
+
+    /// `crates/forward/src/bucket/target/line_tests.rs` has the small version.
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn a_record_of_a_megabyte_crosses_64_kbit_once() {
+        let store = store();
+        let proxy = Proxy::to(&store.address());
+        proxy.limit(8_000);
+        let edge = Edge::start("", &task("copy", &proxy.url(), &store, ""));
+        append_large(&edge, 1, 1_000_000);
+        wait_up_to(Duration::from_secs(300), "it arrives", || {
+            thread::sleep(Duration::from_secs(1));
+            edge.task("copy")["counts"]["delivered"] == 1
+        });
+        assert!(proxy.bytes_up() < 1_100_000, "{}", proxy.bytes_up());
+        assert!(edge.task("copy")["errors"]["0"].is_null(), "no timeout");
+    }
 }

@@ -4,7 +4,6 @@
 //! still ends there.
 
 use super::{kill_the_leader, star_of_sets};
-use crate::support::counts::repeats;
 use crate::support::gateway::{Gateway, Http};
 use crate::support::{PATIENCE, succeeds, text, wait_up_to};
 use millrace::blocking::{Producer, Reader};
@@ -138,13 +137,18 @@ fn count_through_kills_and_a_switch(last: u64, kills: u64) {
     }
 }
 
-#[test]
-fn four_writers_count_without_a_gap() {
-    count_through_kills_and_a_switch(repeats(400, 3000), repeats(2, 4));
-}
+mod counted {
+    use super::*;
+    use crate::support::counts::repeats;
 
-#[test]
-#[ignore = "takes minutes"]
-fn four_writers_count_to_twenty_thousand() {
-    count_through_kills_and_a_switch(20_000, 10);
+    #[test]
+    fn four_writers_count_without_a_gap() {
+        count_through_kills_and_a_switch(repeats(400, 3000), repeats(2, 4));
+    }
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn four_writers_count_to_twenty_thousand() {
+        count_through_kills_and_a_switch(20_000, 10);
+    }
 }

@@ -86,8 +86,12 @@ fn the_gateway_stays_below_256_mib_until_the_log_is_full() {
     assert_memory_is_bounded("hard", 503);
 }
 
-#[test]
-#[ignore = "appends 134 million records"]
-fn the_gateway_stays_below_256_mib_while_all_bodies_are_appended() {
-    assert_memory_is_bounded("fifo", 200);
+mod counted {
+    use super::*;
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn the_gateway_stays_below_256_mib_while_all_bodies_are_appended() {
+        assert_memory_is_bounded("fifo", 200);
+    }
 }

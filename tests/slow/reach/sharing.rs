@@ -1,6 +1,5 @@
 //! What the gateway's clients and shards share: none of them may take it all.
 
-use crate::support::counts::repeats;
 use crate::support::gateway::{Gateway, Http};
 use crate::support::{Cluster, Node, PATIENCE, append, assert_appended, finish, text, wait_until};
 use loadgen::local::process::Process;
@@ -201,38 +200,43 @@ fn uploads_that_stall_give_their_memory_to_others() {
     wait_until("one is told", || stalled.iter_mut().any(is_refused));
 }
 
-#[test]
-fn stalled_readers_of_all_shards_count_unpacked_bytes() {
-    let node = Cluster::new(1).shards(8).started();
-    let records = repeats(200_000, 930_000) as usize;
-    let line = |number| {
-        format!(
-            "{{\"order\":\"{number:08}\",\"note\":\"{}\"}}\n",
-            "x".repeat(970)
-        )
-    };
-    let lines: String = (0..records / 8).map(line).collect();
-    for shard in 0..8 {
-        assert_appended(&append(
-            &node.address(1),
-            shard,
-            lines.clone(),
-            &["--codec", "zstd"],
-        ));
+mod counted {
+    use super::*;
+    use crate::support::counts::repeats;
+
+    #[test]
+    fn stalled_readers_of_all_shards_count_unpacked_bytes() {
+        let node = Cluster::new(1).shards(8).started();
+        let records = repeats(200_000, 930_000) as usize;
+        let line = |number| {
+            format!(
+                "{{\"order\":\"{number:08}\",\"note\":\"{}\"}}\n",
+                "x".repeat(970)
+            )
+        };
+        let lines: String = (0..records / 8).map(line).collect();
+        for shard in 0..8 {
+            assert_appended(&append(
+                &node.address(1),
+                shard,
+                lines.clone(),
+                &["--codec", "zstd"],
+            ));
+        }
+        let Gateway { process, http } = Gateway::start(&node);
+        let (output, pipe) = std::io::pipe().unwrap();
+        let mut command = node.command("read --all --follow");
+        let reader = Process::start(command.stdout(pipe)).unwrap();
+        drop(command);
+        let stalled = stalled_get(&http, "/v1/records?format=lines");
+        thread::sleep(PATIENCE / 10);
+        assert_eq!(body_lines(stalled).count(), records);
+        assert_eq!(
+            BufReader::new(output).lines().take(records).count(),
+            records
+        );
+        let peaks = [peak_mib(&process), peak_mib_of(reader.pid())];
+        println!("gateway and reader: {peaks:?} MiB");
+        assert!(peaks.iter().all(|it| *it < 100), "{peaks:?}");
     }
-    let Gateway { process, http } = Gateway::start(&node);
-    let (output, pipe) = std::io::pipe().unwrap();
-    let mut command = node.command("read --all --follow");
-    let reader = Process::start(command.stdout(pipe)).unwrap();
-    drop(command);
-    let stalled = stalled_get(&http, "/v1/records?format=lines");
-    thread::sleep(PATIENCE / 10);
-    assert_eq!(body_lines(stalled).count(), records);
-    assert_eq!(
-        BufReader::new(output).lines().take(records).count(),
-        records
-    );
-    let peaks = [peak_mib(&process), peak_mib_of(reader.pid())];
-    println!("gateway and reader: {peaks:?} MiB");
-    assert!(peaks.iter().all(|it| *it < 100), "{peaks:?}");
 }

@@ -84,13 +84,18 @@ fn concurrent_plans(pairs: u64) {
     println!("the longest of {pairs} pairs took {longest:?}");
 }
 
-#[test]
-fn of_two_concurrent_plans_one_wins() {
-    concurrent_plans(crate::support::counts::repeats(2, 4));
-}
+mod counted {
+    use super::*;
+    use crate::support::counts::repeats;
 
-#[test]
-#[ignore = "takes minutes"]
-fn of_fifty_pairs_of_plans_one_wins_each() {
-    concurrent_plans(50);
+    #[test]
+    fn of_two_concurrent_plans_one_wins() {
+        concurrent_plans(repeats(2, 4));
+    }
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn of_fifty_pairs_of_plans_one_wins_each() {
+        concurrent_plans(50);
+    }
 }

@@ -2,7 +2,6 @@
 
 use super::{POOL, loaded, timed};
 use crate::resize::rig::{Load, Rig};
-use crate::support::counts::repeats;
 use crate::support::star::mirror;
 use crate::support::streams::{rest_of, values};
 use crate::support::{
@@ -71,28 +70,6 @@ fn released_data_gets_a_pool_under_load() {
     (1..=3).for_each(|node| raise(&mut rig.cluster, node));
     use_stream(&rig.cluster, &rig.cluster.create("orders", 32), 0);
     load.finish(&rig);
-}
-
-#[test]
-fn a_switched_star_gets_a_pool_under_load_and_switches_its_streams_run_alone() {
-    let [mut first, second] = star_of([3, 3], "cluster.stream_shards = 0");
-    first.switch_to(&second);
-    let mut rig = Rig::of(second);
-    let load = Load::start(&rig, 5_000);
-    (1..=3).for_each(|node| raise(&mut first, node));
-    fails(
-        rig.command("star switch 1 --yes"),
-        &["cluster.stream_shards"],
-    );
-    (1..=3).for_each(|node| raise(&mut rig.cluster, node));
-    let orders = rig.cluster.create("orders", 4);
-    use_stream(&rig.cluster, &orders, 0);
-    load.finish(&rig);
-    wait_for_mirrors(&first, "replicating");
-    wait_until("the switch", || {
-        finish(rig.command("star switch 1 --yes")).status.success()
-    });
-    use_stream(&first, &orders, 1);
 }
 
 #[test]
@@ -329,17 +306,6 @@ fn all_values(cluster: &Cluster, stream: &str) -> BTreeSet<String> {
     records.iter().map(|it| text(&it.value)).collect()
 }
 
-#[test]
-fn forced_promotions_keep_every_mirrored_record() {
-    promote_by_force(1, repeats(4, 20));
-}
-
-#[test]
-#[ignore = "takes minutes"]
-fn so_do_twenty_forced_promotions_of_sets() {
-    promote_by_force(3, 20);
-}
-
 /// Sends 5,000 records a second to `default` for at most a minute, whatever becomes of them.
 fn doomed_load(cluster: &Cluster) -> Child {
     let mut command = millrace();
@@ -430,5 +396,47 @@ fn promote_by_force(nodes: usize, rounds: u64) {
             })
         });
         wait_for_mirrors(&secondary, "replicating");
+    }
+}
+
+mod alone {
+    use super::*;
+
+    #[test]
+    fn a_switched_star_gets_a_pool_under_load_and_switches_its_streams() {
+        let [mut first, second] = star_of([3, 3], "cluster.stream_shards = 0");
+        first.switch_to(&second);
+        let mut rig = Rig::of(second);
+        let load = Load::start(&rig, 5_000);
+        (1..=3).for_each(|node| raise(&mut first, node));
+        fails(
+            rig.command("star switch 1 --yes"),
+            &["cluster.stream_shards"],
+        );
+        (1..=3).for_each(|node| raise(&mut rig.cluster, node));
+        let orders = rig.cluster.create("orders", 4);
+        use_stream(&rig.cluster, &orders, 0);
+        load.finish(&rig);
+        wait_for_mirrors(&first, "replicating");
+        wait_until("the switch", || {
+            finish(rig.command("star switch 1 --yes")).status.success()
+        });
+        use_stream(&first, &orders, 1);
+    }
+}
+
+mod counted {
+    use super::*;
+    use crate::support::counts::repeats;
+
+    #[test]
+    fn forced_promotions_keep_every_mirrored_record() {
+        promote_by_force(1, repeats(4, 20));
+    }
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn so_do_twenty_forced_promotions_of_sets() {
+        promote_by_force(3, 20);
     }
 }

@@ -1,7 +1,6 @@
 //! Workers that come, go and die.
 
 use super::{loaded, timed};
-use crate::support::counts::repeats;
 use crate::support::gateway::Gateway;
 use crate::support::streams::{pooled, values};
 use crate::support::{PATIENCE, die_with_us, fails, succeeds, text, wait_until};
@@ -78,59 +77,64 @@ fn workers_share_a_million_records_and_outlive_a_dead_one() {
     load.finish(&rig);
 }
 
-#[test]
-fn node_workers_miss_nothing_while_gateways_and_workers_are_killed() {
-    let node = pooled(1, 4);
-    let (orders, output) = (node.create("orders", 4), node.file("handled"));
-    let mut gateways = vec![Gateway::start(&node), Gateway::start(&node)];
-    let urls = Vec::from_iter(
-        gateways
-            .iter()
-            .map(|it| format!("http://{}", it.http.address)),
-    );
-    let start = || {
-        let mut command = Command::new("node");
-        command
-            .arg(concat!(
-                env!("CARGO_MANIFEST_DIR"),
-                "/examples/http/worker.mjs"
-            ))
-            .args(&urls);
-        command.stdout(
-            fs::File::options()
-                .create(true)
-                .append(true)
-                .open(&output)
-                .unwrap(),
+mod counted {
+    use super::*;
+    use crate::support::counts::repeats;
+
+    #[test]
+    fn node_workers_miss_nothing_while_gateways_and_workers_are_killed() {
+        let node = pooled(1, 4);
+        let (orders, output) = (node.create("orders", 4), node.file("handled"));
+        let mut gateways = vec![Gateway::start(&node), Gateway::start(&node)];
+        let urls = Vec::from_iter(
+            gateways
+                .iter()
+                .map(|it| format!("http://{}", it.http.address)),
         );
-        die_with_us(&mut command);
-        Process::start(&mut command).unwrap()
-    };
-    let (mut workers, rounds) = ([start(), start()], repeats(4, 20));
-    for round in 0..rounds {
-        node.fill(&orders, round * 1_000..(round + 1) * 1_000);
-        let Gateway { process, http } = gateways.remove(0);
-        process.kill();
-        if round % 2 == 1 {
-            let worker = &mut workers[round as usize / 2 % 2];
-            assert_eq!(worker.ended(), None);
-            worker.signal(libc::SIGKILL);
-            *worker = start();
+        let start = || {
+            let mut command = Command::new("node");
+            command
+                .arg(concat!(
+                    env!("CARGO_MANIFEST_DIR"),
+                    "/examples/http/worker.mjs"
+                ))
+                .args(&urls);
+            command.stdout(
+                fs::File::options()
+                    .create(true)
+                    .append(true)
+                    .open(&output)
+                    .unwrap(),
+            );
+            die_with_us(&mut command);
+            Process::start(&mut command).unwrap()
+        };
+        let (mut workers, rounds) = ([start(), start()], repeats(4, 20));
+        for round in 0..rounds {
+            node.fill(&orders, round * 1_000..(round + 1) * 1_000);
+            let Gateway { process, http } = gateways.remove(0);
+            process.kill();
+            if round % 2 == 1 {
+                let worker = &mut workers[round as usize / 2 % 2];
+                assert_eq!(worker.ended(), None);
+                worker.signal(libc::SIGKILL);
+                *worker = start();
+            }
+            gateways.push(Gateway::at(&node, &http.address, ""));
+            timed("all is handled", || {
+                let lines = fs::read_to_string(&output).unwrap();
+                BTreeSet::from_iter(lines.lines().map(str::to_owned))
+                    .is_superset(&values(&orders, 0..(round + 1) * 1_000))
+            });
         }
-        gateways.push(Gateway::at(&node, &http.address, ""));
-        timed("all is handled", || {
-            let lines = fs::read_to_string(&output).unwrap();
-            BTreeSet::from_iter(lines.lines().map(str::to_owned))
-                .is_superset(&values(&orders, 0..(round + 1) * 1_000))
-        });
+        fails(
+            node.command("cursor delete billing --stream orders"),
+            &["running worker"],
+        );
+        for worker in &mut workers {
+            worker.signal(libc::SIGTERM);
+            assert!(worker.wait(PATIENCE).unwrap().success());
+        }
+        succeeds(node.command("cursor delete billing --stream orders"));
     }
-    fails(
-        node.command("cursor delete billing --stream orders"),
-        &["running worker"],
-    );
-    for worker in &mut workers {
-        worker.signal(libc::SIGTERM);
-        assert!(worker.wait(PATIENCE).unwrap().success());
-    }
-    succeeds(node.command("cursor delete billing --stream orders"));
 }

@@ -85,49 +85,6 @@ fn the_manuals_rights_suffice_for_each_job_and_open_no_other_stream() {
 }
 
 #[test]
-fn streams_have_even_leaders_right_after_node_add_and_fit_one_screen_run_alone() {
-    let a = Machine::founder("--set cluster.shards=12");
-    succeeds(a.command("stream create one --shards 4"));
-    succeeds(a.command("stream create two --shards 4"));
-    let [b, c] = [(); 2].map(|()| Machine::joining(&a.invitation()));
-    let added = succeeds(a.command(&format!("node add {} {}", b.address, c.address)));
-    succeeds(a.command("stream create new --shards 3"));
-    // On a busy machine a leader may fail over, so this counts the preferred ones.
-    let mut led = BTreeMap::<String, [usize; 3]>::new();
-    wait_until("node 1 knows all shards", || {
-        logs(&a)
-            .iter()
-            .filter(|it| it["stream"].is_object())
-            .count()
-            == 11
-    });
-    for log in logs(&a).iter().filter(|it| it["stream"].is_object()) {
-        let node = log["roster"]["preferred"].as_u64().unwrap() as usize;
-        led.entry(log["stream"]["name"].to_string()).or_default()[node - 1] += 1;
-    }
-    assert!(
-        led.values().flatten().all(|it| (1..=2).contains(it)),
-        "{led:?}"
-    );
-    assert!(added.contains("holds 20 copies") && succeeds(a.command("node list")).contains(" 23 "));
-    let _site: [Machine; 3] = a.second_site();
-    for words in ["status", "star show"] {
-        let mut shown = String::new();
-        wait_until(words, || {
-            shown = said(a.command(words));
-            shown.contains("all is well")
-        });
-        assert!(shown.lines().count() <= 40, "{shown}");
-    }
-    let (_, metrics) = http::ask(&a.admin, "GET", "/metrics");
-    assert_eq!(
-        metrics.matches("kind=\"pool\"").count(),
-        64 - 11,
-        "one line for each free log"
-    );
-}
-
-#[test]
 fn lists_and_promote_know_streams() {
     let [a, _b, _c] = cluster();
     succeeds(a.command("cursor set billing --stream orders --from start"));
@@ -180,4 +137,53 @@ fn a_lost_majority_alerts_for_its_stream_only() {
     wait_until("one alert", || {
         prometheus.query(&of_orders).len() == 1 && prometheus.query(rule).len() == 1
     });
+}
+
+mod alone {
+    use super::*;
+
+    #[test]
+    fn streams_have_even_leaders_right_after_node_add_and_fit_one_screen() {
+        let a = Machine::founder("--set cluster.shards=12");
+        succeeds(a.command("stream create one --shards 4"));
+        succeeds(a.command("stream create two --shards 4"));
+        let [b, c] = [(); 2].map(|()| Machine::joining(&a.invitation()));
+        let added = succeeds(a.command(&format!("node add {} {}", b.address, c.address)));
+        succeeds(a.command("stream create new --shards 3"));
+        // On a busy machine a leader may fail over, so this counts the preferred ones.
+        let mut led = BTreeMap::<String, [usize; 3]>::new();
+        wait_until("node 1 knows all shards", || {
+            logs(&a)
+                .iter()
+                .filter(|it| it["stream"].is_object())
+                .count()
+                == 11
+        });
+        for log in logs(&a).iter().filter(|it| it["stream"].is_object()) {
+            let node = log["roster"]["preferred"].as_u64().unwrap() as usize;
+            led.entry(log["stream"]["name"].to_string()).or_default()[node - 1] += 1;
+        }
+        assert!(
+            led.values().flatten().all(|it| (1..=2).contains(it)),
+            "{led:?}"
+        );
+        assert!(
+            added.contains("holds 20 copies") && succeeds(a.command("node list")).contains(" 23 ")
+        );
+        let _site: [Machine; 3] = a.second_site();
+        for words in ["status", "star show"] {
+            let mut shown = String::new();
+            wait_until(words, || {
+                shown = said(a.command(words));
+                shown.contains("all is well")
+            });
+            assert!(shown.lines().count() <= 40, "{shown}");
+        }
+        let (_, metrics) = http::ask(&a.admin, "GET", "/metrics");
+        assert_eq!(
+            metrics.matches("kind=\"pool\"").count(),
+            64 - 11,
+            "one line for each free log"
+        );
+    }
 }

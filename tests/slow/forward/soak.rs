@@ -1,6 +1,6 @@
-//! The long experiments of forwarding: minutes each, so they are ignored unless they are asked for.
+//! The tests of forwarding that wait for minutes.
 //!
-//!     cargo test --release --test forward -- --ignored --test-threads 1 --nocapture
+//!     cargo test --workspace --test slow forward::soak -- --ignored --nocapture
 //!
 //! Each prints its figures. `MILLRACE_TARGET=millrace` runs them against a second millrace.
 
@@ -47,7 +47,7 @@ fn wait_until_all_are_sent(edge: &Edge, queued: u64) {
 }
 
 #[test]
-#[ignore = "minutes"]
+#[ignore = "scripts/check long runs it"]
 fn an_hour_without_the_target_fits_the_queue() {
     const HOURS: u64 = 360_000;
     let mut store = store();
@@ -99,7 +99,7 @@ fn an_hour_without_the_target_fits_the_queue() {
 
 /// Time to catch up = backlog / (rate of sending - rate of arrival).
 #[test]
-#[ignore = "minutes"]
+#[ignore = "scripts/check long runs it"]
 fn a_backlog_is_gone_when_it_should_be() {
     const BYTES: usize = 1_000;
     let mut store = store();
@@ -138,7 +138,7 @@ fn a_backlog_is_gone_when_it_should_be() {
 }
 
 #[test]
-#[ignore = "minutes"]
+#[ignore = "scripts/check long runs it"]
 fn ten_minutes_of_cut_requests_lose_nothing() {
     let store = store();
     let proxy = Proxy::to(&store.address());
@@ -157,7 +157,7 @@ fn ten_minutes_of_cut_requests_lose_nothing() {
 
 /// reductstore 1340, PR 1337: 429 and 503 dropped whole batches.
 #[test]
-#[ignore = "minutes"]
+#[ignore = "scripts/check long runs it"]
 fn ten_minutes_of_refusals_lose_nothing() {
     let store = store();
     let proxy = Proxy::to(&store.address());
@@ -178,7 +178,7 @@ fn ten_minutes_of_refusals_lose_nothing() {
 }
 
 #[test]
-#[ignore = "minutes"]
+#[ignore = "scripts/check long runs it"]
 fn fifty_kills_of_either_side_lose_nothing() {
     let mut store = store();
     let mut edge = Edge::start("", &task("copy", &store.url(), &store, ""));
@@ -209,7 +209,7 @@ fn resent(store: &Store) -> u64 {
 }
 
 #[test]
-#[ignore = "minutes"]
+#[ignore = "scripts/check long runs it"]
 fn a_single_record_follows_each_of_100_restarts() {
     follow_restarts(100);
 }
@@ -243,7 +243,7 @@ pub fn follow_restarts(count: u64) {
 
 /// 1 Mbit/s, and one packet in a hundred is lost.
 #[test]
-#[ignore = "minutes"]
+#[ignore = "scripts/check long runs it"]
 fn a_slow_line_carries_little_more_than_the_records() {
     /// Enough to fill the line for 20 minutes.
     const RECORDS: u64 = 13_700;
@@ -283,7 +283,7 @@ fn a_slow_line_carries_little_more_than_the_records() {
 
 /// vector 22064, 19938: one dead sink stopped all sinks.
 #[test]
-#[ignore = "minutes"]
+#[ignore = "scripts/check long runs it"]
 fn ten_minutes_of_a_stopped_target_delay_no_other_task() {
     let (live, mut stopped) = (store(), store());
     stopped.freeze();

@@ -1,7 +1,7 @@
 //! The runs behind the figures of `docs/reference/benchmarks.md`. They print what they measure, and
 //! judge no time.
 //!
-//!     cargo test --release --workspace --test slow resize::figures -- --ignored --nocapture \
+//!     cargo test --release --workspace --test slow resize::timed -- --ignored --nocapture \
 //!         --test-threads 1
 
 use super::rig::{Load, Rig};
@@ -24,7 +24,7 @@ fn timed(rig: &mut Rig, nodes: &[usize], copies: usize) -> f64 {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "scripts/check long runs it"]
 fn from_one_node_to_six_and_back() {
     let mut rig = Rig::start(1, 12, "");
     (0..12).for_each(|shard| [25, 25].into_iter().for_each(|mib| rig.fill(shard, mib)));
@@ -59,7 +59,7 @@ fn costs(cluster: &Cluster) -> Vec<[u64; 3]> {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "scripts/check long runs it"]
 fn six_nodes_against_three() {
     let (three, mut six) = (Rig::start(3, 12, ""), Rig::start(3, 12, ""));
     (0..12).for_each(|shard| six.fill(shard, 8));
@@ -95,7 +95,7 @@ fn six_nodes_against_three() {
 }
 
 #[test]
-#[ignore = "a measurement"]
+#[ignore = "scripts/check long runs it"]
 fn one_shard_at_32_mib_a_second() {
     let mut rig = Rig::start(1, 12, "link.catch_up_bytes_per_s = 33554432");
     rig.fill(0, 512);
