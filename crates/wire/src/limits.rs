@@ -528,6 +528,10 @@ pub const ZERO_FOR_WRITES_BELOW: usize = 64 << 10;
 /// before it is needed.
 pub const ZERO_SHARE: u64 = 2;
 
+/// A write after so long a pause earns no zeros in the file that is in use. This spares the flash
+/// memory of a sensor that reports once a second.
+pub const ZERO_PAUSE_MS: u64 = 800;
+
 /// Queue files (rings) of one forwarding task: one per entry, each for `capacity` references. Entry
 /// names come from record keys, so a device with more entries probably puts data into its keys.
 pub const BUCKET_RINGS: usize = 1_024;

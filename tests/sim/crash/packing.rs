@@ -411,12 +411,30 @@ fn a_log_that_begins_anew_takes_no_file_with_its_later_blocks() {
     }
 }
 
+fn is_zeros(op: &DiskOp) -> bool {
+    matches!(op, DiskOp::Write { len: 8192.., .. })
+}
+
+#[test]
+fn a_record_a_second_earns_no_zeros() {
+    let mut rig = packing(None);
+    pass_time(&mut rig);
+    grow_except(&mut rig, 20, is_zeros);
+    assert!(!rig.disk.in_flight().any(is_zeros));
+    assert_eq!(rig.model.durable_end, rig.model.end());
+}
+
 #[test]
 fn a_log_gets_its_files_with_its_first_record_and_zeros_run_ahead_of_small_writes() {
     let mut rig = packing(None);
     assert!(rig.disk.content(FileName::Next).is_none());
-    let is_zeros = |op: &DiskOp| matches!(op, DiskOp::Write { len: 8192.., .. });
-    grow_except(&mut rig, 8, is_zeros);
+    for _ in 0..8 {
+        rig.append(rig.log.last_epoch(), SMALL);
+        rig.now = rig.now.plus_us(100_000);
+        rig.log.on_time(rig.now, &mut rig.buffers);
+        rig.pump();
+        drain_except(&mut rig, is_zeros);
+    }
     assert!(rig.disk.content(FileName::Next).is_some());
     assert!(rig.disk.in_flight().any(is_zeros) && rig.model.durable_end < rig.model.end());
     examine_all(&mut rig);

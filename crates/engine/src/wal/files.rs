@@ -134,7 +134,7 @@ impl Files {
             self.has_load |= header.record_count > 0;
             start += len;
         }
-        self.preparer.note_write(start);
+        self.preparer.note_write(now, start);
         self.recent.push(buffer, bytes.len(), placed);
         self.index
             .forget_oldest(self.config.held_blocks, self.committed_end());

@@ -6,15 +6,17 @@
 //! A small write is much faster over zeros than in space that is only allocated. So in such a
 //! *cold* file, small writes earn writes of zeros that run ahead of them. Those lie past every
 //! block, and a later block waits until they have ended. They replace zeros, so no crash shows
-//! them.
+//! them. A quiet log earns no zeros, because they would triple the wear of its flash memory.
 
 use super::segments::{Segments, ZERO_BYTES};
 use crate::buffers::Buffers;
 use crate::wal::disk::{Disk, Purpose};
 use crate::wal::op::DiskOp;
 use core::ops::Range;
-use millrace_wire::limits::{CONTROL_ROOM, UNUSED_LOG_BYTES, ZERO_FOR_WRITES_BELOW, ZERO_SHARE};
-use millrace_wire::types::FileId;
+use millrace_wire::limits::{
+    CONTROL_ROOM, UNUSED_LOG_BYTES, ZERO_FOR_WRITES_BELOW, ZERO_PAUSE_MS, ZERO_SHARE,
+};
+use millrace_wire::types::{FileId, Time};
 
 /// How far a file is prepared.
 #[derive(Clone, Copy, Debug)]
@@ -47,16 +49,19 @@ pub(crate) struct Preparer {
     zeroing: Option<(FileId, Range<u64>)>,
     /// Bytes of zeros that small writes have earned.
     earned: u64,
+    written_at: Option<Time>,
 }
 
 impl Preparer {
     /// The log has queued a write of `len` bytes.
-    pub(crate) fn note_write(&mut self, len: usize) {
-        self.earned = if len < ZERO_FOR_WRITES_BELOW {
-            (self.earned + ZERO_SHARE * len as u64).min(ZERO_BYTES)
-        } else {
-            0
-        };
+    pub(crate) fn note_write(&mut self, now: Time, len: usize) {
+        let before = self.written_at.replace(now);
+        let is_quiet = before.is_some_and(|at| now.since_us(at) >= ZERO_PAUSE_MS * 1000);
+        if len >= ZERO_FOR_WRITES_BELOW {
+            self.earned = 0;
+        } else if !is_quiet {
+            self.earned = (self.earned + ZERO_SHARE * len as u64).min(ZERO_BYTES);
+        }
     }
 
     /// Starts the next operation. Returns whether the newest file still lacks its space.
