@@ -16,6 +16,7 @@ mod released;
 mod site;
 mod soak;
 mod state;
+mod timed;
 mod way;
 
 use crate::support::wait_until;

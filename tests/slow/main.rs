@@ -9,7 +9,7 @@
 //! |---|---|---|
 //! | `alone`, `guide` | keep two CPUs busy | one at a time |
 //! | `counted` | take a count or a seed | again in `long`, in full; if ignored, only there |
-//! | `soak` | wait for minutes | ignored; in `long`, all at once and beside other phases |
+//! | `soak` | wait for minutes | ignored; in `long`, all at once and beside the simulator |
 //! | `timed` | judge or measure a time | ignored; in `long`, one at a time |
 //! | `released_program` | need the last release | ignored; in `release` |
 
