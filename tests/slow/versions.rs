@@ -224,12 +224,8 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     wait_until_known(&cluster, &json!(ALL));
     let done = finalize(&cluster, &["--yes"]);
     assert!(done.status.success(), "{}", said(&done));
-    let again = finalize(&cluster, &["--yes"]);
-    assert!(
-        said(&again).contains("nothing is left to do"),
-        "{}",
-        said(&again)
-    );
+    let again = said(&finalize(&cluster, &["--yes"]));
+    assert!(again.contains("nothing is left to do"), "{again}");
     cluster.stop_all();
 }
 

@@ -133,6 +133,7 @@ fn refused(command: Command, words: &str, machines: &[&Machine]) -> String {
 }
 
 #[test]
+#[expect(clippy::too_many_lines, reason = "it is one table of cases")]
 fn a_refused_command_changes_nothing() {
     let [a, b, mut c] = cluster();
     c.kill();
