@@ -50,7 +50,8 @@ fn wait_until_all_are_sent(edge: &Edge, queued: u64) {
 #[ignore = "scripts/check long runs it"]
 fn an_hour_without_the_target_fits_the_queue() {
     const HOURS: u64 = 360_000;
-    let mut store = store();
+    // Our unoptimised ReductStore would need 13 minutes of CPU time for so many records.
+    let mut store = Store::start_millrace();
     store.stop();
     let edge = Edge::start("", &task("copy", &store.url(), &store, ""));
     let append = |times: std::ops::RangeInclusive<u64>| {

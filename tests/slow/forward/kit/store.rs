@@ -34,11 +34,21 @@ pub struct Store {
     port: u16,
     server: Option<Child>,
     api: Api,
+    is_millrace: bool,
 }
 
 impl Store {
     /// Starts an empty server and waits until it answers.
     pub fn start() -> Store {
+        Store::start_as(is_millrace())
+    }
+
+    /// The same with a millrace, which has the bucket `central`.
+    pub fn start_millrace() -> Store {
+        Store::start_as(true)
+    }
+
+    fn start_as(is_millrace: bool) -> Store {
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"));
         let directory = directory.expect("a temporary directory");
         let port = ports::reserve(2);
@@ -46,6 +56,7 @@ impl Store {
             directory,
             port,
             server: None,
+            is_millrace,
             api: Api::new(&format!("http://127.0.0.1:{port}"), TOKEN),
         };
         let token = File::options()
@@ -81,7 +92,7 @@ impl Store {
 
     /// Creates a bucket without a quota.
     pub fn create_bucket(&self, name: &str) {
-        if !is_millrace() {
+        if !self.is_millrace {
             self.api.create_bucket(name, &json!({}));
         }
     }
@@ -215,7 +226,7 @@ impl Store {
             .append(true)
             .open(self.log_file())
             .expect("the server's log opens");
-        let mut command = if is_millrace() {
+        let mut command = if self.is_millrace {
             self.millrace()
         } else {
             self.reductstore()
