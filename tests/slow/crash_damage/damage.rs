@@ -95,12 +95,11 @@ impl Damage {
         let is_changed =
             |bytes: &Range<usize>| after.get(bytes.clone()) != before.get(bytes.clone());
         let first = blocks.iter().position(|(bytes, _)| is_changed(bytes))?;
-        let mut headers = blocks[first..]
-            .iter()
-            .map(|(it, _)| it.start..it.start + BLOCK_HEADER);
-        let is_garbled = self.harm != Harm::FlippedBit && headers.all(|it| is_changed(&it));
-        if is_reused && is_garbled {
-            return Some(blocks[first].1);
+        let newest_first = blocks[first..].iter().rev();
+        let without_header =
+            newest_first.take_while(|(it, _)| is_changed(&(it.start..it.start + BLOCK_HEADER)));
+        if is_reused && self.harm != Harm::FlippedBit {
+            return without_header.last().map(|(_, offset)| *offset);
         }
         // A torn block is no trace of the blocks after it.
         blocks[first..]
