@@ -63,8 +63,14 @@ fn assert_memory_is_bounded(retention: &str, status: u16) {
     };
     let stalled: Vec<TcpStream> = (0..200).map(stall).collect();
     let (empty, bomb) = (vec![b'\n'; 16 << 20], gzip(&[0; 1 << 20]).repeat(1000));
+    // A body waits two minutes for memory. On a slow machine the bodies before it take longer.
+    let post = || {
+        let mut replies = (0..8).map(|_| http.post(SHARD, &empty));
+        let admitted = replies.find(|it| !it.body.contains("other bodies use all memory"));
+        admitted.expect("the body gets its turn")
+    };
     thread::scope(|scope| {
-        let posts = [0; 8].map(|_| scope.spawn(|| http.post(SHARD, &empty)));
+        let posts = [0; 8].map(|_| scope.spawn(post));
         let packed = [("content-encoding", "gzip")];
         let mut reply = http.send("POST", SHARD, &packed, &bomb);
         while reply.status == 503 && !posts.iter().all(|it| it.is_finished()) {
