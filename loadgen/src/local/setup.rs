@@ -78,7 +78,7 @@ pub struct Setup {
     pub is_hand_written: bool,
     /// Whether `init` chooses the shards, the pool, the cores and the admin ports.
     pub is_untouched: bool,
-    /// The deliberate fault of the nodes; only a build with the feature `faults` has any.
+    /// The deliberate fault of the nodes; only a program with fault switches has any.
     pub fault: Option<String>,
 }
 

@@ -356,7 +356,7 @@ impl Fleet {
     }
 
     /// Starts a stopped node and returns at once. `clock_ms` is its clock skew, which only the
-    /// binary built with the feature `faults` supports.
+    /// program with fault switches supports.
     pub fn start(&mut self, node: u16, clock_ms: Option<i64>) -> Result<(), Failure> {
         go_on()?;
         assert!(self.child(node).is_none(), "node {node} runs");
