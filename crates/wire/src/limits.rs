@@ -223,9 +223,6 @@ pub const MAX_NODES: usize = 16;
 /// Shards of a cluster.
 pub const MAX_SHARDS: usize = 1024;
 
-/// Epochs whose first block a log remembers. For older epochs it reads the segments again.
-pub const EPOCHS_HELD: usize = 1024;
-
 /// Time between two heartbeats that the leader of a log sends on the control connection.
 pub const HEARTBEAT_MS: u64 = 100;
 

@@ -1,14 +1,14 @@
 //! What a log knows of its blocks without reading the disk. It is all rebuilt from block headers.
 //!
-//! The index holds the [`Tail`], metadata of the newest `HELD_BLOCKS` blocks, the start of the last
-//! `EPOCHS_HELD` epochs, and the latest record time of each segment. A disk read can start at a
-//! *spot*: a block whose file position is known. Spots are about 1 MiB apart. *Cursors* are extra
-//! spots where recent reads ended. Read `loads.rs` next.
+//! The index holds the [`Tail`], metadata of the newest `HELD_BLOCKS` blocks, the start of every
+//! epoch, and the latest record time of each segment. A disk read can start at a *spot*: a block
+//! whose file position is known. Spots are about 1 MiB apart. *Cursors* are extra spots where
+//! recent reads ended. Read `loads.rs` next.
 
 use crate::wal::output::{Common, Held};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::LogStart;
-use millrace_wire::limits::{EPOCHS_HELD, HELD_BLOCKS};
+use millrace_wire::limits::HELD_BLOCKS;
 use millrace_wire::segment::SegmentHeader;
 use millrace_wire::types::{BlockNo, Epoch, LogId, Offset, Tick};
 use std::collections::{BTreeMap, VecDeque};
@@ -104,7 +104,9 @@ pub(crate) struct Index {
     start: LogStart,
     tail: Tail,
     held: VecDeque<Held>,
-    /// Where each epoch begins: its first block that is kept, and the offset there.
+    /// Where each epoch begins: its first block that is kept, and the offset there. An epoch leaves
+    /// only with its blocks, or their readers would be told of a truncation. So the log bounds this
+    /// table: an entry takes 24 bytes, and its block at least ten times as much on the disk.
     epochs: VecDeque<(Epoch, BlockNo, Offset)>,
     spots: BTreeMap<BlockNo, Spot>,
     /// Where recent loads ended, newest last, each with the header CRC of the last block loaded.
@@ -205,9 +207,6 @@ impl Index {
         match self.epochs.binary_search_by_key(&epoch, |known| known.0) {
             Ok(at) => self.epochs[at] = self.epochs[at].min((epoch, block, offset)),
             Err(at) => self.epochs.insert(at, (epoch, block, offset)),
-        }
-        if self.epochs.len() > EPOCHS_HELD {
-            self.epochs.pop_front();
         }
     }
 
@@ -335,7 +334,7 @@ impl Index {
         Some(self.epochs[at.ok()?].1)
     }
 
-    /// Epoch of the record at an offset below the log end, if it is still remembered.
+    /// Epoch of the record at an offset below the log end, unless it is trimmed.
     fn epoch_at(&self, offset: Offset) -> Option<Epoch> {
         let at = self.epochs.partition_point(|(.., base)| *base <= offset);
         at.checked_sub(1).map(|at| self.epochs[at].0)
