@@ -5,10 +5,20 @@
 
 use crate::runs::{long, runs_exactly, seed};
 use crate::workers;
+use millrace::faults::Fault;
+
+/// Any other read, trim or timeout changes the course of a seed, and some cases take thousands of
+/// seeds to find. So pinned seeds run without the fixes that these faults undo.
+pub const LATER_FIXES: &[Fault] = &[Fault::CountFiles];
+
+const PINNED: seed::Wanted = seed::Wanted {
+    is_pinned: true,
+    ..long::WANTED
+};
 
 const WITH_WHOLE_FILES: seed::Wanted = seed::Wanted {
     saves_space: Some(false),
-    ..long::WANTED
+    ..PINNED
 };
 
 macro_rules! pinned {
@@ -45,7 +55,7 @@ pinned! {
 }
 
 pinned! {
-    |number, trace| seed::run(long::WANTED, number, trace);
+    |number, trace| seed::run(PINNED, number, trace);
     a_leader_that_failed_to_commit_a_promotion_skips_a_gap: 1798852315454,
 }
 

@@ -64,6 +64,19 @@ fn swarm_with_streams_and_groups() {
     }
 }
 
+#[test]
+fn swarm_with_segments_of_many_sizes() {
+    const WANTED: Wanted = Wanted {
+        has_pool: Some(true),
+        varies_segments: Some(true),
+        ..SET
+    };
+    let script = |seed, trace| seed::run(WANTED, seed, trace);
+    if let Some(sum) = swarm(script, "swarm_with_segments", 3, 60) {
+        assert_none(&sum.missing_among(&["streams", "retention", "packing"]));
+    }
+}
+
 /// Applications with the real reader.
 #[test]
 fn swarm_of_workers() {
@@ -117,6 +130,7 @@ fn swarm_of_resized_stars() {
 fn a_damaged_voter_settles_no_roster() {
     const WANTED: Wanted = Wanted {
         saves_space: Some(false),
+        is_pinned: true,
         ..Wanted::ANY
     };
     let script = |_, trace| seed::run(WANTED, 3144, trace);

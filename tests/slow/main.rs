@@ -16,6 +16,7 @@
 #[path = "../support/mod.rs"]
 mod support;
 
+mod age;
 mod bounds;
 mod broken_disk;
 mod chaos;

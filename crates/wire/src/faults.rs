@@ -335,6 +335,8 @@ pub enum Fault {
     WriteToPacked,
     /// Count segments that wait to be packed against the limit.
     CountUnpacked,
+    /// Count a segment with the length of this node's file.
+    CountFiles,
     /// Provide the next file, however many segments wait to be packed.
     OutrunPacking,
     /// Reuse the old file of a packed segment with its header.
@@ -513,6 +515,7 @@ impl Fault {
         (Fault::SwapDuringRead, "swap_during_read"),
         (Fault::WriteToPacked, "write_to_packed"),
         (Fault::CountUnpacked, "count_unpacked"),
+        (Fault::CountFiles, "count_files"),
         (Fault::OutrunPacking, "outrun_packing"),
         (Fault::ReuseLiveHeader, "reuse_live_header"),
         (Fault::SearchBelowBase, "search_below_base"),
@@ -548,5 +551,14 @@ pub fn active(fault: Fault) -> bool {
         assert!(found.is_some(), "MILLRACE_FAULT={name} is no known fault");
         found.map(|(fault, _)| *fault)
     });
-    *chosen == Some(fault)
+    *chosen == Some(fault) || OF_THREAD.get().contains(&fault)
+}
+
+thread_local! {
+    static OF_THREAD: core::cell::Cell<&'static [Fault]> = const { core::cell::Cell::new(&[]) };
+}
+
+/// Switches on these faults too, for the rest of this thread, if the build has faults.
+pub fn set_for_thread(faults: &'static [Fault]) {
+    OF_THREAD.set(faults);
 }

@@ -4,7 +4,7 @@
 //! ```text
 //! offset size field
 //!      0    4 magic "MRSM"
-//!      4    1 version        2
+//!      4    1 version        3
 //!      5    3 zero
 //!      8    4 crc            whole file, this field as zero
 //!     12    8 saved_at       this node's clock, microseconds
@@ -17,7 +17,9 @@
 //!     36    8 running_us     how long this node has run since then
 //!     44    8 longest_stop   longest stop of this node since then, by its clock, microseconds
 //!     52    8 second_stop    the second longest
-//!     60    8 bookkeeping    bytes of its file that blocks without records take; not in version 1
+//!     60    8 bookkeeping    the part of used_bytes, or else of the file, that blocks without
+//!                            records take; all ones if unknown; from version 2 on
+//!     68    8 used_bytes     padded position after its last block; 0 if unknown; from version 3 on
 //! ```
 //!
 //! `wal/retention/summary.rs` says how the file is used.
@@ -26,10 +28,11 @@ use super::bytes::{all_zero, crc_with_zeroed, put, u32_at, u64_at};
 use crate::types::{BlockNo, Time};
 
 const MAGIC: [u8; 4] = *b"MRSM";
-const VERSION: u8 = 2;
+const VERSION: u8 = 3;
 const CRC: usize = 8;
 const HEADER: usize = 20;
-const ENTRY: usize = 68;
+const ENTRY: usize = 76;
+const ENTRY_OF_VERSION_2: usize = 68;
 const ENTRY_OF_VERSION_1: usize = 60;
 
 /// The contents of a summary file.
@@ -58,8 +61,11 @@ pub struct Entry {
     pub running_us: u64,
     /// The two longest stops of the node since `sealed_at`, the longer one first.
     pub stops_us: [u64; 2],
-    /// Bytes of its file that blocks without records take; `u64::MAX` if that is unknown.
+    /// The part of `used_bytes`, or else of its file, that blocks without records take;
+    /// `u64::MAX` if that is unknown.
     pub bookkeeping_bytes: u64,
+    /// The padded position after its last block; 0 if that is unknown.
+    pub used_bytes: u64,
 }
 
 /// The bytes of the file.
@@ -79,6 +85,7 @@ pub fn encode(summary: &Summary) -> Vec<u8> {
         put(bytes, 44, &entry.stops_us[0].to_le_bytes());
         put(bytes, 52, &entry.stops_us[1].to_le_bytes());
         put(bytes, 60, &entry.bookkeeping_bytes.to_le_bytes());
+        put(bytes, 68, &entry.used_bytes.to_le_bytes());
     }
     let crc = crc_with_zeroed(&bytes, CRC);
     put(&mut bytes, CRC, &crc.to_le_bytes());
@@ -89,6 +96,7 @@ pub fn encode(summary: &Summary) -> Vec<u8> {
 pub fn decode(bytes: &[u8]) -> Option<Summary> {
     let entry_len = match *bytes.get(4)? {
         1 => ENTRY_OF_VERSION_1,
+        2 => ENTRY_OF_VERSION_2,
         VERSION => ENTRY,
         _ => return None,
     };
@@ -107,8 +115,12 @@ pub fn decode(bytes: &[u8]) -> Option<Summary> {
         running_us: u64_at(bytes, 36),
         stops_us: [u64_at(bytes, 44), u64_at(bytes, 52)],
         bookkeeping_bytes: match entry_len {
-            ENTRY => u64_at(bytes, 60),
-            _ => u64::MAX,
+            ENTRY_OF_VERSION_1 => u64::MAX,
+            _ => u64_at(bytes, 60),
+        },
+        used_bytes: match entry_len {
+            ENTRY => u64_at(bytes, 68),
+            _ => 0,
         },
     };
     Some(Summary {
@@ -139,6 +151,7 @@ mod tests {
                 running_us: 500_000_000,
                 stops_us: [70_000_000, 20_000_000],
                 bookkeeping_bytes: 0x1_3000,
+                used_bytes: 0x4_4000,
             }],
         };
         assert_eq!(encode(&summary), golden::bytes(GOLDEN));
@@ -146,9 +159,12 @@ mod tests {
     }
 
     #[test]
-    fn version_1_is_read_without_bookkeeping() {
-        let old = golden::bytes(include_str!("../../../tests/data/wire/summary-1.txt"));
+    fn older_versions_are_read_without_the_later_fields() {
+        let old = golden::bytes(include_str!("../../../tests/data/wire/summary-2.txt"));
         let mut expected = decode(&golden::bytes(GOLDEN)).unwrap();
+        expected.segments[0].used_bytes = 0;
+        assert_eq!(decode(&old).as_ref(), Some(&expected));
+        let old = golden::bytes(include_str!("../../../tests/data/wire/summary-1.txt"));
         expected.segments[0].bookkeeping_bytes = u64::MAX;
         assert_eq!(decode(&old), Some(expected));
     }
@@ -175,7 +191,7 @@ mod tests {
             bytes[random() % len] = random() as u8;
             golden::reseal(&mut bytes, CRC);
             if let Some(summary) = decode(&bytes) {
-                assert!(encode(&summary) == bytes || bytes[4] == 1);
+                assert!(encode(&summary) == bytes || bytes[4] < VERSION);
                 accepted += 1;
             }
         }

@@ -53,6 +53,7 @@ fn block(block: u64, sequence: u32) -> Rc<BlockFacts> {
         base_offset: 2 * block,
         end_offset: 2 * block + 2,
         padded_len: 4096,
+        used_len: 400,
         digest: 7 * block,
         batches: vec![batch(sequence, 2 * block)],
     })
@@ -428,6 +429,7 @@ fn a_search_that_passes_a_batch_is_seen() {
             base_offset: one.base_offset,
             end_offset: one.end_offset(),
             padded_len: 4096,
+            used_len: 400,
             digest: 0,
             batches: vec![one.clone()],
         });

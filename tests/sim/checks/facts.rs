@@ -65,6 +65,8 @@ pub struct BlockFacts {
     pub end_offset: u64,
     /// Bytes it takes on the disk.
     pub padded_len: usize,
+    /// The same without its padding.
+    pub used_len: usize,
     /// Digest of all its bytes, padding included.
     pub digest: u64,
     /// Its batches, in order.
@@ -183,6 +185,7 @@ pub fn block_facts(bytes: &[u8]) -> Option<BlockFacts> {
         base_offset: header.base_offset.0,
         end_offset: header.end_offset.0,
         padded_len: header.padded_len(),
+        used_len: header.used_len as usize,
         digest: digest(whole),
         batches,
         cursors,

@@ -115,6 +115,20 @@ impl Disk {
         }
     }
 
+    /// Behaves as `options` say again. The size of files is a setting of the node, and stays.
+    pub fn heal(&mut self, options: &DiskOptions) {
+        self.options = DiskOptions {
+            segment_bytes: self.options.segment_bytes,
+            ..options.clone()
+        };
+    }
+
+    /// A node starts with this setting, and drops the spare files of another size.
+    pub fn set_segment_bytes(&mut self, bytes: u64) {
+        self.options.segment_bytes = bytes;
+        self.used.retain(|it| it.current().len() == bytes);
+    }
+
     /// How it behaves; may be changed at any time.
     pub fn options_mut(&mut self) -> &mut DiskOptions {
         &mut self.options

@@ -51,6 +51,10 @@ pub struct Wanted {
     pub has_pool: Option<bool>,
     /// Whether files are packed and prepared late. Otherwise all files are whole from the start.
     pub saves_space: Option<bool>,
+    /// Whether nodes draw the size of their segments at each start.
+    pub varies_segments: Option<bool>,
+    /// See `Options::is_pinned`. All files then have one size.
+    pub is_pinned: bool,
     /// The faults go on until so many batches are acknowledged at `quorum`.
     pub least_acked: u64,
 }
@@ -63,6 +67,8 @@ impl Wanted {
         has_cursors: None,
         has_pool: None,
         saves_space: None,
+        varies_segments: None,
+        is_pinned: false,
         least_acked: 0,
     };
 
@@ -78,6 +84,9 @@ impl Wanted {
 
 /// Runs one seed.
 pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    if wanted.is_pinned {
+        millrace::faults::set_for_thread(crate::pinned::LATER_FIXES);
+    }
     let mut rng = Rng::new(seed);
     let is_resized = wanted.is_resized.unwrap_or(rng.below(3) == 0);
     let is_star = wanted
@@ -110,12 +119,7 @@ pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> 
     }
     options.draw_cursors(wanted.has_cursors.unwrap_or(rng.flip()), &mut rng);
     // A separate stream keeps the other draws unchanged.
-    let mut files = Rng::new(!seed);
-    if wanted.saves_space.unwrap_or(files.below(4) > 0) {
-        options.prepares_late = true;
-        options.packs_from_us =
-            *files.pick(&[None, Some(1_000_000), Some(0), Some(0), Some(0), Some(0)]);
-    }
+    draw_files(&mut options, wanted, &mut Rng::new(!seed));
     options.mesh = shape == Shape::Mesh;
     options.electing &= !options.mesh;
     let note = format_args!("seed {seed}: {shape:?}, resized: {is_resized}");
@@ -137,6 +141,19 @@ pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> 
     }
     prolong_faults(&mut it, wanted.least_acked)?;
     it.finish()
+}
+
+fn draw_files(options: &mut Options, wanted: Wanted, rng: &mut Rng) {
+    if wanted.saves_space.unwrap_or(rng.below(4) > 0) {
+        options.prepares_late = true;
+        options.packs_from_us =
+            *rng.pick(&[None, Some(1_000_000), Some(0), Some(0), Some(0), Some(0)]);
+    }
+    options.is_pinned = wanted.is_pinned;
+    if wanted.varies_segments.unwrap_or(rng.below(4) == 0) && !wanted.is_pinned {
+        let least = options.disk.segment_bytes;
+        options.segment_sizes = vec![least, least + 8192, 2 * least, 4 * least];
+    }
 }
 
 fn resized_set(options: Options, mut rng: Rng, trace: Traced) -> Result<World, Verdict> {

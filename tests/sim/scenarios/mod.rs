@@ -6,6 +6,7 @@
 
 pub mod disks;
 
+mod age;
 mod changes;
 mod clocks;
 mod confirming;

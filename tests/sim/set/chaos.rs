@@ -208,7 +208,7 @@ impl World {
             Step::Heal { from, to } => self.net.set_blocked(self.now_us, from, to, false),
             Step::NetworkSound => self.net.options = self.options.network.clone(),
             Step::DiskSound { node } => {
-                *self.nodes[node].disk.options_mut() = self.options.disk.clone();
+                self.nodes[node].disk.heal(&self.options.disk);
             }
             Step::ResumeLink { node, peer } => return self.pause_link(node, peer, false),
             Step::Stopping {

@@ -3,15 +3,43 @@
 //! A limit counts only while its tag is the newest committed one. What it allowed then may go at
 //! any later time. `world_cursors.rs` compares each node's log start with that.
 
+use super::options::Options;
 use crate::checks::facts::BlockFacts;
 use millrace::wire::node_facts::TrimLimits;
 use std::collections::BTreeMap;
 
+const PAGE: u64 = 4096;
+
 /// The committed segments of one log.
 #[derive(Debug, Default)]
-pub struct Segments {
-    /// The first block and the first offset of each.
-    starts: Vec<(u64, u64)>,
+pub struct Segments(Vec<Segment>);
+
+#[derive(Debug, Default)]
+struct Segment {
+    first_block: u64,
+    first_offset: u64,
+    blocks: u64,
+    /// Bytes of its blocks, with their padding and without.
+    padded: u64,
+    used: u64,
+}
+
+impl Segment {
+    /// The most that it may count for once it is sealed, by `docs/operating/disks.md`.
+    fn size(&self, options: &Options) -> u64 {
+        let padded = PAGE + self.padded;
+        let has_small_blocks = padded <= self.blocks * (12 << 10);
+        if options.is_pinned {
+            options.disk.segment_bytes
+        } else if options.packs_from_us != Some(0) {
+            padded + options.largest_block() as u64
+        } else if has_small_blocks && !options.may_lack_space() {
+            // A header, a short table, and zeros up to the end of a page.
+            (PAGE + self.used + 256).next_multiple_of(PAGE)
+        } else {
+            padded
+        }
+    }
 }
 
 /// When a log first reached each end, on any node.
@@ -33,7 +61,16 @@ impl Growth {
 impl Segments {
     pub fn take_in(&mut self, block: &BlockFacts) {
         if block.begins_segment() {
-            self.starts.push((block.block, block.base_offset));
+            self.0.push(Segment {
+                first_block: block.block,
+                first_offset: block.base_offset,
+                ..Segment::default()
+            });
+        }
+        if let Some(newest) = self.0.last_mut() {
+            newest.blocks += 1;
+            newest.padded += block.padded_len as u64;
+            newest.used += block.used_len as u64;
         }
     }
 
@@ -44,21 +81,25 @@ impl Segments {
                 .age_s
                 .is_some_and(|s| growth.age_us(end, now_us) >= s * 1_000_000)
         };
-        let old = self.starts.partition_point(|(block, _)| is_old(*block));
-        self.starts[..old].last().map_or(0, |(_, offset)| *offset)
+        let old = self.0.partition_point(|it| is_old(it.first_block));
+        self.0[..old].last().map_or(0, |it| it.first_offset)
     }
 
-    /// The offset below which no record fits the limit, which is at least two segments. Each
-    /// `uncommitted` block may have begun another segment.
-    pub fn too_many(&self, limits: TrimLimits, segment_bytes: u64, uncommitted: u64) -> u64 {
-        let Some(bytes) = limits.bytes else {
+    /// The offset below which no segment fits the limit, which is at least two segments. Each
+    /// `uncommitted` block may have the largest size, and may have ended a segment.
+    pub fn too_many(&self, limits: TrimLimits, options: &Options, uncommitted: u64) -> u64 {
+        let Some((limit, newest)) = limits.bytes.zip(self.0.last()) else {
             return 0;
         };
-        let kept = (bytes / segment_bytes)
-            .max(2)
-            .saturating_sub(uncommitted)
-            .max(1);
-        let first = self.starts.iter().nth_back(kept as usize - 1);
-        first.map_or(0, |(_, offset)| *offset)
+        let limit = limit.max(2 * options.disk.segment_bytes);
+        let each = Segment::default().size(options) + options.largest_block() as u64;
+        let mut bytes = newest.size(options).max(PAGE + newest.padded) + uncommitted * each;
+        for pair in self.0.windows(2).rev() {
+            bytes += pair[0].size(options);
+            if bytes > limit {
+                return pair[1].first_offset;
+            }
+        }
+        0
     }
 }

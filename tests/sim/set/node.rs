@@ -285,6 +285,10 @@ impl Node {
         self.ages.check(now_us + self.clock_ahead_us, status)
     }
 
+    pub fn lose_summary(&mut self) {
+        self.summary = Summary::default();
+    }
+
     /// Virtual time when the node's clock shows `time`.
     pub fn virtual_us(&self, time: Time) -> u64 {
         time.0.saturating_sub(self.zero_us())
@@ -349,6 +353,12 @@ impl Node {
         self.note_recovery(now_us);
         let mut config = self.config(options);
         config.star = star;
+        if !options.segment_sizes.is_empty() {
+            let machine = (self.index / options.shards) as u64;
+            let mut rng = Rng::new(config.seed.wrapping_add(machine));
+            config.wal.segment_bytes = *rng.pick(&options.segment_sizes);
+            self.disk.set_segment_bytes(config.wal.segment_bytes);
+        }
         config.wal.packs = options.packs_from_us.is_some_and(|us| us <= now_us);
         self.wall_clock.at_start_us = self.wall_clock.error_us;
         self.ages.started(config.wal.retention);
@@ -453,6 +463,10 @@ impl Node {
         config.wal.boot_id = [self.boot & 0x3F; 16];
         config.wal.prepares_late = options.prepares_late;
         config.wal.retention = options.retention;
+        if options.is_pinned {
+            let whole_files = |most: u64| most - most % options.disk.segment_bytes;
+            config.wal.retention.trim_bytes = options.retention.trim_bytes.map(whole_files);
+        }
         config.wal.bookkeeping_allowance = options.bookkeeping_allowance;
         config.wal.scrub_bytes_per_s = options.scrub_bytes_per_s;
         config.wal.scrub_interval_us = options.scrub_interval_us;

@@ -160,6 +160,10 @@ pub struct Options {
     pub packs_from_us: Option<u64>,
     /// Whether the logs get whole files only with their first record.
     pub prepares_late: bool,
+    /// Whether the engine runs with `pinned::LATER_FIXES` undone.
+    pub is_pinned: bool,
+    /// Each start of a machine draws one of these sizes. If empty, all have the size of `disk`.
+    pub segment_sizes: Vec<u64>,
     /// Seed for election timeouts.
     pub election_seed: u64,
     /// Whether the log is one of a mesh, and the leader its origin.
@@ -230,6 +234,8 @@ impl Options {
             marks: false,
             packs_from_us: None,
             prepares_late: false,
+            is_pinned: false,
+            segment_sizes: Vec::new(),
             election_seed: 0,
             mesh: false,
             fault_phase_us: 2_000_000,
@@ -413,7 +419,7 @@ impl Options {
     }
 
     /// Bytes of the buffer that any block fits into.
-    fn largest_block(&self) -> usize {
+    pub fn largest_block(&self) -> usize {
         padded(self.max_block_bytes.max(self.max_batch_bytes + 128))
     }
 

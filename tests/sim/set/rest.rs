@@ -79,7 +79,7 @@ impl World {
         self.net.heal(self.now_us);
         for node in self.attended_nodes() {
             self.give_disk_back(node)?;
-            *self.nodes[node].disk.options_mut() = self.options.disk.clone();
+            self.nodes[node].disk.heal(&self.options.disk);
             self.nodes[node].disk.forget_injected();
             let run = self.nodes[node].run;
             self.unpause(node, run)?;

@@ -247,10 +247,7 @@ impl World {
         let limits = tag.label.map(|it| it.retention).unwrap_or_default();
         let uncommitted = status.log_end.0.saturating_sub(model.end);
         let too_old = model.segments.too_old(limits, &self.growth, now_us);
-        let too_many =
-            model
-                .segments
-                .too_many(limits, self.options.disk.segment_bytes, uncommitted);
+        let too_many = model.segments.too_many(limits, &self.options, uncommitted);
         model.released = model.released.max(too_old).max(too_many);
         let is_urgent =
             status.role == Role::Leader && self.tenants.has_urgent_order(is_full, tag.stamp);

@@ -49,6 +49,7 @@ pub(crate) enum Work {
     Skip,
     Trim,
     Scrub,
+    FindEnd,
     Repair,
     /// Unpacks a file whose header or table is damaged.
     Rewrite,
@@ -75,6 +76,7 @@ impl Purpose {
             Purpose::Background(Work::Keep) => "linking segments into salvaged/",
             Purpose::Background(Work::Skip) => "writing the first block after a gap",
             Purpose::Background(Work::Trim) => "freeing a trimmed segment file",
+            Purpose::Background(Work::FindEnd) => "reading the end of a segment",
             Purpose::Background(Work::Scrub) => "reading for the scrub",
             Purpose::Background(Work::Repair | Work::Rewrite) => "repairing a segment",
         }

@@ -111,7 +111,7 @@ impl Files {
             let tick = header.last_tick.min(Tick(now.0));
             if header.first_in_segment || self.segments.is_empty() {
                 if header.record_count == 0 {
-                    bookkeeping::claim_unused_end(&self.segments, &mut self.index);
+                    bookkeeping::claim_unused_end(&self.segments, &self.config, &mut self.index);
                 }
                 self.segments.roll(tail.segment(self.config.log), tick, now);
                 self.measure();

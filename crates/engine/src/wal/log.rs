@@ -23,6 +23,7 @@ use super::read::recent::InMemory;
 use super::recovery::Recovery;
 use super::recovery::arrange::DAMAGE_FIX;
 use super::retention;
+use super::retention::ends::EndSearch;
 use super::retention::summary::Summaries;
 use super::scrub::Scrub;
 use super::scrub::damage::{Range, Site};
@@ -58,6 +59,7 @@ pub struct Log {
     job: Job,
     scrub: Scrub,
     summaries: Summaries,
+    ends: EndSearch,
     packer: Packer,
     /// When blocks last waited for their file because of packing.
     waited_for_packing_at: Option<Time>,
@@ -87,6 +89,7 @@ impl Log {
             job: Job::Recover(Box::new(Recovery::new(entries))),
             scrub: Scrub::new(now, &config),
             summaries: Summaries::new(now),
+            ends: EndSearch::default(),
             packer: Packer::default(),
             waited_for_packing_at: None,
             created: None,
@@ -384,8 +387,8 @@ impl Log {
             } else if let Some(work) = self.run_job(buffers)
                 && self.files.steps.is_empty()
             {
-                let may_wait =
-                    work == Work::Recover || work == Work::Scrub && self.scrub.may_wait();
+                let may_wait = matches!(work, Work::Recover | Work::FindEnd)
+                    || work == Work::Scrub && self.scrub.may_wait();
                 let Files { reader, disk, .. } = &mut self.files;
                 return reader.poll(work, may_wait, disk, buffers);
             }
@@ -397,6 +400,13 @@ impl Log {
         let files = &mut self.files;
         match self.job.run(files, buffers) {
             Progress::Idle => {
+                let may_search = self.state == State::Open
+                    && files.sizes.unknown() > 0
+                    && files.damage.suspected().is_none()
+                    && self.scrub.takes_repair();
+                if may_search && self.ends.run(files, buffers).is_none() {
+                    return Some(Work::FindEnd);
+                }
                 if self.state != State::Open || self.scrub.run(files, buffers).is_some() {
                     files.reader.release(&mut files.disk);
                 }

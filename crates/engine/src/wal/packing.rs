@@ -1,7 +1,8 @@
 //! Decides when a sealed segment is replaced with a copy without padding (`wire/src/packed.rs`).
 //!
-//! One segment is packed at a time, the newest first. It must be thin and undamaged, and the
-//! checkpoint must say that a later block is committed, so that no ordinary truncation reopens it.
+//! One segment is packed at a time, the newest first. It must be thin or lie in a file that is far
+//! too long (`retention/sizes.rs`). It must be undamaged, and the checkpoint must say that a later
+//! block is committed, so that no ordinary truncation reopens it.
 //!
 //! | step | after a crash |
 //! |---|---|
@@ -64,9 +65,12 @@ pub(crate) struct Packer {
 impl Packer {
     /// Call it after recovery, and when packing is switched on.
     pub(crate) fn begin(&mut self, files: &Files) {
-        let unpacked = files.sizes.unpacked();
-        if unpacked.len() > UNPACKED_SEGMENTS {
-            self.backlog_end = unpacked[unpacked.len() - 1].next();
+        // A segment whose end is unknown may turn out to need packing.
+        let waiting = files.sizes.unpacked().len() + files.sizes.unknown();
+        if waiting > UNPACKED_SEGMENTS
+            && let Some((newest, _)) = files.segments.newest()
+        {
+            self.backlog_end = newest;
         }
     }
 
@@ -101,7 +105,7 @@ impl Packer {
         let is_at_limit = config
             .retention
             .limit_bytes()
-            .is_some_and(|most| files.record_bytes() >= most);
+            .is_some_and(|most| files.sizes.stored() + files.newest_bytes() >= most);
         let is_urgent = is_at_limit || self.is_tight || files.disk.is_full();
         if is_urgent || chosen.base >= self.backlog_end || config.scrub_bytes_per_s == 0 {
             return true;

@@ -137,7 +137,7 @@ impl Recovery {
             panic!("files are opened in one stage only");
         };
         let found = &mut self.found[open - 1];
-        found.packed_len = Some(found.entry.len);
+        (found.packed_len, found.packed_end) = (Some(found.entry.len), Some(end));
         // With its real length it would pass for a file that was cut short.
         found.entry.len = end.max(files.config.segment_bytes);
         // The right header is known only after the scan.

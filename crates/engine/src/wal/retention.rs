@@ -12,6 +12,7 @@
 //! cancel out. `summary.rs` carries the ages over a restart.
 
 pub(super) mod bookkeeping;
+pub(super) mod ends;
 pub(super) mod sizes;
 pub(super) mod summary;
 
@@ -116,21 +117,19 @@ fn first_due(next: &Segment, mark: Option<Mark>, files: &Files) -> Option<Time> 
 
 /// The new log start that retention calls for, or `None` if there is nothing to trim.
 pub(crate) fn trim_point(now: Time, mark: Option<Mark>, files: &Files) -> Option<BlockNo> {
-    let (retention, segment_bytes) = (files.config.retention, files.config.segment_bytes);
+    let retention = files.config.retention;
     let mut bytes = files.sizes.counted().all + files.segments.last()?.len;
     let mut record_bytes = files.record_bytes();
     let mut point = None;
     for (one, next) in trimmable(files) {
         let is_young = first_due(next, mark, files).is_none_or(|due| due > now);
         let is_over = retention.limit_bytes().is_some_and(|most| bytes > most);
-        // Records need whole files, so the rest of the limit holds none.
-        let is_pushed_out = |most: u64| record_bytes > most - most % segment_bytes;
         let may_go = one.header.base_offset == next.header.base_offset
-            || retention.trim_bytes.is_some_and(is_pushed_out);
+            || retention.trim_bytes.is_some_and(|most| record_bytes > most);
         if is_young && !(is_over && may_go) {
             break;
         }
-        let counted = files.sizes.of_one(one, next, &files.index);
+        let counted = files.sizes.of_one(one, next, files);
         bytes -= counted.all;
         record_bytes = record_bytes.saturating_sub(counted.all - counted.bookkeeping);
         point = Some(next.base());

@@ -41,13 +41,13 @@ pub fn play(bytes: &[u8]) {
 
 /// The bytes as a summary, as they are and with a right start and CRC. It must round-trip.
 fn summary_file(bytes: &[u8]) {
-    let mut fixed = [b"MRSM\x02\0\0\0\0\0\0\0", bytes].concat();
+    let mut fixed = [b"MRSM\x03\0\0\0\0\0\0\0", bytes].concat();
     let crc = crc_with_zeroed(&fixed, 8);
     fixed[8..12].copy_from_slice(&crc.to_le_bytes());
     for bytes in [bytes, &fixed] {
         if let Some(read) = summary::decode(bytes) {
             let written = summary::encode(&read);
-            assert!(written == bytes || bytes[4] == 1);
+            assert!(written == bytes || bytes[4] < 3);
             assert_eq!(summary::decode(&written), Some(read));
         }
     }

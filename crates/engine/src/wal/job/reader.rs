@@ -10,7 +10,7 @@ use crate::wal::op::DiskOp;
 use millrace_wire::types::{BlockNo, BufferId, FileId, padded};
 
 /// Bytes of one read at least, unless the file ends earlier.
-const PIECE: u64 = 1 << 20;
+pub(crate) const PIECE: u64 = 1 << 20;
 
 /// A file, and how many of its bytes may be read.
 #[derive(Clone, Copy, Debug)]

@@ -42,6 +42,8 @@ pub(crate) struct Found {
     pub(crate) is_unknown: bool,
     /// The real length of a packed file. `entry` then has the padded one.
     pub(crate) packed_len: Option<u64>,
+    /// The padded position after the last block of a packed file.
+    pub(crate) packed_end: Option<u64>,
     /// It is packed, and what follows its blocks is damaged or cut off.
     pub(crate) has_bad_table: bool,
 }
@@ -56,6 +58,7 @@ impl Found {
             is_rebuilt: false,
             is_unknown: false,
             packed_len: None,
+            packed_end: None,
             has_bad_table: false,
         }
     }

@@ -87,10 +87,16 @@ pub(crate) fn install((layout, mut found, producers): Scanned, files: &mut Files
 }
 
 fn segment(one: &Found, header: &SegmentHeader, files: &Files) -> Segment {
+    let is_sound = !one.has_bad_table && !one.is_rebuilt;
+    let packed_end = one
+        .packed_end
+        .filter(|_| is_sound && !faults::active(Fault::CountFiles));
     Segment {
         header: *header,
         file: Some(one.file),
-        end: one.entry.len,
+        end: packed_end.unwrap_or(one.entry.len),
+        is_end_known: packed_end.is_some(),
+        first_len: one.entry.len,
         // A file that was cut short grows again when it is repaired.
         len: one.entry.len.max(files.config.segment_bytes),
         named: true,

@@ -1,18 +1,25 @@
 //! The sizes of the sealed segments: what they take, and what counts against a limit.
 //!
-//! A file counts with its real length. The newest few segments that wait to be packed count as
-//! empty, unless the disk is full. Otherwise each of them would push out ten packed ones, only to
-//! shrink a moment later. A segment that a repair has unpacked still counts as packed.
+//! The length of a file follows this node's settings, and a leader trims for all nodes. So a
+//! segment counts by its blocks:
+//!
+//! | segment | counts |
+//! |---|---|
+//! | its end is not known yet (`ends.rs`) | nothing |
+//! | thin, and packed, even if a repair has unpacked it | its packed length |
+//! | thin, and waits to be packed on a disk that is not full | nothing |
+//! | any other | [`padded_size`] |
+//!
+//! If a waiting segment counted, it would push out ten packed ones, only to shrink a moment later.
 //!
 //! A log has up to tens of thousands of segments, and asks for its size after every event. So the
 //! sums are kept, and `Files::measure` renews them.
 
 use super::bookkeeping;
 use crate::faults::{self, Fault};
+use crate::wal::config::Config;
 use crate::wal::files::Files;
-use crate::wal::read::index::Index;
 use crate::wal::write::segments::Segment;
-use millrace_wire::limits::UNPACKED_SEGMENTS;
 use millrace_wire::packed::is_thin;
 use millrace_wire::types::BlockNo;
 
@@ -24,9 +31,43 @@ pub(crate) struct Counted {
     pub(crate) bookkeeping: u64,
 }
 
+/// The size of a sealed segment before packing: its header and its blocks.
+///
+/// A log that does not pack cannot free the unused end of a file. So there that end counts too, if
+/// it is too short for another block.
+pub(crate) fn padded_size(one: &Segment, config: &Config) -> u64 {
+    if faults::active(Fault::CountFiles) {
+        return one.len;
+    }
+    let is_filled = one.file_len() - one.end < config.block_bytes() as u64;
+    if is_filled && !config.packs {
+        one.file_len()
+    } else {
+        one.end
+    }
+}
+
+fn has_small_blocks(one: &Segment, next: &Segment) -> bool {
+    let size = if faults::active(Fault::CountFiles) {
+        one.len
+    } else {
+        one.end
+    };
+    is_thin(next.base().0 - one.base().0, size)
+}
+
+/// Whether packing would free much of the file, as in a copy from a node with smaller segments.
+/// A node's own files lose at most a block, which is worth a copy only if it is half of the file.
+fn is_too_long(one: &Segment, config: &Config) -> bool {
+    let (len, unused) = (one.file_len(), one.file_len() - one.end);
+    let allowed = (config.block_bytes() as u64).clamp(len / 8, len / 2);
+    !faults::active(Fault::CountFiles) && unused > allowed
+}
+
 #[derive(Debug, Default)]
 pub(crate) struct Sizes {
     unpacked: Vec<BlockNo>,
+    unknown: usize,
     is_full: bool,
     stored: u64,
     counted: Counted,
@@ -40,14 +81,18 @@ impl Sizes {
         };
         for (one, next) in files.segments.sealed() {
             let is_packed = one.file.is_some_and(|file| files.disk.is_packed(file));
-            let blocks = next.base().0 - one.base().0;
-            if files.config.packs && !is_packed && is_thin(blocks, one.len) {
+            let config = &files.config;
+            let shrinks = || has_small_blocks(one, next) || is_too_long(one, config);
+            if config.packs && !is_packed && (one.packed_len.is_some() || shrinks()) {
                 sizes.unpacked.push(one.base());
             }
-            sizes.stored += if is_packed { one.least_len() } else { one.len };
-        }
-        for (one, next) in files.segments.sealed() {
-            let counted = sizes.of_one(one, next, &files.index);
+            sizes.unknown += usize::from(!one.is_end_known && !faults::active(Fault::CountFiles));
+            sizes.stored += if is_packed {
+                one.least_len()
+            } else {
+                one.file_len()
+            };
+            let counted = sizes.of_one(one, next, files);
             sizes.counted.all += counted.all;
             sizes.counted.bookkeeping += counted.bookkeeping;
         }
@@ -55,22 +100,35 @@ impl Sizes {
     }
 
     /// What the sealed segment `one` counts for.
-    pub(crate) fn of_one(&self, one: &Segment, next: &Segment, index: &Index) -> Counted {
-        let mut newest = self.unpacked.iter().rev().take(UNPACKED_SEGMENTS);
-        let will_shrink = one.packed_len.is_none() && newest.any(|base| *base == one.base());
-        if will_shrink && !self.is_full && !faults::active(Fault::CountUnpacked) {
+    pub(crate) fn of_one(&self, one: &Segment, next: &Segment, files: &Files) -> Counted {
+        let config = &files.config;
+        if !one.is_end_known && !faults::active(Fault::CountFiles) {
             return Counted::default();
         }
-        let padded = bookkeeping::of_sealed(one, next, index);
+        let padded = padded_size(one, config);
+        let will_shrink = config.packs && !self.is_full && !faults::active(Fault::CountUnpacked);
+        let all = match one.packed_len {
+            // Other replicas may never pack it.
+            _ if !has_small_blocks(one, next) => padded,
+            Some(packed) => packed.min(padded),
+            None if will_shrink => 0,
+            None => padded,
+        };
+        let bookkeeping = bookkeeping::of_sealed(one, next, &files.index);
         Counted {
-            all: one.least_len(),
-            bookkeeping: bookkeeping::scaled(padded, one.least_len(), one.len),
+            all,
+            bookkeeping: bookkeeping::scaled(bookkeeping, all, one.end),
         }
     }
 
     /// The segments that wait to be packed, ascending.
     pub(crate) fn unpacked(&self) -> &[BlockNo] {
         &self.unpacked
+    }
+
+    /// How many segments have an unknown end.
+    pub(crate) fn unknown(&self) -> usize {
+        self.unknown
     }
 
     /// Whether the disk was full when these sums were made.

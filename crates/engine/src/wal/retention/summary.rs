@@ -1,13 +1,13 @@
 //! Carries over a restart what a log knows of its sealed segments: their ages (`retention.rs`),
-//! their bookkeeping (`bookkeeping.rs`), and their latest record times, which spare a search by
-//! time from reading them.
+//! their ends (`ends.rs`), their bookkeeping (`bookkeeping.rs`), and their latest record times,
+//! which spare a search by time from reading them.
 //!
 //! The shell stores the summary in a file of its own, and nothing waits for that. An entry counts
 //! only for the very blocks that it was made of. Without it, trims by age are later, the first
 //! search is slower, and bookkeeping is estimated. The format is in `wire/src/summary.rs`.
 
 use super::Age;
-use super::bookkeeping;
+use super::{bookkeeping, ends};
 use crate::wal::files::Files;
 use crate::wal::write::segments::Segment;
 use millrace_wire::limits::{SUMMARY_EVERY_MS, SUMMARY_MS_PER_SEGMENT};
@@ -29,8 +29,8 @@ pub(crate) struct Summaries {
     saved: Option<(Time, Contents)>,
 }
 
-/// The newest segment, and how many segments have a known latest record time.
-type Contents = (BlockNo, usize);
+/// The newest segment, and how many segments have a known latest record time, and an unknown end.
+type Contents = (BlockNo, usize, usize);
 
 impl Summaries {
     pub(crate) fn new(started: Time) -> Summaries {
@@ -49,6 +49,10 @@ impl Summaries {
     /// Gives the recovered segments their ages and record times.
     pub(crate) fn restore(&mut self, files: &mut Files) {
         self.is_restored = true;
+        ends::restore(files, |one, next| {
+            let entry = entry_for(one, next, self.found.as_ref()?)?;
+            (entry.used_bytes > 0).then_some(entry.used_bytes)
+        });
         let ages = match self.found.take() {
             Some(summary) => self.ages_from(&summary, files),
             None => self.ages_from_ticks(files),
@@ -70,7 +74,11 @@ impl Summaries {
                 files.index.note_latest(one.base(), entry.max_timestamp);
             }
             if entry.bookkeeping_bytes < u64::MAX {
-                bookkeeping::set(one, entry.bookkeeping_bytes, &mut files.index);
+                let whole = match entry.used_bytes {
+                    0 => one.file_len(),
+                    used => used,
+                };
+                bookkeeping::set(one, entry.bookkeeping_bytes, whole, &mut files.index);
             }
             let age = Age {
                 sealed_at: entry.sealed_at,
@@ -108,7 +116,7 @@ impl Summaries {
         if !self.is_restored || sealed == 0 {
             return None;
         }
-        let contents = (newest, files.index.known_latest());
+        let contents = (newest, files.index.known_latest(), files.sizes.unknown());
         if let Some((at, saved)) = self.saved {
             let (least_ms, most_ms) = (*SUMMARY_EVERY_MS.start(), *SUMMARY_EVERY_MS.end());
             let least_ms = least_ms.max(sealed as u64 * SUMMARY_MS_PER_SEGMENT);
@@ -132,7 +140,8 @@ impl Summaries {
             sealed_at: next.age_before.sealed_at,
             running_us: next.age_before.running_us(now),
             stops_us: next.age_before.stops_us,
-            bookkeeping_bytes: bookkeeping::of_sealed(one, next, &files.index),
+            bookkeeping_bytes: files.index.empty_bytes(one.base()).unwrap_or(u64::MAX),
+            used_bytes: if one.is_end_known { one.end } else { 0 },
         };
         Some(Summary {
             saved_at: now,

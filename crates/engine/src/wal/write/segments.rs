@@ -37,10 +37,14 @@ pub(crate) struct Segment {
     pub(crate) header: SegmentHeader,
     /// `None` while the segment waits for a `next.seg`.
     pub(crate) file: Option<FileId>,
-    /// Byte position after the last block. For older segments found by recovery, the file length.
+    /// Byte position after the last block, if `is_end_known`. Otherwise the length of the file.
     pub(crate) end: u64,
-    /// Length of the file, with padding.
+    /// Recovery skips the older segments; `retention/ends.rs` finds their ends later.
+    pub(crate) is_end_known: bool,
+    /// How far blocks may reach: the length of the file or of a new one, whichever is longer.
     pub(crate) len: u64,
+    /// Length of the padded file when it was made or found. Blocks may have extended it since.
+    pub(crate) first_len: u64,
     /// Length of its packed form, once it has been packed.
     pub(crate) packed_len: Option<u64>,
     pub(crate) prepared: Prepared,
@@ -64,6 +68,11 @@ impl Segment {
             len,
             base: self.base(),
         }
+    }
+
+    /// Length of the file, with padding.
+    pub(crate) fn file_len(&self) -> u64 {
+        self.first_len.max(self.end)
     }
 
     /// The shorter of its lengths.
@@ -247,7 +256,9 @@ impl Segments {
             header,
             file: None,
             end: SEGMENT_HEADER as u64,
+            is_end_known: true,
             len: self.segment_bytes,
+            first_len: self.segment_bytes,
             packed_len: None,
             prepared: Prepared::WHOLLY,
             named: false,
@@ -438,7 +449,7 @@ impl Segments {
     pub(crate) fn truncate(&mut self, from: BlockNo, end: u64) {
         self.list.retain(|one| one.base() < from);
         if let Some(last) = self.list.back_mut() {
-            (last.end, last.packed_len) = (end, None);
+            (last.end, last.is_end_known, last.packed_len) = (end, true, None);
         }
     }
 

@@ -1,0 +1,110 @@
+//! Directed runs of old sets: more leaders than any table holds, and settings that have changed.
+
+use super::election::electing;
+use super::{FIRST, LEADER, SECOND, Traced, world};
+use crate::checks::verdict::{Checked, Name, Verdict, ensure};
+use crate::parts::rng::Chance;
+use crate::runs::report::Report;
+use crate::runs::{runs, runs_exactly, scaled};
+use crate::set::node::node_id;
+use crate::set::world::World;
+use millrace::shard::status::Role;
+use millrace::shard::{Event, FileName};
+
+impl World {
+    fn sealed_bytes(&self, node: usize) -> u64 {
+        let files = self.nodes[node].disk.files().into_iter();
+        let segments = files.filter(|it| matches!(it.name, FileName::Segment(_)));
+        segments.rev().skip(1).map(|it| it.len).sum()
+    }
+
+    fn make_leader(&mut self, node: usize) -> Checked {
+        self.wait_for("a hand-over", |world| {
+            let (leader, to) = (world.leader(), node_id(node));
+            if leader != node {
+                world.deliver(leader, Event::Promote { to })?;
+            }
+            Ok(world.observe(node)?.role == Role::Leader)
+        })
+    }
+}
+
+/// One follower and all readers sleep through 1,100 leader changes.
+fn many_leaders(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut options = electing(seed, 3);
+    options.scrub_interval_us = 3_600_000_000;
+    let mut world = world(seed, options, trace)?;
+    world.wait_for_leader()?;
+    world.run_for(300_000)?;
+    world.crash_node(SECOND, false);
+    world.clients_active = false;
+    for change in 0..1100 {
+        world.make_leader([FIRST, LEADER][change % 2])?;
+    }
+    assert!(world.epoch_of(LEADER) > 1100);
+    assert!(world.clients.iter().any(|it| it.copy.last_epoch() > 0));
+    if seed % 2 == 1 {
+        world.crash_node(LEADER, false);
+    }
+    world.give_back_and_rest()
+}
+
+#[test]
+fn readers_and_followers_return_after_a_thousand_leaders() {
+    runs(many_leaders, "many_leaders", 4);
+}
+
+/// A log uses less than half of its limit. Its leader then restarts with larger segments. The seed
+/// decides whether blocks are small and packed, and whether the disk or the summary is lost.
+fn larger_segments(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    const LIMIT: u64 = 3 << 20;
+    let [is_blank, is_thin, packs, forgets] = [1, 2, 4, 8].map(|bit| seed & bit == 0);
+    let mut options = electing(seed, 3);
+    options.retention.trim_bytes = Some(LIMIT);
+    options.packs_from_us = packs.then_some(0);
+    options.large_append = Chance::percent(if is_thin { 0 } else { 100 });
+    let mut world = world(seed, options, trace)?;
+    world.wait_for("a third of the limit", |world| {
+        Ok(world.log_bytes() as u64 > LIMIT / 3)
+    })?;
+    world.clients_active = false;
+    world.run_for(2_000_000)?;
+    assert!((world.log_bytes() as u64) < LIMIT / 2);
+
+    world.options.segment_sizes = vec![1 << 20];
+    // The second start finds what the first has copied.
+    for start in 0..2 {
+        world.crash_node(LEADER, false);
+        if is_blank && start == 0 {
+            world.blank_disk(LEADER);
+        }
+        if forgets {
+            world.nodes[LEADER].lose_summary();
+        }
+        world.wait_for_other(LEADER, 20_000_000)?;
+        world.start_node(LEADER)?;
+        world.run_for(2_000_000)?;
+        world.make_leader(LEADER)?;
+        world.run_for(3_000_000)?;
+        let (new, old) = (world.observe(LEADER)?, world.observe(FIRST)?);
+        ensure(new.log_start_offset.0 == 0, Name::TrimmedEarly, || {
+            format!("the records below {} are gone", new.log_start_offset)
+        })?;
+        let [here, there] = [&new, &old].map(|it| it.size.record_bytes + it.size.bookkeeping_bytes);
+        if packs {
+            assert_eq!(here, there, "replicas count the same");
+            assert!(
+                world.sealed_bytes(LEADER) <= world.sealed_bytes(FIRST),
+                "no file grows"
+            );
+        } else {
+            assert!((world.log_bytes() as u64..=there).contains(&here), "{here}");
+        }
+    }
+    world.give_back_and_rest()
+}
+
+#[test]
+fn larger_segments_on_one_node_remove_no_record() {
+    runs_exactly(larger_segments, "larger_segments", scaled(16, 48));
+}
