@@ -144,6 +144,7 @@ impl Bench {
                 start: 0,
                 len: batch.len(),
                 condition: None,
+                is_retry: false,
             };
             self.shard.handle(now, event, pool);
         }

@@ -53,10 +53,9 @@
 //! | [`ErrorKind::UnknownOutcome`] | It is in the log once or not at all. |
 //! | any other [`Error`] | It is not in the log. |
 //!
-//! A producer's own retries do not duplicate records, with one exception. Each log remembers its
-//! last 1,024 producers, or fewer with small blocks. If it forgets a producer before the retry of
-//! that producer's first batch arrives, it appends the batch twice. A record that your program
-//! sends again is a new record.
+//! A producer's own retries do not duplicate records. Each log remembers its last 1,024 producers,
+//! or fewer with small blocks. If it forgets a producer before a retry arrives, the outcome is
+//! unknown. A record that your program sends again is a new record.
 //!
 //! # Where to look next
 //!

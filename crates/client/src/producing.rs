@@ -31,7 +31,7 @@ use bulk::Bulk;
 use gates::Gates;
 use lane::{Condition, Done, Lane};
 use load::Load;
-use millrace_wire::body::{Append, AppendIf, Body, MetadataOk};
+use millrace_wire::body::{Append, AppendIf, Body, MetadataOk, RETRY};
 use millrace_wire::code::Code;
 use millrace_wire::limits::{
     BATCH_HEADER, CONNECTION_APPEND_BYTES, HELD_BATCH_BYTES, HELD_TOKEN_BYTES, MAX_BATCH_BYTES,
@@ -711,7 +711,8 @@ impl<T> Producing<T> {
             return Sending::LacksConnection;
         };
         let (payload, left_us, condition) = self.lanes[place].payload(now);
-        let level = self.level();
+        let mark = RETRY * u8::from(self.lanes[place].needs_mark(connection));
+        let level = self.level() | mark;
         let timeout_ms = u32::try_from(left_us / 1000).unwrap_or(u32::MAX).max(1);
         let body = match condition {
             None => Body::from(Append { level, timeout_ms }),
@@ -724,7 +725,7 @@ impl<T> Producing<T> {
         };
         let log = self.hub.routes.log(shard);
         let number = self.hub.ask(now, connection, log, body, payload);
-        self.lanes[place].sent(connection, number);
+        self.lanes[place].sent(now, connection, number);
         self.under_way = (batches + 1, bytes + len);
         self.appends.insert(number, shard);
         if has_lingered && self.is_eager {

@@ -88,6 +88,10 @@ pub const PROTOCOL: u16 = 4;
 /// The `level` of a `Read` that a majority confirms. Older nodes answer `UnknownLevel`.
 pub const CONFIRMED: u8 = 3;
 
+/// Added to the `level` of an append with sequence 0 that may be in the log already. A log that may
+/// have forgotten the producer then answers `UnknownProducer`. Older nodes answer `UnknownLevel`.
+pub const RETRY: u8 = 0x80;
+
 /// Flow-control credit that a receiver grants for one link. The limits are totals since the
 /// connection opened, not increments, and never decrease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -337,6 +337,8 @@ pub enum Fault {
     CountUnpacked,
     /// Count a segment with the length of this node's file.
     CountFiles,
+    /// Append the retry of a first batch, although the log may have forgotten its producer.
+    ForgottenIsNew,
     /// Provide the next file, however many segments wait to be packed.
     OutrunPacking,
     /// Reuse the old file of a packed segment with its header.
@@ -516,6 +518,7 @@ impl Fault {
         (Fault::WriteToPacked, "write_to_packed"),
         (Fault::CountUnpacked, "count_unpacked"),
         (Fault::CountFiles, "count_files"),
+        (Fault::ForgottenIsNew, "forgotten_is_new"),
         (Fault::OutrunPacking, "outrun_packing"),
         (Fault::ReuseLiveHeader, "reuse_live_header"),
         (Fault::SearchBelowBase, "search_below_base"),

@@ -138,8 +138,14 @@ pub const PRODUCER_BATCHES: usize = 5;
 
 /// Producers that a log remembers. Their state, 1,024 x 184 bytes, must fit into one block, so the
 /// limit is lower if blocks are too small for that. At the limit, the producer whose last append is
-/// oldest is evicted.
+/// oldest is evicted. A batch that it then retries ends with an unknown outcome.
 pub const PRODUCERS: usize = 1024;
+
+/// A log notes when its blocks arrived, in so many steps of `ARRIVAL_STEP_MS`: twice a producer's
+/// default timeout. Older blocks count as if they had come with the oldest step.
+pub const ARRIVALS: usize = 256;
+/// See `ARRIVALS`.
+pub const ARRIVAL_STEP_MS: u64 = 250;
 
 /// Bytes of unanswered appends on one connection. At this limit the node stops reading from it.
 pub const CONNECTION_APPEND_BYTES: usize = 16 << 20;

@@ -16,6 +16,7 @@ mod doubts;
 mod election;
 mod failover;
 mod foreign;
+mod forgotten;
 #[cfg(feature = "node")]
 mod links;
 mod lockstep;

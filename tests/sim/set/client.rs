@@ -32,6 +32,8 @@ pub enum ClientRequest {
         timeout_ms: u32,
         /// The offset that it must get, and the epoch before it.
         condition: Option<(Offset, Epoch)>,
+        /// Whether the log must refuse it if it may have forgotten the producer.
+        is_retry: bool,
     },
     /// Read or change cursors.
     Cursor(

@@ -309,6 +309,7 @@ impl World {
             start: 0,
             len,
             condition: None,
+            is_retry: false,
         };
         (Asked::Append(id), event)
     }

@@ -195,6 +195,7 @@ impl World {
             level,
             timeout_ms,
             condition,
+            is_retry: false,
         };
         // The leader must raise the level by itself.
         let least = if self.options.mesh {
@@ -334,6 +335,7 @@ impl World {
                 level,
                 timeout_ms,
                 condition,
+                is_retry,
             } => {
                 let process = self.nodes[node].process.as_mut().expect("it runs");
                 let Some(buffer) = process.buffers.put(batch) else {
@@ -349,6 +351,7 @@ impl World {
                     start: 0,
                     len: batch.len(),
                     condition: *condition,
+                    is_retry: *is_retry,
                 }
             }
             ClientRequest::ConfirmedRead { offset, wait_ms } => {

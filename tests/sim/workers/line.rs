@@ -3,13 +3,14 @@
 //! It stands in for the client's driver and for the node's shell: it answers `Metadata`, and passes
 //! every other request to its log.
 
-use crate::set::node::LOG;
-use crate::set::world::{GUESTS, World};
+use crate::set::client::ClientRequest;
+use crate::set::node::{Arrival, LOG};
+use crate::set::world::{GUESTS, Task, World};
 use bytes::Bytes;
 use millrace::client::{Action, Event};
 use millrace::limits::FRAME_HEADER;
 use millrace::shard::{self, CursorOrder, Request};
-use millrace::types::{ConnectionId, NodeId, ReadLevel};
+use millrace::types::{ConnectionId, Level, NodeId, ReadLevel};
 use millrace::wire::body::{self, Body, CONFIRMED, MetadataOk, NodeAddress, PROTOCOL};
 use millrace::wire::code::Code;
 use millrace::wire::frame;
@@ -107,10 +108,12 @@ impl Line {
                     .push_back((world.now_us + self.latency_us, Event::Connected(connection)));
             }
             Action::Send {
-                connection, head, ..
+                connection,
+                head,
+                payload,
             } => {
                 if let Some(&link) = self.links.get(&connection) {
-                    self.send(world, link, &head);
+                    self.send(world, link, &head, &payload);
                 }
             }
             Action::Close(connection) => {
@@ -130,7 +133,7 @@ impl Line {
         }
     }
 
-    fn send(&mut self, world: &mut World, link: Link, head: &[u8]) {
+    fn send(&mut self, world: &mut World, link: Link, head: &[u8], payload: &[u8]) {
         let header = frame::read_header(head.first_chunk().unwrap()).unwrap();
         let body = Body::decode(header.kind, &head[FRAME_HEADER..])
             .unwrap()
@@ -149,12 +152,23 @@ impl Line {
         if let Body::Metadata(_) = body {
             return self.hear(world.now_us, request, &metadata(world, link).into(), &[]);
         }
+        let (node, run) = (link.node + usize::from(header.log.shard.0), link.run);
+        if let Body::Append(append) = body {
+            let arrival = Arrival::Request {
+                connection: link.there,
+                correlation: header.correlation,
+                request: ClientRequest::Append {
+                    batch: payload.to_vec(),
+                    level: Level::from_number(append.level & !body::RETRY).unwrap(),
+                    timeout_ms: append.timeout_ms,
+                    condition: None,
+                    is_retry: append.level & body::RETRY != 0,
+                },
+            };
+            return world.after(self.latency_us, Task::Request { node, run, arrival });
+        }
         match event_of(request, body) {
-            Some(event) => world.deliver_after(
-                self.latency_us,
-                link.node + usize::from(header.log.shard.0),
-                event,
-            ),
+            Some(event) => world.deliver_after(self.latency_us, node, event),
             None => {
                 let refusal = body::Error {
                     code: Code::Unsupported.number(),

@@ -8,7 +8,7 @@
 
 mod account;
 mod app;
-mod line;
+pub mod line;
 
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::disk_options::DiskOptions;

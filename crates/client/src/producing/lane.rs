@@ -5,8 +5,9 @@
 //! batch is in flight, then resends in order with the same ids. If a batch fails for good, later
 //! batches need new ids. Those that may already be in the log are reported as unknown instead.
 //!
-//! There is one exception to "without duplicates". If 1,024 other producers evict this producer
-//! from the log's table, a retry of the batch with sequence 0 looks new and is appended again.
+//! To a log that has forgotten the producer, a batch with sequence 0 looks new. So its retry is
+//! *marked*. Such a log refuses it, and says how far back it remembers. If the first attempt was
+//! sent within that time, the batch goes again without the mark. Otherwise its outcome is unknown.
 //! `producing.rs` decides when there is room to send.
 
 use super::batching::Open;
@@ -61,6 +62,12 @@ struct Batch<T> {
     attempts: u32,
     /// Whether an attempt had an unknown outcome, so that the batch may be in the log.
     may_be_in: bool,
+    /// When the first such attempt was sent.
+    first_sent_at: Time,
+    /// The next attempt needs no mark if it goes over this connection.
+    cleared_by: Option<ConnectionId>,
+    /// Whether the last attempt was marked.
+    is_marked: bool,
     /// Error code and details of the last refusal.
     refusal: (Option<Code>, [u64; 2]),
     condition: Option<Condition>,
@@ -151,6 +158,9 @@ impl<T> Lane<T> {
             stage: Stage::Queued,
             attempts: 0,
             may_be_in: false,
+            first_sent_at: Time(0),
+            cleared_by: None,
+            is_marked: false,
             refusal: (None, [0; 2]),
             condition: None,
         });
@@ -266,14 +276,25 @@ impl<T> Lane<T> {
         (next.bytes.clone(), deadline.since_us(now), next.condition)
     }
 
-    /// Marks the batch that `next` chose as in flight.
-    pub(crate) fn sent(&mut self, connection: ConnectionId, correlation: u64) {
+    /// Whether the batch that `next` chose must be marked as a retry on this connection.
+    pub(crate) fn needs_mark(&self, connection: ConnectionId) -> bool {
+        let next = self.window().find(|batch| batch.stage == Stage::Queued);
+        next.is_some_and(|batch| batch.needs_mark(connection))
+    }
+
+    /// Notes that the batch that `next` chose is in flight.
+    pub(crate) fn sent(&mut self, now: Time, connection: ConnectionId, correlation: u64) {
         let mut queued = self
             .batches
             .iter_mut()
             .filter(|batch| batch.stage == Stage::Queued);
         let next = queued.next().expect("next said so");
         next.stage = Stage::Sent(connection, correlation);
+        next.is_marked = next.needs_mark(connection);
+        next.cleared_by = None;
+        if !next.may_be_in {
+            next.first_sent_at = now;
+        }
         next.attempts = next.attempts.saturating_add(1);
     }
 
@@ -325,11 +346,13 @@ impl<T> Lane<T> {
     ) -> Option<Done<T>> {
         let place = self.place(correlation)?;
         let batch = &mut self.batches[place];
+        batch.cleared_by = batch.clearance(now, refusal);
         batch.stage = Stage::Queued;
         batch.refusal = (refusal.code, refusal.details);
         // If several batches in flight fail together, only the first one increases the backoff.
         let is_first = !std::mem::replace(&mut self.holding, true);
         match (refusal.code, refusal.retry) {
+            _ if batch.cleared_by.is_some() => None,
             // The sequence number is out of order, already used, or forgotten by the log. If an
             // earlier batch has no outcome, that batch is the cause and is sent first.
             (Some(Code::SequenceGap | Code::SequenceReused | Code::UnknownProducer), _) => {
@@ -443,6 +466,26 @@ impl<T> Lane<T> {
 }
 
 impl<T> Batch<T> {
+    fn needs_mark(&self, connection: ConnectionId) -> bool {
+        self.may_be_in
+            && self.cleared_by != Some(connection)
+            && batch::client_half(&self.bytes).base_sequence == 0
+    }
+
+    /// The connection of this refusal, if it lets the batch go again without its mark.
+    fn clearance(&self, now: Time, refusal: &Refusal) -> Option<ConnectionId> {
+        let is_cleared = match refusal.code? {
+            Code::UnknownProducer => now.since_us(self.first_sent_at) < refusal.details[0],
+            // An older node does not know the mark.
+            Code::UnknownLevel => true,
+            _ => false,
+        };
+        match self.stage {
+            Stage::Sent(connection, _) if self.is_marked && is_cleared => Some(connection),
+            _ => None,
+        }
+    }
+
     fn end(self, shard: ShardId, outcome: Result<Offset, Failure>) -> Done<T> {
         let tokens = self.tokens;
         Done {

@@ -78,6 +78,7 @@ struct Batch {
     half: ClientHalf,
     client_crc: u32,
     condition: Option<(Offset, Epoch)>,
+    is_retry: bool,
 }
 
 /// A request in the log, with the answer that its client will get.
@@ -153,6 +154,15 @@ fn unmet(cx: &Context, batch: &Batch) -> Option<Refusal> {
     }
 }
 
+/// The refusal of a retry that looks new, if the log may have forgotten its first attempt.
+fn forgotten(cx: &Context, now: Time, batch: &Batch) -> Option<Refusal> {
+    if !batch.is_retry || faults::active(Fault::ForgottenIsNew) {
+        return None;
+    }
+    let absent_us = cx.log.forgotten_for_us(batch.half.producer_id, now)?;
+    Some(Refusal::Detailed(Code::UnknownProducer, [absent_us, 0]))
+}
+
 fn cursors_ok(cx: &Context, entries: Vec<Entry>) -> Body {
     let ok = CursorOk {
         log_start: cx.log.log_start().offset,
@@ -179,6 +189,7 @@ impl Appends {
             start,
             len,
             condition,
+            is_retry,
         } = *event
         else {
             unreachable!("only appends are dispatched here");
@@ -204,6 +215,7 @@ impl Appends {
             half,
             client_crc: batch::client_crc(bytes),
             condition,
+            is_retry,
         });
         let asked = Asked::new(request, level, now, timeout_ms);
         self.queue(cx, now, Waiting { asked, what }, buffers);
@@ -408,6 +420,9 @@ impl Appends {
         // A retry of an accepted batch gets its first answer, although the log has grown.
         let is_new = sequence == Sequence::Next || faults::active(Fault::ConditionBeforeRetry);
         match sequence {
+            Sequence::Next if let Some(refusal) = forgotten(cx, now, batch) => {
+                cx.refuse(request, refusal)
+            }
             _ if is_new && let Some(refusal) = unmet(cx, batch) => {
                 self.await_log(cx, asked, Answer::Unchanged(Err(refusal)));
             }

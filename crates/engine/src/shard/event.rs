@@ -75,6 +75,8 @@ pub enum Event {
         len: usize,
         /// The offset that the batch must get, and the epoch of the record before it, or 0.
         condition: Option<(Offset, Epoch)>,
+        /// Whether an earlier attempt may be in the log.
+        is_retry: bool,
     },
     /// A client reads or changes cursors.
     Cursor(Box<CursorOrder>),

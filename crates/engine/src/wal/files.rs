@@ -15,6 +15,7 @@ use super::read::recent::Recent;
 use super::retention::bookkeeping;
 use super::retention::sizes::Sizes;
 use super::scrub::damage::Damages;
+use super::write::arrivals::Arrivals;
 use super::write::prepare::Preparer;
 use super::write::producers::Producers;
 use super::write::saver::Saver;
@@ -46,6 +47,7 @@ pub(crate) struct Files {
     pub(crate) segments: Segments,
     pub(crate) index: Index,
     pub(crate) producers: Producers,
+    pub(crate) arrivals: Arrivals,
     pub(crate) writer: Writer,
     pub(crate) recent: Recent,
     pub(crate) damage: Damages,
@@ -80,6 +82,7 @@ impl Files {
             segments: Segments::new([].into(), config.segment_bytes),
             index: Index::default(),
             producers: Producers::new(config.block_bytes()),
+            arrivals: Arrivals::default(),
             writer: Writer::new(config.write_depth),
             recent: Recent::default(),
             damage: Damages::default(),
@@ -135,6 +138,7 @@ impl Files {
             start += len;
         }
         self.preparer.note_write(now, start);
+        self.arrivals.note(self.index.tail().next, now);
         self.recent.push(buffer, bytes.len(), placed);
         self.index
             .forget_oldest(self.config.held_blocks, self.committed_end());
@@ -583,6 +587,7 @@ impl Files {
     /// Updates memory once the blocks after `tail` are erased. The last block ends at byte `end`.
     pub(crate) fn truncate(&mut self, tail: Tail, end: u64) {
         self.index.truncate(tail);
+        self.arrivals.note(tail.next, self.disk.clock());
         self.segments.truncate(tail.next, end);
         self.measure();
         self.writer.restart_at(&tail);

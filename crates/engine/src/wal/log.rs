@@ -823,6 +823,12 @@ impl Log {
         self.files.producers.judge(half, client_crc)
     }
 
+    /// If the log may have forgotten this producer: it has had no batch of it for at least so long.
+    pub fn forgotten_for_us(&self, producer_id: u64, now: Time) -> Option<u64> {
+        let block = self.files.producers.forgotten_until(producer_id)?;
+        Some(self.files.arrivals.age_us(block, now))
+    }
+
     /// As leader: seals the open block if it is due. Call it after every round of events.
     pub fn seal_if_due(&mut self, now: Time, buffers: &mut dyn Buffers) {
         let Some(open) = &self.open else { return };

@@ -5,6 +5,7 @@
 //! tables that follow from those blocks. `saver.rs` writes the checkpoint, and `hints.rs` decides
 //! how often. `prepare.rs` gives a file its space and its zeros. Read `open.rs` first.
 
+pub(super) mod arrivals;
 pub(super) mod cursors;
 pub(super) mod hints;
 pub(super) mod open;

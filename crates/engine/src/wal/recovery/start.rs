@@ -39,6 +39,7 @@ pub(crate) fn install((layout, mut found, producers): Scanned, files: &mut Files
     }
     files.index = core::mem::take(&mut found.index);
     files.writer.restart_at(&tail);
+    files.arrivals.note(tail.next, now);
     files.commit(saved.high_watermark.min(tail.next));
     // The checkpoint's hint may lag. A node must never truncate blocks that its own headers call
     // committed.

@@ -17,7 +17,7 @@ use millrace_wire::limits::{
 use millrace_wire::producers::{self, KnownBatch, Producer};
 use millrace_wire::streams::{TAG_BYTES, Tag};
 use millrace_wire::topology::Topology;
-use millrace_wire::types::{Offset, Tick};
+use millrace_wire::types::{BlockNo, Offset, Tick};
 use std::collections::{BTreeMap, VecDeque};
 
 /// The result of checking a batch's sequence number against the producer table.
@@ -157,6 +157,17 @@ impl Producers {
             Some(_) => Sequence::Gap { expected: 0 },
             None => Sequence::UnknownProducer,
         }
+    }
+
+    /// If the table may have evicted this producer: the last block that may hold a batch of it.
+    pub(crate) fn forgotten_until(&self, id: u64) -> Option<BlockNo> {
+        // Cursors may have taken room that is free again.
+        let was_full = self.sealed.len() >= self.most_beside(self.topology.is_some(), true);
+        if !was_full || id == 0 || self.open.contains_key(&id) || self.sealed.contains_key(&id) {
+            return None;
+        }
+        let last_batches = self.sealed.values().filter_map(|one| one.batches.back());
+        last_batches.map(|batch| batch.block).min()
     }
 
     /// Records a batch that was added to the open block.

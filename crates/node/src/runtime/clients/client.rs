@@ -25,7 +25,7 @@ use millrace_engine::shard::CursorOrder;
 use millrace_engine::shard::event::BlocksWanted;
 use millrace_engine::shard::{Event, Request};
 use millrace_wire::body::{
-    Append, Blocks, Body, CONFIRMED, Cursor, Find, PROTOCOL, Read, StatusOk,
+    Append, Blocks, Body, CONFIRMED, Cursor, Find, PROTOCOL, RETRY, Read, StatusOk,
 };
 use millrace_wire::capability::Capability;
 use millrace_wire::code::Code;
@@ -270,7 +270,7 @@ impl AppendFrame {
     /// Where the append goes and the level that it asks for, or why it is refused.
     fn check(&self, core: &Core) -> Result<(Home, Level), (Code, [u64; 2])> {
         let most = core.node.config.log.max_batch_bytes;
-        let Some(level) = Level::from_number(self.body.level) else {
+        let Some(level) = Level::from_number(self.body.level & !RETRY) else {
             return Err((Code::UnknownLevel, [self.body.level.into(), 0]));
         };
         if self.payload > most {
@@ -301,6 +301,7 @@ impl AppendFrame {
             start,
             len: self.payload,
             condition: self.condition,
+            is_retry: self.body.level & RETRY != 0,
         }
     }
 }

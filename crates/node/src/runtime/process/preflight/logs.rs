@@ -134,7 +134,7 @@ pub fn few_producers(config: &Config) -> Option<String> {
     (count < PRODUCERS).then(|| {
         format!(
             "a log may remember only {count} producers instead of {PRODUCERS}, so with more of \
-             them a retry can fail or be stored twice; fix: raise log.max_block_bytes to 262144"
+             them a retry has an unknown outcome; fix: raise log.max_block_bytes to 262144"
         )
     })
 }
