@@ -308,6 +308,7 @@ impl ReplicatedLog {
                 bytes_written: log.bytes_written(),
                 ..self.cx.counters
             },
+            producer_memory_us: log.producer_memory_us(now),
             granted: replica.granted(),
             cursors: held::applied(&self.cx, log.cursors().sealed()),
             tag: log.tag().copied(),

@@ -141,6 +141,10 @@ pub const PRODUCER_BATCHES: usize = 5;
 /// oldest is evicted. A batch that it then retries ends with an unknown outcome.
 pub const PRODUCERS: usize = 1024;
 
+/// `status` warns if a log forgets a producer sooner than this. A failover and the retry after it
+/// take a few seconds.
+pub const PRODUCER_MEMORY_MS: u64 = 10_000;
+
 /// A log notes when its blocks arrived, in so many steps of `ARRIVAL_STEP_MS`: twice a producer's
 /// default timeout. Older blocks count as if they had come with the oldest step.
 pub const ARRIVALS: usize = 256;

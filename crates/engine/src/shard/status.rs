@@ -83,6 +83,8 @@ pub struct LogStatus {
     pub catch_up_bytes_per_s: u64,
     /// Whether this node is catching up at that rate now.
     pub catches_up: bool,
+    /// How far back the log remembers producers; `None` if it has forgotten none.
+    pub producer_memory_us: Option<u64>,
     /// What is damaged on the disk, and what the scrub does.
     pub damage: DamageView,
     /// Credit that this node granted the leader, and how much of it is in use.

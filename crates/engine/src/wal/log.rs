@@ -1351,6 +1351,11 @@ impl Log {
         self.files.producers.sealed()
     }
 
+    /// Time since the last append of the producer that the log has forgotten last.
+    pub fn producer_memory_us(&self, now: Time) -> Option<u64> {
+        now.0.checked_sub(self.files.producers.evicted?.0)
+    }
+
     /// The cursor table, with the changes in the open block kept apart.
     pub fn cursors(&self) -> &Cursors {
         &self.files.producers.cursors

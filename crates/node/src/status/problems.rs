@@ -26,6 +26,7 @@ use super::Snapshot;
 use crate::status_json::{LinkState, ReportedProblem, Severity, Status, Subject};
 use facts::{counted, or, unless_empty};
 use millrace_wire::code::Code;
+use millrace_wire::limits;
 use millrace_wire::message::Message;
 use millrace_wire::types::{BlockNo, LogId, NodeId};
 use std::collections::BTreeSet;
@@ -122,6 +123,10 @@ problems! {
             text("log {log} answers clients `Overloaded`: too many requests wait, or readers do \
                   not take their answers"),
             fix("use fewer readers and producers on this shard, or raise node.memory_bytes");
+        ProducersForgotten { log: LogId } => Warning about log,
+            text("log {log} forgets its producers within {} s, so a failover leaves their appends \
+                  with unknown outcomes", limits::PRODUCER_MEMORY_MS / 1000),
+            fix("share one producer among the tasks of a program, or append through a gateway");
         BucketBusy { budget: &'static str } => Warning about Subject::Bucket,
             text("the HTTP API refuses requests, because other clients hold all {budget}"),
             fix("let its clients make fewer requests at once");

@@ -56,6 +56,8 @@ pub(crate) struct Producers {
     open: BTreeMap<u64, Producer>,
     /// Bytes of a block that a snapshot may fill.
     room: usize,
+    /// The last tick of the producer that was evicted last for another one.
+    pub(crate) evicted: Option<Tick>,
     topology: Option<Topology>,
     tag: Option<Tag>,
     pub(crate) cursors: Cursors,
@@ -115,12 +117,16 @@ impl Producers {
         is_new
     }
 
-    fn shrink_to(&mut self, len: usize) {
+    /// Returns the newest tick of the evicted producers.
+    fn shrink_to(&mut self, len: usize) -> Option<Tick> {
+        let mut evicted = None;
         while self.sealed.len() > len {
             let ticks = self.sealed.values().map(|one| (one.last_tick, one.id));
-            let (_, oldest) = ticks.min().expect("the table is not empty");
+            let (tick, oldest) = ticks.min().expect("the table is not empty");
             self.sealed.remove(&oldest);
+            evicted = Some(tick);
         }
+        evicted
     }
 
     /// Whether a new segment needs no snapshot: the log has no producer, topology, cursor or tag.
@@ -241,7 +247,7 @@ impl Producers {
         if let Some(producer) = self.sealed.get_mut(&half.producer_id) {
             return producer.note(half, batch, tick);
         }
-        self.shrink_to(self.most() - 1);
+        self.evicted = self.shrink_to(self.most() - 1);
         let mut producer = unknown(half);
         producer.note(half, batch, tick);
         self.sealed.insert(half.producer_id, producer);

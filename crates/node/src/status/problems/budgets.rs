@@ -4,8 +4,8 @@
 //! retry or slows them is a warning. `node.rs` judges the disk.
 
 use super::Problem;
-use crate::status::{LineUsage, Snapshot};
-use millrace_wire::limits::{SHORTAGE_SHOWN_MS, SLOW_LINE_BYTES_PER_S};
+use crate::status::{LineUsage, Role, Snapshot};
+use millrace_wire::limits::{PRODUCER_MEMORY_MS, SHORTAGE_SHOWN_MS, SLOW_LINE_BYTES_PER_S};
 use millrace_wire::types::NodeId;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -25,6 +25,14 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
             if usage.overloaded_at.is_some_and(is_recent) {
                 found.push(Problem::LogOverloaded { log });
             }
+        }
+    }
+    for shard in snapshot.shards.iter().filter(|it| it.role == Role::Leader) {
+        if shard
+            .producer_memory_us
+            .is_some_and(|us| us < PRODUCER_MEMORY_MS * 1000)
+        {
+            found.push(Problem::ProducersForgotten { log: shard.log });
         }
     }
     if let Some((at, budget)) = snapshot.bucket_shortage
