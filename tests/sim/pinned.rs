@@ -9,7 +9,11 @@ use millrace::faults::Fault;
 
 /// Any other read, trim or timeout changes the course of a seed, and some cases take thousands of
 /// seeds to find. So pinned seeds run without the fixes that these faults undo.
-pub const LATER_FIXES: &[Fault] = &[Fault::CountFiles];
+pub const LATER_FIXES: &[Fault] = &[
+    Fault::CountFiles,
+    Fault::ScrubChasesAppends,
+    Fault::StartMatchesAll,
+];
 
 const PINNED: seed::Wanted = seed::Wanted {
     is_pinned: true,

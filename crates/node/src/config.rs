@@ -202,6 +202,8 @@ pub struct Log {
     pub retention: Retention,
     /// Pace at which logs are read again to find damage, bytes a second; 0: only when asked.
     pub scrub_bytes_per_s: u64,
+    /// Whether that pace is the default, which rises with the size of the logs.
+    pub is_scrub_rate_default: bool,
     /// Time between the starts of two scrub passes, seconds.
     pub scrub_interval_s: u64,
     /// Whether sealed segments of small blocks are packed, once the cluster is finalized.

@@ -337,6 +337,10 @@ pub enum Fault {
     CountUnpacked,
     /// Count a segment with the length of this node's file.
     CountFiles,
+    /// Let a pass of the scrub go on to the newest block, and forget it at a restart.
+    ScrubChasesAppends,
+    /// Tell no reader at the log's start that its last batch was truncated.
+    StartMatchesAll,
     /// Append the retry of a first batch, although the log may have forgotten its producer.
     ForgottenIsNew,
     /// Provide the next file, however many segments wait to be packed.
@@ -518,6 +522,8 @@ impl Fault {
         (Fault::WriteToPacked, "write_to_packed"),
         (Fault::CountUnpacked, "count_unpacked"),
         (Fault::CountFiles, "count_files"),
+        (Fault::ScrubChasesAppends, "scrub_chases_appends"),
+        (Fault::StartMatchesAll, "start_matches_all"),
         (Fault::ForgottenIsNew, "forgotten_is_new"),
         (Fault::OutrunPacking, "outrun_packing"),
         (Fault::ReuseLiveHeader, "reuse_live_header"),

@@ -8,6 +8,11 @@
 //!      5    3 zero
 //!      8    4 crc            whole file, this field as zero
 //!     12    8 saved_at       this node's clock, microseconds
+//!     20    8 scrub_next     first block that the running scrub has yet to read
+//!     28    8 scrub_end      where that scrub ends; 0 if none runs
+//!     36    4 start_crc      header_crc of the block before the log start
+//!     40    4 trimmed_epoch  epoch of the last record before that start; 0 if unknown
+//!                            versions 1 and 2 lack these last four fields
 //! each sealed segment, ascending
 //!      0    8 base_block
 //!      8    8 end_block      first block of the next segment
@@ -25,12 +30,14 @@
 //! `wal/retention/summary.rs` says how the file is used.
 
 use super::bytes::{all_zero, crc_with_zeroed, put, u32_at, u64_at};
-use crate::types::{BlockNo, Time};
+use crate::types::{BlockNo, Epoch, Time};
+use core::ops::Range;
 
 const MAGIC: [u8; 4] = *b"MRSM";
 const VERSION: u8 = 3;
 const CRC: usize = 8;
-const HEADER: usize = 20;
+const HEADER: usize = 44;
+const OLD_HEADER: usize = 20;
 const ENTRY: usize = 76;
 const ENTRY_OF_VERSION_2: usize = 68;
 const ENTRY_OF_VERSION_1: usize = 60;
@@ -40,6 +47,12 @@ const ENTRY_OF_VERSION_1: usize = 60;
 pub struct Summary {
     /// When it was made.
     pub saved_at: Time,
+    /// The blocks that the running scrub has yet to read.
+    pub scrub: Range<BlockNo>,
+    /// `header_crc` of the block before the log start.
+    pub start_crc: u32,
+    /// The epoch of the last record before that start; 0 if that is unknown.
+    pub trimmed_epoch: Epoch,
     /// The sealed segments, ascending.
     pub segments: Vec<Entry>,
 }
@@ -74,6 +87,10 @@ pub fn encode(summary: &Summary) -> Vec<u8> {
     put(&mut bytes, 0, &MAGIC);
     bytes[4] = VERSION;
     put(&mut bytes, 12, &summary.saved_at.0.to_le_bytes());
+    put(&mut bytes, 20, &summary.scrub.start.0.to_le_bytes());
+    put(&mut bytes, 28, &summary.scrub.end.0.to_le_bytes());
+    put(&mut bytes, 36, &summary.start_crc.to_le_bytes());
+    put(&mut bytes, 40, &summary.trimmed_epoch.0.to_le_bytes());
     let places = bytes[HEADER..].as_chunks_mut::<ENTRY>().0;
     for (bytes, entry) in places.iter_mut().zip(&summary.segments) {
         put(bytes, 0, &entry.base.0.to_le_bytes());
@@ -94,13 +111,15 @@ pub fn encode(summary: &Summary) -> Vec<u8> {
 
 /// Reads a file. Returns `None` if it is damaged or has an unknown version.
 pub fn decode(bytes: &[u8]) -> Option<Summary> {
-    let entry_len = match *bytes.get(4)? {
-        1 => ENTRY_OF_VERSION_1,
-        2 => ENTRY_OF_VERSION_2,
-        VERSION => ENTRY,
+    let (header_len, entry_len) = match *bytes.get(4)? {
+        1 => (OLD_HEADER, ENTRY_OF_VERSION_1),
+        2 => (OLD_HEADER, ENTRY_OF_VERSION_2),
+        VERSION => (HEADER, ENTRY),
         _ => return None,
     };
-    let entries = bytes.get(HEADER..)?.chunks_exact(entry_len);
+    let entries = bytes.get(header_len..)?.chunks_exact(entry_len);
+    let mut header = [0; HEADER];
+    put(&mut header, 0, &bytes[..header_len]);
     let is_known = bytes[..4] == MAGIC && all_zero(&bytes[5..CRC]);
     let is_whole = entries.remainder().is_empty();
     if !is_known || !is_whole || crc_with_zeroed(bytes, CRC) != u32_at(bytes, CRC) {
@@ -124,7 +143,10 @@ pub fn decode(bytes: &[u8]) -> Option<Summary> {
         },
     };
     Some(Summary {
-        saved_at: Time(u64_at(bytes, 12)),
+        saved_at: Time(u64_at(&header, 12)),
+        scrub: BlockNo(u64_at(&header, 20))..BlockNo(u64_at(&header, 28)),
+        start_crc: u32_at(&header, 36),
+        trimmed_epoch: Epoch(u32_at(&header, 40)),
         segments: entries.map(entry).collect(),
     })
 }
@@ -142,6 +164,9 @@ mod tests {
     fn golden_bytes_are_written_and_read() {
         let summary = Summary {
             saved_at: Time(1_700_000_600_000_000),
+            scrub: BlockNo(64)..BlockNo(140),
+            start_crc: 0x0102_0304,
+            trimmed_epoch: Epoch(5),
             segments: vec![Entry {
                 base: BlockNo(64),
                 end: BlockNo(131),
@@ -163,6 +188,7 @@ mod tests {
         let old = golden::bytes(include_str!("../../../tests/data/wire/summary-2.txt"));
         let mut expected = decode(&golden::bytes(GOLDEN)).unwrap();
         expected.segments[0].used_bytes = 0;
+        (expected.scrub, expected.start_crc, expected.trimmed_epoch) = Default::default();
         assert_eq!(decode(&old).as_ref(), Some(&expected));
         let old = golden::bytes(include_str!("../../../tests/data/wire/summary-1.txt"));
         expected.segments[0].bookkeeping_bytes = u64::MAX;

@@ -11,8 +11,8 @@ rules! {
         "A log whose segment file is missing or too short may close";
     /// Such a reader forgets what it has read.
     LAST_BATCH_TRIMMED = "concepts/guarantees.md":
-        "A reader that stands exactly at the log's start is not told that its last batch was \
-         truncated.";
+        "A reader that stands exactly at the log's start may not be told that its last batch was \
+         truncated";
     /// At rest, such a reader starts again.
     READER_OF_THE_LOSER = "concepts/guarantees.md":
         "a reader of the loser's own records may get a timeout instead of `Truncated`";

@@ -108,3 +108,59 @@ fn larger_segments(seed: u64, trace: Traced) -> Result<Report, Verdict> {
 fn larger_segments_on_one_node_remove_no_record() {
     runs_exactly(larger_segments, "larger_segments", scaled(16, 48));
 }
+
+/// The log has three epochs, and begins within the second.
+pub fn trimmed_after_elections(seed: u64, trace: Traced) -> Result<World, Verdict> {
+    let mut options = electing(seed, 3);
+    options.retention.trim_bytes = Some(256 << 10);
+    let mut world = world(seed, options, trace)?;
+    world.wait_for_leader()?;
+    world.make_leader(FIRST)?;
+    world.run_for(1_000_000)?;
+    world.clients_active = false;
+    world.make_leader(LEADER)?;
+    world.run_for(2_000_000)?;
+    Ok(world)
+}
+
+impl World {
+    /// Lets client 0 read on after the last trimmed batch, as if that were of this epoch. Returns
+    /// whether the leader told it of a truncation.
+    pub fn read_at_start(&mut self, epoch: u32) -> Result<bool, Verdict> {
+        let trimmed = 0..self.nodes[LEADER].image.start();
+        let blocks = trimmed.filter_map(|block| self.checker.committed_block(block));
+        let last = blocks
+            .flat_map(|it| &it.batches)
+            .rfind(|it| it.record_count > 0);
+        let mut last = last.expect("records were trimmed").clone();
+        last.epoch = epoch;
+        self.clients[0].copy.begin_at(last.base_offset);
+        self.clients[0].copy.take_in(&[last]);
+        let before = self.report.truncated_reads;
+        self.connect_to_leaders()?;
+        self.read_on(0);
+        self.run_for(100_000)?;
+        Ok(self.report.truncated_reads > before)
+    }
+}
+
+fn reader_at_start(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut world = trimmed_after_elections(seed, trace)?;
+    for _ in ["before a restart", "after it"] {
+        for epoch in 1..=3 {
+            let is_told = world.read_at_start(epoch)?;
+            ensure(is_told == (epoch != 2), Name::ReadWrong, || {
+                format!("a reader of epoch {epoch} is told of a truncation: {is_told}")
+            })?;
+        }
+        world.crash_node(LEADER, false);
+        world.start_node(LEADER)?;
+        world.run_for(3_000_000)?;
+    }
+    world.give_back_and_rest()
+}
+
+#[test]
+fn a_reader_at_the_log_start_is_told_of_a_truncation() {
+    runs(reader_at_start, "reader_at_start", 4);
+}

@@ -4,9 +4,9 @@
 //! details that do not affect that state are random. The set must then converge and pass the same
 //! checks as in the swarm. The tests in `tests.rs` run each script with several seeds.
 
+pub mod age;
 pub mod disks;
 
-mod age;
 mod changes;
 mod clocks;
 mod confirming;
@@ -24,6 +24,7 @@ mod loss;
 mod mesh;
 mod moves;
 mod opening;
+mod pressure;
 mod producers;
 mod pulses;
 mod reboots;

@@ -147,6 +147,8 @@ impl Repair {
             since_us: now.since_us(since),
             lasted_us: until.since_us(report.began),
             bytes: report.bytes,
+            total_bytes: report.total_bytes.max(report.bytes),
+            is_overdue: until.since_us(report.began) > cx.config.wal.scrub_interval_us,
             found: report.found,
         };
         DamageView {

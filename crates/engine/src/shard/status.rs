@@ -174,6 +174,10 @@ pub struct ScrubView {
     pub lasted_us: u64,
     /// Bytes read.
     pub bytes: u64,
+    /// Bytes that the whole pass is expected to read.
+    pub total_bytes: u64,
+    /// Whether it has taken longer than the interval between two passes.
+    pub is_overdue: bool,
     /// Places found damaged.
     pub found: u64,
 }

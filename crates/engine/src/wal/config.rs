@@ -79,6 +79,15 @@ impl Config {
         padded(self.max_block_bytes.max(batch))
     }
 
+    /// Bytes a second that the scrub may read now; 0 for no limit.
+    pub(crate) fn scrub_rate(&self) -> u64 {
+        let needed = self
+            .scrub_budget
+            .as_ref()
+            .map_or(0, ScrubBudget::needed_rate);
+        self.scrub_bytes_per_s.max(needed)
+    }
+
     /// The members for a new checkpoint.
     pub fn first_members(&self) -> Vec<NodeId> {
         // In a resized cluster, the configuration may name former holders.

@@ -110,7 +110,8 @@ impl Log {
 
     /// The summary to save, if one is due. Ask about once a second, and a last time after the stop.
     pub fn poll_summary(&mut self, now: Time, is_last: bool) -> Option<Summary> {
-        self.summaries.poll(now, is_last, &self.files)
+        self.summaries
+            .poll(now, is_last, self.scrub.unread(), &self.files)
     }
 
     /// Updates the log's clock, which gives disk operations and segments their start time.
@@ -416,7 +417,8 @@ impl Log {
             Progress::Refused(refusal) => self.close(State::Refused, Output::Refused(refusal)),
             Progress::Recovered(recovered) => {
                 self.state = State::Open;
-                self.summaries.restore(files);
+                let unread = self.summaries.restore(files);
+                self.scrub.resume(unread, files);
                 self.packer.begin(files);
                 if recovered.end_offset > recovered.log_start.offset {
                     files.note_load();
@@ -465,7 +467,7 @@ impl Log {
             return;
         }
         self.seal_if_due(now, buffers);
-        self.scrub.on_time(now, &self.files.config);
+        self.scrub.on_time(now, &self.files);
         self.packer.on_time(now);
         self.hints.watch(now, self.files.hints_lag());
         if self.hints.fires(now, &self.files.config) {
@@ -1166,7 +1168,7 @@ impl Log {
     pub fn scrub(&mut self, now: Time) -> bool {
         let scrubs = self.files.config.repairs && self.state == State::Open && !self.is_blank();
         if scrubs {
-            self.scrub.start_pass(now);
+            self.scrub.start_pass(now, BlockNo(0)..self.durable_end());
         }
         scrubs
     }

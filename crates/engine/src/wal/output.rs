@@ -107,6 +107,8 @@ pub struct ScrubReport {
     pub ended: Time,
     /// Bytes read.
     pub bytes: u64,
+    /// Bytes that the whole pass is expected to read.
+    pub total_bytes: u64,
     /// Places found damaged: ranges of blocks, headers of segments, copies of the checkpoint.
     pub found: u64,
 }

@@ -113,7 +113,7 @@ impl Packer {
         if core::mem::take(&mut self.is_paid) {
             return true;
         }
-        let cost_us = config.segment_bytes * SECOND_US / config.scrub_bytes_per_s;
+        let cost_us = config.segment_bytes * SECOND_US / config.scrub_rate();
         self.paid_at
             .get_or_insert_with(|| match &config.scrub_budget {
                 Some(budget) => budget.charge(now, cost_us),

@@ -1,6 +1,7 @@
 //! Finds and repairs damage in a replicated log by walking whole segments.
 //!
-//! A *pass* reads all committed blocks at a limited rate, then both copies of the checkpoint. A
+//! A *pass* reads the committed blocks that the log had when the pass began, at a limited rate, and
+//! then both copies of the checkpoint. After a restart it goes on where the summary says. A
 //! segment with suspected damage is read first, at full speed. At a damaged block the walk stops
 //! until another member sends a copy. The copy is written and read back, and the walk resumes.
 //! Damaged segment headers and checkpoint copies are rewritten from memory. Read `repair.rs` for
@@ -30,6 +31,7 @@ use super::output::{Damage, Health, Output, RepairRefusal, SaveId, ScrubReport};
 use super::recovery::arrange::DAMAGE_FIX;
 use super::write::saver::CHECKPOINT;
 use crate::buffers::Buffers;
+use crate::faults::{Fault, active};
 use core::ops::Range;
 use damage::Site;
 use millrace_wire::block::BlockHeader;
@@ -67,6 +69,8 @@ pub(crate) struct Scrub {
     inspection: Option<Inspection>,
     /// The running pass, and the next block that it will check.
     pass: Option<(ScrubReport, BlockNo)>,
+    /// The running pass reads no segment that begins here or later.
+    pass_end: BlockNo,
     last: Option<ScrubReport>,
     rest_until: Option<Time>,
     /// The node's budget was charged for the next read of the pass.
@@ -91,14 +95,51 @@ impl Scrub {
         self.next_pass_at = is_periodic.then_some(next);
     }
 
-    pub(crate) fn start_pass(&mut self, now: Time) {
+    pub(crate) fn start_pass(&mut self, now: Time, blocks: Range<BlockNo>) {
         if self.pass.is_none() {
             let report = ScrubReport {
                 began: now,
                 ..ScrubReport::default()
             };
-            (self.pass, self.rest_until) = (Some((report, BlockNo(0))), None);
+            (self.pass, self.rest_until) = (Some((report, blocks.start)), None);
+            self.pass_end = blocks.end;
         }
+    }
+
+    /// The blocks that the running pass has yet to read.
+    pub(crate) fn unread(&self) -> Range<BlockNo> {
+        match self.pass {
+            Some((_, next)) if !active(Fault::ScrubChasesAppends) => next..self.pass_end,
+            _ => Range::default(),
+        }
+    }
+
+    /// Continues the pass that a restart has interrupted, unless passes run only on request.
+    pub(crate) fn resume(&mut self, unread: Range<BlockNo>, files: &Files) {
+        let (config, now) = (&files.config, files.disk.clock());
+        let unread = unread.start..unread.end.min(files.writer.durable_end());
+        if config.repairs && config.scrub_bytes_per_s > 0 && !unread.is_empty() {
+            self.next_pass_at = Some(now.plus_us(config.scrub_interval_us));
+            self.start_pass(now, unread);
+        }
+    }
+
+    /// The next segment of the running pass. Also updates the size of the pass, which trims lower.
+    fn next_segment(&mut self, files: &Files) -> Option<BlockNo> {
+        let (report, next) = self.pass.as_mut()?;
+        if active(Fault::ScrubChasesAppends) {
+            self.pass_end = files.committed_end();
+        }
+        let blocks = *next..self.pass_end.min(files.committed_end());
+        let unread = || {
+            files
+                .segments
+                .iter()
+                .filter(|one| blocks.contains(&one.base()))
+        };
+        let unread_bytes: u64 = unread().map(|one| one.least_len().min(one.end)).sum();
+        report.total_bytes = report.bytes + unread_bytes;
+        unread().next().map(|one| one.base())
     }
 
     pub(crate) fn reports(&self) -> [Option<ScrubReport>; 2] {
@@ -109,11 +150,11 @@ impl Scrub {
         self.pass.map_or(self.next_pass_at, |_| self.rest_until)
     }
 
-    pub(crate) fn on_time(&mut self, now: Time, config: &Config) {
+    pub(crate) fn on_time(&mut self, now: Time, files: &Files) {
         self.rest_until.take_if(|until| *until <= now);
         if self.pass.is_none() && self.next_pass_at.is_some_and(|at| at <= now) {
-            self.next_pass_at = Some(now.plus_us(config.scrub_interval_us));
-            self.start_pass(now);
+            self.next_pass_at = Some(now.plus_us(files.config.scrub_interval_us));
+            self.start_pass(now, BlockNo(0)..files.writer.durable_end());
         }
     }
 
@@ -174,10 +215,7 @@ impl Scrub {
                     || one.is_paced && suspected.is_some()
             });
             if self.inspection.is_none() {
-                let next = self.pass.and_then(|(_, next)| {
-                    let mut bases = files.segments.iter().map(|one| one.base());
-                    bases.find(|base| (next..files.committed_end()).contains(base))
-                });
+                let next = self.next_segment(files);
                 let Some(base) = suspected.or(next) else {
                     return self.end_pass(files, buffers);
                 };
@@ -271,7 +309,7 @@ impl Scrub {
 
 /// How long a read takes at the scrub's rate; none without a limit.
 fn cost_us(bytes: u64, config: &Config) -> Option<u64> {
-    (bytes * 1_000_000).checked_div(config.scrub_bytes_per_s)
+    (bytes * 1_000_000).checked_div(config.scrub_rate())
 }
 
 impl Inspection {

@@ -489,6 +489,7 @@ fn log(file: &file::Log, link: &file::Link) -> Checked<Log> {
         )?,
         dsync,
         scrub_bytes_per_s,
+        is_scrub_rate_default: file.scrub_bytes_per_s.is_none(),
         scrub_interval_s,
         pack: file.pack.unwrap_or(true),
     })

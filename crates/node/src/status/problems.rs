@@ -214,6 +214,11 @@ problems! {
             text("log {log} has {blocks} damaged blocks, first block {first}, for {seconds} s{}",
                  unless_empty(": ", why, "")),
             fix("if it lasts, start the other nodes, then `millrace scrub --repair{here}`");
+        ScrubOverdue { node: u32, seconds: u64 } => Warning,
+            text("the scrub of node {node} has run for {seconds} s, longer than \
+                  log.scrub_interval_s, so damage is found late"),
+            fix("remove or raise log.scrub_bytes_per_s; if the disk is the limit, raise the \
+                 interval");
         DiskHangs { log: LogId, seconds: u64 } => Unhealthy about log,
             text("log {log}: its disk has not finished an operation for {seconds} s, and nothing \
                   can be written meanwhile"),

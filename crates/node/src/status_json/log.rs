@@ -272,6 +272,9 @@ pub struct ScrubPass {
     pub lasted_us: u64,
     /// Bytes read.
     pub bytes: u64,
+    /// Bytes that the whole pass is expected to read. Older nodes do not report it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub total_bytes: Option<u64>,
     /// Damaged places found.
     pub found: u64,
 }

@@ -45,26 +45,15 @@ fn missing_segment(seed: u64, trace: Traced) -> Ran {
     it.finish()
 }
 
-/// The reader's last batch ends at the log's start, and is of an epoch that the log never had.
+/// The reader's last batch ends at the log's start, and the node has lost that record's epoch.
 fn reader_at_the_log_start(seed: u64, trace: Traced) -> Ran {
-    let mut it = trimming(&[1, 1], &[A], seed, trace)?;
-    it.wait("a trim", |it| it.logs(A)[0].image.start() > 0)?;
-    it.world.clients_active = false;
-    it.pass(SECOND)?;
-    let image = &it.logs(A)[0].image;
-    let blocks = (0..image.start()).filter_map(|block| it.world.checker.committed_block(block));
-    let last = blocks
-        .flat_map(|it| &it.batches)
-        .rfind(|it| it.record_count > 0);
-    let mut dropped = last.expect("records were trimmed").clone();
-    dropped.epoch += 1;
-    let copy = &mut it.world.clients[0].copy;
-    copy.begin_at(dropped.base_offset);
-    copy.take_in(&[dropped]);
-    it.world.connect_to_leaders()?;
-    it.world.read_on(0);
-    it.pass(SECOND / 10)?;
-    it.finish()
+    let mut world = crate::scenarios::age::trimmed_after_elections(seed, trace)?;
+    world.crash_node(0, false);
+    world.nodes[0].lose_summary();
+    world.start_node(0)?;
+    world.run_for(3 * SECOND)?;
+    world.read_at_start(1)?;
+    world.give_back_and_rest()
 }
 
 /// A's epochs lie above those of C, which wins.

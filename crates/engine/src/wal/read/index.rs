@@ -5,6 +5,7 @@
 //! whose file position is known. Spots are about 1 MiB apart. *Cursors* are extra spots where
 //! recent reads ended. Read `loads.rs` next.
 
+use crate::faults::{Fault, active};
 use crate::wal::output::{Common, Held};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::LogStart;
@@ -102,6 +103,8 @@ pub(crate) struct Spot {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Index {
     start: LogStart,
+    /// The epoch of the last record before the start; 0 if this node never held that record.
+    pub(crate) trimmed_epoch: Epoch,
     tail: Tail,
     held: VecDeque<Held>,
     /// Where each epoch begins: its first block that is kept, and the offset there. An epoch leaves
@@ -358,11 +361,14 @@ impl Index {
     /// See `Log::common`. `end` is the log's end offset, including the open block.
     pub(crate) fn common(&self, epoch: Epoch, offset: Offset, end: Offset) -> Common {
         let start = self.start.offset;
-        if epoch == Epoch(0) || offset <= start {
-            // Nothing is kept below the start: there is nothing to compare.
+        if epoch == Epoch(0) || offset == Offset(0) || offset < start {
+            // There is nothing to compare.
             return Common::Same;
         }
         let last = Offset(offset.0 - 1);
+        if offset == start {
+            return self.common_at_start(epoch, last);
+        }
         if self.hides(last) {
             return Common::Behind;
         }
@@ -384,6 +390,22 @@ impl Index {
         }
         let epoch = before.and_then(|last| self.epoch_at(last));
         Common::Parted(common, epoch.unwrap_or_default())
+    }
+
+    /// As `common`, for a reader whose `last` record is the last one that was trimmed.
+    fn common_at_start(&self, epoch: Epoch, last: Offset) -> Common {
+        let may_match = match self.trimmed_epoch {
+            // Blocks without records may have followed the record, in later epochs.
+            Epoch(0) => epoch <= self.start.prev_epoch,
+            known => epoch == known,
+        };
+        if may_match || active(Fault::StartMatchesAll) {
+            Common::Same
+        } else if epoch > self.tail.epoch {
+            Common::Behind
+        } else {
+            Common::Parted(last, Epoch(0))
+        }
     }
 
     pub(crate) fn end_offset_of(&self, block_end: BlockNo) -> Option<Offset> {
@@ -424,6 +446,9 @@ impl Index {
     }
 
     pub(crate) fn trim(&mut self, start: LogStart) {
+        if start.offset > self.start.offset {
+            self.trimmed_epoch = self.epoch_before(start.offset);
+        }
         while self.first_held() < start.block && !self.held.is_empty() {
             self.held.pop_front();
         }

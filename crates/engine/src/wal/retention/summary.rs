@@ -1,6 +1,7 @@
 //! Carries over a restart what a log knows of its sealed segments: their ages (`retention.rs`),
 //! their ends (`ends.rs`), their bookkeeping (`bookkeeping.rs`), and their latest record times,
-//! which spare a search by time from reading them.
+//! which spare a search by time from reading them. It also has the scrub's position, and the epoch
+//! of the last trimmed record.
 //!
 //! The shell stores the summary in a file of its own, and nothing waits for that. An entry counts
 //! only for the very blocks that it was made of. Without it, trims by age are later, the first
@@ -8,8 +9,10 @@
 
 use super::Age;
 use super::{bookkeeping, ends};
+use crate::faults::{self, Fault};
 use crate::wal::files::Files;
 use crate::wal::write::segments::Segment;
+use core::ops::Range;
 use millrace_wire::limits::{SUMMARY_EVERY_MS, SUMMARY_MS_PER_SEGMENT};
 use millrace_wire::summary::{Entry, Summary};
 use millrace_wire::types::{BlockNo, Tick, Time};
@@ -17,6 +20,9 @@ use millrace_wire::types::{BlockNo, Tick, Time};
 /// A summary is renewed this many times within `log.retention_age_s`, so that a crash loses little
 /// running time.
 const SAVES_PER_AGE: u64 = 16;
+
+/// The scrub's progress is saved this many times less often than a new segment.
+const SCRUB_SAVES_RARER: u64 = 16;
 
 /// Decides when the summary is saved.
 #[derive(Debug)]
@@ -26,11 +32,17 @@ pub(crate) struct Summaries {
     found: Option<Summary>,
     is_restored: bool,
     /// When this process last saved, and the state at that time.
-    saved: Option<(Time, Contents)>,
+    saved: Option<(Time, Contents, Range<BlockNo>)>,
 }
 
-/// The newest segment, and how many segments have a known latest record time, and an unknown end.
-type Contents = (BlockNo, usize, usize);
+/// What calls for a save soon, when it changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct Contents {
+    start: BlockNo,
+    newest: BlockNo,
+    known_times: usize,
+    unknown_ends: usize,
+}
 
 impl Summaries {
     pub(crate) fn new(started: Time) -> Summaries {
@@ -46,9 +58,15 @@ impl Summaries {
         self.found = Some(summary);
     }
 
-    /// Gives the recovered segments their ages and record times.
-    pub(crate) fn restore(&mut self, files: &mut Files) {
+    /// Gives the recovered segments their ages and record times. Returns what the scrub has left.
+    pub(crate) fn restore(&mut self, files: &mut Files) -> Range<BlockNo> {
         self.is_restored = true;
+        let scrub = self.found.as_ref().map(|it| it.scrub.clone());
+        if let Some(found) = &self.found
+            && found.start_crc == files.index.start().prev_crc
+        {
+            files.index.trimmed_epoch = found.trimmed_epoch;
+        }
         ends::restore(files, |one, next| {
             let entry = entry_for(one, next, self.found.as_ref()?)?;
             (entry.used_bytes > 0).then_some(entry.used_bytes)
@@ -60,6 +78,7 @@ impl Summaries {
         files.segments.restore(ages, self.started);
         files.measure();
         files.index.cap_ticks(Tick(self.started.0));
+        scrub.unwrap_or_default()
     }
 
     fn ages_from(&self, summary: &Summary, files: &mut Files) -> Vec<Age> {
@@ -111,27 +130,42 @@ impl Summaries {
     }
 
     /// See `Log::poll_summary`.
-    pub(crate) fn poll(&mut self, now: Time, is_last: bool, files: &Files) -> Option<Summary> {
-        let (newest, sealed) = files.segments.newest()?;
-        if !self.is_restored || sealed == 0 {
+    pub(crate) fn poll(
+        &mut self,
+        now: Time,
+        is_last: bool,
+        scrub: Range<BlockNo>,
+        files: &Files,
+    ) -> Option<Summary> {
+        let ((newest, sealed), start) = (files.segments.newest()?, files.index.start());
+        let is_former = faults::active(Fault::StartMatchesAll);
+        if !self.is_restored || sealed == 0 && (start.offset.0 == 0 || is_former) {
             return None;
         }
-        let contents = (newest, files.index.known_latest(), files.sizes.unknown());
-        if let Some((at, saved)) = self.saved {
+        let contents = Contents {
+            start: if is_former { newest } else { start.block },
+            newest,
+            known_times: files.index.known_latest(),
+            unknown_ends: files.sizes.unknown(),
+        };
+        if let Some((at, saved, saved_scrub)) = &self.saved {
             let (least_ms, most_ms) = (*SUMMARY_EVERY_MS.start(), *SUMMARY_EVERY_MS.end());
-            let least_ms = least_ms.max(sealed as u64 * SUMMARY_MS_PER_SEGMENT);
+            let cost_ms = sealed as u64 * SUMMARY_MS_PER_SEGMENT;
             let age_ms = files.config.retention.age_us.unwrap_or(u64::MAX) / 1000;
-            let pause_ms = match (saved == contents, is_last) {
-                (true, true) => return None,
-                (true, false) => (age_ms / SAVES_PER_AGE).min(most_ms).max(least_ms),
-                (false, true) => 0,
-                (false, false) => least_ms,
+            let pause_ms = if *saved != contents {
+                cost_ms
+            } else if *saved_scrub != scrub {
+                cost_ms * SCRUB_SAVES_RARER
+            } else if is_last || sealed == 0 {
+                return None;
+            } else {
+                (age_ms / SAVES_PER_AGE).min(most_ms).max(cost_ms)
             };
-            if now < at.plus_us(pause_ms * 1000) {
+            if !is_last && now < at.plus_us(pause_ms.max(least_ms) * 1000) {
                 return None;
             }
         }
-        self.saved = Some((now, contents));
+        self.saved = Some((now, contents, scrub.clone()));
         let entry = |(one, next): (&Segment, &Segment)| Entry {
             base: one.base(),
             end: next.base(),
@@ -145,6 +179,9 @@ impl Summaries {
         };
         Some(Summary {
             saved_at: now,
+            scrub,
+            start_crc: start.prev_crc,
+            trimmed_epoch: files.index.trimmed_epoch,
             segments: files.segments.sealed().map(entry).collect(),
         })
     }

@@ -11,9 +11,20 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 #[derive(Clone, Debug, Default)]
 pub struct ScrubBudget {
     paid_at_us: Arc<AtomicU64>,
+    needed_bytes_per_s: Arc<AtomicU64>,
 }
 
 impl ScrubBudget {
+    /// Raises the configured rate as far as is needed to read `stored_bytes` in half an interval.
+    pub fn fit(&self, stored_bytes: u64, interval_s: u64) {
+        self.needed_bytes_per_s
+            .store(2 * stored_bytes / interval_s, Relaxed);
+    }
+
+    pub(crate) fn needed_rate(&self) -> u64 {
+        self.needed_bytes_per_s.load(Relaxed)
+    }
+
     /// Charges a read that takes `cost_us` at the node's rate. Returns when the read may start.
     pub(crate) fn charge(&self, now: Time, cost_us: u64) -> Time {
         // Time in which no log scrubbed earns nothing.

@@ -376,6 +376,7 @@ fn damage(view: &DamageView) -> json::Damage {
         since_us: view.since_us,
         lasted_us: view.lasted_us,
         bytes: view.bytes,
+        total_bytes: Some(view.total_bytes),
         found: view.found,
     };
     json::Damage {

@@ -54,6 +54,7 @@ pub(crate) async fn run(core: Rc<Core>) {
         }
         if now >= trim_at {
             core.net.pool.borrow_mut().trim();
+            fit_scrub_rate(&core);
             trim_at = now.plus_us(limits::FREE_BUFFER_MS * 1000);
         }
         access::enforce_changes(&core, &mut rules);
@@ -72,6 +73,16 @@ pub(crate) async fn run(core: Rc<Core>) {
             publish_at = now.plus_us(PUBLISH_US_PER_LOG * core.logs.count() as u64);
         }
         star::take_orders(&core);
+    }
+}
+
+/// Lets the default rate of the scrub follow the size of the node's logs.
+fn fit_scrub_rate(core: &Core) {
+    let (node, config) = (&core.node, &core.node.config.log);
+    if core.index == 0 && config.is_scrub_rate_default {
+        let published = node.published.iter().map(|slot| slot.read());
+        let bytes = published.map(|logs| logs.iter().map(|log| log.damage.bytes).sum::<u64>());
+        node.scrub_budget.fit(bytes.sum(), config.scrub_interval_s);
     }
 }
 

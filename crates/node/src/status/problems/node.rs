@@ -90,6 +90,7 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     for shard in shards {
         unhealthy_log(&mut found, &snapshot.status, shard);
     }
+    pressure(&mut found, snapshot);
     if let Some(why) = snapshot.lost_member_list.clone() {
         found.push(Problem::MemberListLost { why });
     }
@@ -101,6 +102,17 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
         folder: ShellWord(it.path.display().to_string()),
     }));
     found
+}
+
+/// What slows all logs of a node alike is reported once.
+fn pressure(found: &mut Vec<Problem>, snapshot: &Snapshot) {
+    let (node, logs) = (snapshot.status.node, || snapshot.shards.iter());
+    let overdue = logs()
+        .filter_map(|it| it.damage.running)
+        .filter(|it| it.is_overdue);
+    if let Some(seconds) = overdue.map(|it| it.lasted_us / 1_000_000).max() {
+        found.push(Problem::ScrubOverdue { node, seconds });
+    }
 }
 
 fn cores(found: &mut Vec<Problem>, snapshot: &Snapshot, now: Instant) {
