@@ -983,6 +983,11 @@ impl Replica {
         self.follower.pace().due().is_some()
     }
 
+    /// About how long that will still take.
+    pub fn catch_up_left_us(&self, now: Time) -> Option<u64> {
+        self.follower.pace().left_us(now)
+    }
+
     /// The configured catch-up rate; 0 means unlimited.
     pub fn catch_up_bytes_per_s(&self) -> u64 {
         self.follower.pace().bytes_per_s()

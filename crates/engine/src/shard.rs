@@ -309,6 +309,7 @@ impl ReplicatedLog {
                 ..self.cx.counters
             },
             producer_memory_us: log.producer_memory_us(now),
+            catch_up_left_us: replica.catch_up_left_us(now),
             granted: replica.granted(),
             cursors: held::applied(&self.cx, log.cursors().sealed()),
             tag: log.tag().copied(),

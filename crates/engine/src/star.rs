@@ -365,7 +365,7 @@ impl Star {
             };
             result = self
                 .mirror
-                .on_run(self.now, body, place, log, &mut self.out);
+                .on_run(self.now, body, headers, place, log, &mut self.out);
         }
         result.unwrap_or_else(|code| {
             self.close(connection, code);

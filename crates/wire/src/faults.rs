@@ -337,6 +337,8 @@ pub enum Fault {
     CountUnpacked,
     /// Count a segment with the length of this node's file.
     CountFiles,
+    /// Count padding and new appends against the rate of a catch-up.
+    PaceCountsPadding,
     /// Let a pass of the scrub go on to the newest block, and forget it at a restart.
     ScrubChasesAppends,
     /// Tell no reader at the log's start that its last batch was truncated.
@@ -522,6 +524,7 @@ impl Fault {
         (Fault::WriteToPacked, "write_to_packed"),
         (Fault::CountUnpacked, "count_unpacked"),
         (Fault::CountFiles, "count_files"),
+        (Fault::PaceCountsPadding, "pace_counts_padding"),
         (Fault::ScrubChasesAppends, "scrub_chases_appends"),
         (Fault::StartMatchesAll, "start_matches_all"),
         (Fault::ForgottenIsNew, "forgotten_is_new"),

@@ -80,8 +80,34 @@ pub(super) fn print(cluster: &Cluster) -> io::Result<()> {
     }
     print_sizes(cluster, &used)?;
     print_moves(cluster)?;
+    print_jobs(cluster)?;
     print_groups(cluster)?;
     print_cursors(cluster, title)
+}
+
+/// When each node's scrub and catch-up will end, at their speed so far.
+fn print_jobs(cluster: &Cluster) -> io::Result<()> {
+    for (member, status) in cluster.answering() {
+        // The logs share one rate, so a long log gets faster as the others end.
+        let (mut bytes_per_us, mut unread) = (0.0, 0);
+        for pass in status.shards.iter().filter_map(|log| log.damage.running) {
+            bytes_per_us += pass.bytes as f64 / pass.lasted_us.max(1) as f64;
+            unread += pass.total_bytes.unwrap_or(0).saturating_sub(pass.bytes);
+        }
+        let scrub_us = (bytes_per_us > 0.0).then_some((unread as f64 / bytes_per_us) as u64);
+        let catch_up_us = status
+            .shards
+            .iter()
+            .filter_map(|log| log.catch_up.left_us)
+            .max();
+        for (job, left_us) in [("scrub", scrub_us), ("catch-up", catch_up_us)] {
+            if let Some(left_us @ 1_000_000..) = left_us {
+                let (node, left) = (member.id, age(left_us / 1000));
+                say(format_args!("node {node}: the {job} ends in about {left}"))?;
+            }
+        }
+    }
+    Ok(())
 }
 
 /// Sums up the rows of each stream but `default`, unless one of them shows trouble.

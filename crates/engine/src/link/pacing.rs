@@ -1,11 +1,15 @@
 //! Limits how fast a receiver catches up, to leave bandwidth for live traffic.
 //!
 //! *Catch-up* starts when a receiver lacks more than 64 committed blocks, and ends when it lacks at
-//! most 8. Meanwhile the receiver grants byte credit every 2 ms. It grants at the configured rate
-//! or at 5/4 of the sender's write rate, whichever is higher, so the lag always shrinks. The write
+//! most 8. Meanwhile the receiver grants byte credit every 2 ms. It grants the sender's write rate,
+//! and on top the configured rate or a quarter of the write rate, whichever is higher. The write
 //! rate comes from byte counts in the sender's heartbeats; without them it counts as 0.
+//!
+//! Credit counts padding, which is neither sent nor kept. The configured rate does not.
 
 use super::credit::Receiver;
+use crate::faults::{Fault, active};
+use millrace_wire::block::BlockHeader;
 use millrace_wire::body::Sealed;
 use millrace_wire::types::{Epoch, Time};
 
@@ -21,6 +25,8 @@ const TOGETHER_US: u64 = 5_000;
 const AHEAD_US: u64 = 100_000;
 /// Number of reports over which the sender's write rate is averaged.
 const REPORTS: u64 = 8;
+/// Number of blocks over which the share of padding is averaged.
+const BLOCKS: u64 = 32;
 
 /// The pace of one receiver. Methods that return `true` ask the caller to send a grant.
 #[derive(Clone, Copy, Debug, Default)]
@@ -31,6 +37,12 @@ pub struct Pace {
     last: Option<Sample>,
     /// The report against which `last` was measured.
     base: Option<Sample>,
+    /// Sizes of the last blocks of the catch-up, with padding and without.
+    padded_bytes: u64,
+    used_bytes: u64,
+    /// When the most blocks were missing in this catch-up, and how many.
+    worst: (Time, u64),
+    missing: u64,
 }
 
 /// One report of the sender, and its average write rate after that report.
@@ -69,10 +81,31 @@ impl Pace {
 
     /// Starts or ends the catch-up, given the number of committed blocks that are missing.
     pub fn update(&mut self, now: Time, missing: u64, credit: &mut Receiver) -> bool {
+        self.missing = missing;
+        if self.stepped_at.is_none() || missing > self.worst.1 {
+            self.worst = (now, missing);
+        }
         if missing > BEHIND_BLOCKS {
             self.start(now, credit);
         }
         missing <= CLOSE_BLOCKS && self.stop(credit)
+    }
+
+    /// These blocks have arrived.
+    pub fn note_blocks(&mut self, headers: Option<&[BlockHeader]>) {
+        for header in self.stepped_at.and(headers).unwrap_or_default() {
+            self.padded_bytes =
+                self.padded_bytes - self.padded_bytes / BLOCKS + header.padded_len() as u64;
+            self.used_bytes =
+                self.used_bytes - self.used_bytes / BLOCKS + u64::from(header.used_len);
+        }
+    }
+
+    /// How long the catch-up will take at its speed so far; none until it has gained ground.
+    pub fn left_us(&self, now: Time) -> Option<u64> {
+        let (since, most) = self.stepped_at.and(Some(self.worst))?;
+        let gained = most - self.missing;
+        (gained > 0).then(|| scale(now.since_us(since), self.missing, gained))
     }
 
     /// Starts a catch-up, unless one is under way or the rate is unlimited.
@@ -131,7 +164,11 @@ impl Pace {
 
     fn rate(&self) -> u64 {
         let live = self.live_bytes_per_s();
-        self.bytes_per_s.max(live.saturating_add(live / 4))
+        if active(Fault::PaceCountsPadding) {
+            return self.bytes_per_s.max(live.saturating_add(live / 4));
+        }
+        let padded = scale(self.bytes_per_s, self.padded_bytes.max(1), self.used_bytes);
+        live.saturating_add(padded.max(live / 4))
     }
 }
 
@@ -220,8 +257,7 @@ mod tests {
         }
     }
 
-    /// The configured rate applies while it exceeds 5/4 of the leader's write rate, regardless of
-    /// the block sizes in the backlog.
+    /// The configured rate comes on top of the write rate, unless a quarter of that is more.
     #[test]
     fn what_is_live_counts() {
         let bytes_per_s = 1_000_000;
@@ -236,14 +272,14 @@ mod tests {
                 pace.hear(Time(now), &said(3, bytes));
             }
         };
-        // The leader writes 800,000 bytes a second: the configured rate is enough.
+        // The leader writes 800,000 bytes a second.
         run(&mut pace, 80_000);
-        assert_eq!(pace.step(STEP_US), set, "the first word is no rate");
-        // 2,000,000 bytes a second.
-        run(&mut pace, 200_000);
-        let (live, step) = (2_000_000 * STEP_US / 1_000_000, pace.step(STEP_US));
+        assert_eq!(pace.step(STEP_US), set + 1_600, "the first word is no rate");
+        // 8,000,000 bytes a second.
+        run(&mut pace, 800_000);
+        let (live, step) = (8_000_000 * STEP_US / 1_000_000, pace.step(STEP_US));
         assert!(
-            step > live && step <= live + live / 4,
+            step > live + set && step <= live + live / 4,
             "{step} of {live} bytes a step"
         );
         run(&mut pace, 0);

@@ -135,6 +135,7 @@ impl Follower {
                     self.follows(connection),
                     "only the leader's blocks are written"
                 );
+                self.pace.note_blocks(headers);
                 self.writing.push_back(Writing {
                     connection,
                     end: run.end(),

@@ -185,6 +185,7 @@ impl Mirror {
         &mut self,
         now: Time,
         body: &Replicate,
+        headers: Option<&[BlockHeader]>,
         place: Place,
         log: &dyn LogView,
         out: &mut Outputs,
@@ -194,6 +195,7 @@ impl Mirror {
         if !intake.was_level {
             self.pace.start(now, &mut self.credit);
         }
+        self.pace.note_blocks(headers);
         let allowed = self.credit.arrive(run.weight(), run.count);
         let writes = allowed && place == Place::Next && run.count > 0;
         if writes {
@@ -353,7 +355,7 @@ mod tests {
         };
         for _ in 0..2 {
             let place = Mirror::place(&run, Some(last), false, false, replica, log);
-            let verdict = mirror.on_run(Time(0), &run, place, log, &mut out);
+            let verdict = mirror.on_run(Time(0), &run, None, place, log, &mut out);
             assert_eq!(verdict, Ok(Verdict::AckAgain));
             mirror.advance(Time(0), replica, log, &mut out);
             let Some(Output::Common(replica::Output::Send { body, .. })) = out.pop() else {

@@ -230,6 +230,9 @@ pub struct CatchUp {
     pub bytes_per_s: u64,
     /// Whether the node is catching up at that rate now.
     pub active: bool,
+    /// About how long that will still take, if the node can tell.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub left_us: Option<u64>,
 }
 
 /// Damage in the files of a log.

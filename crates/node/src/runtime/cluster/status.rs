@@ -228,6 +228,7 @@ fn log(status: &LogStatus, kind: LogKind, usage: Option<&ShardUsage>) -> json::L
         catch_up: json::CatchUp {
             bytes_per_s: status.catch_up_bytes_per_s,
             active: status.catches_up,
+            left_us: status.catch_up_left_us,
         },
         damage: damage(&status.damage),
         granted: granted(&status.granted),
