@@ -253,6 +253,30 @@ fn appends_wait_when_packing_falls_behind() {
     assert_eq!(packed(&rig), 4);
 }
 
+/// Freeing a file takes as long as ten appends.
+#[test]
+fn a_long_trim_holds_up_no_append() {
+    let is_free = |op: &DiskOp| matches!(op, DiskOp::Free { .. });
+    let mut rig = packing(None);
+    grow(&mut rig, 30 * BLOCKS + 3);
+    rig.trim(29 * BLOCKS);
+    for _ in 0..20 {
+        grow_except(&mut rig, 10, is_free);
+        let free = rig
+            .disk
+            .in_flight()
+            .next()
+            .expect("the trim goes on")
+            .ticket();
+        rig.complete(free);
+    }
+    require(
+        rig.log.waited_for_packing_at().is_none(),
+        "stuck appends have waited for the trim",
+    );
+    examine_all(&mut rig);
+}
+
 #[test]
 fn a_backlog_holds_up_no_append_and_is_packed_at_the_rate_of_the_scrub() {
     let config = Config {

@@ -294,6 +294,11 @@ impl Disk {
         })
     }
 
+    pub(crate) fn is_freeing(&self, wanted: FileId) -> bool {
+        self.unfinished()
+            .any(|one| matches!(one.op, DiskOp::Free { file, .. } if file == wanted))
+    }
+
     pub(crate) fn found_no_space(&mut self) {
         if !self.is_full() {
             self.say(Output::Space { full: true });

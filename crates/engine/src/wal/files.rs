@@ -70,7 +70,7 @@ pub(crate) struct Files {
     /// The checkpoint save that announces leftovers. Files are reused only after it.
     reuse_save: Option<SaveId>,
     /// `next.seg` may still be on its way out, so no new one can be provided.
-    frees_next: bool,
+    frees_next: Option<FileId>,
     failure: Option<String>,
 }
 
@@ -97,7 +97,7 @@ impl Files {
             given_end: BlockNo(0),
             damage_save: SaveId(0),
             reuse_save: None,
-            frees_next: false,
+            frees_next: None,
             failure: None,
             config,
         }
@@ -391,8 +391,10 @@ impl Files {
     }
 
     fn free_next(&mut self, next: Option<FileId>) {
-        self.frees_next |= next.is_some();
-        self.steps.push(Work::Trim, next.map(Step::Free));
+        if let Some(file) = next {
+            self.frees_next = next;
+            self.steps.free_soon(file);
+        }
     }
 
     /// Continues a roll. A node that does not hold the log keeps no file for the next one.
@@ -416,8 +418,9 @@ impl Files {
         };
         let unfit = self.segments.take_unfit_next(wish);
         self.free_next(unfit);
-        self.frees_next &= !self.steps.is_empty() || self.disk.has_background_op();
-        if self.frees_next {
+        self.frees_next
+            .take_if(|file| !self.steps.is_freeing(*file, &self.disk));
+        if self.frees_next.is_some() {
             return;
         }
         self.segments.poll(wish, &mut self.disk, buffers);

@@ -294,7 +294,7 @@ impl Log {
         if self.state == State::Stopping {
             self.seal_open(buffers);
         }
-        // A swap goes before the scrub, and after the queued steps.
+        // A swap goes before the scrub and a trim, and after other queued steps.
         self.pack();
         if self.files.swapping.is_none() {
             self.run_background(buffers);

@@ -151,7 +151,7 @@ impl Packer {
             self.stage = Stage::Discarding;
             return;
         }
-        if !files.steps.is_empty() || files.disk.has_background_op() {
+        if !files.steps.may_be_overtaken() || files.disk.has_background_op() {
             return;
         }
         // The old file may be overwritten at once, so its reads must end, and new ones must wait.

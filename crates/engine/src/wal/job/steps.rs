@@ -51,6 +51,33 @@ impl Steps {
         self.0.is_empty()
     }
 
+    /// Whether other work may go before all steps. A trim can free thousands of files, and no
+    /// change of a file in use depends on that.
+    pub(crate) fn may_be_overtaken(&self) -> bool {
+        let is_trim =
+            |(work, _): &(Work, Step)| *work == Work::Trim && !faults::active(Fault::WaitForTrim);
+        self.0.iter().all(is_trim)
+    }
+
+    /// Frees an unused file as soon as possible.
+    pub(crate) fn free_soon(&mut self, file: FileId) {
+        let at = if self.may_be_overtaken() {
+            0
+        } else {
+            self.0.len()
+        };
+        self.0.insert(at, (Work::Trim, Step::Free(file)));
+    }
+
+    /// Whether the file that was given to `free_soon` may still be there.
+    pub(crate) fn is_freeing(&self, file: FileId, disk: &Disk) -> bool {
+        if faults::active(Fault::WaitForTrim) {
+            return !self.is_empty() || disk.has_background_op();
+        }
+        let is_queued = |(_, step): &(Work, Step)| matches!(step, Step::Free(it) if *it == file);
+        disk.is_freeing(file) || self.0.iter().any(is_queued)
+    }
+
     /// Starts the next step. None if there is no step, or it waits for a save, a read or a buffer.
     pub(crate) fn start_next(
         &mut self,
