@@ -30,7 +30,7 @@ const TAKE_OVER: u8 = 0x30;
 /// The number of the frame `Sealed`.
 const SEALED: u8 = 0x0f;
 /// This version's capabilities.
-const ALL: [&str; 15] = [
+const ALL: [&str; 16] = [
     "take_over",
     "sealed_bytes",
     "disk_numbers",
@@ -46,10 +46,12 @@ const ALL: [&str; 15] = [
     "packed_segments",
     "recovery",
     "grants",
+    "short_segments",
 ];
 /// Those that `finalize` takes without being asked.
 const USUAL: &str = "take_over sealed_bytes disk_numbers stopped_links star resize cursors pulses \
-                     doubts shared_facts marked_epochs packed_segments recovery grants";
+                     doubts shared_facts marked_epochs packed_segments recovery grants \
+                     short_segments";
 /// A node that was caught up for ten seconds is given its shard back.
 const NOT_GIVEN_BACK: Duration = Duration::from_secs(14);
 
@@ -183,7 +185,7 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     let shown = finalize(&cluster, &[]);
     let words = "cannot be finalized now: node 3 lacks cursors disk_numbers doubts grants \
                  marked_epochs packed_segments pulses recovery resize sealed_bytes shared_facts \
-                 star stopped_links take_over; fix: upgrade";
+                 short_segments star stopped_links take_over; fix: upgrade";
     assert!(
         shown.status.success() && said(&shown).contains(words),
         "{}",
@@ -193,7 +195,7 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
         &cluster,
         &[
             "node 3 lacks cursors disk_numbers doubts grants marked_epochs packed_segments pulses \
-             recovery resize sealed_bytes shared_facts star stopped_links take_over",
+             recovery resize sealed_bytes shared_facts short_segments star stopped_links take_over",
         ],
         "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star resize cursors \
          pulses doubts",
@@ -286,7 +288,7 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
     });
     let words = "(finalized: take_over sealed_bytes disk_numbers stopped_links star resize \
                  cursors pulses doubts shared_facts marked_epochs packed_segments recovery \
-                 grants, the refused side has: none); fix: start";
+                 grants short_segments, the refused side has: none); fix: start";
     for node in cluster.ids() {
         assert!(log(node).contains(words), "node {node}: {}", log(node));
     }

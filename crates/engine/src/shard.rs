@@ -186,6 +186,7 @@ impl ReplicatedLog {
             self.cx.replica.poll_timeout(),
             self.cx.star.poll_timeout(),
             self.trimming.poll_timeout(&self.cx),
+            self.trimming.segment_timeout(),
             self.appends.poll_timeout(),
             held::poll_timeout(&self.cx),
             self.reads.poll_timeout(),
@@ -403,6 +404,7 @@ impl ReplicatedLog {
             Event::ClusterNodes(nodes) => cx.set_cluster_nodes(nodes),
             Event::TrimLimits(limits) => self.trimming.set_limits(limits),
             Event::Pack => cx.log.start_packing(),
+            Event::ShortSegments => cx.log.allow_short_segments(),
             Event::Move(target) => _ = cx.replica.move_to(target),
             Event::Adopt(adoption) => cx.replica.adopt(now, adoption, &view),
             Event::CatchUp { bytes_per_s } => cx.replica.set_catch_up(bytes_per_s),
@@ -463,6 +465,7 @@ impl ReplicatedLog {
             if idle {
                 let urgent = self.appends.take_urgent_trim();
                 idle = !self.trimming.advance(&mut self.cx, now, urgent);
+                idle &= !self.trimming.end_old_segment(&mut self.cx, now, buffers);
             }
         }
         self.reads.retry(&mut self.cx, buffers);

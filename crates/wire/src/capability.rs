@@ -74,6 +74,8 @@ capabilities! {
         "the node understands former cluster numbers, and takes the orders of a recovery";
     Grants "grants" bit 15 since "0.3.0"
         "the node stores and passes on tokens; once finalized, the cluster can get its first one";
+    ShortSegments "short_segments" bit 16 since "0.4.0"
+        "the node's retention counts blocks, not files; once finalized, age limits end segments";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.
@@ -211,9 +213,10 @@ mod tests {
             (13, "packed_segments", "0.3.0"),
             (14, "recovery", "0.3.0"),
             (15, "grants", "0.3.0"),
+            (16, "short_segments", "0.4.0"),
         ];
         assert_eq!(rows, published);
-        assert_eq!(Capabilities::HERE.bits(), 0b1111_1111_1111_1110);
+        assert_eq!(Capabilities::HERE.bits(), 0b1_1111_1111_1111_1110);
     }
 
     #[test]
@@ -254,6 +257,7 @@ mod tests {
                 "packed_segments",
                 "recovery",
                 "grants",
+                "short_segments",
                 "resize",
                 "cursors",
                 "star",

@@ -50,6 +50,12 @@ pub const EPOCH_MAX: u32 = 1 << 31;
 /// Default for `segment_bytes`.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
 
+/// With an age limit, a segment ends after this part of the limit, even if it is not full.
+pub const SEGMENTS_PER_AGE: u64 = 4;
+
+/// It lasts at least this long, because each segment costs the preparation of a whole file.
+pub const SHORTEST_SEGMENT_S: u64 = 10;
+
 /// Default for `scrub_bytes_per_s`: a tenth of a slow disk's sequential read rate. Scrubbing a
 /// terabyte takes a day and a half.
 pub const SCRUB_BYTES_PER_S: u64 = 8 << 20;

@@ -164,3 +164,32 @@ fn reader_at_start(seed: u64, trace: Traced) -> Result<Report, Verdict> {
 fn a_reader_at_the_log_start_is_told_of_a_truncation() {
     runs(reader_at_start, "reader_at_start", 4);
 }
+
+/// A few records go into a segment that never fills, with an age limit of 4 s.
+fn quiet_log(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut options = electing(seed, 3);
+    (options.disk.segment_bytes, options.pulses) = (4 << 20, seed % 2 == 1);
+    options.retention.age_us = Some(4_000_000);
+    options.shortest_segment_us = Some(1);
+    let mut world = world(seed, options, trace)?;
+    world.run_for(300_000)?;
+    world.clients_active = false;
+    world.run_for(4_000_000)?;
+    assert_eq!(world.observe(LEADER)?.log_start_offset.0, 0);
+    world.run_for(1_000_000)?;
+    let emptied = world.observe(FIRST)?;
+    assert!(emptied.committed_offset.0 > 0);
+    assert_eq!(emptied.log_start_offset, emptied.committed_offset);
+    world.run_for(10_000_000)?;
+    assert_eq!(
+        world.observe(FIRST)?.log_end,
+        emptied.log_end,
+        "an empty log writes nothing"
+    );
+    world.give_back_and_rest()
+}
+
+#[test]
+fn an_age_limit_empties_a_quiet_log() {
+    runs_exactly(quiet_log, "quiet_log", 2);
+}

@@ -463,6 +463,7 @@ impl Node {
         config.wal.boot_id = [self.boot & 0x3F; 16];
         config.wal.prepares_late = options.prepares_late;
         config.wal.retention = options.retention;
+        config.wal.shortest_segment_us = options.shortest_segment_us;
         if options.is_pinned {
             let whole_files = |most: u64| most - most % options.disk.segment_bytes;
             config.wal.retention.trim_bytes = options.retention.trim_bytes.map(whole_files);

@@ -164,6 +164,8 @@ pub struct Options {
     pub is_pinned: bool,
     /// Each start of a machine draws one of these sizes. If empty, all have the size of `disk`.
     pub segment_sizes: Vec<u64>,
+    /// An age limit ends no segment sooner than this, if it ends any. Microseconds.
+    pub shortest_segment_us: Option<u64>,
     /// Seed for election timeouts.
     pub election_seed: u64,
     /// Whether the log is one of a mesh, and the leader its origin.
@@ -236,6 +238,7 @@ impl Options {
             prepares_late: false,
             is_pinned: false,
             segment_sizes: Vec::new(),
+            shortest_segment_us: None,
             election_seed: 0,
             mesh: false,
             fault_phase_us: 2_000_000,

@@ -230,6 +230,8 @@ pub enum Event {
     TrimLimits(TrimLimits),
     /// The cluster is finalized, so the log packs its sealed segments from now on.
     Pack,
+    /// The cluster is finalized, so an age limit may end a segment before it is full.
+    ShortSegments,
     /// An operator wants the log on these nodes. Only the leader of an open epoch acts on it.
     Move(Group),
     /// An order of `millrace recover`. A log that is busy, or has a leader, ignores it.

@@ -31,7 +31,8 @@
 //! - A packed copy replaces a segment. That needs a saved commit of a later block; every block is
 //!   checked, and the copy is synced and read back.
 
-use super::{Context, Retention, Role, View, WalConfig};
+use super::{Context, Retention, Role, View, WalConfig, held};
+use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::replica::{Confirmation, Ticket};
 use crate::wal::Mark;
@@ -119,6 +120,8 @@ pub(super) struct Trimming {
     noted: Option<(BlockNo, Mark)>,
     committed: Option<Mark>,
     proposal: Option<Proposal>,
+    /// When the age limit will end the newest segment.
+    segment_due: Option<Time>,
 }
 
 impl Trimming {
@@ -169,6 +172,31 @@ impl Trimming {
         }
         self.check_tick(cx, now);
         false
+    }
+
+    /// As leader: ends a segment that is too old, because only sealed segments are trimmed. If that
+    /// is not possible now, a later event brings the next attempt. Returns whether it has.
+    pub fn end_old_segment(
+        &mut self,
+        cx: &mut Context,
+        now: Time,
+        buffers: &mut dyn Buffers,
+    ) -> bool {
+        self.segment_due = cx.log.segment_due().filter(|_| cx.role() == Role::Leader);
+        if self.segment_due.take_if(|due| *due <= now).is_none()
+            || cx.holds_appends_back()
+            || cx.star.refuses_appends(&View(&cx.log)).is_some()
+            || held::is_short_of_space(cx)
+        {
+            return false;
+        }
+        let end = cx.log.log_end();
+        cx.log.end_segment(now, cx.replica.epoch(), buffers);
+        cx.log.log_end() > end
+    }
+
+    pub fn segment_timeout(&self) -> Option<Time> {
+        self.segment_due
     }
 
     fn advance_leader(&mut self, cx: &mut Context, now: Time, urgent: Option<BlockNo>) -> bool {

@@ -57,6 +57,8 @@ pub struct Config {
     pub reuses_files: bool,
     /// Whether sealed segments of small blocks are packed.
     pub packs: bool,
+    /// An age limit ends no segment sooner than this, µs. `None`: segments end only by size.
+    pub shortest_segment_us: Option<u64>,
     /// Whether the log gets whole files only once it has records (`write/prepare.rs`).
     pub prepares_late: bool,
     /// Whether other nodes hold the log too, so that damage can be repaired from them. Otherwise
@@ -130,6 +132,7 @@ impl Config {
             writes_survive: true,
             reuses_files: true,
             packs: false,
+            shortest_segment_us: None,
             prepares_late: false,
             repairs: false,
             is_mesh: false,

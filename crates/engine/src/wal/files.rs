@@ -116,6 +116,12 @@ impl Files {
                 if header.record_count == 0 {
                     bookkeeping::claim_unused_end(&self.segments, &self.config, &mut self.index);
                 }
+                if self.config.shortest_segment_us.is_some()
+                    && let Some(ended) = self.segments.last_mut()
+                {
+                    // If its next segment is short too, appends wait while the rest is zeroed.
+                    ended.is_reusable &= 2 * ended.end > ended.len;
+                }
                 self.segments.roll(tail.segment(self.config.log), tick, now);
                 self.measure();
             }

@@ -40,7 +40,8 @@ use millrace_wire::body::ReplicaHistory;
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
 use millrace_wire::cursors::{Entry, Name};
 use millrace_wire::limits::{
-    BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER, SPACE_RESERVE, STOP_ZERO_MS,
+    BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER, SHORTEST_SEGMENT_S, SPACE_RESERVE,
+    STOP_ZERO_MS,
 };
 use millrace_wire::producers::{KnownBatch, Producer};
 use millrace_wire::segment::file_name;
@@ -766,6 +767,30 @@ impl Log {
         open.ok_or(AppendRefusal::Full)?
             .seal(&mut self.files, buffers);
         Ok(tag)
+    }
+
+    /// When the age limit calls for [`Log::end_segment`].
+    pub fn segment_due(&self) -> Option<Time> {
+        retention::segment_due(&self.files)
+    }
+
+    /// As leader: begins a segment with a block without records, unless the disk is not ready.
+    pub fn end_segment(&mut self, now: Time, epoch: Epoch, buffers: &mut dyn Buffers) {
+        let (size, news) = (BlockSize::ONE_PAGE, Some(News::Segment));
+        let whole = self.files.config.segment_bytes as usize;
+        if self.is_ready()
+            && self.open.is_none()
+            && self.files.segments.takes_records(whole)
+            && self.files.writer.may_write(self.files.config.block_bytes())
+            && let Some(open) = OpenBlock::new(now, epoch, size, news, &mut self.files, buffers)
+        {
+            open.seal(&mut self.files, buffers);
+        }
+    }
+
+    /// Lets an age limit end segments from now on.
+    pub fn allow_short_segments(&mut self) {
+        self.files.config.shortest_segment_us = Some(SHORTEST_SEGMENT_S * 1_000_000);
     }
 
     /// The newest tag in the sealed blocks.

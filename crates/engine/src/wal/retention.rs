@@ -26,7 +26,7 @@ use super::write::cursors::Mark;
 use super::write::segments::Segment;
 use crate::faults::{self, Fault};
 
-use millrace_wire::limits::MIRROR_SEGMENTS;
+use millrace_wire::limits::{MIRROR_SEGMENTS, SEGMENTS_PER_AGE};
 use millrace_wire::types::{BlockNo, Time};
 
 /// What a log keeps.
@@ -141,6 +141,16 @@ pub(crate) fn trim_point(now: Time, mark: Option<Mark>, files: &Files) -> Option
 pub(crate) fn spare(point: BlockNo, needed: BlockNo, files: &Files) -> BlockNo {
     let earlier = |at, _| files.segments.before(at).map_or(at, |it| it.base());
     needed.clamp((0..MIRROR_SEGMENTS).fold(point, earlier), point)
+}
+
+/// When the newest segment must end, so that an age limit can remove its records. This may go by a
+/// tick, because an early end removes nothing early.
+pub(crate) fn segment_due(files: &Files) -> Option<Time> {
+    let part_us = files.config.retention.age_us? / SEGMENTS_PER_AGE;
+    let lasts_us = part_us.max(files.config.shortest_segment_us?);
+    let newest = files.segments.last()?;
+    let has_records = newest.header.base_offset < files.index.tail().end_offset;
+    has_records.then(|| Time(newest.first_tick.0).plus_us(lasts_us))
 }
 
 /// When the oldest segment becomes too old.

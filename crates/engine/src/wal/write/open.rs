@@ -5,6 +5,7 @@
 //! after room for the block's header stays where it is. Sealing writes that header and hands the
 //! buffer to the disk. `log.rs` says when to seal. Read `files.rs` next.
 
+use super::producers::Producers;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::wal::config::Config;
@@ -49,6 +50,8 @@ impl BlockSize {
 pub(crate) enum News<'a> {
     Topology(&'a Topology),
     Tag(Tag),
+    /// No state, but the block begins a segment.
+    Segment,
 }
 
 impl OpenBlock {
@@ -91,7 +94,10 @@ impl OpenBlock {
         let decides = !files.producers.is_empty() && !files.segments.fits(most);
         let newest = files.segments.of(tail.next);
         let rolls = decides.then(|| newest.is_none_or(|one| one.base().next() != tail.next));
-        let rolls = (starts_copy || starts_stream).then_some(true).or(rolls);
+        let is_asked = matches!(news, Some(News::Segment));
+        let rolls = (starts_copy || starts_stream || is_asked)
+            .then_some(true)
+            .or(rolls);
         let header = BlockHeader {
             log: files.config.log,
             epoch,
@@ -110,28 +116,39 @@ impl OpenBlock {
             since: now,
             rolls,
         };
-        if rolls == Some(true) {
-            open.add_own(now, Kind::Local, &files.producers.snapshot(), buffers);
+        open.add_tables(news, starts_stream, &files.producers, buffers);
+        Some(open)
+    }
+
+    /// Adds the `news`, and what each segment repeats if the block begins one.
+    fn add_tables(
+        &mut self,
+        news: Option<News<'_>>,
+        starts_stream: bool,
+        tables: &Producers,
+        buffers: &mut dyn Buffers,
+    ) {
+        let (now, rolls) = (self.since, self.rolls == Some(true));
+        if rolls {
+            self.add_own(now, Kind::Local, &tables.snapshot(), buffers);
         }
-        if let Some(newest) = files.producers.topology()
-            && (rolls == Some(true) || matches!(news, Some(News::Topology(_))))
+        if let Some(newest) = tables.topology()
+            && (rolls || matches!(news, Some(News::Topology(_))))
         {
-            open.add_own(now, Kind::Config, &newest.encode(), buffers);
+            self.add_own(now, Kind::Config, &newest.encode(), buffers);
         }
-        let cursors = &files.producers.cursors;
         let keeps_cursors = !starts_stream || faults::active(Fault::CursorsSurviveDelete);
-        let has_cursors = keeps_cursors && !cursors.is_empty();
-        if rolls == Some(true) && has_cursors && !faults::active(Fault::NoCursorTable) {
-            let table = Change::Table(cursors.sealed().collect());
-            open.add_own(now, Kind::Local, &table.encode(), buffers);
+        let has_cursors = keeps_cursors && !tables.cursors.is_empty();
+        if rolls && has_cursors && !faults::active(Fault::NoCursorTable) {
+            let table = Change::Table(tables.cursors.sealed().collect());
+            self.add_own(now, Kind::Local, &table.encode(), buffers);
         }
-        let repeats_tag = rolls == Some(true) && !faults::active(Fault::NoTagAtRoll);
-        if let Some(tag) = files.producers.tag()
+        let repeats_tag = rolls && !faults::active(Fault::NoTagAtRoll);
+        if let Some(tag) = tables.tag()
             && (repeats_tag || matches!(news, Some(News::Tag(_))))
         {
-            open.add_own(now, Kind::Local, &tag.encode(), buffers);
+            self.add_own(now, Kind::Local, &tag.encode(), buffers);
         }
-        Some(open)
     }
 
     pub(crate) fn buffer(&self) -> BufferId {
