@@ -236,6 +236,16 @@ impl Replica {
         self.leader.check_expiry(&mut self.state);
     }
 
+    /// The core has not run for `lasted_us`, until now.
+    pub fn stalled(&mut self, now: Time, lasted_us: u64) {
+        self.state.election_mut().patience.stalled(now, lasted_us);
+    }
+
+    /// The length of the last stall, while stalls lengthen this node's timeouts.
+    pub fn starved_us(&self, now: Time) -> Option<u64> {
+        self.state.election().patience.starved_us(now)
+    }
+
     /// Handles the timers that are due.
     pub fn on_time(&mut self, now: Time, log: &dyn LogView) {
         self.advance_time(now);

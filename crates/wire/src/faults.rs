@@ -337,6 +337,8 @@ pub enum Fault {
     CountUnpacked,
     /// Count a segment with the length of this node's file.
     CountFiles,
+    /// Keep the election timeout, however often the node stalls or loses its majority.
+    FixedTimeouts,
     /// Let a packed copy and the next file wait until all trimmed files are freed.
     WaitForTrim,
     /// Count padding and new appends against the rate of a catch-up.
@@ -526,6 +528,7 @@ impl Fault {
         (Fault::WriteToPacked, "write_to_packed"),
         (Fault::CountUnpacked, "count_unpacked"),
         (Fault::CountFiles, "count_files"),
+        (Fault::FixedTimeouts, "fixed_timeouts"),
         (Fault::WaitForTrim, "wait_for_trim"),
         (Fault::PaceCountsPadding, "pace_counts_padding"),
         (Fault::ScrubChasesAppends, "scrub_chases_appends"),

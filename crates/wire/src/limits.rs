@@ -279,6 +279,13 @@ pub const FIRST_RETRY_MS: u64 = 50;
 /// one to two times this long without a leader.
 pub const ELECTION_TIMEOUT_MS: u64 = 1_000;
 
+/// Under pressure, timeouts grow to at most so many times the configured one. That outlasts the
+/// timeout of a link, so more would not help.
+pub const TIMEOUT_GROWTH: u64 = 8;
+
+/// A core tells its logs when it has not run for this long. Shorter delays are normal under load.
+pub const STALL_MS: u64 = 300;
+
 /// How long the preferred leader must have been caught up before it is handed the leadership.
 pub const HANDOVER_MS: u64 = 10_000;
 

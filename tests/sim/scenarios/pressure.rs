@@ -74,3 +74,42 @@ fn refill(seed: u64, trace: Traced) -> Result<Report, Verdict> {
 fn a_refill_takes_the_stored_bytes_divided_by_its_rate() {
     runs(refill, "refill", 5);
 }
+
+/// For a minute, all nodes run for a moment and then pause for 0.7 s. The timeouts are a node's.
+fn starved(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut options = electing(seed, 3);
+    options.link = LinkConfig {
+        handover_us: options.link.handover_us,
+        ..LinkConfig::default()
+    };
+    options.network.dial_timeout_us = 5 * SECOND_US;
+    (options.client_every_us, options.scrub_bytes_per_s) = (300_000, 0);
+    let mut world = world(seed, options, trace)?;
+    world.wait_for_leader()?;
+    let mut led = 0;
+    for turn in 0..250 {
+        world.pause_for(turn % 3, 700_000);
+        world.run_for(240_000)?;
+        let leads = |it: &crate::set::node::Node| {
+            it.live()
+                .is_some_and(|it| it.leader.is_some() && !it.links.is_empty())
+        };
+        led += usize::from(world.nodes.iter().any(leads));
+    }
+    let epochs = world.checker.elections()[0];
+    ensure(led >= 200 && epochs <= 3, Name::Stuck, || {
+        format!("a node led in {led} of 250 turns, with {epochs} epochs")
+    })?;
+
+    world.run_for(60 * SECOND_US)?;
+    let leader = world.leader();
+    world.cut_off(leader, true);
+    // One to two election timeouts, as in a new cluster.
+    world.wait_for_other(leader, 2_100_000)?;
+    world.give_back_and_rest()
+}
+
+#[test]
+fn starved_nodes_keep_a_leader_and_later_fail_over_as_fast_as_ever() {
+    runs(starved, "starved", 10);
+}

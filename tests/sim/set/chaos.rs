@@ -717,6 +717,12 @@ impl World {
             self.process(node).paused_until_us = Some(until_us);
             self.nodes[node].paused_us += lasting_us;
             self.net.set_paused(self.now_us, node, true);
+            if !self.options.is_pinned {
+                let stalled = Event::Stalled {
+                    lasted_us: lasting_us,
+                };
+                self.deliver_after(lasting_us, node, stalled);
+            }
         }
         let run = self.nodes[node].run;
         self.after(lasting_us, Task::Unpause { node, run });

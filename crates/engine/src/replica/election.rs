@@ -18,6 +18,7 @@ pub(super) mod doubts;
 pub(super) mod fresh_epoch;
 mod gathering;
 pub(super) mod opening;
+mod patience;
 pub(super) mod promises;
 
 #[cfg(test)]
@@ -28,6 +29,7 @@ mod tests;
 use super::{Config, Promise};
 use millrace_wire::body::ReplicaHistory;
 use millrace_wire::types::{Epoch, LogId, NodeId, Time};
+use patience::Patience;
 
 /// Election timeouts that a new member waits, so that members with blocks start an election first.
 const NEW_MEMBER_TIMEOUTS: u64 = 4;
@@ -68,6 +70,7 @@ pub fn turn(node: NodeId, gone: NodeId) -> (bool, NodeId) {
 pub struct Election {
     random: u64,
     shortest_us: u64,
+    pub patience: Patience,
     due: Time,
     heard: Option<Heard>,
     /// The leader that this node dials, to find out whether it is gone.
@@ -84,6 +87,7 @@ impl Election {
         Election {
             random: config.seed ^ log.rotate_left(24) ^ u64::from(config.node.0).rotate_right(8),
             shortest_us: config.election_timeout_us,
+            patience: Patience::new(config.election_timeout_us),
             ..Election::default()
         }
     }
@@ -120,7 +124,11 @@ impl Election {
 
     /// Restarts the timer.
     pub fn wait(&mut self, now: Time) {
-        self.due = now.plus_us(self.draw());
+        // Without a leader to wait for, a longer timeout would only put off the election.
+        let extra_us = self
+            .heard
+            .map_or(0, |_| self.patience.timeout_us(now) - self.shortest_us);
+        self.due = now.plus_us(self.draw() + extra_us);
     }
 
     /// Restarts the timer with a quarter of a timeout: the log probably has no leader.
@@ -145,7 +153,8 @@ impl Election {
     pub fn refresh_us(&mut self, now: Time) -> u64 {
         match self.gone(now) {
             Some(_) => (self.shortest_us / HURRIED_REFRESHES).max(1),
-            None => self.draw() / 4,
+            // The answers must arrive before they are requested again.
+            None => (self.draw() + self.patience.timeout_us(now) - self.shortest_us) / 4,
         }
     }
 
@@ -202,8 +211,9 @@ impl Election {
 
     /// The leader heard within the shortest timeout, unless it is `node`.
     pub fn heard_except(&self, now: Time, node: NodeId) -> Option<Heard> {
-        self.heard
-            .filter(|heard| heard.node != node && now.since_us(heard.at) < self.shortest_us)
+        self.heard.filter(|heard| {
+            heard.node != node && now.since_us(heard.at) < self.patience.timeout_us(now)
+        })
     }
 
     /// How long the preferred leader must stay caught up before it is handed the leadership.

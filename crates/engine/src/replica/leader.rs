@@ -729,6 +729,11 @@ impl Leader {
                 let text = format!("no majority answers the leader of epoch {}", self.epoch());
                 state.notice(Message::MajorityLost, text);
             }
+            let now = state.now();
+            state
+                .election_mut()
+                .patience
+                .lost(now, self.opening.since());
             self.step_down("no majority answers", state);
         }
     }

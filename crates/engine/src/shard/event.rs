@@ -232,6 +232,11 @@ pub enum Event {
     Pack,
     /// The cluster is finalized, so an age limit may end a segment before it is full.
     ShortSegments,
+    /// The core has not run for a while, until now.
+    Stalled {
+        /// For how long.
+        lasted_us: u64,
+    },
     /// An operator wants the log on these nodes. Only the leader of an open epoch acts on it.
     Move(Group),
     /// An order of `millrace recover`. A log that is busy, or has a leader, ignores it.

@@ -87,6 +87,8 @@ pub struct LogStatus {
     pub producer_memory_us: Option<u64>,
     /// About how long this follower's catch-up will still take.
     pub catch_up_left_us: Option<u64>,
+    /// The length of the core's last stall, while stalls lengthen the timeouts.
+    pub starved_us: Option<u64>,
     /// What is damaged on the disk, and what the scrub does.
     pub damage: DamageView,
     /// Credit that this node granted the leader, and how much of it is in use.

@@ -88,6 +88,10 @@ problems! {
             text("core {core} has not reported for {seconds:.1} s");
         CoreStopping { core: usize } => Unready,
             text("core {core} is stopping");
+        Starved { node: u32, stall_ms: u64 } => Warning,
+            text("node {node} keeps stalling, last for {stall_ms} ms, so appends and elections \
+                  are slow"),
+            fix("give it more CPU: look for a CPU quota, swapping, or other programs on its cores");
         DataGone {} => Unhealthy,
             text("{}", Message::DataGone.meaning()),
             fix("{}", Message::DataGone.fix());
@@ -419,6 +423,9 @@ problems! {
         LeaderlessAfterResize { log: LogId } => Unhealthy about log,
             text("no leader, so appends fail; if this persists, read the nodes' log lines: all \
                   nodes of a new cluster must run, with the same cluster.copies");
+        LeaderlessWhileStarved { log: LogId } => Unhealthy about log,
+            text("no leader yet, because nodes keep stalling"),
+            fix("give them more CPU; the election goes on, and no record is at risk");
         Leaderless { log: LogId } => Unhealthy about log,
             text("no leader, so appends fail; an election takes a few seconds: if this persists, \
                   read the nodes' log lines, and see `millrace recover`");

@@ -71,6 +71,7 @@ pub(crate) fn shard(role: Role) -> LogStatus {
         counters: Counters::default(),
         catch_up_bytes_per_s: 0,
         catches_up: false,
+        starved_us: None,
         catch_up_left_us: None,
         producer_memory_us: None,
         granted: Default::default(),

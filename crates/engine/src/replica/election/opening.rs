@@ -171,7 +171,12 @@ impl Opening {
                     .max(config.reached_by_majority(state.now(), confirmed))
             }
         };
-        Some(since.plus_us(config.election_timeout_us))
+        Some(since.plus_us(state.election().patience.lease_us(state.now())))
+    }
+
+    /// When the positions were requested, or the votes if it has come so far.
+    pub fn since(&self) -> Time {
+        self.since
     }
 
     /// When [`Opening::advance`] can make progress without any input.

@@ -72,7 +72,9 @@ impl Handover {
             state.config().node,
             "a leader hands over to another node"
         );
-        let until = state.now().plus_us(state.config().election_timeout_us);
+        let until = state
+            .now()
+            .plus_us(state.election().patience.timeout_us(state.now()));
         self.attempt = Some(Attempt {
             to,
             until,
@@ -131,7 +133,9 @@ impl Handover {
             .filter(|member| log.is_full() || member.id() == config.leader)
             .filter(|m| self.is_willing(m, state) && is_near_end(m.link().matched(), log))
             .max_by_key(|member| (member.id() == config.leader, member.link().matched()));
-        let Some(best) = best else {
+        // Between starved nodes, a hand-over stops appends for seconds.
+        let is_starved = state.election().patience.starved_us(state.now()).is_some();
+        let Some(best) = best.filter(|_| log.is_full() || !is_starved) else {
             self.caught_up_since = None;
             return;
         };

@@ -44,10 +44,15 @@ pub(crate) async fn run(core: Rc<Core>) {
     let (mut packs, mut has_short_segments) = (false, false);
     let mut trim_at = core.clock.now();
     let (mut check_at, mut publish_at) = (trim_at, trim_at);
+    let mut round_at = trim_at;
     loop {
         next_round(&core).await;
         pulses::send(&core);
         let now = core.clock.now();
+        let lasted_us = now.since_us(std::mem::replace(&mut round_at, now));
+        if lasted_us >= limits::STALL_MS * 1000 {
+            core.deliver_to_all(|| Event::Stalled { lasted_us });
+        }
         if now >= check_at {
             check_connections(&core, now);
             memory::empty_idle_caches(&core, now);

@@ -485,11 +485,21 @@ fn no_leader(cluster: &Cluster, key: LogKey) -> Option<Problem> {
         }
     } else if voters.able < voters.all && members().any(is_lost_voter) {
         Problem::VoterLostHistory { log }
+    } else if cluster.answering().any(|(_, status)| is_starved(status)) {
+        Problem::LeaderlessWhileStarved { log }
     } else if logs.any(|it| it.role == Role::Idle) {
         Problem::LeaderlessAfterResize { log }
     } else {
         Problem::Leaderless { log }
     })
+}
+
+fn is_starved(status: &Status) -> bool {
+    status
+        .problems
+        .iter()
+        .flatten()
+        .any(|it| it.kind == "starved")
 }
 
 fn has_lost_history(replica: &Log) -> bool {

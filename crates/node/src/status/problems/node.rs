@@ -107,6 +107,10 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
 /// What slows all logs of a node alike is reported once.
 fn pressure(found: &mut Vec<Problem>, snapshot: &Snapshot) {
     let (node, logs) = (snapshot.status.node, || snapshot.shards.iter());
+    if let Some(stall_us) = logs().filter_map(|it| it.starved_us).max() {
+        let stall_ms = stall_us / 1000;
+        found.push(Problem::Starved { node, stall_ms });
+    }
     let overdue = logs()
         .filter_map(|it| it.damage.running)
         .filter(|it| it.is_overdue);
