@@ -11,6 +11,7 @@ use millrace::faults::Fault;
 /// seeds to find. So pinned seeds run without the fixes that these faults undo.
 pub const LATER_FIXES: &[Fault] = &[
     Fault::CountFiles,
+    Fault::LightWithoutReserve,
     Fault::FixedTimeouts,
     Fault::WaitForTrim,
     Fault::PaceCountsPadding,

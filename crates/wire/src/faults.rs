@@ -337,6 +337,8 @@ pub enum Fault {
     CountUnpacked,
     /// Count a segment with the length of this node's file.
     CountFiles,
+    /// Allocate no space ahead for the catalog and for free logs.
+    LightWithoutReserve,
     /// Keep the election timeout, however often the node stalls or loses its majority.
     FixedTimeouts,
     /// Let a packed copy and the next file wait until all trimmed files are freed.
@@ -528,6 +530,7 @@ impl Fault {
         (Fault::WriteToPacked, "write_to_packed"),
         (Fault::CountUnpacked, "count_unpacked"),
         (Fault::CountFiles, "count_files"),
+        (Fault::LightWithoutReserve, "light_without_reserve"),
         (Fault::FixedTimeouts, "fixed_timeouts"),
         (Fault::WaitForTrim, "wait_for_trim"),
         (Fault::PaceCountsPadding, "pace_counts_padding"),

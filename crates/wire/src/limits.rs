@@ -516,6 +516,10 @@ pub const SPARES_PER_LOG: usize = 1;
 /// A log without records gets its space in steps of this size, always `CONTROL_ROOM` ahead.
 pub const UNUSED_LOG_BYTES: u64 = 2 * CONTROL_ROOM;
 
+/// The catalog has this much space ahead, so that streams can be changed on a full disk. That is
+/// several changes of the largest table, or 256 elections.
+pub const CATALOG_ROOM: u64 = 1 << 20;
+
 /// A sealed segment is packed if it has a block for each this many bytes. Padding averages half a
 /// page, so larger blocks would shrink by less than a sixth.
 pub const THIN_BLOCK_BYTES: u64 = 12 << 10;

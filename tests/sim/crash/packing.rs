@@ -464,3 +464,24 @@ fn a_log_gets_its_files_with_its_first_record_and_zeros_run_ahead_of_small_write
     examine_all(&mut rig);
     assert_eq!(rig.model.durable_end, rig.model.end());
 }
+
+#[test]
+fn the_catalog_has_its_space_before_it_needs_it() {
+    let mut rig = leading(&Config {
+        kind: millrace::wire::streams::LogKind::Catalog,
+        prepares_late: true,
+        ..Rig::small_config(SEGMENT)
+    });
+    grow_except(&mut rig, BLOCKS + 3, |op| {
+        matches!(op, DiskOp::Allocate { .. })
+    });
+    require(
+        rig.disk.in_flight().len() == 1,
+        "disk_overrun the catalog asks for no space",
+    );
+    assert_eq!(
+        rig.log.durable_end().0,
+        BLOCKS + 4,
+        "no block waits for that"
+    );
+}

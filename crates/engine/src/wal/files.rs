@@ -25,7 +25,7 @@ use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
-use millrace_wire::limits::SEGMENT_HEADER;
+use millrace_wire::limits::{CATALOG_ROOM, CONTROL_ROOM, SEGMENT_HEADER};
 use millrace_wire::streams::LogKind;
 use millrace_wire::types::{BlockNo, BufferId, FileId, Tick, Time};
 
@@ -377,16 +377,26 @@ impl Files {
 
     /// Prepares the newest file. Returns whether it still lacks its space.
     pub(crate) fn prepare(&mut self, buffers: &mut dyn Buffers) -> bool {
-        if self.is_light() {
-            self.has_load = false;
+        let is_light = self.is_light();
+        self.has_load &= !is_light;
+        if is_light && faults::active(Fault::LightWithoutReserve) {
             return false;
         }
+        let room = match self.config.kind {
+            LogKind::Catalog => Some(CATALOG_ROOM),
+            _ => (!self.has_load).then_some(CONTROL_ROOM),
+        };
         self.preparer
-            .poll(self.has_load, &mut self.segments, &mut self.disk, buffers)
+            .poll(room, &mut self.segments, &mut self.disk, buffers)
+            && !is_light
     }
 
     /// `Allocate` has ended, with none for lack of space.
-    pub(crate) fn on_allocated(&mut self, had_holes: Option<bool>) {
+    pub(crate) fn on_allocated(&mut self, mut had_holes: Option<bool>) {
+        if self.is_light() && !faults::active(Fault::LightWithoutReserve) {
+            // This is what its room is for. It asks again after its next step.
+            had_holes.get_or_insert(false);
+        }
         self.preparer.on_allocated(had_holes, &mut self.segments);
         if had_holes.is_none() {
             self.disk.found_no_space();

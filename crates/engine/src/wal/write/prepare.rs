@@ -13,9 +13,7 @@ use crate::buffers::Buffers;
 use crate::wal::disk::{Disk, Purpose};
 use crate::wal::op::DiskOp;
 use core::ops::Range;
-use millrace_wire::limits::{
-    CONTROL_ROOM, UNUSED_LOG_BYTES, ZERO_FOR_WRITES_BELOW, ZERO_PAUSE_MS, ZERO_SHARE,
-};
+use millrace_wire::limits::{UNUSED_LOG_BYTES, ZERO_FOR_WRITES_BELOW, ZERO_PAUSE_MS, ZERO_SHARE};
 use millrace_wire::types::{FileId, Time};
 
 /// How far a file is prepared.
@@ -64,10 +62,11 @@ impl Preparer {
         }
     }
 
-    /// Starts the next operation. Returns whether the newest file still lacks its space.
+    /// Starts the next operation. The newest file needs `room` bytes ahead, or else all its space.
+    /// Returns whether it still lacks that.
     pub(crate) fn poll(
         &mut self,
-        has_load: bool,
+        room: Option<u64>,
         segments: &mut Segments,
         disk: &mut Disk,
         buffers: &mut dyn Buffers,
@@ -77,11 +76,9 @@ impl Preparer {
             return false;
         };
         let file = newest.place().file;
-        let len = if has_load {
-            u64::MAX
-        } else {
-            (newest.end + CONTROL_ROOM).next_multiple_of(UNUSED_LOG_BYTES)
-        };
+        let len = room.map_or(u64::MAX, |room| {
+            (newest.end + room).next_multiple_of(UNUSED_LOG_BYTES)
+        });
         if newest.prepared.allocated < len {
             if self.allocating.is_none() && disk.retry_at().is_none() {
                 self.allocating = Some((file, len));
@@ -93,7 +90,7 @@ impl Preparer {
             }
             return true;
         }
-        if has_load
+        if room.is_none()
             && self.zeroing.is_none()
             && let Some(zeroed) = &mut newest.prepared.zeroed
         {
