@@ -8,6 +8,7 @@
 //! may lie before the first block that it has seen.
 
 use millrace_wire::cursors::{Change, Entry, Name};
+use millrace_wire::limits::CURSORS;
 use millrace_wire::types::{BlockNo, Offset};
 use std::collections::BTreeMap;
 
@@ -116,9 +117,13 @@ impl Cursors {
         self.open.clear();
     }
 
-    /// Applies the changes of a sealed block. Only a faulty leader writes more than `most` cursors;
-    /// the others are dropped, so that the table always fits its block.
-    pub(crate) fn take_in(&mut self, block: BlockNo, changes: Vec<Change>, most: usize) {
+    pub(crate) fn len(&self) -> usize {
+        self.sealed.len()
+    }
+
+    /// Applies the changes of a sealed block. Only a faulty leader writes more than `CURSORS`
+    /// cursors; the others are dropped.
+    pub(crate) fn take_in(&mut self, block: BlockNo, changes: Vec<Change>) {
         if core::mem::replace(&mut self.end, block.next()) != block {
             (self.setbacks_end, self.others_taken_end) = (block, block);
             self.taken_ends.clear();
@@ -136,7 +141,7 @@ impl Cursors {
                 Change::Table(all) => self.sealed = all.iter().map(|it| (it.name, *it)).collect(),
             }
         }
-        while self.sealed.len() > most {
+        while self.sealed.len() > CURSORS {
             self.sealed.pop_last();
         }
         let sealed = &self.sealed;

@@ -67,6 +67,14 @@ impl OpenBlock {
         let BlockSize { least, most } = size;
         let tail = files.index.tail();
         assert!(epoch >= tail.epoch, "epochs never fall in a log");
+        if let Some(count) = files.producers.excess_cursors() {
+            files.fail(format!(
+                "the log has {count} cursors, which need larger blocks; fix: set \
+                 log.max_block_bytes to at least {} on all nodes, and restart them",
+                padded(count << 10)
+            ));
+            return None;
+        }
         let may_roll = !files.producers.is_empty() && !files.segments.fits(most);
         let last = tail.next.previous().and_then(|last| files.index.held(last));
         // A block that may start a segment needs room for the tables that each segment repeats.

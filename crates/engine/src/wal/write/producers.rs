@@ -92,6 +92,11 @@ impl Producers {
         (self.room.saturating_sub(reserved) / producers::max_len(1)).clamp(1, PRODUCERS)
     }
 
+    /// How many cursors there are, if their table does not fit into a block.
+    pub(crate) fn excess_cursors(&self) -> Option<usize> {
+        Some(self.cursors.len()).filter(|count| *count > self.most_cursors())
+    }
+
     fn most_cursors(&self) -> usize {
         cursors_of(self.room + BLOCK_HEADER + BATCH_HEADER)
     }
@@ -235,8 +240,7 @@ impl Producers {
             };
             self.note(&half, known, prefix.tick);
         }
-        let most = self.most_cursors();
-        self.cursors.take_in(header.block, changes, most);
+        self.cursors.take_in(header.block, changes);
         self.shrink_to(self.most());
     }
 
