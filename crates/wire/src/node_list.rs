@@ -145,6 +145,12 @@ impl Change {
         if self.base.is_some() || list.shape.as_ref() != Some(&shape) {
             shape.version = (shape.version.0.saturating_add(1), standing.node);
         }
+        if shape.removed.len() > REMOVED_NODES {
+            return Err(format!(
+                "a cluster can remove {REMOVED_NODES} node ids in its life; fix: give the new \
+                 machine the id of the old one, with `millrace node replace`"
+            ));
+        }
         if !shape.fits(&list.members) || !(1..=list.members.len()).contains(&shape.copies.into()) {
             return Err(format!(
                 "a list has 1 to {MAX_NODES} nodes, including those that leave, at most as many \

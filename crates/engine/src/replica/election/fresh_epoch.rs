@@ -5,7 +5,7 @@
 //! would skip records unnoticed if the new history used one of those numbers again.
 
 use crate::faults::{Fault, active};
-use millrace_wire::limits::SWITCH_EPOCH_MAX;
+use millrace_wire::limits::{EPOCH_MAX, SWITCH_EPOCH_MAX};
 use millrace_wire::types::{Epoch, Time};
 
 /// One change of a star's primary uses up to this many epochs.
@@ -32,7 +32,7 @@ pub fn fresh_epoch(last: Epoch, now: Time) -> Epoch {
         return Epoch(fresh);
     }
     // Earlier restores and switches have used up the ranges.
-    Epoch(last.0 + FIRST + step % USABLE)
+    Epoch((last.0 + FIRST + step % USABLE).min(EPOCH_MAX))
 }
 
 #[cfg(test)]

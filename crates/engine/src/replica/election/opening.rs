@@ -375,9 +375,13 @@ impl Opening {
         };
         let membership = state.membership().unwrap_or_default();
         let Some(epoch) = membership.epoch_from(highest.0 + step) else {
+            let fix = match membership.epoch_from(log.last_epoch().0 + step) {
+                Some(_) => "restart that member with an empty data directory",
+                None => "copy the records to a new cluster, because this log has used all epochs",
+            };
             let text = format!(
                 "cannot open an epoch: a member promised epoch {highest} and none is above it; \
-                 fix: restart that member with an empty data directory"
+                 fix: {fix}"
             );
             return self.log_wait(Message::CannotLead, text, state);
         };
