@@ -46,10 +46,6 @@ pub struct Chaos {
     targets: Vec<usize>,
     /// Requested hand-overs that have started: epoch and target node.
     pub promoted: Vec<(u32, usize)>,
-    /// The last of them has succeeded or is cancelled by this time.
-    pub handover_until_us: u64,
-    /// When a leader last began to hand over.
-    pub handed_over_us: u64,
     /// No disk operation hangs beyond this time.
     pub hung_until_us: u64,
     /// When a fault last hindered any node.
@@ -143,8 +139,6 @@ impl Chaos {
             is_calm: false,
             targets: Vec::new(),
             promoted: Vec::new(),
-            handover_until_us: 0,
-            handed_over_us: 0,
             hung_until_us: 0,
             disturbed_us: 0,
             leaps_us: 0,
@@ -746,7 +740,6 @@ impl World {
             let epoch = self.epoch_of(leader);
             self.report.count("handover", 1);
             self.chaos.promoted.push((epoch, node));
-            self.chaos.handover_until_us = self.now_us + self.options.link.election_timeout_us;
             self.deliver(leader, Event::Promote { to })?;
         }
         Ok(())

@@ -258,17 +258,18 @@ impl World {
     }
 
     /// Checks that the nodes without a copy can name the leader and its epoch.
-    pub fn check_idle_nodes(&mut self) -> Checked {
+    pub fn do_all_name_the_leader(&mut self) -> Result<bool, Verdict> {
+        if self.resizing.is_none() {
+            return Ok(true);
+        }
         let leader = self.options.leader;
-        self.wait_for("all nodes to name the leader", move |world| {
-            let known = (Some(node_id(leader)), world.observe(leader)?.open_epoch);
-            let mut all = known.1.is_some();
-            for node in 0..world.nodes.len() {
-                let status = world.observe(node)?;
-                all &= (status.leader, status.open_epoch) == known;
-            }
-            Ok(all)
-        })
+        let known = (Some(node_id(leader)), self.observe(leader)?.open_epoch);
+        let mut all = known.1.is_some();
+        for node in 0..self.nodes.len() {
+            let status = self.observe(node)?;
+            all &= (status.leader, status.open_epoch) == known;
+        }
+        Ok(all)
     }
 
     /// Whether a majority of the roster that `node` acts on holds a block. None without rosters.

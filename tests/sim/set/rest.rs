@@ -1,9 +1,10 @@
 //! The end of a run: all faults end, and the set must converge ("come to rest") in bounded time.
 //!
-//! Heal, restart, let the clients finish; then every lag must reach 0, new appends at every level
-//! must be acknowledged, credit and memory must be back where they began, all copies must agree,
-//! and a clean stop must give every buffer back. Read `log_checks.rs` for what is checked of the
-//! logs.
+//! After all is healed, one loop repeats the final checks until they hold together, or a deadline
+//! passes. So the loop need not know what else is going on, such as a hand-over. Every lag must be
+//! 0, new appends at every level must be acknowledged, credit must be back, and all copies must
+//! agree. Then a clean stop must give every buffer back. The checks after each event go on
+//! meanwhile, and are never retried. Read `log_checks.rs` for what is checked of the logs.
 
 use super::client::Client;
 use super::producer::ProducerSide;
@@ -11,7 +12,7 @@ use super::world::World;
 use crate::checks::checker::{books_agree, credit_at_rest, done_in_time, memory_held};
 use crate::checks::excuses;
 use crate::checks::log_checks::NodeLog;
-use crate::checks::verdict::{Checked, Verdict};
+use crate::checks::verdict::{Checked, Name, Verdict};
 use crate::parts::rng::Chance;
 use millrace::shard::Event;
 use millrace::shard::status::{LinkStatus, LogStatus, Role};
@@ -21,41 +22,68 @@ use millrace::types::Level;
 pub const REST_WITHIN_US: u64 = 20_000_000;
 /// Polling interval, microseconds.
 const LOOK_EVERY_US: u64 = 5_000;
-/// Appends at each level that must succeed at the end.
-const PROBES: usize = 3;
+
+/// What the final checks ask of the world, each time that they hold.
+#[derive(Clone, Copy)]
+enum Duty {
+    Scrub,
+    /// The acks at each level once all new appends have succeeded; none before they are sent.
+    Append(Option<[u64; 3]>),
+    Stop,
+}
 
 impl World {
     /// The liveness phase and the final checks.
     pub fn come_to_rest(&mut self) -> Checked {
         self.heal()?;
         self.finish_moves()?;
-        if self.resizing.is_some() {
-            // A hand-over to the leader that an earlier roster preferred may still be under way.
-            let over_us = self.chaos.handed_over_us + self.options.link.election_timeout_us;
-            self.run_until(self.now_us.max(over_us))?;
+        let (mut duty, mut until_us) = (Duty::Scrub, self.deadline_us());
+        loop {
+            let checked = if self.is_calm()? {
+                self.final_checks()
+            } else {
+                done_in_time(false, || "clients or lags".to_owned())
+            };
+            match (checked, duty) {
+                (Err(verdict), _) if self.now_us >= until_us && verdict.name != Name::Stuck => {
+                    return Err(verdict);
+                }
+                (Err(verdict), _) if self.now_us >= until_us => {
+                    return self.stuck(&verdict.details);
+                }
+                (Err(_), _) => {}
+                (Ok(()), Duty::Scrub) => {
+                    self.scrub_all()?;
+                    (duty, until_us) = (Duty::Append(None), self.deadline_us());
+                }
+                (Ok(()), Duty::Append(wanted)) if wanted == Some(self.report.acked) => {
+                    self.readers_at_end()?;
+                    duty = Duty::Stop;
+                }
+                (Ok(()), Duty::Append(_)) if self.now_us >= until_us => {
+                    return self.stuck("new appends");
+                }
+                (Ok(()), Duty::Append(_)) => duty = Duty::Append(Some(self.probe()?)),
+                (Ok(()), Duty::Stop) => break,
+            }
+            self.run_until(self.now_us + LOOK_EVERY_US)?;
         }
-        self.wait_for("the last hand-over", |world| {
-            Ok(world.now_us >= world.chaos.handover_until_us)
-        })?;
-        self.wait_for(
-            "the clients to finish",
-            |world| Ok(world.are_clients_done()),
-        )?;
-        self.wait_for("all lags to reach 0", World::at_rest)?;
-        self.check_producers()?;
-        self.scrub_all()?;
-        self.probe()?;
-        self.wait_for("all lags to reach 0 again", World::at_rest)?;
+        // A lost record does not come back, so this check gets no second try.
+        self.check_logs()?;
+        self.stop_all()
+    }
+
+    /// Also looks at every node, so that no check of `observe` first fails in `final_checks`.
+    fn is_calm(&mut self) -> Result<bool, Verdict> {
+        Ok(self.are_clients_done() && self.at_rest()? && self.do_all_name_the_leader()?)
+    }
+
+    /// Lets no time pass.
+    fn final_checks(&mut self) -> Checked {
         self.check_producers()?;
         self.check_cursor_tables()?;
-        if self.resizing.is_some() {
-            self.check_idle_nodes()?;
-        }
-        self.readers_at_end()?;
-        self.check_logs()?;
         self.check_credit()?;
-        self.check_books()?;
-        self.stop_all()
+        self.check_books()
     }
 
     /// Whether no request is under way, and every producer has all its acks.
@@ -99,17 +127,25 @@ impl World {
         what: &str,
         done: impl Fn(&mut World) -> Result<bool, Verdict>,
     ) -> Checked {
-        // An empty node copies the log no faster than the operator allows.
-        let blocks = (0..).map_while(|it| self.checker.committed_block(it));
-        let bytes: u64 = blocks.map(|it| it.padded_len as u64).sum();
-        let copy_us = (bytes * 1_000_000).checked_div(self.options.link.catch_up_bytes_per_s);
-        let until_us = self.now_us + REST_WITHIN_US + copy_us.unwrap_or(0);
+        let until_us = self.deadline_us();
         while self.now_us < until_us {
             if done(self)? {
                 return Ok(());
             }
             self.run_until(self.now_us + LOOK_EVERY_US)?;
         }
+        self.stuck(what)
+    }
+
+    fn deadline_us(&self) -> u64 {
+        // An empty node copies the log no faster than the operator allows.
+        let blocks = (0..).map_while(|it| self.checker.committed_block(it));
+        let bytes: u64 = blocks.map(|it| it.padded_len as u64).sum();
+        let copy_us = (bytes * 1_000_000).checked_div(self.options.link.catch_up_bytes_per_s);
+        self.now_us + REST_WITHIN_US + copy_us.unwrap_or(0)
+    }
+
+    fn stuck(&self, what: &str) -> Checked {
         let states: Vec<String> = (0..self.nodes.len()).map(|n| self.state_of(n)).collect();
         done_in_time(false, || {
             format!(
@@ -186,33 +222,18 @@ impl World {
         Ok(())
     }
 
-    /// New appends at every level are acknowledged.
-    pub fn probe(&mut self) -> Checked {
-        // If the preferred leader declined for lack of space, it gets its shard back only after a
-        // delay.
-        self.wait_for("the preferred member to lead", |world| {
-            let leaders = world
-                .shards()
-                .map(|it| world.leader_in(world.primary(), it));
-            // A hand-over that began on a full disk goes on when there is space again.
-            let over_us = world.chaos.handed_over_us + world.options.link.election_timeout_us;
-            Ok(leaders.eq(world.leaders_at_rest()) && world.now_us >= over_us)
-        })?;
+    /// Sends new appends at every level. Returns the counts of acks that they lead to.
+    fn probe(&mut self) -> Result<[u64; 3], Verdict> {
         self.connect_to_leaders()?;
-        let before = self.report.acked;
-        let mut sent = [0; 3];
+        let mut acked = self.report.acked;
+        // One batch a level, because a producer can retry only its last five.
         for level in Level::ALL {
             for client in 0..self.clients.len() {
-                for _ in 0..PROBES {
-                    self.append(client, level, true);
-                    sent[usize::from(level.number()) - 1] += 1;
-                }
+                self.append(client, level, true);
+                acked[usize::from(level.number()) - 1] += 1;
             }
         }
-        self.wait_for("new appends to be acknowledged", move |world| {
-            let acked = world.report.acked;
-            Ok((0..3).all(|level| acked[level] == before[level] + sent[level]))
-        })
+        Ok(acked)
     }
 
     /// All copies of the log against each other and against what was acknowledged.

@@ -143,9 +143,6 @@ impl World {
                 self.note(format_args!("n{node} logs: {}", notice.text));
                 self.report
                     .count("lost_state", (notice.message == Message::StateLost).into());
-                if notice.message == Message::HandOver {
-                    self.chaos.handed_over_us = self.now_us;
-                }
                 if notice.message == Message::BlocksCut {
                     self.process(node).cut_line = notice.text;
                     self.nodes[node].cuts_as_member =
