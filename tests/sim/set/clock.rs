@@ -34,6 +34,8 @@ pub struct Ages {
     reached_us: BTreeMap<u64, u64>,
     /// Log start and high watermark at the last look, if the node decided on trims then.
     last: Option<(u64, u64)>,
+    /// Whether clients mark their cursors.
+    pub has_marks: bool,
 }
 
 impl Ages {
@@ -53,10 +55,11 @@ impl Ages {
         let decides = matches!(status.role, Role::Opening | Role::Leader | Role::Mirror);
         let ends = [status.log_start, status.high_watermark, status.log_end];
         // `world_cursors.rs` checks the trims of a log with marks or a tag.
-        let has_marks = status.cursors.iter().any(|it| it.trim_after_s.is_some());
         self.check_ends(
             now_us,
-            decides && status.tag.is_none() && !excuses::MARKS_PASS_RETENTION.covers(has_marks),
+            decides
+                && status.tag.is_none()
+                && !excuses::MARKS_PASS_RETENTION.covers(self.has_marks),
             ends.map(|it| it.0),
         )
     }

@@ -172,6 +172,8 @@ pub struct Node {
     pub salvaged: BTreeSet<(u64, u32)>,
     /// It began its last truncation or reset as a member, and may end it as a mirror.
     pub cuts_as_member: bool,
+    /// When its disk last refused space, or wrote only a part.
+    pub lacked_space_us: Option<u64>,
     /// Whether it has deleted its copy after a move. Its leader may not know yet.
     pub has_deleted: bool,
     /// The running process, if any.
@@ -240,6 +242,7 @@ impl Node {
             harm: Harm::default(),
             salvaged: BTreeSet::new(),
             cuts_as_member: false,
+            lacked_space_us: None,
             has_deleted: false,
             process: None,
             run: 0,
@@ -362,6 +365,7 @@ impl Node {
         config.wal.packs = options.packs_from_us.is_some_and(|us| us <= now_us);
         self.wall_clock.at_start_us = self.wall_clock.error_us;
         self.ages.started(config.wal.retention);
+        self.ages.has_marks = options.marks;
         self.ages
             .reached(now_us + self.clock_ahead_us, self.image.end());
         let mut shard = ReplicatedLog::new(config, self.disk.files(), self.time(now_us));

@@ -18,6 +18,10 @@ use millrace::wire::cursors::{self, Change, Entry, Marking, Operation, Position}
 use millrace::wire::streams::Tag;
 use std::collections::BTreeMap;
 
+/// A disk counts as full for this long after it has refused space. Its node may be paused or down,
+/// and so learn late that there is space again.
+const FULL_FOR_US: u64 = 3_000_000;
+
 /// More than the smallest blocks have room for.
 const NAMES: [&str; 5] = ["a", "b", "c", "d", "e"];
 
@@ -226,14 +230,9 @@ impl World {
         }
         let now_us = self.now_us + self.chaos.leaps_us;
         self.growth.note(status.log_end.0, now_us);
-        // A link shows only one cause, so it may hide that its follower is full. A follower that
-        // has lost power since still counts as full.
-        let is_full = self
-            .set_of(node)
-            .into_iter()
-            .any(|it| self.nodes[it].status.as_ref().is_some_and(|it| it.is_full))
-            || status.is_full
-            || status.links.iter().any(|it| it.cause.contains("full"));
+        let is_recent = |at_us| self.now_us < at_us + FULL_FOR_US;
+        let mut set = self.set_of(node).into_iter();
+        let is_full = set.any(|it| self.nodes[it].lacked_space_us.is_some_and(is_recent));
         // Until a branch has a block of its own, it has the limits of the blocks that it inherits.
         let has_begun = self.checker.branch(shard, branch).committed_end() > 0;
         let branch = if has_begun {

@@ -356,6 +356,9 @@ impl World {
             self.written(node, found)?;
         } else {
             let at = &mut self.nodes[node];
+            if !matches!(result, Err(DiskError::Errno(_))) {
+                at.lacked_space_us = Some(self.now_us);
+            }
             // A file may be gone though its removal failed.
             at.rot.keep_within(&at.disk);
             at.image = Image::scan(&at.disk, &at.rot);

@@ -5,7 +5,6 @@ use super::operator::Operator;
 use super::restore::Backup;
 use crate::checks::excuses;
 use crate::checks::verdict::Checked;
-use millrace::star::MirrorState;
 
 pub fn change_the_star(it: &mut Operator) -> Checked {
     it.world.run_for(500_000)?;
@@ -164,10 +163,10 @@ fn switch(it: &mut Operator, to: usize) -> Checked {
     it.world.aim(&[to, old, to, old]);
     let until_us = it.world.now_us + 10_000_000;
     it.wait("the switch", |it| {
-        let has_gap = it
-            .logs(to)
-            .iter()
-            .any(|log| matches!(log.state(), Some(MirrorState::Gap(..))));
+        let has_gap = it.logs(to).iter().any(|log| {
+            let mut sources = it.logs(old).iter().filter(|it| it.shard == log.shard);
+            !log.is_idle() && sources.any(|it| it.image.start() > log.image.end())
+        });
         let has_stopped = it.world.now_us > until_us && (has_gap || has_lost_its_disks(it, to));
         has_leaders(it) || excuses::SWITCH_STOPS.covers(has_stopped)
     })?;

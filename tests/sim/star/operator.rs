@@ -154,6 +154,7 @@ impl Operator {
         let is_other = |it: &&Node| it.shard == at.shard && it.index != at.index;
         let others = || self.world.nodes.iter().filter(is_other).map(|it| &it.image);
         at.site != self.world.primary()
+            && at.harm.is_harmed()
             && self
                 .leader(at.shard)
                 .is_some_and(|it| it.log_start.0 > block)
