@@ -404,7 +404,7 @@ impl ReplicatedLog {
             Event::Promote { to } => _ = cx.replica.promote(now, to, &view),
             Event::ClusterNodes(nodes) => cx.set_cluster_nodes(nodes),
             Event::TrimLimits(limits) => self.trimming.set_limits(limits),
-            Event::Pack => cx.log.start_packing(),
+            Event::Pack(packs) => cx.log.set_packing(packs),
             Event::ShortSegments => cx.log.allow_short_segments(),
             Event::Stalled { lasted_us } => cx.replica.stalled(now, lasted_us),
             Event::Move(target) => _ = cx.replica.move_to(target),

@@ -26,10 +26,14 @@ impl TrimLimits {
     }
 }
 
+/// Set in `NodeFacts::finalized` if the node has `log.pack` on. No capability has this bit, so
+/// older nodes ignore it.
+pub const PACKS: u64 = 1;
+
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeFacts {
-    /// The capabilities that the node has finalized.
+    /// The capabilities that the node has finalized, and [`PACKS`].
     pub finalized: u64,
     /// Whether its disk was blank when its process started.
     pub started_blank: bool,

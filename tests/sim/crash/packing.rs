@@ -285,7 +285,7 @@ fn a_backlog_holds_up_no_append_and_is_packed_at_the_rate_of_the_scrub() {
     };
     let mut rig = leading(&config);
     grow(&mut rig, 6 * BLOCKS + 3);
-    rig.log.start_packing();
+    rig.log.set_packing(true);
     grow(&mut rig, 2 * BLOCKS);
     assert_eq!((packed(&rig), rig.log.waited_for_packing_at()), (2, None));
     for count in 3..=8 {

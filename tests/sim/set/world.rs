@@ -287,7 +287,7 @@ impl World {
                 self.may_lose_leader_acks(node);
             }
             if let Some(from_us) = options.packs_from_us.filter(|us| *us > self.now_us) {
-                self.deliver_after(from_us - self.now_us, node, Event::Pack);
+                self.deliver_after(from_us - self.now_us, node, Event::Pack(true));
             }
             self.net.started(self.now_us, node);
             self.pump(node)?;

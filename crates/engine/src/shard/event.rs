@@ -228,8 +228,8 @@ pub enum Event {
     ClusterNodes(ClusterNodes),
     /// The log trims by these limits from now on, instead of the configured ones.
     TrimLimits(TrimLimits),
-    /// The cluster is finalized, so the log packs its sealed segments from now on.
-    Pack,
+    /// Whether the log packs its sealed segments from now on.
+    Pack(bool),
     /// The cluster is finalized, so an age limit may end a segment before it is full.
     ShortSegments,
     /// The core has not run for a while, until now.

@@ -368,9 +368,9 @@ impl Log {
         next_file
     }
 
-    /// Packs sealed segments from now on.
-    pub fn start_packing(&mut self) {
-        if !core::mem::replace(&mut self.files.config.packs, true) {
+    /// Whether sealed segments are packed from now on.
+    pub fn set_packing(&mut self, packs: bool) {
+        if core::mem::replace(&mut self.files.config.packs, packs) != packs {
             self.files.measure();
             self.packer.begin(&self.files);
         }

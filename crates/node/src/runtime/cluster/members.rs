@@ -20,7 +20,7 @@ use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
 use millrace_wire::disks::{ListedDisk, Membership, Proof, Standing};
 use millrace_wire::message::Message;
-use millrace_wire::node_facts::{NodeFacts, TrimLimits};
+use millrace_wire::node_facts::{NodeFacts, PACKS, TrimLimits};
 use millrace_wire::roster::ClusterNodes;
 use millrace_wire::types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
@@ -231,7 +231,7 @@ impl Members {
     /// What this node tells its peers about itself.
     pub(crate) fn own_facts(&self, config: &Config) -> NodeFacts {
         NodeFacts {
-            finalized: self.finalized().bits(),
+            finalized: self.finalized().bits() | if config.log.pack { PACKS } else { 0 },
             started_blank: self.started_blank,
             trims: config.trim_limits(),
         }
@@ -266,6 +266,14 @@ impl Members {
             .into_iter()
             .filter(|it| *it != config.node.id);
         peers.map(|it| self.other(it)).collect()
+    }
+
+    /// Whether another node has said that it packs.
+    pub(crate) fn has_packing_peer(&self, config: &Config) -> bool {
+        let packs = |facts: NodeFacts| facts.finalized & PACKS != 0;
+        self.peers(config)
+            .iter()
+            .any(|it| lock(&it.facts).is_some_and(packs))
     }
 
     /// The limits by which this node trims, as far as it has heard the others.

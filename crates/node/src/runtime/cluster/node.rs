@@ -96,9 +96,11 @@ impl Node {
         }
     }
 
-    /// Whether the logs pack their sealed segments.
+    /// Whether the logs pack their sealed segments. If only this node did not, it would count their
+    /// padding as leader, and trim nine tenths of the records on all nodes.
     pub(crate) fn packs(&self) -> bool {
-        self.config.log.pack && self.members.finalized().has(Capability::PackedSegments)
+        let is_wanted = self.config.log.pack || self.members.has_packing_peer(&self.config);
+        is_wanted && self.members.finalized().has(Capability::PackedSegments)
     }
 
     /// One log's share of a node-wide rate limit if all logs use it. 0 means unlimited.

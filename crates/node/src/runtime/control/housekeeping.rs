@@ -23,7 +23,6 @@ use futures_lite::future::or;
 use millrace_engine::shard::Event;
 use millrace_engine::star::NodeView;
 use millrace_wire::body::{Channel, Progress};
-use millrace_wire::capability::Capability;
 use millrace_wire::limits;
 use millrace_wire::types::{LogId, Time};
 use socket2::SockRef;
@@ -41,7 +40,6 @@ const PUBLISH_US_PER_LOG: u64 = 2_000;
 pub(crate) async fn run(core: Rc<Core>) {
     let mut view = NodeView::default();
     let mut rules = None;
-    let (mut packs, mut has_short_segments) = (false, false);
     let mut trim_at = core.clock.now();
     let (mut check_at, mut publish_at) = (trim_at, trim_at);
     let mut round_at = trim_at;
@@ -66,14 +64,6 @@ pub(crate) async fn run(core: Rc<Core>) {
         access::enforce_changes(&core, &mut rules);
         grants::pass_on(&core);
         dial::follow_list(&core);
-        if !packs && core.node.packs() {
-            packs = true;
-            core.deliver_to_all(|| Event::Pack);
-        }
-        if !has_short_segments && core.node.members.finalized().has(Capability::ShortSegments) {
-            has_short_segments = true;
-            core.deliver_to_all(|| Event::ShortSegments);
-        }
         orders::take(&core);
         let is_in_star = view.newest.is_some();
         if now >= publish_at || core.logs.has_news() || is_in_star {

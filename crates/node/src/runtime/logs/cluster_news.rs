@@ -3,6 +3,7 @@
 use super::driver::Core;
 use crate::config::Kind;
 use millrace_engine::shard::Event;
+use millrace_wire::capability::Capability;
 use millrace_wire::node_facts::TrimLimits;
 use std::cell::Cell;
 
@@ -12,11 +13,14 @@ pub(super) struct Told {
     /// The list's change count.
     changes: Cell<Option<u64>>,
     trims: Cell<Option<TrimLimits>>,
+    packs: Cell<Option<bool>>,
+    has_short_segments: Cell<bool>,
 }
 
 /// Returns whether the node list has changed.
 pub(crate) fn tell(core: &Core) -> bool {
     let (config, members) = (&core.node.config, &core.node.members);
+    tell_segments(core);
     tell_retention(core);
     let changes = Some(members.changes());
     if core.told.changes.replace(changes) == changes {
@@ -32,6 +36,18 @@ pub(crate) fn tell(core: &Core) -> bool {
         core.deliver_to_all(|| Event::ClusterNodes(listed.clone()));
     }
     true
+}
+
+fn tell_segments(core: &Core) {
+    let packs = core.node.packs();
+    if core.told.packs.replace(Some(packs)) != Some(packs) {
+        core.deliver_to_all(|| Event::Pack(packs));
+    }
+    if core.node.members.finalized().has(Capability::ShortSegments)
+        && !core.told.has_short_segments.replace(true)
+    {
+        core.deliver_to_all(|| Event::ShortSegments);
+    }
 }
 
 /// Followers trim what their leader trims, so one node's smaller limit would delete records on all.
