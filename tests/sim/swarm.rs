@@ -4,7 +4,7 @@
 //! named after. Any other feature and any fault may still join in. A seed that ever failed becomes
 //! a scenario. Read `set/world.rs` next.
 
-use crate::runs::report::{MOVES, OF_READERS, OF_STARS, Report};
+use crate::runs::report::{MOVES, OF_AGE, OF_READERS, OF_STARS, Report};
 use crate::runs::seed::{self, Shape, Wanted};
 use crate::runs::{Script, long, number, run, runs_exactly, scaled};
 
@@ -65,14 +65,15 @@ fn swarm_with_streams_and_groups() {
 }
 
 #[test]
-fn swarm_with_segments_of_many_sizes() {
+fn swarm_of_old_sets() {
     const WANTED: Wanted = Wanted {
-        has_pool: Some(true),
-        varies_segments: Some(true),
+        has_pool: None,
+        is_old: Some(true),
         ..SET
     };
     let script = |seed, trace| seed::run(WANTED, seed, trace);
-    if let Some(sum) = swarm(script, "swarm_with_segments", 3, 60) {
+    if let Some(sum) = swarm(script, "swarm_of_old_sets", 3, 100) {
+        assert_none(&sum.missing_among(&OF_AGE));
         assert_none(&sum.missing_among(&["streams", "retention", "packing"]));
     }
 }

@@ -5,7 +5,7 @@
 //! `scripts/simulate` passes its settings in environment variables and prints this module's
 //! standard output. Read `mod.rs` first.
 
-use super::report::{KINDS, MOVES, OF_STARS, Report};
+use super::report::{KINDS, MOVES, OF_AGE, OF_STARS, Report};
 use super::seed::{self, Shape, Wanted};
 use super::{Script, complain, run as run_one};
 use crate::checks::verdict::Verdict;
@@ -75,6 +75,7 @@ fn seed_with_flags(seed: u64, trace: Traced) -> Result<Report, Verdict> {
             "--workers" => return crate::workers::run(seed, trace),
             "--star" => wanted.shape = Some(Shape::Star),
             "--resize" => wanted.is_resized = Some(true),
+            "--old" => wanted.is_old = Some(true),
             "--streams" => wanted.has_pool = Some(true),
             "--nodes" => (wanted.shape, wanted.is_resized) = (Some(Shape::Set), Some(false)),
             "both" => wanted.members = Some([3, 3, 5][seed as usize % 3]),
@@ -194,7 +195,7 @@ fn tell_progress(shared: &Shared, began: Instant) {
 
 /// Prints the totals of the passing runs.
 fn print_tables(sum: &Report) {
-    let events = [&MOVES[..], &OF_STARS].concat();
+    let events = [&MOVES[..], &OF_STARS, &OF_AGE].concat();
     println!("{sum}\n{}{}", sum.table_of(&events), sum.pairs);
     print!("{}", sum.table_of_rules("excuse", excuses::ALL));
     print!("{}", sum.table_of_rules("known defect", defects::ALL));
@@ -215,7 +216,7 @@ fn judge(
         took.as_secs_f64(),
     );
     println!("quorum-acked appends a seed, faults going on: least {least}, median {median}");
-    let (sum, events) = (&done.sum, [&MOVES[..], &OF_STARS].concat());
+    let (sum, events) = (&done.sum, [&MOVES[..], &OF_STARS, &OF_AGE].concat());
     let hash = |seed| {
         let (result, trace) = run_one(script, seed, 0);
         result.map(|_| trace.borrow().hash())

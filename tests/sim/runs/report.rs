@@ -84,6 +84,17 @@ pub const OF_STARS: [&str; 14] = [
     "new_address",
 ];
 
+/// What a thorough run of old worlds must have passed.
+pub const OF_AGE: [&str; 7] = [
+    "epochs_of_a_slot",
+    "epochs_of_all_slots",
+    "held_blocks",
+    "table_of_cursors",
+    "all_records_expired",
+    "changed_settings",
+    "starved",
+];
+
 /// Every kind of fault that a full run must have reached.
 pub const KINDS: [&str; 45] = [
     "delay",
@@ -177,7 +188,8 @@ impl Report {
         }
         assert!(
             [
-                &KINDS[..],
+                &OF_AGE[..],
+                &KINDS,
                 &MOVES,
                 &OF_STARS,
                 &OF_READERS,

@@ -51,9 +51,9 @@ pub struct Wanted {
     pub has_pool: Option<bool>,
     /// Whether files are packed and prepared late. Otherwise all files are whole from the start.
     pub saves_space: Option<bool>,
-    /// Whether nodes draw the size of their segments at each start.
-    pub varies_segments: Option<bool>,
-    /// See `Options::is_pinned`. All files then have one size.
+    /// See `set/old.rs`.
+    pub is_old: Option<bool>,
+    /// See `Options::is_pinned`. The world is then never old.
     pub is_pinned: bool,
     /// The faults go on until so many batches are acknowledged at `quorum`.
     pub least_acked: u64,
@@ -67,7 +67,7 @@ impl Wanted {
         has_cursors: None,
         has_pool: None,
         saves_space: None,
-        varies_segments: None,
+        is_old: None,
         is_pinned: false,
         least_acked: 0,
     };
@@ -150,9 +150,8 @@ fn draw_files(options: &mut Options, wanted: Wanted, rng: &mut Rng) {
             *rng.pick(&[None, Some(1_000_000), Some(0), Some(0), Some(0), Some(0)]);
     }
     options.is_pinned = wanted.is_pinned;
-    if wanted.varies_segments.unwrap_or(rng.below(4) == 0) && !wanted.is_pinned {
-        let least = options.disk.segment_bytes;
-        options.segment_sizes = vec![least, least + 8192, 2 * least, 4 * least];
+    if wanted.is_old.unwrap_or(rng.below(3) == 0) && !wanted.is_pinned {
+        options.grow_old(rng);
     }
 }
 

@@ -88,7 +88,7 @@ impl World {
         let Some(mut own) = self.chaos.own_disks.remove(&node) else {
             return Ok(());
         };
-        *own.0.options_mut() = self.options.disk.clone();
+        own.0.heal(&self.options.disk);
         // A blank node may have joined the other set. Its operator empties it again, as
         // `docs/operating/replace.md` says.
         let foreign = self.nodes[node].standing.membership.cluster;

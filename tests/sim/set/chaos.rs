@@ -111,6 +111,13 @@ pub enum Step {
         /// The node that is behind.
         behind: usize,
     },
+    /// A node is paused again.
+    Starve {
+        /// The node.
+        node: usize,
+        /// How many pauses follow.
+        count: u32,
+    },
     /// A client gives up on its connection.
     HangUp {
         /// The client.
@@ -226,6 +233,7 @@ impl World {
             Step::RestartFailed { .. } => {}
             Step::HangUp { client } if self.clients_active => return self.hang_up(client),
             Step::HangUp { .. } => {}
+            Step::Starve { node, count } => self.starve(node, count),
             Step::OwnDisk { node } => return self.give_disk_back(node),
         }
         Ok(())
@@ -674,6 +682,9 @@ impl World {
     }
 
     fn pause(&mut self, node: usize) {
+        if self.options.is_old && self.chaos.rng.flip() {
+            return self.starve(node, 5);
+        }
         let lasting = self.chaos.rng.between(1_000, 1_200_000);
         let calls = *self
             .chaos

@@ -21,6 +21,7 @@ pub mod tenants;
 pub mod world;
 
 mod late_requests;
+mod old;
 mod salvaged;
 mod world_client;
 mod world_confirmed;

@@ -356,13 +356,11 @@ impl Node {
         self.note_recovery(now_us);
         let mut config = self.config(options);
         config.star = star;
-        if !options.segment_sizes.is_empty() {
-            let machine = (self.index / options.shards) as u64;
-            let mut rng = Rng::new(config.seed.wrapping_add(machine));
-            config.wal.segment_bytes = *rng.pick(&options.segment_sizes);
-            self.disk.set_segment_bytes(config.wal.segment_bytes);
-        }
         config.wal.packs = options.packs_from_us.is_some_and(|us| us <= now_us);
+        let machine = (self.index / options.shards) as u64;
+        let mut rng = Rng::new(config.seed.wrapping_add(machine));
+        options.vary(&mut config, &mut rng);
+        self.disk.set_segment_bytes(config.wal.segment_bytes);
         self.wall_clock.at_start_us = self.wall_clock.error_us;
         self.ages.started(config.wal.retention);
         self.ages.has_marks = options.marks;
@@ -457,6 +455,7 @@ impl Node {
             config.wal.kind = LogKind::Pool;
         }
         config.mesh = options.mesh;
+        config.skipped_epochs = options.skipped_epochs;
         config.new_member = self.new_member;
         config.wal.segment_bytes = options.disk.segment_bytes;
         config.wal.max_block_bytes = options.max_block_bytes;

@@ -166,6 +166,12 @@ pub struct Options {
     pub segment_sizes: Vec<u64>,
     /// An age limit ends no segment sooner than this, if it ends any. Microseconds.
     pub shortest_segment_us: Option<u64>,
+    /// Whether limits are tiny, and each start draws its settings (`old.rs`).
+    pub is_old: bool,
+    /// Whether some starts do not pack.
+    pub varies_packing: bool,
+    /// The first epoch lies above this.
+    pub skipped_epochs: u32,
     /// Seed for election timeouts.
     pub election_seed: u64,
     /// Whether the log is one of a mesh, and the leader its origin.
@@ -239,6 +245,9 @@ impl Options {
             is_pinned: false,
             segment_sizes: Vec::new(),
             shortest_segment_us: None,
+            is_old: false,
+            varies_packing: false,
+            skipped_epochs: 0,
             election_seed: 0,
             mesh: false,
             fault_phase_us: 2_000_000,

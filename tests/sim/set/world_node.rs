@@ -443,6 +443,7 @@ impl World {
         let bound = self.options.memory_bound(self.machines().len());
         memory_held(node, held, bound, "in the middle of a run")?;
         self.nodes[node].watch_retention(self.now_us, &status)?;
+        self.count_age(node, &status);
         let (start, end) = (status.log_start, status.log_end);
         ensure(start <= end, Name::ReadWrong, || {
             format!("the status of node {node} has a log from block {start} to {end}")

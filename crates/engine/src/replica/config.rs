@@ -54,6 +54,8 @@ pub struct Config {
     pub heartbeat_us: u64,
     /// How long the first election of a new log is put off.
     pub first_election_us: u64,
+    /// No epoch up to this one is opened.
+    pub skipped_epochs: u32,
     /// How many of its newest blocks a leader remembers, to measure the lag of its links.
     pub held_blocks: usize,
     /// How long a starting leader waits for all members before a majority is enough.

@@ -21,6 +21,8 @@ pub struct LogSettings {
     pub electing: bool,
     /// Seed for this node's random election timeouts.
     pub seed: u64,
+    /// No epoch up to this one is opened. The simulator raises it to begin near a limit.
+    pub skipped_epochs: u32,
     /// Whether this is a mesh log: its origin always leads, and a conflict never truncates it.
     pub mesh: bool,
     /// The WAL's settings, with the log and the members.
@@ -99,6 +101,7 @@ impl LogSettings {
             leader,
             electing: false,
             seed: u64::from(node.0),
+            skipped_epochs: 0,
             mesh: false,
             wal: WalConfig::with_defaults(log, members),
             link: LinkConfig::default(),
@@ -141,6 +144,7 @@ impl LogSettings {
             handover_us: link.handover_us,
             handover_most_us: link.handover_most_us,
             seed: self.seed,
+            skipped_epochs: self.skipped_epochs,
         }
     }
 }

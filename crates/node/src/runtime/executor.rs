@@ -185,6 +185,7 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
         leader: config.cluster.leader(log),
         electing: config.cluster.election,
         seed: started_at(),
+        skipped_epochs: 0,
         mesh: config.cluster.kind == Kind::Mesh,
         wal,
         link,

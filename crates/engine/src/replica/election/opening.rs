@@ -363,7 +363,10 @@ impl Opening {
         let highest = positions
             .flat_map(|position| [position.promised, position.last_epoch])
             .chain([state.promise().epoch, log.last_epoch()])
-            .chain([state.rosters().stamp().epoch])
+            .chain([
+                state.rosters().stamp().epoch,
+                Epoch(state.config().skipped_epochs),
+            ])
             .chain(after_lost_votes(members, state, log))
             .fold(self.highest, Epoch::max);
         let (history, step) = if state.is_whole() || self.founding {
