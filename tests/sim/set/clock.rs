@@ -34,7 +34,7 @@ pub struct Ages {
     reached_us: BTreeMap<u64, u64>,
     /// Log start and high watermark at the last look, if the node decided on trims then.
     last: Option<(u64, u64)>,
-    /// Whether clients mark their cursors.
+    /// Whether a client has asked to mark a cursor.
     pub has_marks: bool,
 }
 

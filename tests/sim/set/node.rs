@@ -186,7 +186,7 @@ pub struct Node {
     pub wall_clock: WallClock,
     /// The summary that it saved last. It even outlives the disk, because a stale one is harmless.
     summary: Summary,
-    ages: Ages,
+    pub ages: Ages,
     /// Whether it got a blank disk and has not caught up yet.
     pub blank: bool,
     /// The contents of its replaced disk, kept until the leader learns of the loss. Until then, its
@@ -363,7 +363,6 @@ impl Node {
         self.disk.set_segment_bytes(config.wal.segment_bytes);
         self.wall_clock.at_start_us = self.wall_clock.error_us;
         self.ages.started(config.wal.retention);
-        self.ages.has_marks = options.marks;
         self.ages
             .reached(now_us + self.clock_ahead_us, self.image.end());
         let mut shard = ReplicatedLog::new(config, self.disk.files(), self.time(now_us));

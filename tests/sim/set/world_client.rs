@@ -357,7 +357,12 @@ impl World {
             ClientRequest::ConfirmedRead { offset, wait_ms } => {
                 self.confirmed_read_arrives(node, to, *offset, *wait_ms)
             }
-            ClientRequest::Cursor(body, stamp) => cursor_event(to, body, *stamp),
+            ClientRequest::Cursor(body, stamp) => {
+                for at in &mut self.nodes {
+                    at.ages.has_marks |= body.trim_after_s.is_some();
+                }
+                cursor_event(to, body, *stamp)
+            }
             ClientRequest::Read {
                 offset,
                 max_bytes,
