@@ -200,13 +200,14 @@ fn print_groups(cluster: &Cluster) -> io::Result<()> {
                 == (first.origin, &first.kind, first.stream_name())
         });
         for (name, workers) in &first.workers {
-            let cursors = shards.clone().flat_map(|it| &it.cursors);
-            let lag: u64 = cursors.filter(|it| it.name == *name).map(|it| it.lag).sum();
+            let lag: u64 = shards.clone().map(|it| unread(it, name)).sum();
+            let is_partial = logs.iter().any(|it| may_hide_records(it, first));
+            let lag = format!("{lag}{}", if is_partial { "+" } else { "" });
             lines.push(vec![
                 cell(name),
                 cell(first.stream_name()),
                 cell(workers),
-                cell(lag),
+                lag,
             ]);
         }
     }
@@ -215,6 +216,22 @@ fn print_groups(cluster: &Cluster) -> io::Result<()> {
     }
     say(format_args!(""))?;
     aligned(&lines)
+}
+
+/// A group has no cursor in a shard until a worker takes it. All kept records count there.
+fn unread(shard: &Log, group: &str) -> u64 {
+    let kept = shard
+        .committed_offset
+        .saturating_sub(shard.log_start_offset);
+    let cursor = shard.cursors.iter().find(|it| it.name == group);
+    cursor.map_or(kept, |it| it.lag)
+}
+
+/// Whether a log's records are unknown, and it may be a shard of the same stream as `first`.
+fn may_hide_records(log: &Log, first: &Log) -> bool {
+    log.stored_bytes().is_none()
+        && (log.origin, &log.kind) == (first.origin, &first.kind)
+        && (log.is_light() || log.stream_name() == first.stream_name())
 }
 
 fn print_cursors(cluster: &Cluster, title: &str) -> io::Result<()> {

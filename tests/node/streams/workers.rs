@@ -1,5 +1,6 @@
 //! Readers of all shards, alone and in groups.
 
+use crate::support::gateway::Gateway;
 use crate::support::streams::{pooled, rest_of, values};
 use crate::support::{Cluster, http, succeeds, text, wait_until};
 use millrace::blocking::Reader;
@@ -88,4 +89,34 @@ fn status_and_metrics_show_a_group_on_default() {
         succeeds(node.command("status")).lines().any(is_row)
             && http::get(&node, 1, "/metrics").1.contains(metric)
     });
+}
+
+#[test]
+fn the_lag_of_a_group_counts_shards_without_its_cursor() {
+    let node = pooled(1, 4);
+    node.fill(&node.create("orders", 4), 0..100);
+    let first = ReaderConfig::new(0).stream("orders").cursor("billing");
+    let mut reader = node.reader(first);
+    let unread = 100 - rest_of(&mut reader).len();
+    reader.commit().unwrap();
+    let gateway = Gateway::start(&node);
+    // This worker attends, and takes no shard.
+    let path = "/v1/streams/orders/groups/billing/receive?count=0";
+    let token = serde_json::json!({"token": gateway.http.post(path, "{}").json(200)["token"]});
+    let mut lag = None;
+    wait_until("the group shows", || {
+        gateway.http.post(path, token.to_string()).ok();
+        let status = succeeds(node.command("status"));
+        let row = status
+            .lines()
+            .skip_while(|it| !it.starts_with("group"))
+            .nth(1);
+        lag = row
+            .and_then(|it| it.split(' ').next_back())
+            .map(str::to_owned);
+        lag.is_some()
+    });
+    assert_eq!(lag, Some(unread.to_string()));
+    let cursors = succeeds(node.command("cursor list"));
+    assert_eq!(cursors.matches("billing").count(), 1, "{cursors}");
 }
