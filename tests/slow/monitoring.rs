@@ -17,8 +17,13 @@ use std::path::Path;
 use std::process::Command;
 
 const MANUAL: &str = include_str!("../../docs/reference/metrics.md");
-/// Only a node with TLS and access rules serves these; `security.rs` checks them.
-const OF_SECURITY: [&str; 2] = ["tls_certificate_expiry_seconds", "access_denials"];
+/// Only a node with TLS and access rules serves these; `security.rs` and `node/tokens.rs` check
+/// them.
+const OF_SECURITY: [&str; 3] = [
+    "tls_certificate_expiry_seconds",
+    "token_expiry_seconds",
+    "access_denials",
+];
 const FILES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/monitoring");
 
 #[test]
@@ -162,7 +167,7 @@ fn the_board_shows_data_and_alerts_name_real_metrics() {
     // Only a star serves these; `node/star/orders.rs` compares them with the manual.
     let (_, star) = MANUAL.split_once("\n## Star").unwrap();
     let is_of_star = |name: &str| star.contains(&(name.replace("millrace_", "`") + "`"));
-    let needs_tls = |name: &str| name.ends_with(OF_SECURITY[0]);
+    let needs_tls = |name: &str| OF_SECURITY.iter().any(|it| name.ends_with(it));
     for metric in metrics_in(&alerts).filter(|name| !is_of_star(name) && !needs_tls(name)) {
         prometheus.wait_for_numbers(metric);
     }

@@ -6,6 +6,7 @@
 //! what is protected against whom.
 
 mod doubts;
+mod expiries;
 pub mod grants;
 mod keys;
 mod lifetime;
@@ -132,12 +133,13 @@ impl Security {
         }
     }
 
-    /// Certificates that expire soon, and settings and rules that work but are probably not what
-    /// the operator meant. Each line has its fix.
+    /// Certificates and tokens that expire soon, and settings and rules that work but are probably
+    /// not what the operator meant. Each line has its fix.
     pub fn warnings(&self) -> Vec<String> {
         let (keys, rules) = (self.keys(), self.rules());
         let mut all = doubts::doubts(&self.config, keys.as_deref(), rules.as_deref());
         all.extend(keys.iter().flat_map(|it| it.warnings(lifetime::now_s())));
+        all.extend(self.grants.in_force().expiries.warnings(lifetime::now_s()));
         all
     }
 
@@ -308,6 +310,11 @@ impl Security {
             rules_digest: self.rules().map(|rules| rules.digest().to_owned()),
             clients_digest: self.rules().map(|rules| rules.clients_digest().to_owned()),
             grants_digest: has_grants.then(|| rules::hex(&granted.digest[..8])),
+            token_expiries: granted
+                .expiries
+                .reported(lifetime::now_s())
+                .cloned()
+                .collect(),
             own_grants: self.has_node_ca(),
             grants_problem: self.grants.problem(),
             warnings: lock(&self.warnings).clone(),

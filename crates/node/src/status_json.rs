@@ -27,7 +27,7 @@ pub use log::{
 };
 pub use problem::{ReportedProblem, Severity, Subject};
 pub use resize::{Resize, RestoredFrom, Roster};
-pub use security::{Certificate, Denials, PlainConnections, Security};
+pub use security::{Certificate, Denials, PlainConnections, Security, TokenExpiry};
 pub use star::{LogStar, Mirror, MirrorState, Settings, Source, Star, StarCluster, StarNode};
 pub use times::{CoreTime, Durations, SlowAppend};
 

@@ -3,6 +3,7 @@
 //! `wire/src/grants.rs` merges them, `runtime/peers/grants.rs` passes them on, and `pass.rs` looks
 //! a caller up. A change is in force before it is stored, so a full disk delays no revocation.
 
+use super::expiries::Expiries;
 use super::reload::lock;
 use super::rules::Rule;
 use crate::atomic_file;
@@ -93,6 +94,7 @@ pub(crate) struct InForce {
     pub(crate) digest: [u8; 32],
     /// The rights of each valid token, by its hash.
     pub(super) rules: BTreeMap<String, Arc<Rule>>,
+    pub(super) expiries: Expiries,
     /// The times at which the same tokens are valid. A clock may also be set back.
     during_s: std::ops::Range<u64>,
 }
@@ -122,6 +124,7 @@ impl InForce {
         Arc::new(InForce {
             digest: digest.finalize().into(),
             rules,
+            expiries: Expiries::new(&grants, now_s),
             during_s: from..until,
             grants,
         })

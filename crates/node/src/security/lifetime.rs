@@ -10,7 +10,7 @@ use rustls::pki_types::UnixTime;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
-const DAY_S: i64 = 86_400;
+pub(super) const DAY_S: i64 = 86_400;
 
 /// The wall clock, in seconds since the Unix epoch.
 pub(super) fn now_s() -> i64 {
@@ -36,18 +36,22 @@ pub(super) fn of_authorities(all: &[Facts], issuer: &[u8], now_s: i64) -> Option
 pub(super) fn warning(all: &[Facts], now_s: i64) -> Option<String> {
     let index = (0..all.len()).min_by_key(|index| all[*index].expires_at_s)?;
     let (name, end_s) = (name(all, index), all[index].expires_at_s);
-    let days = (end_s - now_s).div_euclid(DAY_S);
-    let when = match days {
-        CERTIFICATE_WARNING_DAYS.. => return None,
-        ..0 => "has expired".to_owned(),
-        0 => "expires within a day".to_owned(),
-        _ => format!("expires within {} days", days + 1),
-    };
+    let when = nearness(end_s, now_s)?;
     Some(format!(
         "{name} {when}, at {}; fix: renew it, or remove it if it is no longer in use; the node \
          needs no restart",
         moment(end_s)
     ))
+}
+
+/// How near the last valid second is, in words; none while it is too early to warn.
+pub(super) fn nearness(end_s: i64, now_s: i64) -> Option<String> {
+    Some(match (end_s - now_s).div_euclid(DAY_S) {
+        CERTIFICATE_WARNING_DAYS.. => return None,
+        ..0 => "has expired".to_owned(),
+        0 => "expires within a day".to_owned(),
+        days => format!("expires within {} days", days + 1),
+    })
 }
 
 fn untimely(all: &[Facts], index: usize, now_s: i64) -> Option<Unusable> {
@@ -77,7 +81,7 @@ fn name(all: &[Facts], index: usize) -> String {
     }
 }
 
-fn moment(seconds: i64) -> String {
+pub(super) fn moment(seconds: i64) -> String {
     let time = OffsetDateTime::from_unix_timestamp(seconds).ok();
     let text = time.and_then(|time| time.format(&Rfc3339).ok());
     text.unwrap_or_else(|| format!("Unix time {seconds}"))

@@ -33,6 +33,9 @@ pub struct Security {
     /// Equal on nodes with equal grants and revocations; `None` without any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grants_digest: Option<String>,
+    /// The nearest expiries of tokens, one for each name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub token_expiries: Vec<TokenExpiry>,
     /// Whether it keeps its grants from other sites, because it has `tls.node_ca_file`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub own_grants: bool,
@@ -43,7 +46,7 @@ pub struct Security {
     pub denials: Vec<Denials>,
     /// Why changed files are not in force.
     pub problems: Vec<String>,
-    /// Certificates that expire soon, and settings that are probably not meant.
+    /// Certificates and tokens that expire soon, and settings that are probably not meant.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub warnings: Vec<String>,
 }
@@ -88,6 +91,18 @@ pub struct Certificate {
     /// Why its certificates are of no use now, with the fix.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub problem: Option<String>,
+}
+
+/// The token of a name that expires next, or its last token if all have expired.
+#[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
+#[non_exhaustive]
+pub struct TokenExpiry {
+    /// The name that the token stands for.
+    pub name: String,
+    /// The first digits of its hash.
+    pub hash: String,
+    /// When it stops working, as Unix time.
+    pub expires_at_s: i64,
 }
 
 /// Open connections without TLS.

@@ -20,6 +20,12 @@ pub(super) fn security(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result 
     let rows = rows.collect();
     let help = "The earliest expiry of a file's certificates, as Unix time";
     page.gauge("tls_certificate_expiry", Some(Unit::Seconds), help, rows)?;
+    let rows = status.token_expiries.iter().map(|it| {
+        let at = Sample::Whole(it.expires_at_s.try_into().unwrap_or(0));
+        (vec![("name", it.name.clone())], at)
+    });
+    let help = "The next expiry of a name's tokens, as Unix time";
+    page.gauge("token_expiry", Some(Unit::Seconds), help, rows.collect())?;
     let rows = one(status.reasons().count() as u64);
     let help = "Unusable certificates, and changed files that are not in force";
     page.gauge("security_problems", None, help, rows)?;
