@@ -77,7 +77,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     })?;
     let nodes = settings.nodes.join(",");
     tracing::info!(address = %port.local_addr()?, nodes, "serving HTTP");
-    gateway::serve(port, settings, stopping)?;
+    let token_file = arguments.listen_token_file.as_deref();
+    gateway::serve_with_token_file(port, settings, token_file, stopping)?;
     Ok(ExitCode::SUCCESS)
 }
 

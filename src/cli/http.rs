@@ -147,7 +147,7 @@ fn send(method: Method, address: &str, path: &str, body: &str) -> io::Result<(u1
     let mut request = Request::builder()
         .method(method)
         .uri(format!("http://{}{path}", without_zone(address)));
-    if let Some(token) = credentials.bearer() {
+    if let Some(token) = credentials.current().bearer() {
         request = request.header("authorization", format!("Bearer {token}"));
     }
     let answer = if has_body {

@@ -341,6 +341,19 @@ fn what_a_log_cannot_do_is_refused_with_the_reason() {
 }
 
 #[test]
+fn a_replaced_token_file_needs_no_restart() {
+    let folder = tempfile::tempdir().unwrap();
+    let token = folder.path().join("token");
+    std::fs::write(&token, "old").unwrap();
+    let with = |token| [("authorization", token)];
+    let case = Case::new(&format!("token_file = {token:?}\n"), &with("Bearer old"));
+    std::fs::write(&token, "new").unwrap();
+    for (token, status) in [("Bearer new", 200), ("Bearer old", 401)] {
+        assert_eq!(case.ask("GET", "/info", &with(token), b"").status, status);
+    }
+}
+
+#[test]
 fn a_token_protects_everything_but_the_sign_of_life() {
     let folder = tempfile::tempdir().unwrap();
     let token = folder.path().join("token");

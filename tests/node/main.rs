@@ -45,4 +45,5 @@ mod star;
 mod starts;
 mod streams;
 mod tls_records;
+mod tokens;
 mod verbatim;

@@ -15,6 +15,7 @@ pub mod pem;
 mod records;
 mod released;
 mod stream;
+mod token_file;
 mod traffic_key;
 
 pub use credentials::{Credentials, CredentialsError, Opener, TOKEN_CORRELATION, TOKEN_PREFIX};
@@ -23,6 +24,7 @@ pub use encrypted::Encrypted;
 pub use flags::Flags;
 pub use handshake::Handshake;
 pub use stream::{Stream, connect};
+pub use token_file::TokenFile;
 pub use traffic_key::TrafficKey;
 
 use pem::Unusable;

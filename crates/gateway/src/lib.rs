@@ -35,6 +35,8 @@ pub use error::HttpError as Refusal;
 use metrics::Metrics;
 use millrace_client::driver::tokio::Producer;
 use millrace_client::driver::{Credentials, Cursors, CursorsConfig, ProducerConfig, ReaderConfig};
+use millrace_client::transport::TokenFile;
+use millrace_client::transport::pem::Unusable;
 use millrace_client::{Codec, Scope};
 use millrace_http::listen::{self, Limits};
 use millrace_http::room::Room;
@@ -45,6 +47,7 @@ use shards::Shards;
 use std::collections::BTreeMap;
 use std::io;
 use std::net::TcpListener;
+use std::path::Path;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Mutex, OnceCell, Semaphore, watch};
@@ -104,6 +107,8 @@ pub struct Settings {
 struct Shared {
     streams: streams::Known,
     settings: Settings,
+    /// What HTTP clients must send now.
+    token: Option<TokenFile>,
     /// The time and the result of the last health check.
     health: Mutex<Option<(Instant, Result<(), HttpError>)>>,
     bodies: Room,
@@ -152,13 +157,26 @@ pub fn serve(
     settings: Settings,
     stopping: watch::Receiver<bool>,
 ) -> io::Result<()> {
+    serve_with_token_file(port, settings, None, stopping)
+}
+
+/// Like [`serve`], and follows the changes of the file from which `settings.token` was read.
+pub fn serve_with_token_file(
+    port: TcpListener,
+    settings: Settings,
+    token_file: Option<&Path>,
+    stopping: watch::Receiver<bool>,
+) -> io::Result<()> {
     port.set_nonblocking(true)?;
+    let follow = |token| TokenFile::new(token, token_file, log_unusable);
+    let token = settings.token.as_deref().map(follow);
     let (patience, threads) = (settings.timeout, settings.threads);
     let seeds = settings.nodes.clone();
     let shared = Arc::new(Shared {
         streams: Default::default(),
         readers: Arc::new(Readers::new()),
         settings,
+        token,
         health: Mutex::default(),
         bodies: Room::new(limits::GATEWAY_ROOM_BYTES),
         answers: Room::new(limits::GATEWAY_ANSWERS_BYTES),
@@ -195,6 +213,11 @@ pub fn serve(
     let runtime = runtime.enable_all().build()?;
     runtime.spawn(gateway.readers.clone().retire());
     runtime.block_on(futures_lite::future::or(serving, overdue))
+}
+
+fn log_unusable(path: &Path, Unusable { why, fix }: &Unusable) {
+    let path = path.display();
+    tracing::error!("the earlier token stays in force: {path}: {why}; fix: {fix}");
 }
 
 impl Gateway {

@@ -8,6 +8,7 @@ use super::order::{From, Order, now_us};
 use super::printer::{PIECE_BYTES, Position, Printer};
 use super::query::Query;
 use super::readers::{Kind, Lent};
+use super::routes::{check_token, token_in};
 use super::shards::silent;
 use super::{Clients, Gateway, HttpError};
 use axum::body::Body;
@@ -35,6 +36,8 @@ use tokio::time::{Instant, sleep, timeout};
 const HUNG_UP: Duration = Duration::from_secs(1);
 /// How often a waiting read checks whether its node is cut off.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
+/// How often an idle follow checks whether its token was replaced.
+const TOKEN_INTERVAL: Duration = Duration::from_millis(500);
 /// Time between the comments that keep an idle stream of events open in proxies.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 /// How long a slow client keeps its turn while no other is free, and how long otherwise.
@@ -234,6 +237,19 @@ pub(super) fn given_up(gateway: &Gateway, activity: &Activity) -> impl Future<Ou
     or(gateway.stopped(), hung_up)
 }
 
+/// Ends when the token of a running read is replaced.
+async fn shut_out(gateway: &Gateway, token: &[u8]) -> HttpError {
+    if gateway.token.is_none() {
+        return std::future::pending().await;
+    }
+    loop {
+        if let Err(refusal) = check_token(gateway, token) {
+            return refusal;
+        }
+        sleep(TOKEN_INTERVAL).await;
+    }
+}
+
 impl Read {
     /// Reads the first batch, if there is one, and finds out where the read begins.
     async fn open(
@@ -390,12 +406,18 @@ impl Read {
             if head.version < Version::HTTP_11 {
                 self.activity.reset_unless_completed();
             }
-            tokio::spawn(self.send_all(start.into_bytes(), sender));
+            tokio::spawn(self.send_all(start.into_bytes(), token_in(&head.headers), sender));
         }
         Body::from_stream(stream::poll_fn(move |context| pieces.poll_recv(context)))
     }
 
-    async fn send_all(mut self, mut piece: Vec<u8>, sender: Sender<io::Result<Vec<u8>>>) {
+    async fn send_all(
+        mut self,
+        mut piece: Vec<u8>,
+        token: Vec<u8>,
+        sender: Sender<io::Result<Vec<u8>>>,
+    ) {
+        let gateway = self.gateway.clone();
         let end = loop {
             if !piece.is_empty() {
                 self.wait_for_client(&sender).await;
@@ -415,7 +437,8 @@ impl Read {
                 sleep(if beats { HEARTBEAT } else { Duration::MAX }).await;
                 Ok(Some(b":\n\n".to_vec()))
             };
-            match or(given_up, or(self.piece(), heartbeat)).await {
+            let shut_out = async { Err(shut_out(&gateway, &token).await) };
+            match or(or(given_up, shut_out), or(self.piece(), heartbeat)).await {
                 Ok(Some(next)) => piece = next,
                 end => break end,
             }

@@ -15,7 +15,6 @@ use millrace_client::driver::{Cursor, CursorSetting};
 use millrace_http::caller::{self, Names, other_page};
 use millrace_http::listen::Activity;
 use millrace_wire::streams::DEFAULT;
-use sha2::{Digest, Sha256};
 use std::borrow::Cow;
 use std::sync::Arc;
 
@@ -312,7 +311,7 @@ fn admit(gateway: &Gateway, headers: &HeaderMap) -> Result<(), HttpError> {
              gateway"
         ));
     }
-    let Some(token) = &gateway.settings.token else {
+    if gateway.token.is_none() {
         return Names::new(&gateway.settings.hosts)
             .strange_host(headers)
             .map_or(Ok(()), |name| {
@@ -322,12 +321,22 @@ fn admit(gateway: &Gateway, headers: &HeaderMap) -> Result<(), HttpError> {
                      --allow-host {name}, or with --listen-token-file"
                 ))
             });
-    };
-    let shown = headers
-        .get(AUTHORIZATION)
-        .and_then(|it| caller::token(it.as_bytes()));
-    // Comparing hashes takes no time that depends on the token.
-    if shown.is_some_and(|shown| Sha256::digest(shown) == Sha256::digest(token)) {
+    }
+    check_token(gateway, &token_in(headers))
+}
+
+/// The token that a caller has sent; empty if it has sent none.
+pub(super) fn token_in(headers: &HeaderMap) -> Vec<u8> {
+    let header = headers.get(AUTHORIZATION);
+    header
+        .and_then(|it| caller::token(it.as_bytes()))
+        .unwrap_or_default()
+}
+
+/// Refuses a token that is not in force now, if the gateway needs one.
+pub(super) fn check_token(gateway: &Gateway, shown: &[u8]) -> Result<(), HttpError> {
+    let token = gateway.token.as_ref();
+    if token.is_none_or(|token| !shown.is_empty() && token.admits(shown)) {
         return Ok(());
     }
     let text = "the token is missing or wrong; fix: send the header `Authorization: Bearer` with \

@@ -5,14 +5,15 @@
 //! make all decisions. `producer.rs` and `reader.rs` have the application's handles.
 
 use super::Credentials;
-use super::error::Error;
+use super::error::{Error, ErrorKind};
 use super::frames::Frames;
 use super::pending::Outcomes;
 use super::setup::Clock;
 use super::socket::Socket;
-use crate::{Action, Event, Session};
+use crate::{Action, Event, Failure, Session};
 use bytes::Bytes;
-use millrace_wire::body::MetadataOk;
+use millrace_wire::body::{Body, MetadataOk};
+use millrace_wire::code::Code;
 use millrace_wire::types::{ConnectionId, Time};
 use std::collections::BTreeMap;
 use std::io::IoSlice;
@@ -283,7 +284,8 @@ impl<S: Machine> Engine<S> {
         address: String,
         mut queue: mpsc::UnboundedReceiver<Outgoing>,
     ) {
-        let socket = match Socket::open(address, &self.credentials).await {
+        let sent = self.credentials.current();
+        let socket = match Socket::open(address, &sent).await {
             Ok(socket) => Arc::new(socket),
             Err(error) => return self.event(Event::Lost(connection, error.to_string())),
         };
@@ -292,7 +294,7 @@ impl<S: Machine> Engine<S> {
             let Some(link) = core.links.get_mut(&connection) else {
                 return;
             };
-            let listen = Arc::clone(&self).listen(connection, socket.clone());
+            let listen = Arc::clone(&self).listen(connection, socket.clone(), sent);
             link.tasks.push(tokio::spawn(listen).abort_handle());
         }
         self.event(Event::Connected(connection));
@@ -310,7 +312,12 @@ impl<S: Machine> Engine<S> {
         }
     }
 
-    async fn listen(self: Arc<Self>, connection: ConnectionId, socket: Arc<Socket>) {
+    async fn listen(
+        self: Arc<Self>,
+        connection: ConnectionId,
+        socket: Arc<Socket>,
+        sent: Credentials,
+    ) {
         let mut frames = Frames::default();
         let mut told_at = Instant::now();
         let why = loop {
@@ -324,13 +331,20 @@ impl<S: Machine> Engine<S> {
                 }
             }
             frames.takes_turns = self.turns.get().is_some();
-            let mut has_frame = false;
+            let (mut has_frame, mut is_outdated) = (false, false);
             let tell = |event| {
                 has_frame = true;
-                self.event(event);
+                // The session sees a lost connection, and repeats its requests with the new token.
+                is_outdated = is_outdated || self.refuses_replaced_token(&event, &sent);
+                if !is_outdated {
+                    self.event(event);
+                }
             };
             if let Err(what) = frames.deliver(connection, tell) {
                 break what.to_owned();
+            }
+            if is_outdated {
+                break "the token file has a new token".to_owned();
             }
             if !has_frame && told_at.elapsed() >= RECEIVING_EVERY {
                 told_at = Instant::now();
@@ -338,6 +352,23 @@ impl<S: Machine> Engine<S> {
             }
         };
         self.end(connection, &why);
+    }
+
+    /// Whether a node denies access to a token that is no longer in the token file.
+    fn refuses_replaced_token(&self, event: &Event, sent: &Credentials) -> bool {
+        let Event::Frame {
+            body: Body::Error(error),
+            ..
+        } = event
+        else {
+            return false;
+        };
+        let (code, details) = (Code::from_number(error.code), [0; 2]);
+        let kind = Error::from(Failure::Refused { code, details }).kind();
+        matches!(
+            kind,
+            ErrorKind::Unauthenticated | ErrorKind::PermissionDenied
+        ) && self.credentials.current().bearer() != sent.bearer()
     }
 
     /// Waits for a turn. To the session, that looks like a slow line and not like a silent node.

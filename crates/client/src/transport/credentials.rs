@@ -4,7 +4,7 @@
 //! `stream.rs` next.
 
 use super::pem::{self, Unusable};
-use super::{Stream, connect, dialing};
+use super::{Stream, TokenFile, connect, dialing};
 use millrace_wire::body::{Body, Token};
 use millrace_wire::limits::TOKEN_BYTES;
 use millrace_wire::types::LogId;
@@ -37,6 +37,8 @@ pub trait Opener: Send + Sync {
 pub struct Credentials {
     tls: Option<Arc<Tls>>,
     token: Option<Arc<str>>,
+    /// Where `token` came from.
+    token_file: Option<Arc<TokenFile>>,
     opener: Option<Arc<dyn Opener>>,
     warning: Warning,
 }
@@ -102,7 +104,8 @@ impl Credentials {
         added.map_err(|problem| CredentialsError { what, problem })
     }
 
-    /// Adds the token that a file holds.
+    /// Adds the token that a file holds. The file is read again for each connection, and when a
+    /// node refuses the token, so a rotation needs no restart.
     pub fn token_file(self, path: impl AsRef<Path>) -> Result<Credentials, CredentialsError> {
         let path = path.as_ref();
         if path.to_string_lossy().starts_with(TOKEN_PREFIX) && !path.exists() {
@@ -110,7 +113,25 @@ impl Credentials {
             let what = format!("{TOKEN_PREFIX}...");
             return Err(CredentialsError { what, problem });
         }
-        from_file(path, |bytes| self.with_token(bytes))
+        let added = from_file(path, |bytes| self.with_token(bytes))?;
+        let follow = |token| Arc::new(TokenFile::new(token, Some(path), |_, _| {}));
+        let token_file = added.bearer().map(follow);
+        Ok(Credentials {
+            token_file,
+            ..added
+        })
+    }
+
+    /// These credentials, fixed to the token that their file holds now.
+    #[doc(hidden)]
+    pub fn current(&self) -> Credentials {
+        let read = self.token_file.as_ref().map(|file| file.current());
+        let read = read.filter(|token| token.len() <= TOKEN_BYTES);
+        Credentials {
+            token: read.or_else(|| self.token.clone()),
+            token_file: None,
+            ..self.clone()
+        }
     }
 
     fn with_token(self, bytes: &[u8]) -> Result<Credentials, Unusable> {
@@ -120,7 +141,11 @@ impl Credentials {
             return Err(Unusable::new(why, pem::TOKEN_FIX));
         }
         let token = Some(token.into());
-        Ok(Credentials { token, ..self })
+        Ok(Credentials {
+            token,
+            token_file: None,
+            ..self
+        })
     }
 
     /// Credentials that leave everything to `opener`.
@@ -138,7 +163,7 @@ impl Credentials {
         self.tls.is_none() && self.token.is_none() && self.opener.is_none()
     }
 
-    /// The token, for an HTTP header.
+    /// The token as it was first read, for an HTTP header. See [`Credentials::current`].
     #[doc(hidden)]
     pub fn bearer(&self) -> Option<&str> {
         self.token.as_deref()
@@ -151,7 +176,7 @@ impl Credentials {
             return opener.open(address, timeout);
         }
         let mut stream = self.secure(connect(address, timeout)?, address)?;
-        if let Some(token) = self.bearer().map(str::to_owned) {
+        if let Some(token) = self.current().bearer().map(str::to_owned) {
             let frame = Body::from(Token { token });
             stream.write_all(&frame.encode(TOKEN_CORRELATION, LogId::default(), 0))?;
         }

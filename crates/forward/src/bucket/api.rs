@@ -91,7 +91,7 @@ pub(super) fn bind(config: &Config) -> Result<Option<Api>, ConfigError> {
     let listener = open_port("bucket.listen", address)?;
     Ok(Some(Api {
         listener,
-        access: Access(token),
+        access: Access::new(token.as_deref(), bucket.token_file.as_deref()),
         info: Info::of(config),
         max_batch_bytes: config.log.max_batch_bytes,
     }))

@@ -8,13 +8,21 @@
 use super::answer::ApiError;
 use axum::http::header::{AUTHORIZATION, HOST, ORIGIN, USER_AGENT};
 use axum::http::{HeaderMap, HeaderValue};
-use std::hint::black_box;
+use millrace_client::transport::TokenFile;
+use millrace_client::transport::pem::Unusable;
+use millrace_wire::message::Message;
 use std::net::IpAddr;
+use std::path::Path;
 
 /// The token that requests need, if there is one.
-pub(super) struct Access(pub(super) Option<String>);
+pub(super) struct Access(pub(super) Option<TokenFile>);
 
 impl Access {
+    /// Follows the file from which the token was read.
+    pub(super) fn new(token: Option<&str>, file: Option<&Path>) -> Access {
+        Access(token.map(|token| TokenFile::new(token, file, log_unusable)))
+    }
+
     /// Authorizes a request. `has_rules`: the access rules have allowed it already.
     pub(super) fn check(
         &self,
@@ -34,18 +42,19 @@ impl Access {
         let Some(named) = named else {
             return Err(ApiError::new(401, "No bearer token in request header"));
         };
-        if !is_same(named, token.as_bytes()) {
+        if !token.admits(named) {
             return Err(ApiError::new(401, "Invalid token"));
         }
         Ok(())
     }
 }
 
-/// Compares in constant time, so timing does not reveal the first difference.
-fn is_same(one: &[u8], other: &[u8]) -> bool {
-    let pairs = one.iter().zip(other);
-    let differences = pairs.fold(0, |found, (one, other)| black_box(found | (one ^ other)));
-    one.len() == other.len() && differences == 0
+fn log_unusable(path: &Path, Unusable { why, fix }: &Unusable) {
+    tracing::error!(
+        id = Message::NotReloaded.name(),
+        "the earlier token stays in force: bucket.token_file {}: {why}; fix: {fix}",
+        path.display()
+    );
 }
 
 fn refuse_pages(headers: &HeaderMap, is_tls: bool) -> Result<(), ApiError> {

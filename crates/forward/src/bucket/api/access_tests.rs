@@ -8,7 +8,7 @@ fn check(token: Option<&str>, headers: &[(&'static str, &'static str)]) -> Resul
         let name = HeaderName::from_static(name);
         (name, HeaderValue::from_static(value))
     });
-    Access(token.map(str::to_owned)).check(&headers.collect(), false, false)
+    Access::new(token, None).check(&headers.collect(), false, false)
 }
 
 #[test]

@@ -1,0 +1,117 @@
+//! Tokens that expire, and token files that are replaced while their programs run.
+
+use crate::support::gateway::Gateway;
+use crate::support::{Cluster, PATIENCE, http, succeeds, wait_until};
+use millrace::blocking::Producer;
+use millrace::{Credentials, ErrorKind, NewRecord, ProducerConfig, ReaderConfig};
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::net::TcpStream;
+
+const SHARD: &str = "/v1/shards/0";
+
+#[track_caller]
+fn token(node: &Cluster, words: &str) -> String {
+    succeeds(node.command_on(1, &format!("token {words}")))
+}
+
+#[test]
+fn an_expiry_is_announced_until_the_printed_fix_is_run() {
+    let node = Cluster::new(1).shards(1).founded();
+    for (name, life) in [("late", "31d"), ("soon", "2d"), ("gone", "1s")] {
+        token(&node, &format!("new {name} --read --expires {life}"));
+    }
+    node.wait_until_status_says("a token of soon expires within 2 days");
+    node.wait_until_status_says("a token of gone has expired");
+    node.wait_until_logged(1, "a token of soon expires");
+    assert_eq!(http::get(&node, 1, "/healthz").0, 200);
+    let samples = || {
+        let page = http::get(&node, 1, "/metrics").1;
+        page.matches("millrace_token_expiry_seconds{name=").count()
+    };
+    assert_eq!(samples(), 3);
+    token(&node, "new soon --read");
+    let status = succeeds(node.command("status"));
+    for fix in status.split('`').filter(|it| it.contains("token revoke")) {
+        token(&node, fix.strip_prefix("millrace token ").unwrap());
+    }
+    node.wait_until_status_says("all is well");
+    assert_eq!(samples(), 1);
+}
+
+#[test]
+fn a_rotation_fails_no_request_of_the_library_or_the_gateway() {
+    let node = Cluster::new(1).shards(1).founded();
+    let file = node.file("app.token");
+    let issue = |turn| {
+        fs::write(
+            &file,
+            token(&node, &format!("new app{turn} --append --read")),
+        )
+        .unwrap()
+    };
+    issue(0);
+    let gateway = Gateway::with(&node, &format!("--token-file {}", file.display()));
+    let credentials = Credentials::default().token_file(&file).unwrap();
+    let config = ProducerConfig::new().credentials(credentials.clone());
+    let producer = Producer::connect(node.addresses(), &config).unwrap();
+    let send = || producer.send(NewRecord::new("a")).unwrap().wait();
+    let mut reader = node.reader(ReaderConfig::new(0).follow().credentials(credentials));
+    // Each turn appends two records.
+    let mut work = |turn: u64| {
+        assert_eq!(send().unwrap().offset.0, 2 * turn);
+        gateway.http.post(SHARD, "b").ok();
+        let all = gateway.http.get(&format!("{SHARD}?from=start")).records();
+        assert_eq!(all.len() as u64, 2 * turn + 2);
+        for offset in [2 * turn, 2 * turn + 1] {
+            assert_eq!(reader.next_record().unwrap().unwrap().offset.0, offset);
+        }
+    };
+    work(0);
+    for turn in 1..3 {
+        issue(turn);
+        token(&node, &format!("revoke app{}", turn - 1));
+        work(turn);
+    }
+    // In the wrong order, requests fail until the file is replaced.
+    token(&node, "revoke app2");
+    assert_eq!(send().unwrap_err().kind(), ErrorKind::Unauthenticated);
+    assert_ne!(gateway.http.post(SHARD, "b").status, 200);
+    issue(3);
+    assert_eq!(send().unwrap().offset.0, 6);
+    assert_eq!(gateway.http.post(SHARD, "b").json(200)["first"], 7);
+}
+
+#[test]
+fn a_replaced_listen_token_is_refused_and_its_follow_ends() {
+    let node = Cluster::new(1).shards(1).founded();
+    let file = node.file("http.token");
+    fs::write(&file, "old").unwrap();
+    let gateway = Gateway::with(&node, &format!("--listen-token-file {}", file.display()));
+    let status = |token| {
+        let header = [("authorization", token)];
+        gateway.http.send("GET", "/v1/shards", &header, b"").status
+    };
+    let mut follow = TcpStream::connect(&gateway.http.address).unwrap();
+    follow.set_read_timeout(Some(PATIENCE)).unwrap();
+    let headers = "host: a\r\nauthorization: Bearer old\r\naccept: text/event-stream\r\n";
+    write!(follow, "GET {SHARD}?follow=true HTTP/1.1\r\n{headers}\r\n").unwrap();
+    // Heartbeats would go on for ever.
+    let mut lines = BufReader::new(follow).lines().map(Result::unwrap).take(40);
+    assert_eq!(lines.next().unwrap(), "HTTP/1.1 200 OK");
+
+    fs::write(&file, "new").unwrap();
+    wait_until("the old token is refused", || status("Bearer old") == 401);
+    assert_eq!(status("Bearer new"), 200);
+    assert!(lines.any(|it| it.contains("unauthorized")));
+
+    fs::remove_file(&file).unwrap();
+    assert_eq!(
+        ["Bearer", "Bearer old", "Bearer new"].map(status),
+        [401, 401, 200]
+    );
+    wait_until("the gateway names the missing file", || {
+        let log = fs::read_to_string(node.file("gateway.log")).unwrap();
+        log.contains("it is missing")
+    });
+}
