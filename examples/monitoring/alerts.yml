@@ -11,6 +11,17 @@ groups:
           summary: "{{ $labels.instance }} has not answered for a minute"
           description: "Each shard goes on while most of its own holders are up: see `millrace status`. Start the node again; its log says why it ended."
 
+      - alert: MillraceClusterDown
+        # Needs no live node. Service discovery may drop dead targets, so the last day's jobs count.
+        expr: |
+          count by (job) (last_over_time(up{job=~"millrace.*"}[1d]))
+          unless on (job) up{job=~"millrace.*"} == 1
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "No node of {{ $labels.job }} answers"
+          description: "The cluster is down, or Prometheus cannot scrape it; its other alerts cannot fire. Start the nodes. If they run, check the network, and the token and CA of Prometheus."
+
       - alert: MillraceNoLeader
         # A stream whose holders are all down is known from the last day's samples. A secondary of a star
         # has mirrors and no followers. Only logs without a stream have the label `kind`.
@@ -153,6 +164,15 @@ groups:
           summary: "A certificate in {{ $labels.file }} of {{ $labels.instance }} expires within 30 days"
           description: "New connections will then fail. Replace the file; the node needs no restart."
 
+      - alert: MillraceCertificateLastDay
+        # After the expiry, the next rule fires if the certificate was in use.
+        expr: (millrace_tls_certificate_expiry_seconds - time() < 86400) > -300
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A certificate in {{ $labels.file }} of {{ $labels.instance }} expires within a day"
+          description: "New connections will then fail. Replace the file; the node needs no restart."
+
       - alert: MillraceSecurityFileUnusable
         expr: millrace_security_problems > 0
         for: 1m
@@ -160,6 +180,25 @@ groups:
         annotations:
           summary: "A certificate or the access file of {{ $labels.instance }} is unusable"
           description: "A certificate is not valid, or a changed file is not in force. /healthz of the node says which, and what to do."
+
+      - alert: MillraceTokenExpires
+        expr: min by (job, name) (millrace_token_expiry_seconds) - time() < 30 * 86400
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A token of {{ $labels.name }} in {{ $labels.job }} expires within 30 days, or has expired"
+          description: "Put a new token into its program's token file, then revoke the old one. `millrace status` prints the command."
+
+      - alert: MillraceTokenLastDay
+        # A token that was made for less than a day pages nobody.
+        expr: |
+          min by (job, name) (millrace_token_expiry_seconds) - time() < 86400
+          and max_over_time((min by (job, name) (millrace_token_expiry_seconds) - time())[7d:1h]) > 86400
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "A token of {{ $labels.name }} in {{ $labels.job }} expires within a day, or has expired"
+          description: "Put a new token into its program's token file, then revoke the old one. `millrace status` prints the command."
 
       - alert: MillraceForwardStopped
         expr: |

@@ -25,6 +25,7 @@ tests:
     interval: 15s
     input_series:
       - {series: 'up{job="millrace", instance="a"}', values: '0x60'}
+      - {series: 'up{job="millrace", instance="b"}', values: '1x60'}
       - {series: 'millrace_shard_role{job="millrace", instance="b", origin="1", shard="0", role="leader"}', values: '0x60'}
       - {series: 'millrace_shard_role{job="millrace", instance="b", origin="1", shard="1", role="failed"}', values: '1x60'}
       - {series: 'millrace_shard_behind_seconds{job="millrace", instance="b", origin="1", shard="0"}', values: '0+15x60'}
@@ -199,3 +200,39 @@ tests:
       - {series: 'millrace_cursor_lag_records{job="millrace", origin="1", shard="14", stream="orders", stream_shard="1", name="billing"}', values: '0x30'}
     promql_expr_test:
       - {expr: 'count(ALERTS) or vector(0)', eval_time: 28m, exp_samples: [{labels: '{}', value: 0}]}
+
+  - name: a cluster without a live node pages, also if its targets vanish
+    interval: 15s
+    input_series:
+      - {series: 'up{job="millrace-dead", instance="a"}', values: '1 0x40'}
+      - {series: 'up{job="millrace-dead", instance="b"}', values: '1 0x40'}
+      - {series: 'up{job="millrace-gone", instance="c"}', values: '1 stale'}
+      - {series: 'up{job="millrace-live", instance="d"}', values: '0x40'}
+      - {series: 'up{job="millrace-live", instance="e"}', values: '1x40'}
+      - {series: 'up{job="other", instance="f"}', values: '0x40'}
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing", severity="critical"})
+        eval_time: 10m
+        exp_samples:
+          - {labels: '{alertname="MillraceClusterDown", job="millrace-dead"}', value: 1}
+          - {labels: '{alertname="MillraceClusterDown", job="millrace-gone"}', value: 1}
+
+  - name: an expiry warns for 30 days, and pages on the last day unless the token was brief
+    interval: 1m
+    input_series:
+      - {series: 'millrace_token_expiry_seconds{job="millrace", instance="a", name="31d"}', values: '2678400x10'}
+      - {series: 'millrace_token_expiry_seconds{job="millrace", instance="a", name="29d"}', values: '2505600x10'}
+      - {series: 'millrace_token_expiry_seconds{job="millrace", instance="b", name="29d"}', values: '2505600x10'}
+      - {series: 'millrace_token_expiry_seconds{job="millrace", instance="a", name="1d1m"}', values: '86460x10'}
+      - {series: 'millrace_token_expiry_seconds{job="millrace", instance="a", name="1h"}', values: '3600x10'}
+      - {series: 'millrace_tls_certificate_expiry_seconds{job="millrace", instance="a", file="tls.cert_file"}', values: '3600x10'}
+    promql_expr_test:
+      - expr: count by (alertname, name) (ALERTS{alertstate="firing"})
+        eval_time: 8m
+        exp_samples:
+          - {labels: '{alertname="MillraceTokenExpires", name="29d"}', value: 1}
+          - {labels: '{alertname="MillraceTokenExpires", name="1d1m"}', value: 1}
+          - {labels: '{alertname="MillraceTokenExpires", name="1h"}', value: 1}
+          - {labels: '{alertname="MillraceTokenLastDay", name="1d1m"}', value: 1}
+          - {labels: '{alertname="MillraceCertificateExpires"}', value: 1}
+          - {labels: '{alertname="MillraceCertificateLastDay"}', value: 1}
