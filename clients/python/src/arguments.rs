@@ -252,9 +252,8 @@ impl<T> With for T {}
 
 /// TLS, and who the client is.
 ///
-/// `ca_file` switches TLS on. `cert_file` and `key_file` add a client certificate. These PEM files
-/// are read again for each connection. `token` or `token_file` adds a token of `millrace token
-/// new`.
+/// `ca_file` switches TLS on. `cert_file` and `key_file` add a client certificate. `token` or
+/// `token_file` adds a token of `millrace token new`. All files are read again for each connection.
 #[pyclass(frozen, module = "millrace")]
 pub struct Credentials {
     client: millrace::Credentials,

@@ -6,6 +6,22 @@ use pyo3::prelude::*;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+/// Advice that names a flag or a call of Rust, and the same in Python.
+const ADVICE: [(&str, &str); 6] = [
+    ("(--ca-file)", "(credentials=Credentials(ca_file=...))"),
+    (
+        "(--token-file)",
+        "(credentials=Credentials(token_file=...))",
+    ),
+    ("make a token with --", "run millrace token new with --"),
+    (
+        "a token made with --",
+        "a token from millrace token new with --",
+    ),
+    ("ReaderConfig::cursor", "cursor= or group="),
+    ("at_node and at_seed", "node="),
+];
+
 #[derive(Clone)]
 pub enum Problem {
     Client(Arc<Reported>),
@@ -66,7 +82,7 @@ impl Problem {
         };
         reported.was_raised.store(true, Ordering::Relaxed);
         let error = &*reported.error;
-        let exception = errors.call_method1(class_of(error.kind()), (error.to_string(),))?;
+        let exception = errors.call_method1(class_of(error.kind()), (text_of(error),))?;
         if let Some(log_end) = error.log_end() {
             exception.setattr("log_end", log_end)?;
         }
@@ -85,6 +101,18 @@ impl Problem {
         }
         Ok(exception)
     }
+}
+
+fn text_of(error: &Error) -> String {
+    let mut text = error.to_string();
+    for (other, python) in ADVICE {
+        text = text.replace(other, python);
+    }
+    if let Some(Failure::Truncated { last_common }) = error.failure() {
+        let command = format!("millrace read --from {last_common}");
+        text = text.replace(&command, &format!("seek({last_common}, shard=...)"));
+    }
+    text
 }
 
 pub fn class_of(kind: ErrorKind) -> &'static str {

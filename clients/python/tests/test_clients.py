@@ -308,7 +308,13 @@ def test_credentials(api: Any, secured: tuple[str, Path]) -> None:
     sensor = millrace.Credentials(ca_file=str(ca), token=token.read_text())
     with pytest.raises(millrace.PermissionDenied), api.Reader(nodes, 0, credentials=sensor) as it:
         next(it)
-    with pytest.raises(millrace.Unauthenticated), api.Producer(nodes):
+    with pytest.raises(millrace.Unauthenticated, match="ca_file="), api.Producer(nodes):
+        pass
+    nameless = millrace.Credentials(ca_file=ca)
+    with (
+        pytest.raises(millrace.Error, match="token_file="),
+        api.Producer(nodes, credentials=nameless),
+    ):
         pass
     with pytest.raises(millrace.InvalidInput, match=r"none\.pem"):
         millrace.Credentials(ca_file=folder / "none.pem")
