@@ -5,6 +5,7 @@
 //! The ledger keeps nothing for a record whose `Outcome` was dropped.
 
 use crate::call::{Step, poll_now, start};
+use crate::partial::{FailedBulk, Outcomes};
 use crate::problem::Problem;
 use crate::process::{CLOSED, Local, NOT_CONNECTED, lock};
 use crate::values::Ack;
@@ -25,8 +26,8 @@ type Acks = Result<Arc<[Ack]>, Problem>;
 
 pub enum Progress {
     Queued(millrace::Pending),
-    /// With its number of records.
-    QueuedBulk(millrace::PendingBulk, usize),
+    QueuedBulk(millrace::PendingBulk),
+    FailedBulk(Arc<FailedBulk>),
     Committing(JoinHandle<Acks>),
     Done(Acks),
 }
@@ -54,6 +55,17 @@ impl Outcome {
         let (ledger, entry) = self.0.get()?.clone();
         let acks = async move { Ok(ledger.outcome(&entry).await?.to_vec()) };
         start(py, acks)
+    }
+
+    fn get_each(&self, py: Python<'_>) -> Step {
+        let (ledger, entry) = self.0.get()?.clone();
+        start(py, async move {
+            let acks = ledger.outcome(&entry).await;
+            match &*entry.lock().await {
+                Progress::FailedBulk(bulk) => Ok(Outcomes::Failed(Arc::clone(bulk))),
+                _ => acks.map(Outcomes::Acknowledged),
+            }
+        })
     }
 }
 
@@ -137,16 +149,32 @@ impl Ledger {
         loop {
             *progress = Progress::Done(match &mut *progress {
                 Progress::Queued(pending) => self.watched(pending.await),
-                Progress::QueuedBulk(pending, records) => match pending.await {
-                    Ok(acks) => Ok(acks.into_iter().map(Ack::from).collect()),
-                    Err(error) => Err(Problem::watched(error, Arc::clone(self), *records)),
-                },
+                Progress::QueuedBulk(pending) => {
+                    if !pending.succeeds().await {
+                        let bulk = FailedBulk::new(std::mem::take(pending), self).await;
+                        *progress = Progress::FailedBulk(Arc::new(bulk));
+                        continue;
+                    }
+                    Ok(pending.await?.into_iter().map(Ack::from).collect())
+                }
+                Progress::FailedBulk(bulk) => return Err(bulk.whole.clone()),
                 Progress::Committing(task) => {
                     let panicked = |_| self.watched(Err(Failure::Unknown.into()));
                     task.await.unwrap_or_else(panicked)
                 }
                 Progress::Done(outcome) => return outcome.clone(),
             });
+        }
+    }
+
+    /// Waits for the outcome, and returns all its failures, the causes first.
+    async fn problems(self: &Arc<Self>, entry: &Entry) -> Vec<Problem> {
+        let Err(problem) = self.outcome(entry).await else {
+            return Vec::new();
+        };
+        match &*entry.lock().await {
+            Progress::FailedBulk(bulk) => [&bulk.hidden[..], &[problem]].concat(),
+            _ => vec![problem],
         }
     }
 
@@ -162,9 +190,10 @@ impl Ledger {
     /// Posts the unseen failures of the outcomes that Python still holds.
     pub fn post_held(self: &Arc<Self>) {
         for entry in self.held() {
-            if let Poll::Ready(Err(problem)) = self.peek(&entry)
-                && let Some((error, records)) = problem.unseen()
-            {
+            let Poll::Ready(problems) = poll_now(&mut pin!(self.problems(&entry))) else {
+                continue;
+            };
+            for (error, records) in problems.iter().filter_map(Problem::unseen) {
                 self.board.post(self.id, error, records);
             }
         }
@@ -177,8 +206,8 @@ impl Ledger {
         }
         let mut held = None;
         for entry in self.held() {
-            let problem = self.outcome(&entry).await.err();
-            held = held.or(problem.filter(|problem| problem.unseen().is_some()));
+            let mut problems = self.problems(&entry).await.into_iter();
+            held = held.or(problems.find(|problem| problem.unseen().is_some()));
         }
         if self.is_closed.swap(true, Ordering::Relaxed) {
             return Ok(());

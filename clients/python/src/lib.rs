@@ -8,6 +8,7 @@ mod arguments;
 mod call;
 mod cursors;
 mod ledger;
+mod partial;
 mod problem;
 mod process;
 mod producer;

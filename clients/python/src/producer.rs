@@ -198,9 +198,9 @@ impl Producer {
         // An iterator may use this producer, so no lock is held while it runs.
         let mut bulk = filled(shared.ledger.bulk()?, &template, values, keys)?;
         start(values.py(), async move {
-            let (mut stage, records) = (shared.stage.lock().await, bulk.len());
+            let mut stage = shared.stage.lock().await;
             let pending = stage.client()?.producer.send_bulk(&mut bulk).await?;
-            Ok(shared.ledger.add(Progress::QueuedBulk(pending, records)))
+            Ok(shared.ledger.add(Progress::QueuedBulk(pending)))
         })
     }
 

@@ -4,13 +4,14 @@ import array
 import ctypes
 import importlib
 import json
+import subprocess
 import zlib
 from types import MappingProxyType
 from typing import Any
 
 import millrace
 import pytest
-from conftest import Node, values
+from conftest import ENVIRONMENT, Node, program, values
 
 
 def test_lists_keep_their_order_and_a_cursor_follows_them(api: Any, nodes: str, shard: int) -> None:
@@ -107,3 +108,35 @@ def test_failed_lists_are_reported_with_their_records(node: Node) -> None:
         assert peeked.done()
         del peeked
     assert sum(counts) == 120
+
+
+def test_each_record_of_a_list_has_its_outcome(api: Any, node: Node) -> None:
+    command = [program(), "token", "new", "narrow", "--append=1"]
+    token = subprocess.check_output(command, cwd=node.folder, env=ENVIRONMENT, text=True)
+    credentials = millrace.Credentials(token=token)
+    with api.Producer(node.address, credentials=credentials) as producer:
+        keys = [str(number // 2).encode() for number in range(20 * producer.shards)]
+        pending = producer.send_many(keys, keys=keys)
+        with pytest.raises(millrace.UnknownOutcome):
+            pending.result()
+        outcomes = pending.outcomes()
+        whole = producer.send_many(keys, shard=1)
+        assert whole.outcomes() == whole.result()
+        refused = producer.send_many([b"", b""], shard=0).outcomes()
+        assert list(map(type, refused)) == [millrace.PermissionDenied] * 2
+    first = min(it.offset for it in outcomes if isinstance(it, millrace.Ack))
+    with millrace.Reader(node.address, 1, offset=first) as reader:
+        stored = {record.offset: record.value for record in reader}
+    for key, outcome in zip(keys, outcomes, strict=True):
+        if zlib.crc32(key) % producer.shards == 1:
+            assert stored.pop(outcome.offset) == key
+        else:
+            assert isinstance(outcome, millrace.PermissionDenied)
+            assert "millrace token new with --append" in str(outcome)
+
+    # Without `outcomes`, nobody has seen the cause.
+    producer = api.Producer(node.address, credentials=credentials, on_failure=lambda *_: None)
+    with pytest.raises(millrace.PermissionDenied), producer:
+        pending = producer.send_many(keys, keys=keys)
+        with pytest.raises(millrace.UnknownOutcome):
+            pending.result()

@@ -137,6 +137,11 @@ class PendingBulk(_base.Pending):
         timeout = seconds(timeout)
         return await _wait(self._outcome.get_all(), timeout)
 
+    async def outcomes(self, timeout: Seconds | None = None) -> list[Ack | Error]:
+        """Waits for the ack or the error of each record. `close` does not raise these errors."""
+        timeout = seconds(timeout)
+        return await _wait(self._outcome.get_each(), timeout)
+
 
 class Transaction(_base.Transaction):
     """Records that are appended to one shard: all or none, once, at consecutive offsets."""

@@ -276,6 +276,21 @@ impl PendingBulk {
         }
     }
 
+    fn poll_arrival(&mut self, context: &Context<'_>) -> Poll<()> {
+        while let Some(part) = self.parts.get_mut(self.arrived) {
+            ready!(part.poll_arrival(context));
+            self.arrived += 1;
+        }
+        Poll::Ready(())
+    }
+
+    /// Waits for all outcomes, and takes none. Returns whether every record is acknowledged.
+    #[doc(hidden)]
+    pub async fn succeeds(&mut self) -> bool {
+        std::future::poll_fn(|context| self.poll_arrival(context)).await;
+        self.parts.iter().all(|it| matches!(it.peek(), Some(Ok(_))))
+    }
+
     /// Splits the records, in the order of sending, into runs that share an outcome. Each run has
     /// its number of records, and the `Pending` of the first. The others get the next offsets.
     pub fn into_parts(mut self) -> impl ExactSizeIterator<Item = (usize, Pending)> {
@@ -297,10 +312,7 @@ impl Future for PendingBulk {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.get_mut();
-        while let Some(part) = this.parts.get_mut(this.arrived) {
-            ready!(part.poll_arrival(context));
-            this.arrived += 1;
-        }
+        ready!(this.poll_arrival(context));
         let mut all = std::mem::take(this);
         let failures = || {
             all.parts
