@@ -164,6 +164,15 @@ impl Target {
         let shards = producer.cluster().leaders.len();
         Ok(Target { producer, shards })
     }
+
+    /// A line that is too long for any batch can never be sent, so it need not be read in full.
+    fn max_line_bytes(&self, format: Format) -> usize {
+        let batch_bytes = self.producer.cluster().max_batch_bytes as usize;
+        match format {
+            Format::Raw => batch_bytes,
+            Format::Json => json::max_line_bytes(batch_bytes),
+        }
+    }
 }
 
 /// What the producer said to a line. A blank line of JSON is not sent.
@@ -411,12 +420,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         let text = format!("--shard {shard}: must be below {shards}; fix: choose another one");
         return Err(Failure::Input(text));
     }
-    // A line that is too long for any batch can never be sent, so it need not be read in full.
-    let batch_bytes = producer.cluster().max_batch_bytes as usize;
-    let most = match arguments.format {
-        Format::Raw => batch_bytes,
-        Format::Json => json::max_line_bytes(batch_bytes),
-    };
+    let most = target.max_line_bytes(arguments.format);
     let input = Input {
         is_raw: arguments.is_raw(),
         has_begun: false,
@@ -597,7 +601,11 @@ fn send_lines(
                 counts.why.get_or_insert(format!("standard input: {error}"));
                 return waiting;
             }
-            Next::Waiting => continue,
+            Next::Waiting => {
+                // The nodes may have restarted with another limit.
+                lines.set_most(router.own.max_line_bytes(router.arguments.format));
+                continue;
+            }
             Next::End => return waiting,
         };
         number += 1;

@@ -70,6 +70,27 @@ impl Order {
     }
 }
 
+/// What fits one batch. Each request asks anew, because the nodes may restart with other limits.
+#[derive(Clone, Copy)]
+struct BatchLimits {
+    records: usize,
+    bytes: usize,
+}
+
+impl BatchLimits {
+    fn of(clients: &Clients) -> BatchLimits {
+        let cluster = clients.producer.cluster();
+        BatchLimits {
+            records: cluster.max_batch_records as usize,
+            bytes: cluster.max_batch_bytes as usize,
+        }
+    }
+
+    fn allow(self, records: usize, bytes: usize) -> bool {
+        records <= self.records && BATCH_HEADER + bytes <= self.bytes
+    }
+}
+
 /// Answers a `POST`. `shard` is the path's, if it has one.
 pub(super) async fn run(
     gateway: &Gateway,
@@ -89,25 +110,28 @@ pub(super) async fn run(
         Some(format) => format,
         None => media::format_of(&upload.content_type, &body.bytes)?,
     };
-    let records = Records::new(
-        &body.bytes,
-        format,
-        &order.template,
-        clients.max_batch_bytes,
-    )?;
+    let limits = BatchLimits::of(clients);
+    let records = Records::new(&body.bytes, format, &order.template, limits.bytes)?;
     let stream = match &gateway.scope {
         Scope::Stream(entry) => entry.key.name.as_str(),
         _ => DEFAULT,
     };
     let records = records.bound_for(stream, order.by_key.then(|| clients.shards.count()));
     let needs_exact_size = order.condition.is_some();
-    let check = Append::check(gateway, clients, of_path, records.clone(), needs_exact_size);
+    let check = Append::check(
+        gateway,
+        clients,
+        limits,
+        of_path,
+        records.clone(),
+        needs_exact_size,
+    );
     let mut append = check.await?;
     if let (Some(shard), Some((offset, epoch))) = (of_path, order.condition) {
-        if !clients.fits_batch(append.unsent, append.bytes) {
+        if !limits.allow(append.unsent, append.bytes) {
             return Err(HttpError::too_large(format!(
                 "a body with a condition must fit one batch of {} bytes; fix: send fewer records",
-                clients.max_batch_bytes
+                limits.bytes
             )));
         }
         // Beyond the log's end, the condition fails by its offset.
@@ -156,6 +180,7 @@ struct Sent {
 struct Append<'a> {
     gateway: &'a Gateway,
     clients: &'a Clients,
+    limits: BatchLimits,
     of_path: Option<u16>,
     /// The shard of the records that choose none.
     of_others: u16,
@@ -180,6 +205,7 @@ impl<'a> Append<'a> {
     async fn check(
         gateway: &'a Gateway,
         clients: &'a Clients,
+        limits: BatchLimits,
         of_path: Option<u16>,
         mut records: Records<'_>,
         needs_exact_size: bool,
@@ -230,6 +256,7 @@ impl<'a> Append<'a> {
         Ok(Append {
             gateway,
             clients,
+            limits,
             of_path,
             of_others,
             expect: None,
@@ -289,16 +316,16 @@ impl<'a> Append<'a> {
             let item = item.expect("the check has passed it");
             let record = item.record();
             (count, bytes) = (count + 1, bytes + record.encoded_len());
-            if count > 1 && !clients.fits_batch(count, bytes) {
+            if count > 1 && !self.limits.allow(count, bytes) {
                 break;
             }
             (*records, self.unsent) = (ahead.clone(), self.unsent - 1);
             let shard = own_shard(clients, self.of_path, &record).unwrap_or(self.of_others);
             let bulk: &mut Bulk = round.entry(shard).or_insert_with(|| {
-                let expected = self.bytes.min(clients.max_batch_bytes) / self.parts.len();
+                let expected = self.bytes.min(self.limits.bytes) / self.parts.len();
                 clients.producer.bulk().with_capacity(expected)
             });
-            // The cluster may have lowered its limit since the gateway connected.
+            // The cluster may have lowered its limit since the request began.
             if let Err(failure) = bulk.push(record.shard(shard)) {
                 let refusal = ClientError::from(failure).into();
                 self.part(shard).failure.get_or_insert(refusal);
