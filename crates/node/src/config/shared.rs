@@ -2,6 +2,7 @@
 //! cluster, and `millrace status` compares them.
 
 use super::Config;
+use millrace_wire::limits::CRASH_WAIT_S;
 use millrace_wire::node_facts::TrimLimits;
 use std::collections::BTreeMap;
 
@@ -18,6 +19,11 @@ impl Config {
             "fifo"
         };
         let numbers = [
+            // One node with a shorter wait can end an election's wait for all.
+            (
+                "cluster.crash_wait_s",
+                Some(self.cluster.crash_wait_s).filter(|it| *it != CRASH_WAIT_S),
+            ),
             ("cluster.shards", Some(self.cluster.shards.into())),
             (
                 "cluster.stream_shards",
