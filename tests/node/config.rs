@@ -3,6 +3,8 @@
 //! The rules for single values have unit tests. These tests check the real command's exit codes and
 //! messages.
 
+mod differing;
+
 use crate::support::{Place, finish, millrace, refuses, text};
 use std::process::Command;
 

@@ -132,8 +132,7 @@ fn check_moved(node: &Node, cluster: &Planned, star: &Watch) -> Result<(), Failu
         ))
     })?;
     check_identity(seen, cluster)?;
-    let print = |it: &Seen| it.setting(|it| it.star_fingerprint);
-    if seen.version() > star.version() || print(seen) != print(star.first()) {
+    if seen.version() > star.version() || seen.fixed_settings() != star.first().fixed_settings() {
         return Err(Failure::Failed(format!(
             "the node at {address} belongs to another star, or to a copy of cluster {id} that was \
              promoted: it has topology {}, and this star has {}; fix: correct the address",
@@ -141,7 +140,7 @@ fn check_moved(node: &Node, cluster: &Planned, star: &Watch) -> Result<(), Failu
             star.version()
         )));
     }
-    Ok(())
+    seen.check_limits(star.first()).map_err(Failure::Failed)
 }
 
 /// Starts polling the star through the plan's primary, and waits until every shard has a leader.

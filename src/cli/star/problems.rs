@@ -62,6 +62,10 @@ pub(super) fn of(watch: &Watch, is_chosen: impl Fn(OriginId) -> bool) -> Vec<Str
                 node: listed.id.0,
             };
             if let Some(seen) = watch.nodes(cluster.id).find(|it| it.node == listed.id) {
+                if let Err(why) = seen.check_limits(watch.first()) {
+                    let node = node.node;
+                    found.push(Problem::NodeWarns { node, why });
+                }
                 found.extend(star::of_node(node, &seen.status, watch.shards()));
             } else {
                 let error = watch.absence(&listed.address);

@@ -15,6 +15,7 @@ use millrace::datadir::identity;
 use millrace::offline::salvage::tails::{self, Chain, Tail, Tails};
 use millrace::types::{BlockNo, LogId};
 use millrace::wire::block;
+use millrace::wire::code::Code;
 use millrace::wire::streams::{Label, LogKind};
 use millrace::wire::topology::{Cluster, Topology};
 use std::collections::BTreeMap;
@@ -213,12 +214,14 @@ fn find_primary(addresses: &[String], config: &Config, known: &Topology) -> Resu
             .cluster(it.id)
             .is_some_and(|old| old.nodes.iter().any(|node| it.nodes.contains(node)))
     };
-    let is_same_star = named.setting(|it| it.star_fingerprint) == config.star_fingerprint()
+    let is_same_star = named.fixed_settings() == (config.cluster.origin.0, config.cluster.shards)
         && (known.clusters.is_empty() || topology.clusters.iter().any(is_related));
     let known = known.version;
     let is_named = |it: &String| watch.at(it).is_ok_and(|it| it.cluster == primary);
     let why = if !is_same_star {
         "it belongs to another star".to_owned()
+    } else if named.setting(|it| it.star_fingerprint) != config.star_fingerprint() {
+        return Err(Failure::Failed(Code::WrongStar.explain([0; 2])));
     } else if !addresses.iter().any(is_named) {
         format!("the primary is cluster {primary}")
     } else if version < known {

@@ -50,7 +50,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     watch.wait(PATIENCE, |it| {
         it.is_complete() || it.nodes(to).count() >= it.majority(to)
     });
-    watch.check_pools(&[current.primary, to])?;
+    watch.check_settings(&[current.primary, to])?;
     led?;
     let roster = |shard| watch.leader(shard)?.shard(shard)?.roster.as_ref();
     let moves = |shard: &u16| roster(*shard).is_some_and(|it| !it.is_stable());
@@ -62,7 +62,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     let is_ready = check_target(&mut watch, to);
     // By now more nodes have answered. Another pool also explains why a node is not ready.
-    watch.check_pools(&[current.primary, to])?;
+    watch.check_settings(&[current.primary, to])?;
     is_ready?;
     check_none_is_left_behind(&mut watch, to)?;
     check_tokens(&mut watch, to)?;

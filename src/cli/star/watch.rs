@@ -23,6 +23,13 @@ pub(super) const GRACE: Duration = Duration::from_secs(1);
 /// How long to wait for nodes that a command needs, or for an election.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
 
+/// The limits that all clusters of a star must share. Unlike origin and shards, they can change.
+const SHARED_LIMITS: [&str; 3] = [
+    "link.max_batch_bytes",
+    "log.max_block_bytes",
+    "log.max_block_records",
+];
+
 type Polled = (String, Result<Status, NoStatus>);
 
 /// A node that answers.
@@ -53,6 +60,32 @@ impl Seen {
     /// A setting that matters to a star; 0 if the node's release has no stars.
     pub(super) fn setting<T: Default>(&self, of: fn(Settings) -> T) -> T {
         self.status.settings.map(of).unwrap_or_default()
+    }
+
+    /// The origin and the number of shards. They never change, and all nodes of a star share them.
+    pub(super) fn fixed_settings(&self) -> (u32, u16) {
+        self.setting(|it| (it.origin, it.shards))
+    }
+
+    /// Names the limits for which this node and another node of its star refuse each other.
+    pub(super) fn check_limits(&self, other: &Seen) -> Result<(), String> {
+        if self.setting(|it| it.star_fingerprint) == other.setting(|it| it.star_fingerprint) {
+            return Ok(());
+        }
+        let mut differences = self.status.differences_from(&other.status);
+        differences.retain(|it| SHARED_LIMITS.iter().any(|key| it.starts_with(key)));
+        if differences.is_empty() {
+            // An older node does not report the values.
+            differences.push(format!("another {}", SHARED_LIMITS.join(" or ")));
+        }
+        Err(format!(
+            "node {} of cluster {} has {}, so cluster {} refuses it; fix: set the same values in \
+             all clusters of the star, and restart all nodes of a changed cluster at once",
+            self.node,
+            self.cluster,
+            differences.join(", "),
+            other.cluster
+        ))
     }
 
     /// The status of a shard; `None` if the node has not published it yet.
@@ -113,12 +146,12 @@ pub(super) struct Watch {
 }
 
 impl Watch {
-    /// Refuses nodes whose pools differ, because some logs would have no mirror or no leader.
-    pub(super) fn check_pools(&self, clusters: &[OriginId]) -> Result<(), Failure> {
+    /// Refuses nodes whose pools or limits differ: some logs would have no mirror or no leader.
+    pub(super) fn check_settings(&self, clusters: &[OriginId]) -> Result<(), Failure> {
         let own = self.first().status.stream_shards();
         let mut nodes = self.all().filter(|it| clusters.contains(&it.cluster));
         nodes
-            .try_for_each(|it| it.status.check_pool(own))
+            .try_for_each(|it| it.status.check_pool(own).and(it.check_limits(self.first())))
             .map_err(Failure::Failed)
     }
 
@@ -184,7 +217,7 @@ impl Watch {
     /// Learns a node's topology, unless the node belongs to another star.
     fn follow(&mut self, seen: Seen) -> Result<Seen, NoStatus> {
         let first = self.first.get_or_insert_with(|| seen.clone());
-        if seen.setting(|it| it.star_fingerprint) != first.setting(|it| it.star_fingerprint) {
+        if seen.fixed_settings() != first.fixed_settings() {
             return Err(NoStatus::absent(format!(
                 "{}: a node of another star answers there; fix: correct the address, or compare \
                  star.origin and cluster.shards",
