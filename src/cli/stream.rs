@@ -5,7 +5,7 @@
 pub(super) mod in_force;
 
 use super::credentials::credentials;
-use super::nodes::Nodes;
+use super::nodes::{self, Nodes};
 use super::star::end_preview;
 use super::table::{aligned, bytes, cell};
 use super::times::{self, milliseconds};
@@ -178,6 +178,9 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
                 shards(&made),
                 keeps(&made)
             ))?;
+            if it.limits.retention() == Retention::new() {
+                warn_of_node_retention(&it.place.nodes, &made.name);
+            }
         }
         Action::List { place, json: true } => list_as_json(place)?,
         Action::List { place, json: false } => {
@@ -197,6 +200,18 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         }
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// An operator who has set `log.retention` may expect it to limit a new stream too.
+fn warn_of_node_retention(given: &Nodes, name: &str) {
+    let status = given.addresses.iter().find_map(|it| nodes::ask(it).ok());
+    let kind = status.and_then(|it| it.resize?.shared_settings.remove("log.retention"));
+    if kind.is_some_and(|it| it != "none") {
+        eprintln!(
+            "warning: log.retention limits only the stream `default`, so {name} can fill the disk; \
+             fix: run `millrace stream set {name} --retention-bytes SIZE --yes`"
+        );
+    }
 }
 
 /// Repairs the streams of a cluster that has just lost the ends of its logs.

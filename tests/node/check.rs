@@ -154,3 +154,20 @@ fn check_warns_if_the_disk_holds_more_segments_than_the_node_may_open() {
         "log = { retention = 'fifo', retention_bytes = 8388608 }"
     ));
 }
+
+#[test]
+fn check_and_create_say_that_log_retention_does_not_limit_a_named_stream() {
+    let fifo = "log = { retention = 'fifo', retention_bytes = 8388608 }";
+    let single = Cluster::new(1).with(fifo).started();
+    single.wait_until_equal();
+    let warns = |command| {
+        let output = finish(command);
+        assert!(output.status.success(), "{output:?}");
+        text(&[output.stdout, output.stderr].concat()).contains("only the stream `default`")
+    };
+    assert!(!warns(single.command_on(1, "check")));
+    assert!(!warns(single.command("stream create a --retention-age 1d")));
+    assert!(warns(single.command("stream create b")));
+    single.fill_mib("b", 2);
+    assert!(warns(single.command_on(1, "check")));
+}

@@ -65,7 +65,8 @@ keys! {
     "log.checkpoint_interval_ms", limits::CHECKPOINT_INTERVAL_MS,
         "how soon the checkpoint records new blocks";
     "log.sync", "\"dsync\"", "dsync: a write waits for the medium; none: for the drive's cache";
-    "log.retention", "\"none\"", "none; fifo: the oldest segments go; hard: appends are refused";
+    "log.retention", "\"none\"",
+        "only for the stream default: none, fifo (trims) or hard (refuses appends)";
     "log.retention_bytes", "no bound", "bytes of a log's segments that are kept";
     "log.retention_age_s", "no bound", "age at which segments are trimmed, seconds";
     "log.scrub_bytes_per_s", limits::SCRUB_BYTES_PER_S,

@@ -18,6 +18,11 @@ use std::path::Path;
 /// Files that a log needs to take appends.
 const FILES_OF_LOG: u64 = 2;
 
+/// The limits of named streams are in their logs, which this check does not read.
+const ONLY_DEFAULT: &str = "log.retention limits only the stream `default`, so other streams may \
+                            fill the disk; fix: none if `millrace stream list` shows limits that \
+                            fit, else `millrace stream set`";
+
 /// Fails if a log would refuse appends for lack of space. Warns if no further segment file fits, or
 /// if the disk is full before the logs reach `log.retention_bytes`.
 pub fn space(config: &Config) -> Result<Option<String>, ConfigError> {
@@ -34,15 +39,7 @@ pub fn space(config: &Config) -> Result<Option<String>, ConfigError> {
         .map(|log| segment_sizes(&data.join(log.to_string())))
         .filter(|files| !is_resized || !files.is_empty())
         .collect();
-    let in_pool = config
-        .cluster
-        .logs()
-        .filter(|log| config.cluster.kind_of(*log) == LogKind::Pool);
-    // A free log of the pool has no space ahead of its few blocks.
-    let of_streams: Vec<Vec<u64>> = in_pool
-        .map(|log| segment_sizes(&data.join(log.to_string())))
-        .filter(|files| files.iter().any(|bytes| *bytes >= UNUSED_LOG_BYTES))
-        .collect();
+    let of_streams = files_of_streams(config);
     let needed: u64 = logs
         .iter()
         .chain(&of_streams)
@@ -81,14 +78,25 @@ pub fn space(config: &Config) -> Result<Option<String>, ConfigError> {
         most * count as u64,
         room + logs.concat().iter().sum::<u64>(),
     );
-    Ok((most > has).then(|| {
-        format!(
+    if most > has {
+        return Ok(Some(format!(
             "at log.retention_bytes the {count} logs may take {} MiB, and the disk has room for {} \
              MiB: appends fail when it is full; fix: use a larger disk, or lower the limit",
             mib(most),
             mib(has)
-        )
-    }))
+        )));
+    }
+    Ok((!of_streams.is_empty()).then(|| ONLY_DEFAULT.to_owned()))
+}
+
+/// The sizes of the segment files of each log that a named stream has written to.
+fn files_of_streams(config: &Config) -> Vec<Vec<u64>> {
+    let logs = config.cluster.logs();
+    logs.filter(|log| config.cluster.kind_of(*log) == LogKind::Pool)
+        .map(|log| segment_sizes(&config.node.data_dir.join(log.to_string())))
+        // A free log of the pool has no space ahead of its few blocks.
+        .filter(|files| files.iter().any(|bytes| *bytes >= UNUSED_LOG_BYTES))
+        .collect()
 }
 
 /// The bytes that a log with files of these sizes still needs to take appends.
@@ -107,9 +115,17 @@ pub fn few_descriptors(config: &Config) -> Option<String> {
     let segment_bytes = config.log.segment_bytes / if config.log.pack { THINNEST_RATIO } else { 1 };
     let logs = || config.cluster.default_logs();
     let held = logs().flat_map(|log| segment_sizes(&data.join(log.to_string())));
-    let fit = held.count() as u64 + available(nearest_directory(data)).ok()? / segment_bytes;
+    let of_streams = files_of_streams(config).concat().len();
+    let fit = (held.count() + of_streams) as u64
+        + available(nearest_directory(data)).ok()? / segment_bytes;
     let retained = |limit| (limit / segment_bytes + FILES_OF_LOG) * logs().count() as u64;
-    let segments = fit.min(config.log.retention.limit_bytes().map_or(fit, retained));
+    // `log.retention` does not limit named streams.
+    let limit_bytes = config
+        .log
+        .retention
+        .limit_bytes()
+        .filter(|_| of_streams == 0);
+    let segments = fit.min(limit_bytes.map_or(fit, retained));
     let limit = raise_open_files()?;
     (segments > limit as u64).then(|| {
         format!(
