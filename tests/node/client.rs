@@ -4,6 +4,8 @@
 //! The session logic has unit tests in `crates/client/src`. These tests add real sockets and
 //! threads.
 
+mod opening;
+
 use crate::support::{Cluster, Node, PATIENCE, Place, finish, millrace, text};
 use millrace::client::driver::blocking::{Client, Pending, Producer, Reader};
 use millrace::client::driver::tokio as on_tokio;

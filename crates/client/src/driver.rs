@@ -13,6 +13,7 @@ mod failures;
 mod frames;
 #[doc(hidden)]
 pub mod handle;
+mod opening;
 mod pending;
 mod pools;
 mod producer;

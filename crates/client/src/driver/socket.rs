@@ -1,8 +1,8 @@
 //! One connection of the tokio driver, plain or encrypted. One task may read while another writes.
 //!
-//! A connection with credentials is opened on tokio's blocking threads, where host names are looked
-//! up too, because its certificate files are read again. Read `engine.rs` next.
+//! `opening.rs` opens a connection with credentials. Read `engine.rs` next.
 
+use super::opening;
 use super::setup::CONNECT_TIMEOUT;
 use super::{Credentials, in_time};
 use crate::transport::Encrypted;
@@ -31,9 +31,7 @@ impl Socket {
         let (tcp, tls) = if credentials.is_none() {
             (connect(&address).await?, None)
         } else {
-            let credentials = credentials.clone();
-            let open = move || credentials.open(&address, CONNECT_TIMEOUT);
-            let stream = tokio::task::spawn_blocking(open).await?;
+            let stream = opening::open(address, credentials.clone()).await;
             let stream = stream.map_err(|error| in_time(error, CONNECT_TIMEOUT))?;
             let (tcp, tls) = stream.into_parts();
             tcp.set_nonblocking(true)?;
