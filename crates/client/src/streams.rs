@@ -225,22 +225,35 @@ fn choose_logs(
         return refused(Code::PoolFull, [shards.into(), free.len() as u64]);
     }
     let leader = |log: u16| leaders.get(usize::from(log)).copied().flatten();
-    // The stream's own shards on each node count first, then all shards on each core.
-    let mut of_node = BTreeMap::<NodeId, usize>::new();
-    let mut of_core = BTreeMap::<(NodeId, u16), usize>::new();
-    for core in used.into_iter().filter_map(leader) {
-        *of_core.entry(core).or_default() += 1;
+    // The stream's own shards count first, then all shards. A core's number counts before the
+    // leader: that core does the log's work on each node with a copy, whichever node leads.
+    let mut own_on_core = BTreeMap::<u16, usize>::new();
+    let mut own_led = BTreeMap::<NodeId, usize>::new();
+    let mut all_on_core = BTreeMap::<u16, usize>::new();
+    let mut all_led = BTreeMap::<(NodeId, u16), usize>::new();
+    for (node, core) in used.into_iter().filter_map(leader) {
+        *all_on_core.entry(core).or_default() += 1;
+        *all_led.entry((node, core)).or_default() += 1;
     }
     let mut chosen = Vec::new();
     for _ in 0..shards {
-        let cost = |at: &usize| match leader(free[*at]) {
-            Some(core) => (false, of_node.get(&core.0), of_core.get(&core)),
-            None => (true, None, None),
+        let cost = |at: &usize| {
+            let loads = leader(free[*at]).map(|(node, core)| {
+                [
+                    own_on_core.get(&core),
+                    own_led.get(&node),
+                    all_on_core.get(&core),
+                    all_led.get(&(node, core)),
+                ]
+            });
+            (loads.is_none(), loads)
         };
         let log = free.remove((0..free.len()).min_by_key(cost).expect("enough are free"));
-        if let Some(core) = leader(log) {
-            *of_node.entry(core.0).or_default() += 1;
-            *of_core.entry(core).or_default() += 1;
+        if let Some((node, core)) = leader(log) {
+            *own_on_core.entry(core).or_default() += 1;
+            *own_led.entry(node).or_default() += 1;
+            *all_on_core.entry(core).or_default() += 1;
+            *all_led.entry((node, core)).or_default() += 1;
         }
         chosen.push(Some(log));
     }
