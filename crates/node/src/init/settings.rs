@@ -105,6 +105,18 @@ impl Settings {
         self.values.contains_key(key)
     }
 
+    /// How many of the `available` cores can get a shard, of `default` or of another stream.
+    fn useful_cores(&self, available: usize) -> i64 {
+        let number = |key| {
+            self.values
+                .get(key)
+                .and_then(Value::as_integer)
+                .unwrap_or(0)
+        };
+        let shards = number("cluster.shards").saturating_add(number("cluster.stream_shards"));
+        shards.min(available as i64).max(1)
+    }
+
     /// The file of node `id`. `nodes` has the addresses, its own among them.
     pub fn into_file(mut self, id: u32, nodes: &BTreeMap<u32, String>) -> String {
         let block = self
@@ -119,10 +131,8 @@ impl Settings {
             pool.or_insert(room.clamp(0, STREAM_SHARDS).into());
         }
         if !self.has("cores.cpus") {
-            let shards = self.values["cluster.shards"].as_integer().unwrap_or(1);
-            self.values
-                .entry("cores.count")
-                .or_insert((cores() as i64).min(shards).max(1).into());
+            let count = self.useful_cores(cores());
+            self.values.entry("cores.count").or_insert(count.into());
         }
         let entry = |(id, address): (&u32, &String)| {
             BTreeMap::from([
@@ -163,4 +173,17 @@ fn cores() -> usize {
     let quota = std::thread::available_parallelism().map_or(1, usize::from);
     let lockable = usually_lockable_cores(rustix::param::page_size() as u64);
     lockable.min(physical.min(quota) * 3 / 4)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_pool_lets_a_node_use_more_cores_than_default_has_shards() {
+        let mut settings = Settings::new("127.0.0.1:7100").unwrap();
+        assert_eq!(settings.useful_cores(24), 12);
+        settings.set("cluster.stream_shards", "64").unwrap();
+        assert_eq!([0, 24].map(|it| settings.useful_cores(it)), [1, 24]);
+    }
 }
