@@ -3,6 +3,8 @@
 //! Real processes, raw frames. Each core listens on its own port; shard `s` lives on core
 //! `s mod cores`. The tests need two CPUs.
 
+mod many;
+
 use crate::support::{Cluster, Node, PATIENCE, need_two_cpus, wait_until};
 use millrace::client::NewRecord;
 use millrace::client::driver::blocking::{Producer, Reader};

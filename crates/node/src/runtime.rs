@@ -240,6 +240,7 @@ fn prepare_node(
         catch_up_bytes_per_s: AtomicU64::new(config.link.catch_up_bytes_per_s),
         cpus,
         connections,
+        peer_connections: AtomicUsize::new(0),
         config,
     }))
 }

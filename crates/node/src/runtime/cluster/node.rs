@@ -74,6 +74,8 @@ pub(crate) struct Node {
     pub(crate) cpus: Vec<usize>,
     /// The connection limits of each core.
     pub(crate) connections: Connections,
+    /// The open connections of all cores with other nodes.
+    pub(crate) peer_connections: AtomicUsize,
 }
 
 impl Node {

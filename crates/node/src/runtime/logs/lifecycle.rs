@@ -10,6 +10,7 @@ use crate::reactor::tasks::spawn;
 use crate::runtime::net::connection::{Connection, Kind, Recipient, SendObserver, write_all};
 use crate::runtime::net::connections;
 use crate::runtime::net::reader::{ReadError, Reader};
+use crate::runtime::net::seats;
 use crate::runtime::net::throttle;
 use crate::runtime::net::zero_copy;
 use millrace_engine::shard::Event;
@@ -41,6 +42,9 @@ pub(crate) fn open(
 pub(crate) fn identify(core: &Core, connection: &Connection, kind: Kind) {
     let share = core.memory.share_of(kind, connection.address.ip());
     connection.identify(kind, share);
+    if matches!(kind, Kind::Peer { .. }) {
+        seats::add_peer(&core.net, connection);
+    }
 }
 
 /// Ends a connection: sends the reason if possible, waits for the remote close and notifies the
@@ -117,7 +121,7 @@ fn detach_logs(core: &Core, connection: &Connection) {
 fn remove(core: &Core, connection: &Connection) {
     connection.kill();
     core.net.connections.remove(connection.id);
-    core.net.seats.leave(connection);
+    seats::remove(&core.net, connection);
     zero_copy::abandon(connection);
     let dropped = connection.drop_queue(&mut core.net.pool.borrow_mut());
     core.net.balance_memory();

@@ -35,6 +35,8 @@ pub(crate) struct Seats {
     guests: RefCell<BTreeSet<ConnectionId>>,
     /// The guests that stand.
     standing: RefCell<BTreeSet<ConnectionId>>,
+    /// The connections with other nodes.
+    peers: RefCell<BTreeSet<ConnectionId>>,
     /// When a search for an idle client last failed.
     lacked_at: Cell<Option<Time>>,
 }
@@ -59,10 +61,34 @@ impl Seats {
     }
 }
 
+/// The connection has turned out to be with another node.
+pub(crate) fn add_peer(net: &Net, connection: &Connection) {
+    net.seats.leave(connection);
+    if net.seats.peers.borrow_mut().insert(connection.id) {
+        net.node.peer_connections.fetch_add(1, Ordering::Relaxed);
+    }
+}
+
+/// Forgets a connection of any kind that has ended.
+pub(crate) fn remove(net: &Net, connection: &Connection) {
+    net.seats.leave(connection);
+    if net.seats.peers.borrow_mut().remove(&connection.id) {
+        net.node.peer_connections.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The descriptors that count against this core's share. All cores bear the connections with nodes
+/// in equal parts, because every core of a peer dials core 0.
+fn files_charged(net: &Net) -> usize {
+    let own = net.connections.count() - net.seats.peers.borrow().len();
+    let of_peers = net.node.peer_connections.load(Ordering::Relaxed);
+    own + of_peers.div_ceil(net.node.config.cores.count)
+}
+
 /// The connections of a large star may leave fewer files than there are seats.
 fn has_free(net: &Net) -> bool {
     let (seats, most) = (&net.seats, net.node.connections);
-    let lasting = net.connections.count() - seats.guests.borrow().len();
+    let lasting = files_charged(net) - seats.guests.borrow().len();
     seats.taken.get() < most.clients && lasting + most.guests < most.files
 }
 
@@ -152,7 +178,7 @@ pub(crate) async fn make_room(net: &Net) -> bool {
     // How many are over a limit, the new one included.
     let excess = || {
         let accepted = seats.taken.get() + seats.guests.borrow().len() + 1;
-        let all = net.connections.count() + 1;
+        let all = files_charged(net) + 1;
         let excess = accepted.saturating_sub(most.clients + most.guests);
         excess.max(all.saturating_sub(most.files))
     };

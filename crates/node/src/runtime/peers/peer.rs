@@ -52,7 +52,6 @@ pub(crate) async fn serve_accepted(
         Ok(agreed) => agreed,
         Err(why) => return refuse_accepted(core, connection, node, log, about, why),
     };
-    core.net.seats.leave(connection);
     core.net
         .throttle
         .clear_refusal(Stage::Accepting, hello.node, about);

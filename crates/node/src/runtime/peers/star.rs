@@ -42,7 +42,6 @@ pub(crate) async fn serve_accepted(
     match hello::greet(core, connection, reader, hello, log).await {
         Ok(()) => {
             let local = core.logs.index_of(log).expect("the handshake checked it");
-            core.net.seats.leave(connection);
             if carries_grants(core, peer, log) {
                 grants::give_to(
                     core,
