@@ -4,6 +4,7 @@
 //! are compared, not counts alone. Each test of the second part cites the thread in which users of
 //! a similar system reported the failure.
 
+mod age;
 mod clients;
 mod damaged;
 mod edge;

@@ -27,6 +27,7 @@ mod history;
 mod index;
 mod indexer;
 mod marks;
+mod outline;
 mod pages;
 mod rebuild;
 pub mod records;

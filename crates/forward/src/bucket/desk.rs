@@ -6,7 +6,7 @@
 use super::Bucket;
 use super::index::{RecordPosition, Row};
 use super::requeue::Copying;
-use super::rings::{Rings, path_of};
+use super::rings::{FREED, Rings, path_of};
 use super::store::{Store, Trouble, lock};
 use super::tally::Tally;
 use crate::rules::filter::Entries;
@@ -204,8 +204,8 @@ fn task_report(
     let (mut is_half_gone, mut older) = (false, 0);
     if let Some(store) = store {
         let rings = lock(&store.rings[place]);
+        tally = rings.tally();
         for ring in rings.view() {
-            tally.add(ring.tally);
             pending.insert(ring.entry.clone(), ring.pending);
             oldest = oldest.into_iter().chain(ring.first_us).min();
         }
@@ -378,8 +378,8 @@ fn remove(bucket: &Bucket, name: &str) -> BucketAnswer {
         let (mut count, mut pending) = (0, 0);
         for (_, entry, state) in rings {
             super::files::remove(&path_of(&bucket.base.folder, &entry, name))?;
+            count += usize::from(entry != FREED);
             lock(&store.removed).push((name.into(), entry.into()));
-            count += 1;
             pending += state.totals.written - state.totals.read;
         }
         Ok((count, pending))
@@ -412,7 +412,9 @@ fn backfill(bucket: &Bucket, name: &str, entries: &[String], from: u64, to: u64)
         return Err("the first time is after the last one; fix: exchange them".to_owned());
     }
     let parsed = Entries::parse(entries).map_err(|error| error.to_string())?;
-    lock(&store.marks).backfill(name, from, to);
+    thread::sleep(PUBLISHED);
+    let logs = store.base.logs().into_iter();
+    let committed = logs.map(|(shard, (_, end))| (shard, end)).collect();
     let mut copies = lock(&store.copies);
     let before = copies.iter().find(|copying| copying.task == task);
     if before.is_some_and(|copying| !copying.is_queued) {
@@ -420,11 +422,13 @@ fn backfill(bucket: &Bucket, name: &str, entries: &[String], from: u64, to: u64)
             "{name} is still queueing an earlier backfill; fix: wait for it"
         ));
     }
+    lock(&store.marks).backfill(name, from, to);
     copies.retain(|copying| copying.task != task);
     copies.push(Copying {
         task,
         entries: (!entries.is_empty()).then_some(parsed),
         times: (from, to),
+        committed,
         lost_before: lost(&lock(&store.rings[task])),
         ..Copying::default()
     });
@@ -432,10 +436,8 @@ fn backfill(bucket: &Bucket, name: &str, entries: &[String], from: u64, to: u64)
 }
 
 fn lost(rings: &Rings) -> u64 {
-    rings
-        .view()
-        .map(|ring| ring.tally.lost.iter().sum::<u64>() + ring.tally.conflicts)
-        .sum()
+    let tally = rings.tally();
+    tally.lost.iter().sum::<u64>() + tally.conflicts
 }
 
 /// How far a backfill is; it is done when everything that it queued has arrived or is lost.
@@ -465,7 +467,7 @@ fn progress(bucket: &Bucket, name: &str) -> BucketAnswer {
         task: name.to_owned(),
         seen: copying.seen,
         queued: copying.queued,
-        lost: lost(&rings).saturating_sub(copying.lost_before) + copying.left_out,
+        lost: lost(&rings).saturating_sub(copying.lost_before),
         done: copying.is_queued && arrived,
     };
     Ok(json!(progress))

@@ -3,7 +3,7 @@
 //! No file stays open, and a file with a hard link is copied before it is written. The caller holds
 //! the task's lock. Read `rings.rs` for how the files are used.
 
-use crate::rules::ring::{self, Damaged, HEADER, Reference, Ring, Totals};
+use crate::rules::ring::{self, Damaged, HEADER, Reference, Ring, SLOT, Totals};
 use millrace_node::atomic_file;
 use millrace_node::datadir::hard_links::open_unshared;
 use std::fmt;
@@ -72,6 +72,23 @@ pub(super) fn create(path: &Path, capacity: u32) -> Result<()> {
     write().map_err(at(path))
 }
 
+/// Moves the file of an empty ring to another entry, which saves writing megabytes of zeros. The
+/// move needs no sync: if a power loss undoes it, the missing ring's records are queued again.
+pub(super) fn reuse(old: &Path, path: &Path, capacity: u32) -> Result<()> {
+    let bytes = ring::file_bytes(capacity);
+    if size(old).is_ok_and(|found| found == bytes) {
+        // A rebuild takes the slot before the write position for the entry's newest reference.
+        let header = Ring::open(capacity, bytes, Totals::default())?.header();
+        write_all(old, &[(bytes - SLOT as u64, vec![0; SLOT]), header])?;
+        let folder = path.parent().expect("a ring file is in a folder");
+        fs::create_dir_all(folder).map_err(at(folder))?;
+        fs::rename(old, path).map_err(at(path))?;
+    } else {
+        create(path, capacity)?;
+    }
+    remove(old)
+}
+
 /// Writes bytes at offsets of a ring file.
 pub(super) fn write_all(path: &Path, writes: &[(u64, Vec<u8>)]) -> Result<()> {
     let write = || {
@@ -94,15 +111,17 @@ pub(super) fn reader(path: &Path) -> impl FnMut(u64, &mut [u8]) -> Result<()> {
     }
 }
 
-/// Deletes a ring file, and its entry's folder if that is then empty.
+/// Deletes a ring file, and its entry's folders if they are then empty.
 pub(super) fn remove(path: &Path) -> Result<()> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(at(path)(error)),
         _ => {}
     }
-    if let Some(folder) = path.parent() {
-        // Rings of other tasks may be there.
-        let _ = fs::remove_dir(folder);
+    for folder in path.ancestors().skip(1) {
+        // Other rings may be there. The bucket's own folder has the index.
+        if fs::remove_dir(folder).is_err() {
+            break;
+        }
     }
     Ok(())
 }

@@ -11,7 +11,7 @@
 //! | `sizes` | entry | records, and the bytes of their values; see [`Size`] |
 //! | `logs` | shard | next offset to read |
 //! | `epochs` | shard | epoch of the last record read |
-//! | `rings` | task, entry | totals and counters, each a u64, big-endian |
+//! | `rings` | task, entry | totals and counters, each a u64, big-endian; see also `rings::FREED` |
 //! | `gaps` | task, entry, shard, first offset | end offset: still to be queued again |
 //! | `ticks` | shard, offset | append time (tick) of that record's batch, one row a second |
 //! | `marks` | | a copy of `tasks.json` |

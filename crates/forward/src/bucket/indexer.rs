@@ -410,9 +410,12 @@ impl Indexer<'_> {
         self.flush()?;
         let (task, entry) = (again.task, &again.entry);
         let count = again.references.len();
+        if count > 0 && lock(&self.store.rings[task]).needs_commit_for(&[entry]) {
+            self.commit_durably()?;
+        }
         let (fits, has_room) = {
             let rings = lock(&self.store.rings[task]);
-            let fits = rings.takes(entry) && rings.free(entry) >= count as u64;
+            let fits = count == 0 || rings.takes(entry) && rings.free(entry) >= count as u64;
             (fits, rings.has_room(entry, count))
         };
         if fits && !has_room {
@@ -447,6 +450,9 @@ impl Indexer<'_> {
             self.store.index(|index| index.commit(&changes, false))?;
         }
         let mut has_overflowed = false;
+        // New entries go last, or they could take over a ring that this commit needs.
+        let mut queued = Vec::from_iter(queued);
+        queued.sort_by_cached_key(|((task, entry), _)| !lock(&self.store.rings[*task]).has(entry));
         for ((task, entry), (oldest, references)) in &queued {
             if !lock(&self.store.rings[*task]).takes(entry) {
                 let count = references.len() as u64;
@@ -484,7 +490,11 @@ impl Indexer<'_> {
             let lost = self.with_ring(*task, entry, make_room)?;
             self.lose(*task, entry, &lost)?;
         }
-        if self.is_full {
+        let lacks_rings = self.store.rings.iter().enumerate().any(|(place, rings)| {
+            let own = queued.keys().filter(|(task, _)| *task == place);
+            lock(rings).needs_commit_for(&Vec::from_iter(own.map(|(_, entry)| &**entry)))
+        });
+        if self.is_full || lacks_rings {
             self.commit_durably()?;
         }
         Ok(())
@@ -573,7 +583,7 @@ impl Indexer<'_> {
         for (task, rings) in self.store.base.tasks.iter().zip(&self.store.rings) {
             let name: Arc<str> = task.config.name.as_str().into();
             let news = lock(rings).news().into_iter();
-            let news = news.map(|(entry, state)| (name.clone(), entry, Some(state)));
+            let news = news.map(|(entry, state)| (name.clone(), entry, state));
             changes.rings.extend(news);
         }
         let removed = lock(&self.store.removed).clone();

@@ -8,12 +8,13 @@
 use super::follow::{Again, News};
 use super::history;
 use super::index::{Gap, Row};
+use super::outline::{Outline, PAGE, ReadPage};
 use super::records::{At, Records};
-use super::store::{LeftOut, Store, Trouble, lock};
+use super::store::{Store, Trouble, lock};
 use super::trimmed::Trimmed;
 use crate::rules::filter::Entries;
 use crate::rules::ring::{Operation, Reference};
-use std::collections::BinaryHeap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::mpsc::{self, SyncSender};
 use std::thread;
@@ -31,6 +32,10 @@ pub(super) struct Copying {
     pub(super) entries: Option<Entries>,
     /// First and last time.
     pub(super) times: (u64, u64),
+    /// The high watermark of each shard at the request. The backfill waits until that is indexed.
+    pub(super) committed: BTreeMap<u16, u64>,
+    /// Where the index ended then. The backfill skips later records, so appends cannot prolong it.
+    pub(super) ends: Option<Arc<[u64]>>,
     /// The entry being copied. `row` is its last row handled. The search for the next entry starts
     /// after the name in `behind`.
     pub(super) entry: Option<Arc<str>>,
@@ -39,8 +44,6 @@ pub(super) struct Copying {
     /// Records seen and queued so far.
     pub(super) seen: u64,
     pub(super) queued: u64,
-    /// Of those queued, the records of entries that cannot get a ring.
-    pub(super) left_out: u64,
     pub(super) is_queued: bool,
     /// The task's count of lost records when the backfill began.
     pub(super) lost_before: u64,
@@ -54,6 +57,10 @@ pub(super) struct Requeue<'a> {
     news: &'a SyncSender<News>,
     records: Records,
     trimmed: Trimmed,
+    /// The outline of each gap that is being filled, by task and entry.
+    outlines: BTreeMap<(Arc<str>, Arc<str>), Outline>,
+    /// The start and high watermark of each log, looked up once a round.
+    logs: Option<BTreeMap<u16, (u64, u64)>>,
 }
 
 /// Works until the store is closed.
@@ -63,10 +70,17 @@ pub(super) fn run(store: &Store, news: &SyncSender<News>) -> Result<(), Trouble>
         news,
         records: store.base.records(),
         trimmed: Trimmed::default(),
+        outlines: BTreeMap::new(),
+        logs: None,
     };
     while !store.is_closed() {
         requeue.trimmed.count(store)?;
         let gaps = lock(&store.gaps).clone();
+        let open = BTreeSet::from_iter(gaps.iter().map(|gap| (&gap.task, &gap.entry)));
+        requeue
+            .outlines
+            .retain(|(task, entry), _| open.contains(&(task, entry)));
+        requeue.logs = None;
         let mut is_idle = true;
         for gap in gaps {
             match requeue.fill(&gap) {
@@ -83,6 +97,10 @@ pub(super) fn run(store: &Store, news: &SyncSender<News>) -> Result<(), Trouble>
     Err(Trouble::Closed)
 }
 
+fn pages(store: &Store, entry: &str) -> impl ReadPage {
+    move |from, to| store.index(|index| index.snapshot()?.records(entry, None, from, to, PAGE))
+}
+
 impl Requeue<'_> {
     /// Queues the oldest records of a gap, if there is room. Returns whether there was work.
     fn fill(&mut self, gap: &Gap) -> Result<bool, Trouble> {
@@ -93,11 +111,6 @@ impl Requeue<'_> {
         if !self.store.is_whole(gap.first.shard) {
             return Ok(false);
         }
-        if !lock(&self.store.rings[task]).takes(&gap.entry) {
-            self.store.base.leave_out(LeftOut::Entries, 1);
-            lock(&self.store.gaps).retain(|known| known != gap);
-            return Ok(true);
-        }
         let start = self.start(gap.first.shard);
         if gap.first.offset < start {
             return self.count_trimmed(task, gap, start.min(gap.end));
@@ -105,7 +118,10 @@ impl Requeue<'_> {
         let Some(room) = self.room(task, &gap.entry) else {
             return Ok(false);
         };
-        let rows = self.oldest(gap, room)?;
+        let read = pages(self.store, &gap.entry);
+        let rows = self
+            .outline(gap)?
+            .oldest(&read, gap.first.offset..gap.end, room)?;
         let end = if rows.len() < room {
             gap.end
         } else {
@@ -124,73 +140,53 @@ impl Requeue<'_> {
             .entries
             .matches(&gap.entry)
         {
-            let counted = self.trimmed.counted(task, &gap.entry);
-            self.visit(gap, |row| {
-                let is_counted = counted.is_some_and(|it| it.contains(&row.place.offset));
-                trimmed += u64::from(row.place.offset < end && !is_counted);
-            })?;
+            let read = pages(self.store, &gap.entry);
+            let counted = self
+                .trimmed
+                .counted(task, &gap.entry)
+                .cloned()
+                .unwrap_or_default();
+            self.outline(gap)?
+                .visit(&read, gap.first.offset..end, |row| {
+                    trimmed += u64::from(!counted.contains(&row.place.offset));
+                    end
+                })?;
         }
         let moves = Some((gap.first.offset, end));
         self.trimmed.note(self.store, task, trimmed);
         Ok(self.queue(task, &gap.entry, &[], moves, trimmed)?.is_some())
     }
 
-    /// Visits the rows of a gap, in the order of their times.
-    fn visit(&self, gap: &Gap, mut visit: impl FnMut(&Row)) -> Result<(), Trouble> {
-        let range = gap.first.offset..gap.end;
-        let mut last = None;
-        loop {
-            let rows = self.store.index(|index| {
-                index
-                    .snapshot()?
-                    .page(&gap.entry, last.as_ref(), 0, u64::MAX, STEP)
-            })?;
-            let inside = rows.iter().filter(|row| range.contains(&row.place.offset));
-            inside.for_each(&mut visit);
-            if rows.len() < STEP {
-                return Ok(());
-            }
-            last = rows.last().copied();
+    /// The outline of a gap. It is made anew if the gap has outgrown it.
+    fn outline(&mut self, gap: &Gap) -> Result<&mut Outline, Trouble> {
+        let outline = self
+            .outlines
+            .entry((gap.task.clone(), gap.entry.clone()))
+            .or_default();
+        if !outline.covers(gap.first.offset..gap.end) {
+            let indexed = gap.first.offset..self.store.progress.next(gap.first.shard);
+            *outline = Outline::scan(&pages(self.store, &gap.entry), indexed)?;
         }
+        Ok(outline)
     }
 
     /// The log start. Earlier records are trimmed.
-    fn start(&self, shard: u16) -> u64 {
-        let logs = self.store.base.logs();
+    fn start(&mut self, shard: u16) -> u64 {
+        let logs = self.logs.get_or_insert_with(|| self.store.base.logs());
         logs.get(&shard).map_or(0, |(start, _)| *start)
     }
 
-    /// How many references a ring accepts now. None until the ring is half empty: each refill scans
-    /// the whole entry, so refills must be large.
+    /// How many references a ring accepts now. None until the ring is half empty, or while the
+    /// entry has to wait for a ring. A refill may cost a durable commit, so it must be large.
     fn room(&self, task: usize, entry: &str) -> Option<usize> {
         let capacity = u64::from(self.store.base.tasks[task].config.capacity);
-        let free = lock(&self.store.rings[task]).free(entry);
-        let room = free.saturating_sub(capacity / 2).min(STEP as u64);
+        let rings = lock(&self.store.rings[task]);
+        let room = rings
+            .free(entry)
+            .saturating_sub(capacity / 2)
+            .min(STEP as u64);
         let least = (capacity / 8).clamp(1, STEP as u64);
-        (room >= least).then_some(room as usize)
-    }
-
-    /// The first `most` rows of a gap, in log order.
-    fn oldest(&self, gap: &Gap, most: usize) -> Result<Vec<Row>, Trouble> {
-        let mut lowest = BinaryHeap::new();
-        self.visit(gap, |row| {
-            lowest.push((row.place, row.time, row.operation == Operation::Update));
-            if lowest.len() > most {
-                lowest.pop();
-            }
-        })?;
-        let rows = lowest.into_sorted_vec().into_iter();
-        Ok(rows
-            .map(|(place, time, is_update)| Row {
-                time,
-                place,
-                operation: if is_update {
-                    Operation::Update
-                } else {
-                    Operation::Write
-                },
-            })
-            .collect())
+        (room >= least && rings.takes_old(entry)).then_some(room as usize)
     }
 
     /// Queues the rows that pass the filter. Returns their count, or none if there was no room.
@@ -212,10 +208,8 @@ impl Requeue<'_> {
             }
         }
         let count = references.len() as u64;
-        let has_ring = lock(&self.store.rings[task]).takes(entry);
-        if moves.is_none() && (count == 0 || !has_ring) {
-            self.store.base.leave_out(LeftOut::Entries, count);
-            return Ok(Some(count));
+        if moves.is_none() && count == 0 {
+            return Ok(Some(0));
         }
         let oldest = rows.iter().map(|row| row.place.offset).min();
         let (done, told) = mpsc::sync_channel(1);
@@ -284,6 +278,14 @@ impl Requeue<'_> {
     }
 
     fn copy_some(&mut self, copying: &mut Copying) -> Result<bool, Trouble> {
+        let store = self.store;
+        let Some(ends) = &copying.ends else {
+            let next = |shard| store.progress.next(shard);
+            let mut committed = copying.committed.iter();
+            let is_indexed = committed.all(|(it, end)| next(*it).max(self.start(*it)) >= *end);
+            copying.ends = is_indexed.then(|| (0..store.base.shards).map(next).collect());
+            return Ok(is_indexed);
+        };
         let Some(entry) = copying.entry.clone() else {
             let next = self
                 .store
@@ -295,31 +297,31 @@ impl Requeue<'_> {
             copying.row = None;
             return Ok(true);
         };
-        let Some(room) = self.room(copying.task, &entry) else {
-            return Ok(false);
-        };
+        let room = self.room(copying.task, &entry).unwrap_or(0);
+        // Rows that are skipped need no room.
+        let most = room.max(PAGE);
         let (last, (from, to)) = (copying.row, copying.times);
-        let rows = self.store.index(|index| {
-            index
-                .snapshot()?
-                .page(&entry, last.as_ref(), from, to, room)
-        })?;
-        let start = self.start(self.store.shard_of(&entry));
+        let rows = store.index(|it| it.snapshot()?.page(&entry, last.as_ref(), from, to, most))?;
+        let shard = store.shard_of(&entry);
+        let offsets = self.start(shard)..ends[usize::from(shard)];
         let writes = rows.iter().filter(|row| row.operation == Operation::Write);
-        let writes = writes.filter(|row| row.place.offset >= start);
-        let writes: Vec<Row> = writes.copied().collect();
-        let Some(queued) = self.queue(copying.task, &entry, &writes, None, 0)? else {
+        let mut writes = writes.filter(|row| offsets.contains(&row.place.offset));
+        let taken: Vec<Row> = writes.by_ref().take(room).copied().collect();
+        let has_more = writes.next().is_some();
+        if has_more && taken.is_empty() {
+            return Ok(false);
+        }
+        let Some(queued) = self.queue(copying.task, &entry, &taken, None, 0)? else {
             return Ok(false);
         };
-        if !lock(&self.store.rings[copying.task]).takes(&entry) {
-            copying.left_out += queued;
-        }
-        copying.seen += writes.len() as u64;
+        copying.seen += taken.len() as u64;
         copying.queued += queued;
-        copying.row = rows.last().copied();
-        if rows.is_empty() {
-            let written = lock(&self.store.rings[copying.task]).written(&entry);
-            copying.last.push((entry, written));
+        let handled = if has_more { &taken } else { &rows };
+        copying.row = handled.last().copied();
+        if !has_more && rows.len() < most {
+            let rings = lock(&store.rings[copying.task]);
+            copying.last.push((entry.clone(), rings.written(&entry)));
+            copying.last.retain(|(entry, end)| rings.read(entry) < *end);
             copying.entry = None;
         }
         Ok(true)

@@ -6,6 +6,9 @@
 //!
 //! A changed slot could name another record, and its own record would never be sent. So a ring's
 //! checksum is verified when the ring is opened, and again whenever it becomes empty.
+//!
+//! At the limit of rings, a new entry takes over the file of an empty ring. The index must know
+//! durably that this ring is empty. Then the replay after a crash finds a ring for each entry too.
 
 use super::files::{self, Result, RingError};
 use super::tally::{RingState, Tally};
@@ -16,6 +19,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
+
+/// The index stores the counters of a task's freed rings under this name, which no entry can have.
+pub(super) const FREED: &str = "";
+/// Rings that gaps and backfills occupy at once. The other rings stay available for new records.
+const REQUEUE_RINGS: usize = BUCKET_RINGS / 8;
 
 #[derive(Debug)]
 struct Queue {
@@ -39,6 +47,19 @@ struct Queue {
     is_unsound: bool,
     /// The references that the sender saw last. True if they have been counted as trimmed since.
     offered: BTreeMap<u64, bool>,
+    appended_at: Instant,
+}
+
+/// What remains of the rings that were freed.
+#[derive(Debug, Default)]
+struct Freed {
+    tally: Tally,
+    /// The index does not have the tally yet.
+    is_news: bool,
+    /// The entries that the index still has to forget.
+    entries: Vec<Arc<str>>,
+    /// A new ring starts at this sequence, so an entry that returns repeats no sequence.
+    sequence: u64,
 }
 
 /// The state of a ring file that is unknown to the index.
@@ -55,7 +76,6 @@ pub(super) enum Adopted {
 pub(super) struct View<'a> {
     pub(super) entry: &'a Arc<str>,
     pub(super) pending: u64,
-    pub(super) tally: &'a Tally,
     /// Time of the first pending record, once `sweep.rs` has looked it up.
     pub(super) first_us: Option<u64>,
     /// A lower bound for the offsets of the pending records.
@@ -69,6 +89,9 @@ pub(super) struct Rings {
     task: Arc<str>,
     capacity: u32,
     queues: BTreeMap<Arc<str>, Queue>,
+    freed: Freed,
+    /// References that were sent or given up since the rings were opened.
+    taken_out: u64,
     /// Entries whose pending references changed since the sender looked.
     touched: BTreeSet<Arc<str>>,
     /// When a record was last lost for good.
@@ -85,6 +108,8 @@ impl Rings {
             task: task.into(),
             capacity,
             queues: BTreeMap::new(),
+            freed: Freed::default(),
+            taken_out: 0,
             touched: BTreeSet::new(),
             lost_at: None,
             is_urgent: false,
@@ -98,6 +123,10 @@ impl Rings {
     /// Opens a ring with its state from the index. Returns the number of references lost because
     /// the file is damaged or has become too small. Requeue them starting at `RingState::oldest`.
     pub(super) fn open(&mut self, entry: &Arc<str>, mut state: RingState) -> Result<u64> {
+        if **entry == *FREED {
+            self.freed.tally = state.tally;
+            return Ok(0);
+        }
         let path = self.path(entry);
         let before = state.totals;
         let cause = match self.verify_and_fit(&path, &mut state) {
@@ -171,15 +200,79 @@ impl Rings {
             unverified_from: state.oldest,
             is_unsound: false,
             offered: BTreeMap::new(),
+            appended_at: Instant::now(),
         };
         self.queues.insert(entry.clone(), queue);
         self.touched.insert(entry.clone());
         Ok(())
     }
 
-    /// Whether an entry has a ring, or may still get one.
+    pub(super) fn has(&self, entry: &str) -> bool {
+        self.queues.contains_key(entry)
+    }
+
+    /// Whether an entry has a ring, or can get one now.
     pub(super) fn takes(&self, entry: &str) -> bool {
-        self.queues.contains_key(entry) || self.queues.len() < BUCKET_RINGS
+        self.has(entry) || self.vacancies() > 0 || self.queues.values().any(Queue::is_spare)
+    }
+
+    fn vacancies(&self) -> usize {
+        BUCKET_RINGS.saturating_sub(self.queues.len())
+    }
+
+    /// Whether a gap or a backfill may queue records of an entry, perhaps after a durable commit.
+    pub(super) fn takes_old(&self, entry: &str) -> bool {
+        if self.oldest(entry).is_some() {
+            return true;
+        }
+        let has_old = |it: &&Queue| it.ring.totals().read < it.mixed_to;
+        self.queues.values().filter(has_old).count() < REQUEUE_RINGS
+            && (self.takes(entry) || self.queues.values().any(Queue::is_idle))
+    }
+
+    /// Whether these entries may lack rings that a durable commit would make available.
+    pub(super) fn needs_commit_for(&self, entries: &[&str]) -> bool {
+        let count = |is: fn(&Queue) -> bool| self.queues.values().filter(|it| is(it)).count();
+        if entries.iter().filter(|it| !self.has(it)).count() <= self.vacancies() {
+            return false;
+        }
+        let spare = count(Queue::is_spare);
+        spare < entries.len() && spare < count(Queue::is_idle)
+    }
+
+    /// Gives an entry an empty ring. At the limit, it frees the spare ring that is longest unused.
+    fn create(&mut self, entry: &Arc<str>) -> Result<()> {
+        let spare = self.queues.iter().filter(|(_, queue)| queue.is_spare());
+        let spare = spare.min_by_key(|(_, queue)| queue.appended_at);
+        match spare {
+            Some((old, queue)) if self.vacancies() == 0 => {
+                let old = old.clone();
+                files::reuse(&self.path(&old), &self.path(entry), self.capacity)?;
+                // `reuse` prepares the file for a ring that starts at its first slot.
+                let slots = u64::from(self.capacity) + 1;
+                let sequence = queue.ring.totals().written.next_multiple_of(slots);
+                self.freed.sequence = self.freed.sequence.max(sequence);
+                self.freed.tally.add(&queue.state.tally);
+                self.freed.is_news = true;
+                self.queues.remove(&old);
+                self.touched.insert(old.clone());
+                self.freed.entries.push(old);
+            }
+            _ => files::create(&self.path(entry), self.capacity)?,
+        }
+        let totals = Totals {
+            written: self.freed.sequence,
+            read: self.freed.sequence,
+        };
+        self.is_urgent = true;
+        self.insert(
+            entry,
+            RingState {
+                totals,
+                ..RingState::default()
+            },
+            true,
+        )
     }
 
     /// Whether `count` references can be appended now. If not, call [`Rings::make_room`] and commit
@@ -216,12 +309,11 @@ impl Rings {
         oldest: u64,
     ) -> Result<Vec<Reference>> {
         let path = self.path(entry);
-        if !self.queues.contains_key(entry) {
-            files::create(&path, self.capacity)?;
-            self.insert(entry, RingState::default(), true)?;
-            self.is_urgent = true;
+        if !self.has(entry) {
+            self.create(entry)?;
         }
         let queue = self.queues.get_mut(entry).expect("made above");
+        queue.appended_at = Instant::now();
         let was_empty = queue.ring.pending() == 0;
         let append = |ring: &mut Ring| ring.append(references, files::reader(&path));
         let appended = queue.advance(&path, append)?;
@@ -299,6 +391,7 @@ impl Rings {
             return Ok(0);
         };
         let count = queue.advance(&path, |ring| Ok(ring.settle(sequences)))?;
+        self.taken_out += count;
         queue.is_news = true;
         files::write_all(&path, &[queue.ring.header()])?;
         self.touched.insert(entry.clone());
@@ -308,25 +401,36 @@ impl Rings {
     /// The sequence number that the entry's next reference will get.
     pub(super) fn written(&self, entry: &str) -> u64 {
         let queue = self.queues.get(entry);
-        queue.map_or(0, |queue| queue.ring.totals().written)
+        queue.map_or(self.freed.sequence, |queue| queue.ring.totals().written)
     }
 
     /// Sequence of the oldest pending reference of an entry.
     pub(super) fn read(&self, entry: &str) -> u64 {
         let queue = self.queues.get(entry);
-        queue.map_or(0, |queue| queue.ring.totals().read)
+        queue.map_or(self.freed.sequence, |queue| queue.ring.totals().read)
     }
 
-    /// Updates an entry's counters.
+    /// Updates an entry's counters, even if its ring has just been freed.
     pub(super) fn count(&mut self, entry: &str, change: impl FnOnce(&mut Tally)) {
-        if let Some(queue) = self.queues.get_mut(entry) {
-            let before = queue.state.tally.lost_for_good();
-            change(&mut queue.state.tally);
-            queue.is_news = true;
-            if queue.state.tally.lost_for_good() > before {
-                (self.lost_at, self.is_urgent) = (Some(Instant::now()), true);
-            }
+        let (tally, is_news) = match self.queues.get_mut(entry) {
+            Some(queue) => (&mut queue.state.tally, &mut queue.is_news),
+            None => (&mut self.freed.tally, &mut self.freed.is_news),
+        };
+        let before = tally.lost_for_good();
+        change(tally);
+        *is_news = true;
+        if tally.lost_for_good() > before {
+            (self.lost_at, self.is_urgent) = (Some(Instant::now()), true);
         }
+    }
+
+    /// The counters of the whole task.
+    pub(super) fn tally(&self) -> Tally {
+        let mut sum = self.freed.tally;
+        for queue in self.queues.values() {
+            sum.add(&queue.state.tally);
+        }
+        sum
     }
 
     /// Notes the first pending reference of an entry, and the offset of its record.
@@ -385,19 +489,14 @@ impl Rings {
         unsound.map(|(entry, _)| entry.clone()).collect()
     }
 
-    /// References and bytes that have left the rings, ever.
+    /// Running counts of the references and bytes that have left the rings.
     pub(super) fn done(&self) -> (u64, u64) {
-        self.queues.values().fold((0, 0), |(read, bytes), queue| {
-            (
-                read + queue.ring.totals().read,
-                bytes + queue.state.tally.bytes,
-            )
-        })
+        (self.taken_out, self.tally().bytes)
     }
 
     /// Whether the index lacks the state of a ring.
     pub(super) fn has_news(&self) -> bool {
-        self.queues.values().any(|queue| queue.is_news)
+        self.freed.is_news || self.queues.values().any(|queue| queue.is_news)
     }
 
     /// Recreates a damaged ring. Returns the offset to requeue from.
@@ -437,15 +536,23 @@ impl Rings {
         found
     }
 
-    /// States that the index does not have yet. Call [`Rings::saved`] after committing them.
-    pub(super) fn news(&mut self) -> Vec<(Arc<str>, RingState)> {
+    /// States that the index does not have yet, and none for a freed ring. Commit them in this
+    /// order, and then call [`Rings::saved`].
+    pub(super) fn news(&mut self) -> Vec<(Arc<str>, Option<RingState>)> {
         self.is_urgent = false;
-        let mut found = Vec::new();
+        let mut found = Vec::from_iter(self.freed.entries.drain(..).map(|entry| (entry, None)));
+        if std::mem::take(&mut self.freed.is_news) && self.freed.tally != Tally::default() {
+            let state = RingState {
+                tally: self.freed.tally,
+                ..RingState::default()
+            };
+            found.push((FREED.into(), Some(state)));
+        }
         for (entry, queue) in &mut self.queues {
             queue.state.totals = queue.ring.totals();
             queue.saving_read = queue.state.totals.read;
             if std::mem::take(&mut queue.is_news) {
-                found.push((entry.clone(), queue.state));
+                found.push((entry.clone(), Some(queue.state)));
             }
         }
         found
@@ -465,7 +572,6 @@ impl Rings {
             View {
                 entry,
                 pending,
-                tally: &queue.state.tally,
                 first_us: if pending > 0 { queue.first_us } else { None },
                 oldest: queue.state.oldest,
             }
@@ -474,6 +580,16 @@ impl Rings {
 }
 
 impl Queue {
+    /// Whether the ring is empty and sound, and the sender holds none of its references.
+    fn is_idle(&self) -> bool {
+        self.ring.pending() == 0 && self.offered.is_empty() && !self.is_unsound
+    }
+
+    /// Whether another entry may take the ring over.
+    fn is_spare(&self) -> bool {
+        self.is_idle() && self.durable_read == self.ring.totals().written
+    }
+
     /// Changes the ring, and takes the references that leave it out of the checksum. Their slots
     /// must not be overwritten yet.
     fn advance<T>(

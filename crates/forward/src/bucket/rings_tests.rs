@@ -23,7 +23,7 @@ fn filled(folder: &Path) -> (Rings, Arc<str>) {
 fn a_flipped_bit_in_a_pending_slot_requeues_the_ring() {
     let folder = tempfile::tempdir().unwrap();
     let (mut rings, entry) = filled(folder.path());
-    let (path, state) = (rings.path(&entry), rings.news()[0].1);
+    let (path, state) = (rings.path(&entry), rings.news()[0].1.unwrap());
     let sound = fs::read(&path).unwrap();
     let unused = HEADER + 9..HEADER + 18;
     for byte in 0..sound.len() {
@@ -56,7 +56,7 @@ fn a_slot_that_changes_while_the_node_runs_is_noticed() {
 fn a_record_that_arrives_while_it_is_trimmed_is_no_loss() {
     let folder = tempfile::tempdir().unwrap();
     let (mut rings, entry) = filled(folder.path());
-    let lost = |rings: &Rings| rings.view().next().unwrap().tally.lost_for_good();
+    let lost = |rings: &Rings| rings.tally().lost_for_good();
     rings.peek(&entry, 2).unwrap();
     assert_eq!(rings.give_up(&entry, &[2, 3, 4]).unwrap(), 3);
     assert_eq!(lost(&rings), 3);

@@ -142,6 +142,10 @@ impl Sending<'_> {
                 self.rings().touch(&entry);
                 continue;
             }
+            if !self.rings().has(&entry) {
+                self.sender.forget(&entry);
+                continue;
+            }
             let pending = self.rings().peek(&entry, VIEW);
             let pending = match pending {
                 Err(RingError::Damaged(_)) => return Err(self.renew(&entry)),

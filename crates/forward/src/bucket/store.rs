@@ -101,7 +101,7 @@ pub(super) enum LeftOut {
     NoRecord,
     /// Retention removed the records before they were indexed.
     Trimmed,
-    /// A task has reached its limit of rings.
+    /// A task has reached its limit of rings, and none is empty.
     Entries,
     /// A record written over HTTP exceeds the batch size limit.
     Large,
@@ -200,9 +200,10 @@ impl Base {
                     "raise link.max_batch_bytes on all nodes; some clients drop such a record",
                 ),
                 LeftOut::Entries => (
-                    "a task has reached its limit of rings; records of further entries are not \
-                     forwarded",
-                    "use fewer keys, or name the entries that matter in the task",
+                    "all queues of a task hold unsent records, so records of further entries were \
+                     not queued",
+                    "run `millrace forward backfill TASK` once the task has caught up; if this \
+                     recurs, use fewer keys, or name the entries that matter in the task",
                 ),
             };
             if before == 0 {

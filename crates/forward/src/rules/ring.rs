@@ -24,7 +24,7 @@ use std::ops::Range;
 
 /// Bytes before the first slot.
 pub const HEADER: usize = 16;
-const SLOT: usize = 9;
+pub(crate) const SLOT: usize = 9;
 
 /// Slots read at once: 36 KiB, so that a full ring of any capacity is read in little memory.
 const READ_SLOTS: u64 = 4096;

@@ -124,6 +124,11 @@ impl Sender {
         self.queues.insert(entry.to_owned(), queue);
     }
 
+    /// Forgets an entry whose ring was freed.
+    pub fn forget(&mut self, entry: &str) {
+        self.queues.remove(entry);
+    }
+
     /// Changes the settings.
     pub fn set(&mut self, settings: Settings) {
         self.settings = settings;
