@@ -10,8 +10,8 @@ use super::{ConfigArguments, Failure, say, table};
 use clap::{Args, Subcommand};
 use millrace::client::driver::Credentials;
 use millrace::init::Owner;
-use millrace::limits::{GRANT_BYTES, GRANTS_BYTES, MAX_SHARDS};
-use millrace::security::grants::now_s;
+use millrace::limits::{GRANT_BYTES, MAX_SHARDS};
+use millrace::security::grants::{fix_of_full_table, now_s, percent_full};
 use millrace::security::rules::{HASH_PREFIX, hash, hex};
 use millrace::transport::TOKEN_PREFIX;
 use millrace::transport::pem::Unusable;
@@ -157,11 +157,15 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
 }
 
 impl Place {
-    fn sites(&self) -> Result<Sites, Failure> {
-        Sites::ask(&ConfigArguments {
+    fn arguments(&self) -> ConfigArguments {
+        ConfigArguments {
             config: self.config.clone(),
             ..ConfigArguments::default()
-        })
+        }
+    }
+
+    fn sites(&self) -> Result<Sites, Failure> {
+        Sites::ask(&self.arguments())
     }
 }
 
@@ -251,11 +255,13 @@ fn grant(new: &New, token: &str) -> Result<(), Failure> {
             "make a new one",
         );
     }
-    if known.iter().map(Grant::bytes).sum::<usize>() >= GRANTS_BYTES {
-        return refuse(
-            "the cluster has as many tokens and revocations as it takes",
-            "pass --file",
-        );
+    if percent_full(&sites.stored()) >= 100 {
+        let access_file = new.place.arguments().load()?.access_file;
+        return Err(Failure::Input(format!(
+            "nothing was changed: the token table is full (about 10,000 tokens, revoked and \
+             expired ones included); fix: {}",
+            fix_of_full_table(&access_file.unwrap_or_default())
+        )));
     }
     let nodes = sites.store(std::slice::from_ref(&grant))?;
     eprintln!(

@@ -1,8 +1,11 @@
-//! Tokens that expire, and token files that are replaced while their programs run.
+//! Tokens that expire or fill their table, and token files that are replaced while in use.
 
 use crate::support::gateway::Gateway;
-use crate::support::{Cluster, PATIENCE, http, succeeds, wait_until};
+use crate::support::{Cluster, PATIENCE, finish, http, succeeds, text, wait_until};
 use millrace::blocking::Producer;
+use millrace::limits::GRANTS_BYTES;
+use millrace::security::{grants, rules};
+use millrace::wire::grants::Grant;
 use millrace::{Credentials, ErrorKind, NewRecord, ProducerConfig, ReaderConfig};
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
@@ -114,4 +117,74 @@ fn a_replaced_listen_token_is_refused_and_its_follow_ends() {
         let log = fs::read_to_string(node.file("gateway.log")).unwrap();
         log.contains("it is missing")
     });
+}
+
+/// The status code of this token's order: 403 if it knows the token.
+fn ask_with(node: &Cluster, token: &str) -> u16 {
+    let header = format!(
+        "host: {}\r\nauthorization: Bearer {}\r\n",
+        node.admin(1),
+        token.trim()
+    );
+    http::ask_as(&node.admin(1), "POST", "/forward/none/pause", &header).0
+}
+
+/// Restarts the node with as many revoked and expired tokens as fit into these bytes.
+fn fill_table(node: &mut Cluster, bytes: usize) {
+    let old = |number: usize| Grant {
+        hash: rules::hash(&number.to_be_bytes()),
+        name: "nightly-job".to_owned(),
+        is_revoked: number.is_multiple_of(2),
+        expires_at_s: (!number.is_multiple_of(2)).then_some(1),
+        ..Grant::default()
+    };
+    let all = (0..bytes / old(0).bytes()).map(old).collect();
+    node.stop(1);
+    fs::write(node.data(1).join(grants::FILE), grants::text_of(&all)).unwrap();
+    node.start_all();
+}
+
+#[test]
+fn a_full_token_table_is_announced_and_the_printed_fix_works() {
+    let mut node = Cluster::new(1).shards(1).founded();
+    fill_table(&mut node, GRANTS_BYTES * 80 / 100);
+    node.wait_until_status_says("all is well");
+    token(&node, "new one-more-job --status");
+    node.wait_until_status_says("the token table is 80 percent full");
+
+    fill_table(&mut node, GRANTS_BYTES);
+    let last = token(&node, "new the-last-job --status");
+    let refusal = finish(node.command_on(1, "token new more --read"));
+    let said = text(&refusal.stderr);
+    assert_eq!(refusal.status.code(), Some(2), "{said}");
+    assert!(said.contains("the token table is full"), "{said}");
+    let fix = said.split('`').nth(1).unwrap();
+    node.wait_until_status_says(fix);
+    let mut command = crate::support::millrace();
+    command.args(fix.split(' ').skip(1));
+    let made = succeeds(command);
+    wait_until("the file is in force", || ask_with(&node, &made) == 403);
+
+    assert_eq!(ask_with(&node, &last), 403);
+    token(&node, "revoke the-last-job");
+    assert_eq!(ask_with(&node, &last), 401);
+}
+
+#[test]
+fn the_denials_of_a_name_go_with_its_last_token() {
+    let node = Cluster::new(1).shards(1).founded();
+    assert_eq!(ask_with(&node, "wrong"), 401);
+    for name in ["kept", "gone"] {
+        let made = token(&node, &format!("new {name} --read"));
+        assert_eq!(ask_with(&node, &made), 403);
+    }
+    let has = |name: &str| {
+        node.status(1)["security"]["denials"]
+            .to_string()
+            .contains(name)
+    };
+    wait_until("the denial is counted", || has("gone"));
+    token(&node, "revoke gone");
+    wait_until("the name is forgotten", || !has("gone"));
+    assert!(has("kept") && has("unknown"));
 }

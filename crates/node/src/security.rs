@@ -31,7 +31,7 @@ use millrace_wire::message::Message;
 use millrace_wire::trust::{Secret, Secrets};
 use reload::{Contents, Followed, lock};
 use rules::Rules;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -60,7 +60,7 @@ pub struct Security {
     members: Mutex<Vec<String>>,
     /// The warnings of the last read of the files.
     warnings: Mutex<Vec<String>>,
-    /// By name and right. Names come from the access file, so a caller cannot add any.
+    /// By name and right. A caller cannot add a name, and a name goes with its last rule or token.
     denials: Mutex<BTreeMap<(String, &'static str), u64>>,
     failed_handshakes: AtomicU64,
     plain_requests: AtomicU64,
@@ -108,10 +108,15 @@ impl Security {
         }
         let security = self.clone();
         let follow = move || {
+            let mut version = None;
             loop {
                 thread::sleep(RELOAD_INTERVAL);
                 security.reload();
                 security.grants.settle();
+                if version != security.rules_version() {
+                    version = security.rules_version();
+                    security.forget_retired_names();
+                }
                 security.report(&mut problems);
             }
         };
@@ -139,7 +144,10 @@ impl Security {
         let (keys, rules) = (self.keys(), self.rules());
         let mut all = doubts::doubts(&self.config, keys.as_deref(), rules.as_deref());
         all.extend(keys.iter().flat_map(|it| it.warnings(lifetime::now_s())));
-        all.extend(self.grants.in_force().expiries.warnings(lifetime::now_s()));
+        let granted = self.grants.in_force();
+        all.extend(granted.expiries.warnings(lifetime::now_s()));
+        let access_file = self.config.access_file.as_deref();
+        all.extend(access_file.and_then(|path| granted.warning(path)));
         all
     }
 
@@ -260,6 +268,17 @@ impl Security {
     fn count_denial(&self, name: &str, need: Need) {
         let key = (name.to_owned(), need.name());
         *lock(&self.denials).entry(key).or_default() += 1;
+    }
+
+    /// Drops the denials of names that have neither a rule in the access file nor a valid token.
+    fn forget_retired_names(&self) {
+        let (of_file, granted) = (self.rules(), self.grants.in_force());
+        let mut names = BTreeSet::from([rules::ANONYMOUS, rules::UNKNOWN]);
+        for rule in of_file.iter().flat_map(|it| it.all()) {
+            names.insert(rule.name());
+        }
+        names.extend(granted.rules.values().map(|rule| rule.name()));
+        lock(&self.denials).retain(|(name, _), _| names.contains(name.as_str()));
     }
 
     fn count_anonymous(&self) {

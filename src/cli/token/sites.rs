@@ -126,6 +126,12 @@ impl Sites {
         merged(self.lists())
     }
 
+    /// The same without the tokens of the access files.
+    pub(super) fn stored(&self) -> Grants {
+        let rows = self.lists().flat_map(|it| &it.stored);
+        rows.map(|it| it.0.clone()).collect()
+    }
+
     /// Warns if an access file lists revoked tokens of this name. A restore would bring them back.
     pub(super) fn warn_of_files(&self, revoked: &str) {
         let (all, listed) = (self.tokens(), self.lists().flat_map(|it| &it.of_file));

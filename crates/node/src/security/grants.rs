@@ -9,6 +9,7 @@ use super::rules::Rule;
 use crate::atomic_file;
 use crate::config::ConfigError;
 use millrace_wire::grants::{Grant, Grants};
+use millrace_wire::limits::GRANTS_BYTES;
 use millrace_wire::sealed::{self, Contents};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -20,6 +21,7 @@ use std::time::SystemTime;
 
 /// The name of the file in a data directory.
 pub const FILE: &str = "grants.toml";
+const GRANTS_WARNING_PERCENT: usize = 80;
 
 #[derive(Deserialize, Serialize)]
 #[serde(remote = "Grant")]
@@ -87,6 +89,21 @@ pub fn parse(bytes: &[u8]) -> Option<Grants> {
     Some(tokens.into_iter().map(|it| it.0).collect())
 }
 
+/// How full the table of tokens is, in percent. From 100 on, no token is granted.
+pub fn percent_full(grants: &Grants) -> usize {
+    grants.iter().map(Grant::bytes).sum::<usize>() * 100 / GRANTS_BYTES
+}
+
+/// How to make tokens that take no room in the table.
+pub fn fix_of_full_table(access_file: &Path) -> String {
+    let path = std::path::absolute(access_file).unwrap_or_else(|_| access_file.to_owned());
+    format!(
+        "add further tokens to the access file, as in `millrace token new NAME --read --file {}`, \
+         and copy that file to every node",
+        path.display()
+    )
+}
+
 /// The grants at one time.
 #[derive(Debug)]
 pub(crate) struct InForce {
@@ -95,6 +112,7 @@ pub(crate) struct InForce {
     /// The rights of each valid token, by its hash.
     pub(super) rules: BTreeMap<String, Arc<Rule>>,
     pub(super) expiries: Expiries,
+    percent_full: usize,
     /// The times at which the same tokens are valid. A clock may also be set back.
     during_s: std::ops::Range<u64>,
 }
@@ -125,8 +143,21 @@ impl InForce {
             digest: digest.finalize().into(),
             rules,
             expiries: Expiries::new(&grants, now_s),
+            percent_full: percent_full(&grants),
             during_s: from..until,
             grants,
+        })
+    }
+
+    /// A line with its fix if the table is nearly full.
+    pub(super) fn warning(&self, access_file: &Path) -> Option<String> {
+        (self.percent_full >= GRANTS_WARNING_PERCENT).then(|| {
+            format!(
+                "the token table is {} percent full, revoked and expired tokens included; a full \
+                 table takes no new token; fix: {}",
+                self.percent_full.min(100),
+                fix_of_full_table(access_file)
+            )
         })
     }
 }
