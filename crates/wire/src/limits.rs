@@ -436,7 +436,14 @@ pub const SECRET_BYTES_MAX: usize = 4096;
 /// five times a second.
 pub const SECURITY_FILE_BYTES: usize = 1 << 20;
 
-/// A node warns this many days before a certificate expires. A renewal may need several people.
+/// A name whose last token has expired is reported this long, which covers a weekend.
+pub const EXPIRED_TOKEN_DAYS: i64 = 3;
+/// Expiries of tokens in a status, because each is a time series. Later ones wait for their turn.
+pub const TOKEN_EXPIRIES: usize = 100;
+/// Expiries of tokens with a warning each, so that they fit a screen. The rest share one line.
+pub const TOKEN_WARNINGS: usize = 10;
+/// A node warns this many days before a certificate or a token expires. A renewal may need several
+/// people.
 pub const CERTIFICATE_WARNING_DAYS: i64 = 30;
 
 /// Longest name in the access file. A name is a label of a metric.

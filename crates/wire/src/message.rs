@@ -186,7 +186,7 @@ messages! {
         "changed certificates or access rules cannot be used; the earlier ones stay in force",
         "correct the file that the line names, before the next restart";
     DoubtfulSecurity 73 Warn
-        "a certificate expires soon, or a setting of TLS or an access rule is probably not meant",
+        "a certificate or token expires soon, or a TLS setting or access rule looks mistaken",
         "see the line";
     CertificateUnusable 74 Error
         "a certificate in force has expired, is not valid yet, or is refused by every client",

@@ -8,11 +8,8 @@ use super::lifetime::{DAY_S, moment, nearness};
 use super::rules::HASH_PREFIX;
 use crate::status_json::TokenExpiry;
 use millrace_wire::grants::{Grant, Grants};
+use millrace_wire::limits::{EXPIRED_TOKEN_DAYS, TOKEN_EXPIRIES, TOKEN_WARNINGS};
 use std::collections::BTreeMap;
-
-const EXPIRED_TOKEN_DAYS: i64 = 3;
-const TOKEN_EXPIRIES: usize = 100;
-const TOKEN_WARNINGS: usize = 10;
 
 /// The digits of a hash that `token revoke --hash` needs.
 const HASH_DIGITS: usize = 8;
