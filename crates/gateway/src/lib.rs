@@ -146,8 +146,6 @@ struct Clients {
     shards: Arc<Shards>,
     /// In a mesh, the gateway appends to and reads the logs of one node.
     origin: u32,
-    max_batch_bytes: usize,
-    max_batch_records: usize,
 }
 
 /// Serves a port until `stopping` turns true. Then ends the reads that follow, and returns once the
@@ -280,8 +278,6 @@ impl Gateway {
             producer,
             shards: Arc::new(shards),
             origin: cluster.origin.0,
-            max_batch_bytes: cluster.max_batch_bytes as usize,
-            max_batch_records: cluster.max_batch_records as usize,
         })
     }
 
@@ -350,10 +346,5 @@ impl Clients {
                 "the cluster has no such shard; fix: name one from 0 to {last}"
             ))
         })
-    }
-
-    /// Whether so many records with so many bytes fit one batch.
-    fn fits_batch(&self, records: usize, bytes: usize) -> bool {
-        records <= self.max_batch_records && limits::BATCH_HEADER + bytes <= self.max_batch_bytes
     }
 }

@@ -476,6 +476,10 @@ pub const TLS_TICKET_BYTES: usize = 0xffff;
 /// Timeout for a new connection's first frame, or between nodes for the whole handshake.
 pub const HANDSHAKE_MS: u64 = 5_000;
 
+/// Connections to one address that a client's thread opens at once; further ones wait. It is an
+/// eighth of tokio's blocking threads, and allows 320 a second at a round trip of 100 ms.
+pub const OPENING_AT_ONCE: usize = 64;
+
 /// Logs of a core that may at first dial one node together, under TLS.
 pub const FIRST_DIALS: usize = 8;
 

@@ -241,13 +241,13 @@ messages! {
          SIGTERM";
     DiskSpaceLow 45 Warn
         "the disk of the data directory is nearly full",
-        "free space, use a larger disk, or set log.retention if old records may be deleted";
+        "free space, use a larger disk, or run `millrace stream set` if old records may be deleted";
     OpenFilesLow 46 Warn
         "this process is close to its limit of open files",
         "raise the limit (LimitNOFILE in systemd, ulimit -n) and restart, or use larger segments \
          (log.segment_bytes)";
     TrimmedByAge 47 Info
-        "segments older than log.retention_age_s were trimmed",
+        "segments older than the age limit were trimmed",
         "";
     TickAhead 48 Warn
         "the log's last append time is far ahead of this node's clock",

@@ -8,16 +8,13 @@
 use super::Credentials;
 use super::setup::CONNECT_TIMEOUT;
 use crate::transport::Stream;
+use millrace_wire::limits::OPENING_AT_ONCE;
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 use tokio::sync::Semaphore;
-
-/// Connections to one address that a runtime's thread opens at once; further ones wait. It is an
-/// eighth of tokio's blocking threads, and allows 320 a second at a round trip of 100 ms.
-const OPENING_AT_ONCE: usize = 64;
 
 thread_local! {
     /// Not shared by the process, so that a stopped runtime or a fork keeps no other waiting.
