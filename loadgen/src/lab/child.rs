@@ -7,7 +7,6 @@
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
-use std::thread;
 use std::time::{Duration, Instant};
 
 use super::go_on;
@@ -85,14 +84,13 @@ impl Child {
     /// Waits for its end; an error if a signal or the time limit came first.
     pub fn wait(mut self) -> Result<Ended, Failure> {
         loop {
-            if let Some(status) = self.process.ended() {
+            if let Some(status) = self.process.wait(POLL) {
                 return Ok(self.ended(status));
             }
             go_on()?;
             if Instant::now() >= self.until {
                 return Err(Failure::Failed(format!("{} takes too long", self.name)));
             }
-            thread::sleep(POLL);
         }
     }
 
