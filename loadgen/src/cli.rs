@@ -19,6 +19,7 @@ use crate::Failure;
 use crate::disk::damage;
 use crate::disk::tamper::{self, Change, TamperError};
 use crate::disk::writelog::WriteLog;
+use crate::lab::age::{self, AgeArgs};
 use crate::lab::bench::{self, BenchArgs};
 use crate::lab::catchup::{self, CatchupArgs};
 use crate::lab::chaos::{self, ChaosArgs};
@@ -111,6 +112,8 @@ enum Command {
     Reach(ReachArgs),
     /// Inject faults into nodes in network namespaces and check every answer that clients got
     Chaos(ChaosArgs),
+    /// Take a fresh cluster through years of changes, and read every record back
+    Age(AgeArgs),
     /// Switch a star of two clusters there and back, kill its primary, and verify all files
     Star(TourArgs),
     /// Switch the primary of a star many times under load
@@ -324,6 +327,7 @@ pub fn main(name: &'static str) -> ExitCode {
         Command::Bench(args) => bench::bench(&args),
         Command::Sweep(args) => sweep::sweep(&args),
         Command::Chaos(args) => chaos::chaos(&args),
+        Command::Age(args) => age::age(&args),
         Command::Stall(args) => disturbance::run(&args, &args.common),
         Command::Reconnect(args) => disturbance::run(&args, &args.common),
         Command::Rolling(args) => rolling::rolling(&args),

@@ -13,6 +13,9 @@ use std::sync::{Mutex, PoisonError};
 /// Seconds that the script may take for everything.
 const LIMIT_S: &str = "400";
 
+/// Tests share their machine with others; what a leader's death costs is measured elsewhere.
+const GAP_MS: &str = "20000";
+
 /// One at a time: two sets of nodes on a small machine slow one another.
 static ONE: Mutex<()> = Mutex::new(());
 
@@ -35,8 +38,6 @@ fn chaos(flags: &[&str]) -> String {
         .arg(LIMIT_S)
         .arg(root.join("scripts/chaos"))
         .args(flags)
-        // Tests share their machine with others; what a leader's death costs is measured elsewhere.
-        .args(["--gap-ms", "20000"])
         .arg("--dir")
         .arg(below.path())
         .env("CHAOS_BIN", programs.path())
@@ -62,7 +63,7 @@ fn chaos(flags: &[&str]) -> String {
 /// and full disks, under load and with retention.
 #[test]
 fn what_clients_were_told_survives_everything() {
-    let said = chaos(&["--seconds", "30", "--seed", "1"]);
+    let said = chaos(&["--seconds", "30", "--seed", "1", "--gap-ms", GAP_MS]);
     for line in [
         "checker     an invented ack: found\n",
         "checker     a removed record: found\n",
@@ -75,6 +76,34 @@ fn what_clients_were_told_survives_everything() {
 /// Leaders change one after the other under load, and no account of credit is wrong.
 #[test]
 fn leaders_change_under_load() {
-    let said = chaos(&["--leader-changes", "10", "--rate", "1200"]);
+    let said = chaos(&[
+        "--leader-changes",
+        "10",
+        "--rate",
+        "1200",
+        "--gap-ms",
+        GAP_MS,
+    ]);
     assert!(said.contains("exact") && !said.contains("DIFFER"));
+}
+
+/// A hundredth of `--age` passes no limit of the product, but has each check of the full run.
+#[test]
+fn an_aged_cluster_returns_every_record_everywhere() {
+    let said = chaos(&["--age", "--percent", "1"]);
+    let holds = |text: &str| {
+        assert!(
+            said.contains(&format!("\nholds       {text}")),
+            "no `{text}`"
+        )
+    };
+    holds("leader changes of the catalog: 30 of 30 ");
+    holds("nodes replaced, and others restarted: 2 of 2 ");
+    holds("memory in MiB: ");
+    holds("descriptors without segments: ");
+    for place in ["primary", "mirror", "restored"] {
+        for reader in ["reader", "cursor", "group"] {
+            holds(&format!("{place}, a {reader}: all "));
+        }
+    }
 }

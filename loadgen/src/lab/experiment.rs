@@ -82,7 +82,8 @@ pub fn failed(checks: &[Check]) -> Vec<usize> {
     (0..checks.len()).filter(|at| !checks[*at].0).collect()
 }
 
-fn verdict(checks: &[Check]) -> String {
+/// A line for each check, and one for all.
+pub fn verdict(checks: &[Check]) -> String {
     let mut out = String::new();
     for (holds, text) in checks {
         let word = if *holds { "holds" } else { "FAILED" };

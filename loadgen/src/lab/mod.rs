@@ -3,9 +3,10 @@
 //! `bench`, `sweep` and `pipeline` measure performance. `stall`, `reconnect`, `rolling`, `catchup`
 //! and `chaos` inject faults and check the outcome. `tokens` and `reach` measure the cost of one
 //! feature, and `star` has the experiments on two clusters. They share `cluster.rs`, `load.rs` and
-//! this file's helpers. Read `experiment.rs` next.
+//! this file's helpers. `age` makes a cluster old. Read `experiment.rs` next.
 
 pub mod accounts;
+pub mod age;
 pub mod bench;
 pub mod catchup;
 pub mod chaos;
@@ -26,6 +27,7 @@ pub mod tokens;
 use std::io::{self, Write};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use clap::Args;
 
@@ -112,6 +114,35 @@ fn keep_logs(experiment: &str, dir: &Path, mut nodes: RangeInclusive<u16>) {
 /// Writes a line of progress to stderr. A closed stderr is no reason to stop.
 fn say(text: &str) {
     let _ = writeln!(io::stderr(), "{text}");
+}
+
+/// Fails with the text of `problem` unless the condition holds.
+fn require(holds: bool, problem: impl FnOnce() -> String) -> Result<(), Failure> {
+    if holds {
+        Ok(())
+    } else {
+        Err(Failure::Failed(problem()))
+    }
+}
+
+/// Repeats an attempt until it succeeds, its input is bad, or `limit` has passed.
+fn retry<T>(
+    limit: Duration,
+    mut attempt: impl FnMut() -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let until = Instant::now() + limit;
+    loop {
+        match attempt() {
+            Err(Failure::Failed(text)) if Instant::now() >= until => {
+                return Err(Failure::Failed(format!(
+                    "after {} s: {text}",
+                    limit.as_secs()
+                )));
+            }
+            Err(Failure::Failed(_)) => rest(Duration::from_millis(100))?,
+            result => return result,
+        }
+    }
 }
 
 /// The middle of the numbers, or the mean of the middle two; 0 without numbers.

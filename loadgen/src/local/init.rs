@@ -78,9 +78,40 @@ impl Home {
         founder: &Home,
         settings: &[String],
     ) -> Result<(), Failure> {
+        founder.admit(self.init(&mut millrace, settings), "--join")
+    }
+
+    /// As [`Home::join`], but with the id of a lost node.
+    pub fn join_as(
+        &self,
+        mut millrace: Command,
+        founder: &Home,
+        id: u32,
+        settings: &[String],
+    ) -> Result<(), Failure> {
         let init = self.init(&mut millrace, settings);
-        init.args(["--join", &founder.address, "--token-file"]);
-        run(init.arg(founder.folder.join("join.token")))
+        founder.admit(init.args(["--node-id", &id.to_string()]), "--join")
+    }
+
+    /// Prepares this node as the only node of a secondary of the running `founder`.
+    pub fn mirror(
+        &self,
+        mut millrace: Command,
+        founder: &Home,
+        settings: &[String],
+    ) -> Result<(), Failure> {
+        founder.admit(self.init(&mut millrace, settings), "--mirror-of")
+    }
+
+    /// Founds a cluster of this one node with the records of a backup.
+    pub fn restore(
+        &self,
+        mut millrace: Command,
+        backup: &Path,
+        settings: &[String],
+    ) -> Result<(), Failure> {
+        let init = self.init(&mut millrace, settings);
+        run(init.arg("--from-backup").arg(backup))
     }
 
     /// Adds the running nodes at these addresses to this node's cluster, and waits for the moves.
@@ -95,6 +126,12 @@ impl Home {
         let written = self.config_file();
         let moved = fs::rename(&written, to).and_then(|()| symlink(to, &written));
         moved.map_err(|error| Failure::at(&written, error))
+    }
+
+    /// Runs another node's `init` with this node's address after `flag`, and with its `join.token`.
+    fn admit(&self, init: &mut Command, flag: &str) -> Result<(), Failure> {
+        init.args([flag, &self.address, "--token-file"]);
+        run(init.arg(self.folder.join("join.token")))
     }
 
     fn init<'a>(&self, millrace: &'a mut Command, settings: &[String]) -> &'a mut Command {

@@ -12,4 +12,4 @@ pub mod init;
 pub mod process;
 mod setup;
 
-pub use setup::Setup;
+pub use setup::{Setup, allowed_cpus};

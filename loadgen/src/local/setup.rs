@@ -321,7 +321,7 @@ impl Setup {
 }
 
 /// The CPUs that this process may use.
-fn allowed_cpus() -> Result<Vec<u32>, Failure> {
+pub fn allowed_cpus() -> Result<Vec<u32>, Failure> {
     let set = sched_getaffinity(None).map_err(Failure::failed)?;
     let cpus = (0..CpuSet::MAX_CPU).filter(|cpu| set.is_set(*cpu));
     Ok(cpus.map(|cpu| cpu as u32).collect())

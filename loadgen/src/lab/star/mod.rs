@@ -15,14 +15,14 @@ pub mod wan;
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use millrace_node::status_json::{LinkState, MirrorState, Role, Status};
 
 use super::child::Child;
 use super::cluster::Cluster;
 use super::experiment::{Check, Common, Outcome};
-use super::{Paths, rest, say};
+use super::{Paths, require, retry, say};
 use crate::Failure;
 use crate::local::Setup;
 use crate::net::proxy::Proxy;
@@ -210,33 +210,6 @@ pub fn output(child: Child) -> Result<String, Failure> {
     let ended = child.wait()?;
     require(ended.code == 0, || ended.tail(5))?;
     Ok(ended.stdout)
-}
-
-fn require(holds: bool, problem: impl FnOnce() -> String) -> Result<(), Failure> {
-    if holds {
-        Ok(())
-    } else {
-        Err(Failure::Failed(problem()))
-    }
-}
-
-fn retry<T>(
-    limit: Duration,
-    mut attempt: impl FnMut() -> Result<T, Failure>,
-) -> Result<T, Failure> {
-    let until = Instant::now() + limit;
-    loop {
-        match attempt() {
-            Err(Failure::Failed(text)) if Instant::now() >= until => {
-                return Err(Failure::Failed(format!(
-                    "after {} s: {text}",
-                    limit.as_secs()
-                )));
-            }
-            Err(Failure::Failed(_)) => rest(Duration::from_millis(100))?,
-            result => return result,
-        }
-    }
 }
 
 fn files_check(holds: bool) -> Check {
