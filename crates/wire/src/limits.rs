@@ -456,6 +456,9 @@ pub const GRANT_BYTES: usize = 4096;
 /// All grants and revocations, above which no token is granted: about 10,000. Every change writes
 /// them all, on every node.
 pub const GRANTS_BYTES: usize = 1 << 20;
+
+/// A node warns from this share of `GRANTS_BYTES` on, which leaves about 2,000 tokens.
+pub const GRANTS_WARNING_PERCENT: usize = 80;
 /// Former cluster numbers that a node remembers. Each run of `millrace recover` adds one.
 pub const FORMER_NUMBERS: usize = 128;
 
@@ -570,6 +573,9 @@ pub const ZERO_PAUSE_MS: u64 = 800;
 /// Queue files (rings) of one forwarding task: one per entry, each for `capacity` references. Entry
 /// names come from record keys, so a device with more entries probably puts data into its keys.
 pub const BUCKET_RINGS: usize = 1_024;
+
+/// Rings that gaps and backfills occupy at once. The other rings stay available for new records.
+pub const REQUEUE_RINGS: usize = BUCKET_RINGS / 8;
 
 /// Bytes that a reader of the bucket requests at once. It is small because records of other entries
 /// lie between the wanted ones.

@@ -14,7 +14,7 @@ use super::files::{self, Result, RingError};
 use super::tally::{RingState, Tally};
 use crate::rules::ring::{self, Damaged, Pending, Reference, Ring, Totals};
 use crate::rules::verdict::Loss;
-use millrace_wire::limits::BUCKET_RINGS;
+use millrace_wire::limits::{BUCKET_RINGS, REQUEUE_RINGS};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -22,8 +22,6 @@ use std::time::Instant;
 
 /// The index stores the counters of a task's freed rings under this name, which no entry can have.
 pub(super) const FREED: &str = "";
-/// Rings that gaps and backfills occupy at once. The other rings stay available for new records.
-const REQUEUE_RINGS: usize = BUCKET_RINGS / 8;
 
 #[derive(Debug)]
 struct Queue {

@@ -9,7 +9,7 @@ use super::rules::Rule;
 use crate::atomic_file;
 use crate::config::ConfigError;
 use millrace_wire::grants::{Grant, Grants};
-use millrace_wire::limits::GRANTS_BYTES;
+use millrace_wire::limits::{GRANTS_BYTES, GRANTS_WARNING_PERCENT};
 use millrace_wire::sealed::{self, Contents};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -21,7 +21,6 @@ use std::time::SystemTime;
 
 /// The name of the file in a data directory.
 pub const FILE: &str = "grants.toml";
-const GRANTS_WARNING_PERCENT: usize = 80;
 
 #[derive(Deserialize, Serialize)]
 #[serde(remote = "Grant")]
