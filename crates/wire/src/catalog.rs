@@ -54,6 +54,7 @@ pub struct Entry {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
     /// Rises with each change.
+    /// A table with a stamp above `POSITION_MAX` does not decode. No cluster makes so many changes.
     pub stamp: u64,
     /// The highest epoch that a client of a deleted stream may have seen.
     pub epoch_floor: Epoch,

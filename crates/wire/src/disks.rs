@@ -111,6 +111,7 @@ pub struct ListedDisk {
     /// The id that the disk belongs to.
     pub node: NodeId,
     /// How often its disk was replaced.
+    /// It stops at `u32::MAX`. Former disks are not listed, so replacements take no room.
     pub generation: u32,
     /// Number of its disk.
     pub disk: u64,

@@ -45,6 +45,7 @@ pub const POSITION_MAX: u64 = 1 << 62;
 
 /// Highest epoch accepted in untrusted input, so a leader can always pick a higher one. A constant
 /// of the format.
+/// A log that has used this epoch elects no further leader, and logs `CannotLead`.
 pub const EPOCH_MAX: u32 = 1 << 31;
 
 /// Default for `segment_bytes`.
@@ -204,6 +205,7 @@ pub const WAITING_READS_EACH: usize = CLIENT_IN_FLIGHT;
 
 /// Cursors of one log. Their table is repeated in each segment's first block, so a log with small
 /// blocks holds only one for each KiB of a block.
+/// At the limit, a new cursor is refused with `TooManyCursors` until another is deleted.
 pub const CURSORS: usize = 64;
 /// Bytes of a cursor's name.
 pub const CURSOR_NAME_BYTES: usize = 64;
@@ -434,6 +436,7 @@ pub const SECRET_BYTES_MAX: usize = 4096;
 
 /// Largest file of certificates, keys or access rules. It holds about 10,000 tokens, and is read
 /// five times a second.
+/// A larger file is refused, and `millrace token` does not write one.
 pub const SECURITY_FILE_BYTES: usize = 1 << 20;
 
 /// A name whose last token has expired is reported this long, which covers a weekend.
@@ -455,11 +458,14 @@ pub const TOKEN_BYTES: usize = 1024;
 pub const GRANT_BYTES: usize = 4096;
 /// All grants and revocations, above which no token is granted: about 10,000. Every change writes
 /// them all, on every node.
+/// Revoked and expired tokens count for ever. Revoking and `--file` still work at the limit.
 pub const GRANTS_BYTES: usize = 1 << 20;
 
 /// A node warns from this share of `GRANTS_BYTES` on, which leaves about 2,000 tokens.
 pub const GRANTS_WARNING_PERCENT: usize = 80;
 /// Former cluster numbers that a node remembers. Each run of `millrace recover` adds one.
+/// Beyond that the oldest is forgotten. A node with that number is refused with `ForeignDisk`, but
+/// does not learn that it is shut out.
 pub const FORMER_NUMBERS: usize = 128;
 
 /// Most bytes that a TLS connection takes from its socket at once: about eight records.
@@ -572,6 +578,8 @@ pub const ZERO_PAUSE_MS: u64 = 800;
 
 /// Queue files (rings) of one forwarding task: one per entry, each for `capacity` references. Entry
 /// names come from record keys, so a device with more entries probably puts data into its keys.
+/// A further entry takes over an empty ring. If none is empty, its new records are counted as left
+/// out, and its gap or backfill waits.
 pub const BUCKET_RINGS: usize = 1_024;
 
 /// Rings that gaps and backfills occupy at once. The other rings stay available for new records.
@@ -622,6 +630,7 @@ pub const BUCKET_STOP_S: u64 = 15;
 pub const FORWARD_STOP_S: u64 = 10;
 
 /// Limit on open queries. It stops clients that leak them.
+/// At the limit, a finished or long unused query makes room. Otherwise a new query gets 503.
 pub const BUCKET_QUERIES: usize = 1_000;
 
 /// Seconds for which a query is kept without use, as in ReductStore; clients may ask for more.
@@ -629,9 +638,11 @@ pub const BUCKET_QUERY_S: u64 = 60;
 
 /// Clusters that a star (a primary and its secondaries) can ever have. Each cluster gets a number,
 /// its slot, which must fit into four bits of an epoch.
+/// A removed cluster keeps its slot. A further id is refused, but a removed id can be added again.
 pub const MAX_CLUSTERS: usize = 16;
 
 /// Bytes of an encoded topology. It must fit the unused end of a checkpoint copy.
+/// A change that would exceed it is refused. The addresses of removed clusters count too.
 pub const TOPOLOGY_BYTES: usize = 2_904;
 
 /// Star connections that one log accepts: one from every possible node.
@@ -668,6 +679,8 @@ pub const WORKER_IDLE_MS: u64 = 300_000;
 pub const WORKER_TOKEN_BYTES: usize = 128 * MAX_SHARDS;
 
 /// Workers that one leader remembers, over all groups: four groups with one for each shard.
+/// A further worker is refused with `TooManyWorkers`. A worker that is silent for `WORKER_LEASE_MS`
+/// frees its place.
 pub const WORKERS: usize = 4 * MAX_SHARDS;
 
 /// Answers that a reader of all shards fetches ahead. This bounds its memory.
@@ -706,6 +719,7 @@ pub const STAMP_LEAD_US: u64 = 1_000_000;
 
 /// Segments that retention keeps beyond its settings while a mirror still copies them. A new mirror
 /// starts at the oldest segment, so the next trim would otherwise leave it with a gap.
+/// A mirror that is further behind gets that gap.
 pub const MIRROR_SEGMENTS: usize = 4;
 
 /// Retention stops waiting for a mirror that has received nothing for this long.
@@ -770,4 +784,5 @@ pub const GATEWAY_CONNECTIONS: usize = 1024;
 pub const RACK_NAME_BYTES: usize = 32;
 /// Node ids that a cluster can remove in its life. Each stays in the node list, which must fit into
 /// a frame.
+/// A change that would remove one more is refused. A node's disk can still be replaced.
 pub const REMOVED_NODES: usize = 1000;

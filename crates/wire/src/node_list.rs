@@ -21,6 +21,7 @@ const FACTS: u8 = 3;
 const RECOVERIES: u8 = 4;
 
 /// How often a list was changed, and by which node last. Both are 0 before the first resize.
+/// The count stops at `u32::MAX`.
 pub type ListVersion = (u32, NodeId);
 
 /// Where a node is.

@@ -18,6 +18,7 @@ pub struct RosterStamp {
     /// The epoch of the leader that wrote it.
     pub epoch: Epoch,
     /// How many rosters that leader wrote before it.
+    /// It restarts in each epoch, and a move adds four, so its end is out of reach.
     pub count: u32,
 }
 

@@ -121,6 +121,8 @@ impl StreamStart {
     }
 
     /// A log's epoch as the stream's clients see it; 0 if it is unknown or older than the stream.
+    /// Epochs that the shift lifts above `EPOCH_MAX` all show as `EPOCH_MAX`, so `stored_epoch`
+    /// cannot restore them.
     pub fn shown_epoch(&self, epoch: Epoch) -> Epoch {
         let shown = Epoch(epoch.0.saturating_add(self.epoch_shift).min(EPOCH_MAX));
         if epoch.0 == 0 || shown <= self.epoch_floor {

@@ -88,6 +88,7 @@ pub(crate) struct Lane<T> {
     /// The sum of their `held`.
     sealed_bytes: usize,
     producer_id: u64,
+    /// After the last epoch, the lane takes a new producer id and restarts at epoch 0.
     epoch: u16,
     next_sequence: u32,
     next_serial: u64,

@@ -205,6 +205,8 @@ impl StarTerms {
     }
 
     /// The epoch from `least` on that this set opens next; none if there is none.
+    /// In a star, a cluster owns 2^16 of every 2^20 epochs. Once it has used them, it continues in
+    /// its slot of the next range.
     pub(super) fn epoch_from(&self, least: u32) -> Option<Epoch> {
         let epoch = match self.slot.map(u32::from) {
             Some(slot) if least >> 16 & 15 != slot && !active(Fault::EpochWithoutSlot) => {

@@ -144,6 +144,7 @@ impl Trimming {
         let Some((tag, label)) = cx.log.tag().and_then(|it| Some((it, it.label.as_ref()?))) else {
             return match cx.config.wal.kind {
                 LogKind::Default => self.configured,
+                // No limit applies. The catalog grows by a whole table with each change.
                 LogKind::Catalog | LogKind::Pool => Default::default(),
             };
         };

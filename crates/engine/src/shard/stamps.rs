@@ -40,6 +40,8 @@ impl Stamps {
 pub(super) fn current(cx: &Context) -> Stamp {
     Stamp {
         epoch: cx.replica.epoch(),
+        // The count wraps. `is_stale` compares distances, so it is right for a stamp that is fewer
+        // than 2^32 requests old.
         count: cx.stamps.count as u32,
         committed_end: cx.replica.high_watermark(),
     }

@@ -45,6 +45,7 @@ const DURABLE_WORK: u64 = 4 << 20;
 const RECORD_WORK: u64 = 4 << 10;
 const DURABLE: Duration = Duration::from_secs(300);
 /// Entries whose latest time is kept in memory.
+/// Beyond that all are forgotten, and are looked up in the index again.
 const LATEST_MOST: usize = 100_000;
 /// The index stores one append time (tick) of each shard per interval, in microseconds.
 const TICK_US: u64 = 1_000_000;

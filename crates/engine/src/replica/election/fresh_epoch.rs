@@ -21,6 +21,7 @@ const STEP_US: u64 = 250_000;
 
 /// An epoch far above `last`, the last one known. The clock only tells two attempts apart, such as
 /// two restores of one backup; it need not be right.
+/// About 80 calls in a row use up the ranges. Later calls skip only 16,384 to 49,151 epochs.
 pub fn fresh_epoch(last: Epoch, now: Time) -> Epoch {
     if active(Fault::RestoreReusesEpoch) {
         return last;

@@ -18,6 +18,7 @@ use std::collections::{BTreeMap, VecDeque};
 const SPOT_BYTES: u64 = 1 << 20;
 
 /// Cursors kept: enough for every replication link and many readers.
+/// Beyond that the oldest is dropped, and its reader's next load starts at an earlier spot.
 const CURSORS: usize = 64;
 
 /// The end of a chain of blocks: the number, offset, epoch and CRC that the next block must follow.
@@ -120,6 +121,8 @@ pub(crate) struct Index {
     empty: BTreeMap<BlockNo, u64>,
     /// Ranges that recovery skipped and in which the epoch changes, so their blocks' epochs are
     /// unknown. Each is given by the tails before and after it.
+    /// Recovery adds at most one for each segment. A reader whose last record is in a range gets
+    /// `NotReady` until the scrub has read that block.
     hidden: Vec<(Tail, Tail)>,
 }
 

@@ -16,6 +16,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 /// The high bits of a connection id hold its core's index, so ids are unique within a node.
+/// The low bits count without a check. They last 89 years at 100,000 connections a second.
 const HOME_SHIFT: u32 = 48;
 /// A connection ends if bytes stay unacknowledged this long: the remote machine is gone.
 /// `link.rpc_timeout_ms` applies instead if it is longer.
