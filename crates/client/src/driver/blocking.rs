@@ -78,8 +78,7 @@ impl PendingBulk {
 
 /// Appends records.
 ///
-/// The records of a shard reach the log in the order of `send`, each once. The exception
-/// is a retry of the first batch after the log has forgotten this producer, which is stored twice.
+/// The records of a shard reach the log in the order of `send`, each once.
 ///
 /// Clones are cheap, and share connections, batches and limits. Dropping the last clone waits until
 /// every record has its outcome. End with [`finish`](Producer::finish) to learn whether one of them

@@ -36,8 +36,7 @@ impl Machine for Producing<Token> {
 
 /// Appends records, on tokio.
 ///
-/// The records of a shard reach the log in the order of `send`, each once. The exception
-/// is a retry of the first batch after the log has forgotten this producer, which is stored twice.
+/// The records of a shard reach the log in the order of `send`, each once.
 ///
 /// Clones are cheap, and share connections, batches and limits. After the last clone is dropped,
 /// the producer runs in the background until every record has its outcome. If the runtime shuts
