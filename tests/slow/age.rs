@@ -1,9 +1,11 @@
-//! Clusters that have grown old: more leaders than any table holds, and settings that have changed.
+//! Clusters that have grown old: full tables, and settings that have changed.
+//!
+//! `scripts/chaos --age` passes the limits that take minutes.
 
-use crate::packing::{SMALL, append_awaited, assert_holds, wait_until_packed};
+use crate::packing::{SMALL, append_awaited, assert_holds, packed_files, wait_until_packed};
 use crate::support::streams::{pooled, rest_of};
 use crate::support::{Cluster, succeeds, wait_until};
-use millrace::ReaderConfig;
+use millrace::{NewRecord, ReaderConfig};
 use std::fs;
 
 const LARGER: &str = "log.segment_bytes = 4194304";
@@ -12,9 +14,11 @@ const LARGER: &str = "log.segment_bytes = 4194304";
 fn far_below_its_limit(mut cluster: Cluster) -> Cluster {
     cluster.set(SMALL);
     cluster.start_all();
-    succeeds(cluster.command("stream set default --retention-bytes 8MiB --yes"));
+    succeeds(
+        cluster.command("stream set default --retention-bytes 8MiB --retention-age none --yes"),
+    );
     append_awaited(&cluster, 0..1500);
-    wait_until_packed(&cluster);
+    cluster.wait("packing", |log| log["size"]["unpacked_segments"] == 0);
     cluster
 }
 
@@ -48,7 +52,9 @@ fn a_new_disk_with_larger_segments_removes_no_record() {
 #[test]
 fn a_restart_with_larger_segments_removes_no_large_block() {
     let mut cluster = Cluster::new(3).shards(1).pool(1).with(SMALL).started();
-    succeeds(cluster.command("stream set default --retention-bytes 8MiB --yes"));
+    succeeds(
+        cluster.command("stream set default --retention-bytes 8MiB --retention-age none --yes"),
+    );
     cluster.fill_mib("default", 5);
     cluster.stop(1);
     fs::remove_dir_all(cluster.data(1).join("summaries")).unwrap();
@@ -64,8 +70,8 @@ fn a_restart_with_larger_segments_removes_no_large_block() {
 
 #[test]
 fn a_switch_to_a_site_with_larger_segments_removes_no_record() {
-    let primary = far_below_its_limit(Cluster::of_star(7, 1, 1).pool(1));
-    let secondary = primary.secondary(8, 1).with(LARGER).started();
+    let primary = far_below_its_limit(Cluster::of_star(1, 1, 1).pool(1));
+    let secondary = primary.secondary(2, 1).with(SMALL).with(LARGER).started();
     primary.apply(&[&secondary]);
     secondary.wait_level_with(&primary);
     primary.switch_to(&secondary);
@@ -75,31 +81,86 @@ fn a_switch_to_a_site_with_larger_segments_removes_no_record() {
     assert_holds(&secondary, 1510);
 }
 
-mod counted {
-    use super::*;
+/// A token that only reads cannot learn that the cluster packs, so its backup keeps the padding.
+#[test]
+fn a_restore_of_a_padded_backup_removes_no_record() {
+    let mut cluster = far_below_its_limit(Cluster::new(1).shards(1).pool(1));
+    append_awaited(&cluster, 1500..4000);
+    let (token, backup) = (cluster.file("reader.token"), cluster.file("backup"));
+    let rules = cluster.config(1).with_file_name("access.toml");
+    fs::write(
+        &token,
+        succeeds(cluster.command_on(1, "token new reader --read")),
+    )
+    .unwrap();
+    let open = fs::read_to_string(&rules).unwrap();
+    fs::write(&rules, open.replace("status = true\n#", "#")).unwrap();
+    wait_until("a backup with padding", || {
+        _ = fs::remove_dir_all(&backup);
+        let mut command = cluster.command("backup");
+        command
+            .arg("--token-file")
+            .arg(&token)
+            .arg("--to")
+            .arg(&backup);
+        succeeds(command);
+        packed_files(&backup) == 0
+    });
+    fs::write(&rules, open).unwrap();
+    cluster.restore();
+    append_awaited(&cluster, 4000..4010);
+    wait_until_packed(&cluster);
+    assert_holds(&cluster, 4010);
+}
 
-    /// A follower, a cursor and a backup sleep through the changes.
-    #[test]
-    #[ignore = "scripts/check long runs it"]
-    fn all_records_are_read_after_1060_leaders() {
-        let mut cluster = pooled(3, 1);
-        let stream = cluster.create("orders", 1);
-        cluster.fill(&stream, 0..100);
-        cluster.assert_reads(&stream, "sleeper", 0..100);
-        cluster.back_up();
-        cluster.stop(3);
-        cluster.fill(&stream, 100..50_000);
-        let epoch = |log: &serde_json::Value| log["epoch"].as_u64().unwrap();
-        for change in 0..1060 {
-            succeeds(cluster.command(&format!("promote 0 {} --stream orders", 1 + change % 2)));
+#[test]
+fn an_age_limit_empties_a_quiet_stream() {
+    let cluster = pooled(3, 1);
+    let stream = cluster.create("orders", 1);
+    succeeds(cluster.command("stream set orders --retention-age 1s --yes"));
+    cluster.fill(&stream, 0..100);
+    let log = usize::from(stream.logs[0].unwrap());
+    wait_until("no node has a record", || {
+        cluster
+            .ids()
+            .all(|node| cluster.logs(node)[log]["log_start_offset"] == 100)
+    });
+    succeeds(cluster.command("stream set orders --retention-age 1d --yes"));
+    cluster.fill(&stream, 100..110);
+    cluster.assert_reads(&stream, "new", 100..110);
+}
+
+/// Blocks of 16 KiB hold 16 cursors and fewer than 100 producers.
+const TINY: &str = "log.max_block_bytes = 16384\nlink.max_batch_bytes = 16000";
+
+#[test]
+fn status_warns_of_a_log_that_forgets_its_producers() {
+    let cluster = Cluster::new(1).shards(1).with(TINY).started();
+    let warns = || succeeds(cluster.command("status --wait 20")).contains("forgets its producers");
+    assert!(!warns());
+    wait_until("the warning", || {
+        for _ in 0..100 {
+            let producer = cluster.producer_of("default");
+            producer.send(NewRecord::new("x")).unwrap().wait().unwrap();
         }
-        assert!(cluster.logs(1).iter().map(epoch).max() > Some(1050));
-        cluster.start_node(3);
-        cluster.wait_until_equal();
-        cluster.assert_reads(&stream, "sleeper", 100..50_000);
-        cluster.assert_reads(&stream, "new", 0..50_000);
-        cluster.back_up();
-        cluster.restore();
-        cluster.assert_reads(&stream, "restored", 0..50_000);
+        warns()
+    });
+}
+
+#[test]
+fn smaller_blocks_drop_no_cursor() {
+    let mut cluster = Cluster::new(1).shards(1).started();
+    for number in 0..20 {
+        succeeds(cluster.command(&format!("cursor set reader{number} --shard 0 --from start")));
     }
+    cluster.stop_all();
+    cluster.set(TINY);
+    cluster.start_node(1);
+    cluster.wait_until_logged(1, "set log.max_block_bytes to at least 20480");
+    cluster.kill_all();
+    cluster.set("log.max_block_bytes = 20480");
+    cluster.start_all();
+    cluster.wait("all cursors", |log| {
+        log["cursors"].as_array().map(Vec::len) == Some(20)
+    });
 }

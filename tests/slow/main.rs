@@ -45,6 +45,7 @@ mod package;
 mod packing;
 mod paused_leader;
 mod pki;
+mod pressure;
 mod procedures;
 mod queues;
 mod reach;

@@ -264,14 +264,20 @@ fn nothing_is_packed_before_finalize_or_against_the_setting() {
     cluster.wait_until_equal();
     cluster.finalize();
     wait_until("the old segments are packed", || {
-        packed_files(&cluster.data(1)) == 5
+        [1, 3].map(|node| packed_files(&cluster.data(node))) == [5, 5]
     });
     cluster.back_up();
-    assert_eq!(
-        [cluster.data(3), cluster.file("backup")].map(|it| packed_files(&it)),
-        [0, 5]
-    );
-    assert_holds(&cluster, 1300);
+    assert_eq!(packed_files(&cluster.file("backup")), 5);
+    // Node 3 stops packing with the last of the others.
+    for node in [1, 2] {
+        cluster.stop(node);
+        cluster.set_node(node, "log.pack = false");
+        cluster.start_node(node);
+        cluster.wait_until_equal();
+    }
+    append_awaited(&cluster, 1300..2600);
+    assert_holds(&cluster, 2600);
+    assert_eq!(packed_files(&cluster.data(3)), 5);
 }
 
 #[test]

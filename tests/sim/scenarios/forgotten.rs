@@ -81,7 +81,9 @@ fn lost_answer(seed: u64, trace: Traced) -> Result<Report, Verdict> {
         (false, true, true, true),
         (true, true, false, true),
         (false, false, false, false),
-    ][seed as usize % 4];
+        // With an older node.
+        (false, true, false, false),
+    ][seed as usize % 5];
     let mut options = Options::quiet(1);
     (options.max_block_bytes, options.disk.segment_bytes) = (256 << 10, 2 << 20);
     let mut world = world(seed, options, trace)?;
@@ -94,7 +96,7 @@ fn lost_answer(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     crowd_appends(&mut world, 10_000)?;
     world.run_for(2_000_000)?;
 
-    quiet.hears_acks = false;
+    (quiet.hears_acks, quiet.line.is_older) = (false, seed % 5 == 4);
     quiet.line.cut.extend((!arrives).then_some(0));
     assert_eq!(quiet.append(&mut world)?, None);
     if is_crowded {
@@ -124,5 +126,5 @@ fn lost_answer(seed: u64, trace: Traced) -> Result<Report, Verdict> {
 
 #[test]
 fn a_forgotten_producer_stores_no_record_twice() {
-    runs_exactly(lost_answer, "lost_answer", 4);
+    runs_exactly(lost_answer, "lost_answer", 5);
 }

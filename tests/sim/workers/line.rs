@@ -37,6 +37,8 @@ pub struct Line {
     pub cut: Vec<usize>,
     /// Only reads vanish, or only the other requests.
     pub cuts_reads: Option<bool>,
+    /// The nodes are too old to know a marked retry.
+    pub is_older: bool,
     links: BTreeMap<ConnectionId, Link>,
     inbox: VecDeque<(u64, Event)>,
 }
@@ -154,6 +156,9 @@ impl Line {
         }
         let (node, run) = (link.node + usize::from(header.log.shard.0), link.run);
         if let Body::Append(append) = body {
+            if self.is_older && append.level & body::RETRY != 0 {
+                return self.refuse(world.now_us, request, Code::UnknownLevel);
+            }
             let arrival = Arrival::Request {
                 connection: link.there,
                 correlation: header.correlation,
@@ -169,15 +174,17 @@ impl Line {
         }
         match event_of(request, body) {
             Some(event) => world.deliver_after(self.latency_us, node, event),
-            None => {
-                let refusal = body::Error {
-                    code: Code::Unsupported.number(),
-                    detail: 0,
-                    detail_two: 0,
-                };
-                self.hear(world.now_us, request, &refusal.into(), &[]);
-            }
+            None => self.refuse(world.now_us, request, Code::Unsupported),
         }
+    }
+
+    fn refuse(&mut self, now_us: u64, request: Request, code: Code) {
+        let refusal = body::Error {
+            code: code.number(),
+            detail: 0,
+            detail_two: 0,
+        };
+        self.hear(now_us, request, &refusal.into(), &[]);
     }
 }
 
