@@ -1,4 +1,4 @@
-//! Nodes that lack CPU or space, or whose appends outrun the scrub, go on and say why they are slow.
+//! Nodes that lack CPU or space, or whose appends outrun the scrub, go on and say so.
 
 use crate::mount::Mount;
 use crate::need_root;

@@ -224,6 +224,23 @@ pub struct Options {
     pub append_flip: Chance,
 }
 
+const QUIET_LINK: LinkConfig = LinkConfig {
+    initial_credit: 4096,
+    initial_credit_bytes: 256 << 10,
+    catch_up_bytes_per_s: limits::CATCH_UP_BYTES_PER_S,
+    rpc_timeout_us: 500_000,
+    retry_backoff_us: 50_000,
+    heartbeat_us: 30_000,
+    first_election_us: 0,
+    gather_us: 300_000,
+    // A wait would let the writes finish that a directed run keeps in flight.
+    crash_wait_us: 0,
+    election_timeout_us: 300_000,
+    handover_us: 400_000,
+    handover_most_us: 1_600_000,
+    disk_hangs_us: 500_000,
+};
+
 impl Options {
     /// A sound network, sound disks, no faults: the start of a directed scenario.
     pub fn quiet(members: usize) -> Options {
@@ -265,22 +282,7 @@ impl Options {
                 lingers: false,
             },
             disk: DiskOptions::sound(256 << 10),
-            link: LinkConfig {
-                initial_credit: 4096,
-                initial_credit_bytes: 256 << 10,
-                catch_up_bytes_per_s: limits::CATCH_UP_BYTES_PER_S,
-                rpc_timeout_us: 500_000,
-                retry_backoff_us: 50_000,
-                heartbeat_us: 30_000,
-                first_election_us: 0,
-                gather_us: 300_000,
-                // A wait would let the writes finish that a directed run keeps in flight.
-                crash_wait_us: 0,
-                election_timeout_us: 300_000,
-                handover_us: 400_000,
-                handover_most_us: 1_600_000,
-                disk_hangs_us: 500_000,
-            },
+            link: QUIET_LINK,
             max_block_bytes: 16 << 10,
             max_batch_bytes: (16 << 10) - 128,
             max_block_records: 1000,

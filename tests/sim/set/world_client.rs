@@ -357,12 +357,7 @@ impl World {
             ClientRequest::ConfirmedRead { offset, wait_ms } => {
                 self.confirmed_read_arrives(node, to, *offset, *wait_ms)
             }
-            ClientRequest::Cursor(body, stamp) => {
-                for at in &mut self.nodes {
-                    at.ages.has_marks |= body.trim_after_s.is_some();
-                }
-                cursor_event(to, body, *stamp)
-            }
+            ClientRequest::Cursor(body, stamp) => self.cursor_request_arrives(to, body, *stamp),
             ClientRequest::Read {
                 offset,
                 max_bytes,
@@ -664,21 +659,25 @@ impl World {
             _ => {}
         }
     }
-}
 
-fn cursor_event(
-    request: Request,
-    body: &millrace::wire::body::Cursor,
-    stamp: Option<millrace::wire::cursors::Stamp>,
-) -> Event {
-    Event::Cursor(Box::new(millrace::shard::CursorOrder {
-        claim: None,
-        request,
-        body: body.clone(),
-        stamp,
-        is_finalized: true,
-        may_mark: true,
-    }))
+    fn cursor_request_arrives(
+        &mut self,
+        request: Request,
+        body: &millrace::wire::body::Cursor,
+        stamp: Option<millrace::wire::cursors::Stamp>,
+    ) -> Event {
+        for at in &mut self.nodes {
+            at.ages.has_marks |= body.trim_after_s.is_some();
+        }
+        Event::Cursor(Box::new(millrace::shard::CursorOrder {
+            claim: None,
+            request,
+            body: body.clone(),
+            stamp,
+            is_finalized: true,
+            may_mark: true,
+        }))
+    }
 }
 
 /// Whether a code says that the batch is not in the log and never will be.

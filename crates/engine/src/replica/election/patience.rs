@@ -3,7 +3,7 @@
 //! | sign | what grows | until |
 //! |---|---|---|
 //! | the node stalls several times in a row | the wait for a leader, and the lease | stalls end |
-//! | its candidacies or leaderships keep timing out soon | the lease doubles each time | they last |
+//! | its elections or leases keep timing out early | the lease doubles each time | they last |
 //!
 //! One stall or loss changes nothing, so a healthy cluster fails over as fast as ever. No timeout
 //! affects safety. All times here count in configured election timeouts.
