@@ -533,12 +533,13 @@ pub const STOP_ZERO_MS: u64 = 4_000;
 /// in use and the next one.
 pub const SPARES_PER_LOG: usize = 1;
 
-/// A log without records gets its space in steps of this size, always `CONTROL_ROOM` ahead.
-pub const UNUSED_LOG_BYTES: u64 = 2 * CONTROL_ROOM;
+/// A free log of the pool has this much space ahead: four elections on a full disk. Any other log
+/// without records has `CONTROL_ROOM`.
+pub const FREE_LOG_ROOM: u64 = 4 * DISK_ALIGNMENT as u64;
 
 /// The catalog has this much space ahead, so that streams can be changed on a full disk. That is
-/// several changes of the largest table, or 256 elections.
-pub const CATALOG_ROOM: u64 = 1 << 20;
+/// 64 elections, or changes of a table of a few streams.
+pub const CATALOG_ROOM: u64 = 256 << 10;
 
 /// A sealed segment is packed if it has a block for each this many bytes. Padding averages half a
 /// page, so larger blocks would shrink by less than a sixth.

@@ -25,7 +25,7 @@ use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
-use millrace_wire::limits::{CATALOG_ROOM, CONTROL_ROOM, SEGMENT_HEADER};
+use millrace_wire::limits::{CATALOG_ROOM, CONTROL_ROOM, FREE_LOG_ROOM, SEGMENT_HEADER};
 use millrace_wire::streams::LogKind;
 use millrace_wire::types::{BlockNo, BufferId, FileId, Tick, Time};
 
@@ -384,6 +384,7 @@ impl Files {
         }
         let room = match self.config.kind {
             LogKind::Catalog => Some(CATALOG_ROOM),
+            _ if is_light => Some(FREE_LOG_ROOM),
             _ => (!self.has_load).then_some(CONTROL_ROOM),
         };
         self.preparer

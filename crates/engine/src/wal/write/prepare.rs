@@ -13,7 +13,7 @@ use crate::buffers::Buffers;
 use crate::wal::disk::{Disk, Purpose};
 use crate::wal::op::DiskOp;
 use core::ops::Range;
-use millrace_wire::limits::{UNUSED_LOG_BYTES, ZERO_FOR_WRITES_BELOW, ZERO_PAUSE_MS, ZERO_SHARE};
+use millrace_wire::limits::{ZERO_FOR_WRITES_BELOW, ZERO_PAUSE_MS, ZERO_SHARE};
 use millrace_wire::types::{FileId, Time};
 
 /// How far a file is prepared.
@@ -77,7 +77,7 @@ impl Preparer {
         };
         let file = newest.place().file;
         let len = room.map_or(u64::MAX, |room| {
-            (newest.end + room).next_multiple_of(UNUSED_LOG_BYTES)
+            (newest.end + room).next_multiple_of(2 * room)
         });
         if newest.prepared.allocated < len {
             if self.allocating.is_none() && disk.retry_at().is_none() {

@@ -8,7 +8,7 @@ use crate::config::{Config, ConfigError};
 use crate::datadir::files::{available, refused_file};
 use crate::datadir::identity;
 use millrace_wire::limits::{
-    SPACE_RESERVE, THINNEST_RATIO, UNPACKED_SEGMENTS, UNUSED_LOG_BYTES, bookkeeping_allowance,
+    SPACE_RESERVE, THINNEST_RATIO, UNPACKED_SEGMENTS, bookkeeping_allowance,
 };
 use millrace_wire::streams::LogKind;
 use std::fs;
@@ -94,8 +94,8 @@ fn files_of_streams(config: &Config) -> Vec<Vec<u64>> {
     let logs = config.cluster.logs();
     logs.filter(|log| config.cluster.kind_of(*log) == LogKind::Pool)
         .map(|log| segment_sizes(&config.node.data_dir.join(log.to_string())))
-        // A free log of the pool has no space ahead of its few blocks.
-        .filter(|files| files.iter().any(|bytes| *bytes >= UNUSED_LOG_BYTES))
+        // A free log of the pool has one sparse file, however many elections it has seen.
+        .filter(|files| files.iter().sum::<u64>() >= config.log.segment_bytes)
         .collect()
 }
 
