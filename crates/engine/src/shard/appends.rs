@@ -40,8 +40,8 @@ pub(super) struct Appends {
     stopped: bool,
     /// Whether the log was last seen to wait for space.
     is_blocked: bool,
-    /// The same, because of the followers' disks.
-    are_peers_full: bool,
+    /// Whether this disk or the followers' were last seen to be full.
+    is_short_of_space: bool,
     /// The last order that met full disks. It goes on trimming until its tag is committed.
     urgent: Option<TagOrder>,
     /// The log start that it calls for.
@@ -581,8 +581,9 @@ impl Appends {
                 |it: &Accepted| !matches!(it.answer, Answer::Appended(_) | Answer::Tagged(_));
             self.pending.end_some(Code::Unknown, is_cursor);
         }
-        let were_full = core::mem::replace(&mut self.are_peers_full, cx.replica.waits_for_space());
-        if self.are_peers_full && !were_full {
+        let is_short = cx.replica.waits_for_space()
+            || cx.log.is_full() && !faults::active(Fault::LightWithoutReserve);
+        if !core::mem::replace(&mut self.is_short_of_space, is_short) && is_short {
             let is_tag = |it: &Accepted| matches!(it.answer, Answer::Tagged(_));
             self.pending.end_some(Code::Unknown, is_tag);
         }

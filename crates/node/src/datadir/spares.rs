@@ -359,6 +359,8 @@ impl Spares {
     /// the reserve, so a stream can be deleted on a full disk.
     pub(crate) fn provide_sparse(&self, target: &Path) -> io::Result<()> {
         let directory = File::open(target.parent().expect("a segment lies in a directory"))?;
+        // If another program has taken the reserve, spares give way to this file's first blocks.
+        let _ = self.make_room(0);
         let path = self.new_path("cold");
         let made = (|| {
             let file = files::open_direct(&path, true, false)?;
