@@ -219,3 +219,52 @@ fn the_release_opens_what_this_version_wrote_until_finalize_packs_it() {
     cluster.restore();
     assert_holds(&cluster, 1300);
 }
+
+#[test]
+#[ignore = "scripts/check release runs it"]
+fn a_log_that_the_release_took_past_1024_epochs_reads_whole() {
+    let mut cluster = Cluster::by_hand(3).shards(1);
+    start_released(&mut cluster);
+    // Several answers long, so that the reader names the epoch of its last batch.
+    cluster.fill_mib("default", 8);
+    while cluster.logs(1)[0]["epoch"].as_u64() < Some(1060) {
+        let next = cluster.leader(0) % 3 + 1;
+        crate::support::finish(cluster.command(&format!("promote 0 {next}")));
+    }
+    let read = |cluster: &Cluster| {
+        let mut reader = cluster.reader(millrace::ReaderConfig::new(0).confirmed());
+        std::iter::from_fn(|| reader.next_record().ok()?).count()
+    };
+    println!("the release reads {} of 256 records", read(&cluster));
+    cluster.stop_all();
+    cluster.start_all();
+    assert_eq!(read(&cluster), 256);
+}
+
+#[test]
+#[ignore = "scripts/check release runs it"]
+fn an_upgrade_removes_no_record_from_a_log_at_its_limit() {
+    let fifo = "log = { retention = 'fifo', retention_bytes = 6000000 }";
+    let mut cluster = Cluster::by_hand(3).shards(1).with(SMALL).with(fifo);
+    start_released(&mut cluster);
+    for _ in 0..4 {
+        cluster.fill_mib("default", 2);
+        append_awaited(&cluster, 0..600);
+    }
+    cluster.wait_until_equal();
+    let start = |cluster: &Cluster| {
+        append_awaited(cluster, 0..1);
+        cluster.wait_until_equal();
+        cluster.logs(cluster.leader(0))[0]["log_start_offset"]
+            .as_u64()
+            .unwrap()
+    };
+    let before = start(&cluster);
+    assert!(before > 0);
+    cluster.stop_all();
+    cluster.start_all();
+    assert_eq!(start(&cluster), before);
+    cluster.finalize();
+    cluster.wait("packing", |log| log["size"]["unpacked_segments"] == 0);
+    assert_eq!(start(&cluster), before);
+}
