@@ -11,6 +11,7 @@ use millrace::faults::Fault;
 /// seeds to find. So pinned seeds run without the fixes that these faults undo.
 pub const LATER_FIXES: &[Fault] = &[
     Fault::CountFiles,
+    Fault::SealDroppedBlocks,
     Fault::LightWithoutReserve,
     Fault::FixedTimeouts,
     Fault::WaitForTrim,
@@ -65,6 +66,11 @@ pinned! {
 pinned! {
     |number, trace| seed::run(PINNED, number, trace);
     a_leader_that_failed_to_commit_a_promotion_skips_a_gap: 1798852315454,
+}
+
+pinned! {
+    |number, trace| seed::run(long::WANTED, number, trace);
+    a_sealed_segment_keeps_no_block_of_a_dropped_end: 1798909000000,
 }
 
 pinned! {

@@ -337,6 +337,8 @@ pub enum Fault {
     CountUnpacked,
     /// Count a segment with the length of this node's file.
     CountFiles,
+    /// Seal a segment although blocks that recovery has dropped still lie behind its end.
+    SealDroppedBlocks,
     /// Allocate no space ahead for the catalog and for free logs.
     LightWithoutReserve,
     /// Keep the election timeout, however often the node stalls or loses its majority.
@@ -530,6 +532,7 @@ impl Fault {
         (Fault::WriteToPacked, "write_to_packed"),
         (Fault::CountUnpacked, "count_unpacked"),
         (Fault::CountFiles, "count_files"),
+        (Fault::SealDroppedBlocks, "seal_dropped_blocks"),
         (Fault::LightWithoutReserve, "light_without_reserve"),
         (Fault::FixedTimeouts, "fixed_timeouts"),
         (Fault::WaitForTrim, "wait_for_trim"),

@@ -64,6 +64,7 @@ pub(crate) fn install((layout, mut found, producers): Scanned, files: &mut Files
     found.damaged.iter().for_each(|block| files.suspect(*block));
     let missing = found.missing.as_ref().map(|one| ((one.from, one.end), now));
     files.damage.set_missing(missing);
+    files.segments.has_dropped_end = missing.is_some();
     queue_steps(&layout, &found, files);
     let (from, blocks) = (tail.next, found.torn.len() as u64);
     let config = &files.config;

@@ -127,6 +127,8 @@ pub(crate) struct Segments {
     next_prepared: Prepared,
     /// Whether zeros are being written over leftovers.
     is_zeroing: bool,
+    /// Recovery has dropped a damaged end, and has left its blocks for an operator to salvage.
+    pub(crate) has_dropped_end: bool,
 }
 
 impl Segments {
@@ -139,6 +141,7 @@ impl Segments {
             is_next_sparse: false,
             next_prepared: Prepared::WHOLLY,
             is_zeroing: false,
+            has_dropped_end: false,
         }
     }
 
@@ -252,6 +255,14 @@ impl Segments {
             .back()
             .is_none_or(|last| last.base() < header.base_block);
         assert!(is_later, "every segment holds a block");
+        // Another leader may end the segment sooner. A dropped block would then still continue it.
+        if core::mem::take(&mut self.has_dropped_end)
+            && !faults::active(Fault::SealDroppedBlocks)
+            && let Some(last) = self.list.back_mut()
+        {
+            let end = last.file_len().next_multiple_of(DISK_ALIGNMENT as u64);
+            last.leftovers_end = last.leftovers_end.max(end);
+        }
         self.list.push_back(Segment {
             header,
             file: None,
@@ -366,7 +377,8 @@ impl Segments {
     /// Notes that recovery has left the end of the newest segment as it was.
     pub(crate) fn expect_leftovers(&mut self) {
         if let Some(last) = self.list.back_mut() {
-            last.leftovers_end = last.len;
+            // A file from larger segments may have been cut anywhere.
+            last.leftovers_end = last.len.next_multiple_of(DISK_ALIGNMENT as u64);
         }
     }
 
