@@ -11,6 +11,7 @@ use millrace::faults::Fault;
 /// seeds to find. So pinned seeds run without the fixes that these faults undo.
 pub const LATER_FIXES: &[Fault] = &[
     Fault::CountFiles,
+    Fault::TrimLargeSegment,
     Fault::SealDroppedBlocks,
     Fault::LightWithoutReserve,
     Fault::FixedTimeouts,

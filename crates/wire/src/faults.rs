@@ -337,6 +337,8 @@ pub enum Fault {
     CountUnpacked,
     /// Count a segment with the length of this node's file.
     CountFiles,
+    /// Trim a segment from a node with larger segments, however little that leaves.
+    TrimLargeSegment,
     /// Seal a segment although blocks that recovery has dropped still lie behind its end.
     SealDroppedBlocks,
     /// Allocate no space ahead for the catalog and for free logs.
@@ -532,6 +534,7 @@ impl Fault {
         (Fault::WriteToPacked, "write_to_packed"),
         (Fault::CountUnpacked, "count_unpacked"),
         (Fault::CountFiles, "count_files"),
+        (Fault::TrimLargeSegment, "trim_large_segment"),
         (Fault::SealDroppedBlocks, "seal_dropped_blocks"),
         (Fault::LightWithoutReserve, "light_without_reserve"),
         (Fault::FixedTimeouts, "fixed_timeouts"),

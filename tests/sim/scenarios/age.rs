@@ -7,6 +7,7 @@ use crate::parts::rng::Chance;
 use crate::runs::report::Report;
 use crate::runs::{runs, runs_exactly, scaled};
 use crate::set::node::node_id;
+use crate::set::options::Options;
 use crate::set::world::World;
 use millrace::shard::status::Role;
 use millrace::shard::{Event, FileName};
@@ -192,4 +193,47 @@ fn quiet_log(seed: u64, trace: Traced) -> Result<Report, Verdict> {
 #[test]
 fn an_age_limit_empties_a_quiet_log() {
     runs_exactly(quiet_log, "quiet_log", 2);
+}
+
+/// Segments of twice the limit are followed by small ones.
+fn smaller_segments(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    const LIMIT: usize = 512 << 10;
+    let mut options = Options::quiet(1);
+    options.segment_sizes = vec![2 * LIMIT as u64];
+    let mut world = world(seed, options, trace)?;
+    world.wait_for("the limit", |world| Ok(world.log_bytes() > LIMIT))?;
+    world.options.segment_sizes = vec![64 << 10];
+    world.options.retention.trim_bytes = Some(LIMIT as u64);
+    world.crash_node(LEADER, false);
+    world.start_node(LEADER)?;
+    world.wait_for("a trim", |world| Ok(world.nodes[LEADER].image.start() > 0))?;
+    ensure(world.log_bytes() > LIMIT / 2, Name::TrimmedEarly, || {
+        format!("{} bytes are left of {LIMIT}", world.log_bytes())
+    })?;
+    Ok(world.finish())
+}
+
+#[test]
+fn a_segment_above_the_limit_does_not_empty_the_log() {
+    runs(smaller_segments, "smaller_segments", 4);
+}
+
+/// A node without its summary trims by age while it still looks for the ends of its segments.
+fn trim_during_search(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut options = Options::quiet(1);
+    (options.disk.segment_bytes, options.large_append) = (64 << 10, Chance::percent(100));
+    let mut world = world(seed, options, trace)?;
+    world.run_for(2_000_000)?;
+    world.options.retention.age_us = Some(100_000);
+    world.crash_node(LEADER, false);
+    world.nodes[LEADER].lose_summary();
+    world.start_node(LEADER)?;
+    world.wait_for("a trim", |world| Ok(world.nodes[LEADER].image.start() > 0))?;
+    world.come_to_rest()?;
+    Ok(world.finish())
+}
+
+#[test]
+fn a_log_without_its_summary_is_trimmed_by_age() {
+    runs_exactly(trim_during_search, "trim_during_search", 3);
 }

@@ -124,14 +124,24 @@ pub(crate) fn trim_point(now: Time, mark: Option<Mark>, files: &Files) -> Option
     for (one, next) in trimmable(files) {
         let is_young = first_due(next, mark, files).is_none_or(|due| due > now);
         let is_over = retention.limit_bytes().is_some_and(|most| bytes > most);
+        let counted = files.sizes.of_one(one, next, files);
+        let records = counted.all - counted.bookkeeping;
+        // A segment from a node with larger ones may hold more than the whole limit. It stays until
+        // the rest is as close to the limit as after any other trim.
+        let spared = if faults::active(Fault::TrimLargeSegment) {
+            0
+        } else {
+            records.saturating_sub(files.config.segment_bytes)
+        };
+        let is_pushed_out = |most: u64| record_bytes.saturating_sub(spared) > most;
         let may_go = one.header.base_offset == next.header.base_offset
-            || retention.trim_bytes.is_some_and(|most| record_bytes > most);
+            || retention.trim_bytes.is_some_and(is_pushed_out);
         if is_young && !(is_over && may_go) {
             break;
         }
-        let counted = files.sizes.of_one(one, next, files);
-        bytes -= counted.all;
-        record_bytes = record_bytes.saturating_sub(counted.all - counted.bookkeeping);
+        // While `ends.rs` searches, the sums still lack the segments that it has found.
+        bytes = bytes.saturating_sub(counted.all);
+        record_bytes = record_bytes.saturating_sub(records);
         point = Some(next.base());
     }
     point
