@@ -50,8 +50,9 @@ struct Inspection {
     stage: Stage,
     /// True for a walk of the rate-limited pass; false for a suspected or just repaired segment.
     is_paced: bool,
-    /// The length of the file on the disk.
+    /// The length of the file on the disk, and that of the same bytes with their padding.
     stored_len: u64,
+    padded_len: u64,
 }
 
 #[derive(Debug)]
@@ -172,9 +173,9 @@ impl Scrub {
 
     /// What a read of so many padded bytes takes from the disk, on average.
     fn stored(&self, bytes: u64) -> u64 {
-        self.inspection
-            .as_ref()
-            .map_or(bytes, |one| bytes * one.stored_len / one.walk.place.len)
+        self.inspection.as_ref().map_or(bytes, |one| {
+            bytes.min(one.padded_len) * one.stored_len / one.padded_len
+        })
     }
 
     /// Puts off a read of the pass until the node's budget has paid for it. Reads for a repair run
@@ -327,6 +328,10 @@ impl Inspection {
             stage: Stage::Header,
             is_paced,
             stored_len: one.least_len(),
+            padded_len: match one.packed_len {
+                Some(_) if !active(Fault::CountFiles) => one.end,
+                _ => one.len,
+            },
         }
     }
 
