@@ -126,6 +126,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         say(format_args!("warning: {warning}"))?;
     }
     let obstacle = members.iter().find_map(|one| obstacle(one, &wanted));
+    let obstacle = obstacle.or_else(|| older_site(&first, &wanted, &arguments.nodes.addresses));
     match (obstacle, arguments.yes) {
         (Some(why), true) => return Err(Failure::Failed(why)),
         (Some(why), false) => say(format_args!("cannot be finalized now: {why}"))?,
@@ -137,6 +138,18 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         (None, true) => send_orders(&members, arguments.compact_records)?,
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// An older mirror would count each short segment as a whole file, and so trim too much.
+fn older_site(own: &Status, wanted: &BTreeSet<String>, addresses: &[String]) -> Option<String> {
+    let name = Capability::ShortSegments.name();
+    if own.star.is_none() || !wanted.contains(name) {
+        return None;
+    }
+    let node = super::star::problems::other_node_without(name, addresses)?;
+    Some(format!(
+        "{node} lacks {name}; fix: upgrade all clusters of the star first"
+    ))
 }
 
 /// The capabilities to finalize: all that any node has, but compact records only on request.

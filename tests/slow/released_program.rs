@@ -268,3 +268,22 @@ fn an_upgrade_removes_no_record_from_a_log_at_its_limit() {
     cluster.wait("packing", |log| log["size"]["unpacked_segments"] == 0);
     assert_eq!(start(&cluster), before);
 }
+
+#[test]
+#[ignore = "scripts/check release runs it"]
+fn finalize_waits_for_the_upgrade_of_a_secondary() {
+    let mut primary = Cluster::by_hand(1).for_star(1, 1);
+    start_released(&mut primary);
+    primary.finalize();
+    let mut secondary = primary.secondary(2, 1);
+    secondary.spawn(1, as_released(secondary.command_on(1, "serve")));
+    primary.apply(&[&secondary]);
+    primary.stop_all();
+    primary.start_all();
+    secondary.wait_level_with(&primary);
+    let words = ["node 1 of cluster 2 lacks short_segments"];
+    crate::support::fails(primary.command("finalize --yes"), &words);
+    secondary.stop_all();
+    secondary.start_all();
+    primary.finalize();
+}

@@ -24,6 +24,17 @@ pub(super) fn clusters(watch: &Watch) -> impl Iterator<Item = &Cluster> {
     all.filter(|it| !it.removed || it.id == watch.first().cluster)
 }
 
+/// A node of another cluster that answers, and lacks this capability.
+pub fn other_node_without(capability: &str, addresses: &[String]) -> Option<StarNode> {
+    let watch = ask_all(addresses).ok()?;
+    let mut others = watch.all().filter(|it| it.cluster != watch.first().cluster);
+    let older = others.find(|it| !it.status.capabilities.iter().any(|it| it == capability))?;
+    Some(StarNode {
+        cluster: older.cluster.0,
+        node: older.node.0,
+    })
+}
+
 /// The problems of all clusters but the one of these nodes.
 pub fn of_other_clusters(addresses: &[String]) -> Vec<String> {
     match ask_all(addresses) {
