@@ -30,7 +30,7 @@ enum Action {
 
 #[derive(Args, Debug)]
 struct Pace {
-    /// Bytes per second, shared by the node's logs that lag; 0 for no limit
+    /// Bytes per second on top of new appends, shared by the node's logs that lag; 0 for no limit
     /// (link.catch_up_bytes_per_s).
     #[arg(value_parser = whole(0, 1_u64 << 40))]
     bytes_per_s: u64,
