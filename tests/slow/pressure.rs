@@ -114,7 +114,7 @@ mod timed {
     #[test]
     #[ignore = "scripts/check long runs it"]
     fn starved_nodes_acknowledge_most_records_and_then_fail_over_as_before() {
-        let cluster = Cluster::new(3).started();
+        let cluster = Cluster::new(3).pool(3).started();
         cluster.create("orders", 3);
         let producer = cluster.producer_of("orders");
         let (acked, status) = starved(&cluster, || {

@@ -276,7 +276,9 @@ fn finalize_waits_for_the_upgrade_of_a_secondary() {
     start_released(&mut primary);
     primary.finalize();
     let mut secondary = primary.secondary(2, 1);
-    secondary.spawn(1, as_released(secondary.command_on(1, "serve")));
+    let mut serve = released("serve --config");
+    serve.arg(secondary.config(1));
+    secondary.spawn(1, serve);
     primary.apply(&[&secondary]);
     primary.stop_all();
     primary.start_all();
