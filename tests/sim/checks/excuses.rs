@@ -3,6 +3,9 @@
 //! An *excuse* is what no design could avoid, or what the user chose. Anything else that a check
 //! lets pass belongs in `defects.rs`. `rule.rs` says how both lists are used.
 //!
+//! An excuse needs proof from the world: its faults, its clients' requests or its disks. A node's
+//! status may only narrow it.
+//!
 //! `set/rot.rs` skips three kinds of damage for another reason: its image of the disk cannot follow
 //! them. `World::lose_checkpoint` stands in for a missing or short checkpoint, and for damage to
 //! its only sound copy. `next.seg` is damaged only while its node is down.

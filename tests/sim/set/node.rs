@@ -170,8 +170,9 @@ pub struct Node {
     pub harm: Harm,
     /// Number and CRC of the blocks that it has linked into `salvaged/`.
     pub salvaged: BTreeSet<(u64, u32)>,
-    /// It began its last truncation or reset as a member, and may end it as a mirror.
-    pub cuts_as_member: bool,
+    /// The blocks from which members of its own set have sent their logs. It may restart its log
+    /// there, and finish that as a mirror.
+    pub offered_starts: BTreeSet<u64>,
     /// When its disk last refused space, or wrote only a part.
     pub lacked_space_us: Option<u64>,
     /// Whether it has deleted its copy after a move. Its leader may not know yet.
@@ -241,7 +242,7 @@ impl Node {
             rot: Rot::default(),
             harm: Harm::default(),
             salvaged: BTreeSet::new(),
-            cuts_as_member: false,
+            offered_starts: BTreeSet::new(),
             lacked_space_us: None,
             has_deleted: false,
             process: None,

@@ -3,13 +3,13 @@
 use super::world::World;
 use crate::checks::verdict::{Checked, Name, ensure};
 use millrace::shard::{Kept, Role};
+use millrace::wire::body::Body;
 
 impl World {
     /// The links are durable. An operator gets the records that the folder's name promises.
     pub fn note_kept(&mut self, node: usize, kept: Kept) {
         self.report.count("salvaged", 1);
         let at = &mut self.nodes[node];
-        at.cuts_as_member = false;
         for facts in at.image.below(u64::MAX) {
             if facts.block >= kept.segment.0
                 && facts.base_offset >= kept.from.0
@@ -23,16 +23,24 @@ impl World {
         }
     }
 
+    /// A member of the node's own set has sent it this frame.
+    pub fn note_offer(&mut self, node: usize, body: &Body) {
+        let first = match body {
+            Body::Replicate(run) if run.first == run.log_start => run.first,
+            Body::FetchOk(run) => run.first,
+            _ => return,
+        };
+        self.nodes[node].offered_starts.insert(first.0);
+    }
+
     /// The checkpoint was written, and the image has yet to read it.
     pub fn check_skip(&mut self, node: usize) -> Checked {
-        let is_mirror =
-            self.process(node).shard.role() == Role::Mirror && !self.nodes[node].cuts_as_member;
         let at = &self.nodes[node];
         let skips = || {
-            at.checkpoint()
-                .is_some_and(|it| it.log_start.block.0 > at.image.end())
+            let start = at.checkpoint().map_or(0, |it| it.log_start.block.0);
+            start > at.image.end() && !at.offered_starts.contains(&start)
         };
-        if !is_mirror || self.options.is_in_pool(at.shard) || at.harm.is_harmed() || !skips() {
+        if !self.is_star() || self.options.is_in_pool(at.shard) || at.harm.is_harmed() || !skips() {
             return Ok(());
         }
         let mut lost = at.image.below(u64::MAX);

@@ -35,6 +35,8 @@ pub struct Model {
     past: Vec<Entry>,
     /// The furthest that marks and tags have ever allowed a trim.
     released: u64,
+    /// The furthest that clients have asked to move each cursor.
+    asked: BTreeMap<cursors::Name, u64>,
     tag: Option<Tag>,
     /// Each tag by its block.
     tags: BTreeMap<u64, Tag>,
@@ -173,14 +175,31 @@ impl World {
         }
     }
 
+    /// Notes how far a client's request may move its cursor.
+    pub fn note_cursor_request(&mut self, shard: usize, request: &Cursor) {
+        let offset = match request.position {
+            Position::End => u64::MAX,
+            _ => request.offset.0,
+        };
+        if let Some(name) = request.name {
+            let model = self.cursors.entry((shard, 0)).or_default();
+            let asked = model.asked.entry(name).or_default();
+            *asked = offset.max(*asked);
+        }
+    }
+
     /// Compares a node's log start with the committed marks. Call it after its high watermark.
     pub fn check_cursors(&mut self, node: usize, status: &LogStatus) -> Checked {
         let shard = self.nodes[node].shard;
         let may_hold = self.options.may_hold_commits() && status.role == Role::Leader;
         if excuses::HELD_MARK.covers(may_hold) {
             let marked = status.cursors.iter().filter(|it| it.trim_after_s.is_some());
-            let held = marked.map(|it| it.offset.0).min().unwrap_or(0);
             let model = self.cursors.entry((shard, 0)).or_default();
+            let asked = |it: &Entry| model.asked.get(&it.name).copied().unwrap_or(0);
+            let held = marked
+                .map(|it| it.offset.0.min(asked(it)))
+                .min()
+                .unwrap_or(0);
             model.released = model.released.max(held);
         }
         let image = &self.nodes[node].image;

@@ -145,8 +145,6 @@ impl World {
                     .count("lost_state", (notice.message == Message::StateLost).into());
                 if notice.message == Message::BlocksCut {
                     self.process(node).cut_line = notice.text;
-                    self.nodes[node].cuts_as_member =
-                        self.process(node).shard.role() != Role::Mirror;
                 }
                 Ok(())
             }
@@ -638,6 +636,7 @@ impl World {
         }
         if is_from_member && starts_history(&decoded.body) {
             self.nodes[node].standing.is_new = false;
+            self.note_offer(node, &decoded.body);
         }
         let mut payload = None;
         if let Some(laid_out) = decoded.payload {
