@@ -116,6 +116,10 @@ mod timed {
     fn starved_nodes_acknowledge_most_records_and_then_fail_over_as_before() {
         let cluster = Cluster::new(3).pool(3).started();
         cluster.create("orders", 3);
+        println!(
+            "failovers before: {:?}",
+            [(); 3].map(|()| failover(&cluster))
+        );
         let producer = cluster.producer_of("orders");
         let (acked, status) = starved(&cluster, || {
             let sent = Vec::from_iter((0..3000).map(|number| {

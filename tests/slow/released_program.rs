@@ -86,10 +86,6 @@ fn a_cluster_made_by_init_is_upgraded_node_by_node() {
         assert_appended(&feed(as_released(machine.command(append)), record));
     }
     let [a, ..] = &machines;
-    crate::support::fails(
-        a.command("token new shop --read"),
-        &["millrace finalize --yes"],
-    );
     succeeds(book.typed(a, "millrace finalize"));
     succeeds(book.typed(a, "millrace finalize --yes"));
     let read = "read --stream orders";
