@@ -3,7 +3,10 @@
 //! Most have a mutant that brings the bug back. So `scripts/mutants` fails if a change makes a
 //! seed miss its case. Then let `scripts/simulate` find another seed for that mutant.
 
+use crate::checks::verdict::Verdict;
+use crate::runs::report::Report;
 use crate::runs::{long, runs_exactly, seed};
+use crate::scenarios::Traced;
 use crate::workers;
 use millrace::faults::Fault;
 
@@ -19,6 +22,8 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::PaceCountsPadding,
     Fault::ScrubChasesAppends,
     Fault::StartMatchesAll,
+    Fault::CloseAtMissingFile,
+    Fault::DropUnkept,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {
@@ -30,6 +35,12 @@ const WITH_WHOLE_FILES: seed::Wanted = seed::Wanted {
     saves_space: Some(false),
     ..PINNED
 };
+
+/// For a seed that was found with the first nine of those fixes.
+fn without_newest_fixes(number: u64, trace: Traced) -> Result<Report, Verdict> {
+    millrace::faults::set_for_thread(&LATER_FIXES[9..]);
+    seed::run(long::WANTED, number, trace)
+}
 
 macro_rules! pinned {
     ($run:expr; $($name:ident: $seed:literal,)*) => {$(
@@ -70,7 +81,7 @@ pinned! {
 }
 
 pinned! {
-    |number, trace| seed::run(long::WANTED, number, trace);
+    without_newest_fixes;
     a_sealed_segment_keeps_no_block_of_a_dropped_end: 1798909000000,
 }
 

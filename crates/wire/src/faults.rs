@@ -337,6 +337,10 @@ pub enum Fault {
     CountUnpacked,
     /// Count a segment with the length of this node's file.
     CountFiles,
+    /// A start drops the intact blocks behind damage, and keeps no copy.
+    DropUnkept,
+    /// A missing or short segment closes a replicated log.
+    CloseAtMissingFile,
     /// Trim a segment from a node with larger segments, however little that leaves.
     TrimLargeSegment,
     /// Seal a segment although blocks that recovery has dropped still lie behind its end.
@@ -534,6 +538,8 @@ impl Fault {
         (Fault::WriteToPacked, "write_to_packed"),
         (Fault::CountUnpacked, "count_unpacked"),
         (Fault::CountFiles, "count_files"),
+        (Fault::DropUnkept, "drop_unkept"),
+        (Fault::CloseAtMissingFile, "close_at_missing_file"),
         (Fault::TrimLargeSegment, "trim_large_segment"),
         (Fault::SealDroppedBlocks, "seal_dropped_blocks"),
         (Fault::LightWithoutReserve, "light_without_reserve"),

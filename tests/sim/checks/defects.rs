@@ -6,9 +6,6 @@
 use super::rule::rules;
 
 rules! {
-    /// A log that refuses to open after such damage is emptied.
-    REBUILD = "concepts/guarantees.md":
-        "A log whose segment file is missing or too short may close";
     /// Such a reader forgets what it has read.
     LAST_BATCH_TRIMMED = "concepts/guarantees.md":
         "A reader that stands exactly at the log's start may not be told that its last batch was \

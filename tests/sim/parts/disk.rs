@@ -21,7 +21,7 @@ use millrace::buffers::Buffers as _;
 use millrace::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, SECTOR};
 use millrace::types::{BlockNo, FileId, Ticket};
 use millrace::wal::op::{
-    CHECKPOINT_FILE, COLD, DiskError, DiskOp, DiskResult, FileEntry, FileName, REUSED,
+    CHECKPOINT_FILE, COLD, DiskError, DiskOp, DiskResult, FileEntry, FileName, Kept, REUSED,
 };
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -86,6 +86,8 @@ pub struct Disk {
     /// Files that lack their space.
     sparse: BTreeSet<Node>,
     reuses: u64,
+    /// The folders of `salvaged/`, with their files as they are read.
+    pub salvaged: Vec<(Kept, Vec<Pages>)>,
     next_node: u64,
     counts: DiskCounts,
 }
@@ -110,6 +112,7 @@ impl Disk {
             copy: None,
             sparse: BTreeSet::new(),
             reuses: 0,
+            salvaged: Vec::new(),
             next_node: 1,
             counts: DiskCounts::default(),
         }
@@ -307,11 +310,12 @@ impl Disk {
 
     fn node_of(&mut self, op: &DiskOp) -> Node {
         match *op {
-            DiskOp::Provide { .. } => self.new_node(),
+            DiskOp::Provide { .. } | DiskOp::Create { .. } => self.new_node(),
             DiskOp::Open { name, .. } => self.names.get(&name).copied().unwrap_or(Node(u64::MAX)),
-            DiskOp::SyncDirectory { .. } | DiskOp::Keep { .. } | DiskOp::Discard { .. } => {
-                Node(u64::MAX)
-            }
+            DiskOp::SyncDirectory { .. }
+            | DiskOp::Keep { .. }
+            | DiskOp::Unkeep { .. }
+            | DiskOp::Discard { .. } => Node(u64::MAX),
             DiskOp::Name { file, .. }
             | DiskOp::Free { file, .. }
             | DiskOp::Write { file, .. }
@@ -408,7 +412,7 @@ impl Disk {
         let counts = &mut self.counts;
         let counter = match op {
             DiskOp::Open { .. } => &mut counts.open,
-            DiskOp::Provide { .. } => &mut counts.provide,
+            DiskOp::Provide { .. } | DiskOp::Create { .. } => &mut counts.provide,
             DiskOp::Name { .. } => &mut counts.name,
             DiskOp::Free { .. }
             | DiskOp::Swap {
@@ -419,9 +423,10 @@ impl Disk {
             DiskOp::Write { file, .. } if *file == CHECKPOINT_FILE => &mut counts.checkpoint,
             DiskOp::Write { .. } => &mut counts.write,
             DiskOp::Read { .. } => &mut counts.read,
-            DiskOp::Sync { .. } | DiskOp::SyncDirectory { .. } | DiskOp::Keep { .. } => {
-                &mut counts.sync
-            }
+            DiskOp::Sync { .. }
+            | DiskOp::SyncDirectory { .. }
+            | DiskOp::Keep { .. }
+            | DiskOp::Unkeep { .. } => &mut counts.sync,
         };
         *counter += 1;
     }
@@ -447,6 +452,16 @@ impl Disk {
                     "{op:?}: the buffer is too small"
                 );
                 buffers.hold_to_fill(buffer);
+                (Rc::new([]), BTreeSet::new())
+            }
+            DiskOp::Create { header, .. } => {
+                let name = FileName::Segment(header.base_block);
+                require(!self.names.contains_key(&name), op, "the name is taken");
+                let mut page = [0; DISK_ALIGNMENT];
+                millrace::wire::segment::write(&mut page, &header);
+                let mut content = Content::zeros(self.options.segment_bytes);
+                content.write_durably(0, &page);
+                self.nodes.insert(node, content);
                 (Rc::new([]), BTreeSet::new())
             }
             DiskOp::Sync { .. } => (Rc::new([]), self.nodes[&node].dirty().clone()),
@@ -560,14 +575,19 @@ impl Disk {
                 self.sync_names();
                 Ok(0)
             }
-            DiskOp::Provide { .. } | DiskOp::Allocate { .. } => self.end_preparing(entry),
+            DiskOp::Provide { .. } | DiskOp::Create { .. } | DiskOp::Allocate { .. } => {
+                self.end_preparing(entry)
+            }
             DiskOp::Pack { .. }
             | DiskOp::Swap { .. }
             | DiskOp::Discard { .. }
             | DiskOp::Unpack { .. } => self.end_packing(entry),
-            DiskOp::Keep { .. } => {
-                failed(entry.fault)?;
-                Ok((self.options.may_keep && !self.options.full).into())
+            DiskOp::Keep {
+                kept, is_forced, ..
+            } => failed(entry.fault).map(|()| self.keep(kept, is_forced).into()),
+            DiskOp::Unkeep { kept, .. } => {
+                self.salvaged.retain(|(folder, _)| *folder != kept);
+                Ok(0)
             }
             DiskOp::Name { .. } => self.end_name_change(entry),
             DiskOp::Free {
@@ -586,7 +606,7 @@ impl Disk {
 
     fn end_preparing(&mut self, entry: &InFlight) -> DiskResult {
         match entry.op {
-            DiskOp::Provide { file, .. } => {
+            DiskOp::Provide { file, .. } | DiskOp::Create { file, .. } => {
                 self.end_name_change(entry)?;
                 self.open.insert(file, entry.node);
                 self.reuses += u64::from(entry.is_reused);
@@ -602,6 +622,17 @@ impl Disk {
             }
             _ => failed(entry.fault).map(|()| 0),
         }
+    }
+
+    /// Returns whether there was room.
+    fn keep(&mut self, kept: Kept, is_forced: bool) -> bool {
+        let has_room = is_forced || self.options.may_keep && !self.options.full;
+        if has_room && self.salvaged.iter().all(|(folder, _)| *folder != kept) {
+            let files = self.segments().filter(|(base, _)| *base >= kept.segment);
+            let files = files.map(|(_, pages)| pages.clone()).collect();
+            self.salvaged.push((kept, files));
+        }
+        has_room
     }
 
     fn end_write(&mut self, entry: &InFlight) -> DiskResult {
@@ -702,6 +733,10 @@ impl Disk {
     pub(super) fn name_change(&self, entry: &InFlight) -> Option<NameChange> {
         match entry.op {
             DiskOp::Provide { .. } => Some(NameChange::Link(FileName::Next, entry.node)),
+            DiskOp::Create { header, .. } => Some(NameChange::Link(
+                FileName::Segment(header.base_block),
+                entry.node,
+            )),
             DiskOp::Name { base, .. } => Some(NameChange::Rename(
                 FileName::Next,
                 FileName::Segment(base),

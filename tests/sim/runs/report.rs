@@ -154,7 +154,7 @@ pub const LEFT_BEHIND: &str = "left_behind";
 pub const AFTERMATH: [&str; 9] = [
     UNDECIDABLE,
     LEFT_BEHIND,
-    "log_rebuilt",
+    "file_replaced",
     "damaged_packed_file",
     "unpacked",
     "lost_state",

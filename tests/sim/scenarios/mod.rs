@@ -15,6 +15,7 @@ mod damage;
 mod doubts;
 mod election;
 mod failover;
+mod files;
 mod foreign;
 mod forgotten;
 #[cfg(feature = "node")]

@@ -12,7 +12,6 @@ use super::node::{Process, node_index};
 use super::options::Fault;
 use super::rot::{Damage, Rot};
 use super::world::{Task, World};
-use crate::checks::defects;
 use crate::checks::excuses;
 use crate::checks::verdict::Checked;
 use crate::parts::disk::DiskFault;
@@ -224,8 +223,8 @@ impl World {
                 let has_gap = !self.nodes[node].rot.gaps().is_empty();
                 let is_refused = has_gap || !self.process(node).has_recovered;
                 self.crash_node(node, false);
-                if defects::REBUILD.covers(is_refused && self.nodes[node].harm.may_close) {
-                    self.report.count("log_rebuilt", 1);
+                // Pinned seeds run without the repair of missing files.
+                if self.options.is_pinned && is_refused && self.nodes[node].harm.lacks_file {
                     self.wipe(node);
                 }
                 return self.start_node(node);

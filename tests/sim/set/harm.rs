@@ -29,8 +29,8 @@ pub struct Harm {
     since_block: Option<u64>,
     /// Number and CRC of the blocks that it held while harmed. Its acks for them were honest.
     held: BTreeSet<(u64, u32)>,
-    /// The damage is of a kind that closes the log, by "Rebuild one node's copy of a log".
-    pub may_close: bool,
+    /// A file is missing or short, or its header is damaged together with something else.
+    pub lacks_file: bool,
     /// Damage since the last recovery may have left no trace.
     pub is_traceless: bool,
     /// The machine has lost power since the last recovery.
@@ -152,11 +152,11 @@ impl World {
                 && !harm.has_held(last)
                 && node.image.holds(last)
                 && node.rot.is_empty()
-                && (!harm.may_close || node.process.as_ref().is_some_and(|it| it.has_recovered))
+                && (!harm.lacks_file || node.process.as_ref().is_some_and(|it| it.has_recovered))
             {
                 let harm = &mut node.harm;
                 (harm.since_block, harm.vanished) = (None, Vec::new());
-                (harm.may_close, harm.is_traceless) = (false, false);
+                (harm.lacks_file, harm.is_traceless) = (false, false);
             }
         }
         if !is_calm {

@@ -487,6 +487,9 @@ impl Node {
             DiskOp::Provide { file, .. } => {
                 files.insert(file, FileName::Next);
             }
+            DiskOp::Create { file, header, .. } => {
+                files.insert(file, FileName::Segment(header.base_block));
+            }
             DiskOp::Name { file, base, .. } => {
                 let name = FileName::Segment(base);
                 files.insert(file, name);

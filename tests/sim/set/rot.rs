@@ -4,7 +4,7 @@
 //! durably wrote. No damage may remain in a log at the end of a run. `harm.rs` keeps the account,
 //! and `chaos.rs` has the timing.
 
-use super::image::Image;
+use super::image::{Image, newest_checkpoint};
 use super::node::Node;
 use super::rest::REST_WITHIN_US;
 use super::world::World;
@@ -12,6 +12,7 @@ use crate::checks::excuses;
 use crate::checks::verdict::{Checked, Name, ensure};
 use crate::parts::content::{Content, Pages};
 use crate::parts::disk::Disk;
+use millrace::faults::{Fault, active};
 use millrace::limits::{DISK_ALIGNMENT, SECTOR};
 use millrace::shard::Event;
 use millrace::types::BlockNo;
@@ -205,6 +206,9 @@ impl Rot {
             for (number, sector) in (position / SECTOR as u64..).zip(bytes.chunks(SECTOR)) {
                 whole.set_sector(number, sector);
             }
+            if !lacks_pages(file, whole) && !active(Fault::CloseAtMissingFile) {
+                self.gaps.remove(&base);
+            }
         }
     }
 
@@ -214,7 +218,7 @@ impl Rot {
             .retain(|(file, page), _| *file != name || *page < end / PAGE);
     }
 
-    /// Forgets the damage in a freed file, and a gap that now ends or begins the log.
+    /// Forgets the damage in a freed file, and a gap that is no longer inside the log.
     pub fn freed(&mut self, disk: &Disk, name: FileName) {
         self.packed.remove(&name);
         self.pages.retain(|(file, _), _| *file != name);
@@ -232,7 +236,14 @@ impl Rot {
             let file = disk.content(FileName::Segment(*base));
             let has_successor =
                 has(Ordering::Greater) || next.is_some_and(|it| it.base_block > *base);
-            has_successor && file.map_or(has(Ordering::Less), |it| it.len() < whole.len())
+            if active(Fault::CloseAtMissingFile) {
+                return has_successor
+                    && file.map_or(has(Ordering::Less), |it| it.len() < whole.len());
+            }
+            let is_held = newest_checkpoint(disk)
+                .map_or(has(Ordering::Less), |it| it.log_start.block <= *base);
+            let durable = file.and(disk.durable_content(FileName::Segment(*base)));
+            has_successor && is_held && durable.is_none_or(|it| lacks_pages(it, whole))
         });
     }
 
@@ -267,6 +278,14 @@ impl Rot {
         }
         Some(pages)
     }
+}
+
+/// Whether a file is still empty somewhere, where it once had data.
+fn lacks_pages(file: &Pages, whole: &Pages) -> bool {
+    let has_data = |pages: &Pages, page: u64| {
+        page * PAGE < pages.len() && pages.page(page as usize).iter().any(|it| *it != 0)
+    };
+    (0..whole.len() / PAGE).any(|page| has_data(whole, page) && !has_data(file, page))
 }
 
 impl World {
@@ -445,9 +464,9 @@ impl World {
 
     fn enter_damage(&mut self, node: usize, damage: Damage, name: FileName, page: u64) {
         let at = &mut self.nodes[node];
-        at.harm.may_close |= at.rot.has_header_and_trailer(&at.disk, name);
+        at.harm.lacks_file |= at.rot.has_header_and_trailer(&at.disk, name);
         at.rot.compare_packed(&at.disk);
-        at.harm.may_close |=
+        at.harm.lacks_file |=
             matches!(damage, Damage::Shortened | Damage::Missing) || at.rot.has_header_and_more();
         // In a reused file, noise or an old page looks like a leftover.
         let looks_old = matches!(damage, Damage::Misdirected | Damage::NoisySector)

@@ -381,6 +381,7 @@ impl World {
             (DiskOp::Free { .. }, Ok(_)) if self.options.retention != Default::default() => {
                 self.report.count("retention", 1);
             }
+            (DiskOp::Create { .. }, Ok(_)) => self.report.count("file_replaced", 1),
             (DiskOp::Swap { .. }, Ok(_)) => self.report.count("packing", 1),
             (DiskOp::Unpack { .. }, Ok(_)) => self.report.count("unpacked", 1),
             (DiskOp::Allocate { .. }, Ok(1)) => self.report.count("late_files", 1),
@@ -509,7 +510,7 @@ impl World {
         self.nodes[node].harm.recovered();
         let at = &self.nodes[node];
         let (kept, sound) = (status.log_end.0, at.harm.sound_end);
-        let must_keep = at.harm.is_harmed() && !at.harm.may_close && status.role != Role::Idle;
+        let must_keep = at.harm.is_harmed() && !at.harm.lacks_file && status.role != Role::Idle;
         ensure(!must_keep || kept >= sound, Name::AckedLost, || {
             format!("node {node} recovered {kept} blocks, although {sound} are undamaged")
         })

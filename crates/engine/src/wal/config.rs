@@ -107,6 +107,11 @@ impl Config {
         }
     }
 
+    /// Whether a missing or short file is repaired as other damage is.
+    pub(crate) fn replaces_files(&self) -> bool {
+        self.repairs && !crate::faults::active(crate::faults::Fault::CloseAtMissingFile)
+    }
+
     /// A config with every bound at its default.
     pub fn with_defaults(log: LogId, members: Vec<NodeId>) -> Config {
         Config {

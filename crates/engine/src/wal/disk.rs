@@ -220,7 +220,11 @@ impl Disk {
                 result = Err(DiskError::NoSpace);
             }
         }
-        let may_park = may_retry && matches!(one.op, DiskOp::Write { .. } | DiskOp::Unpack { .. });
+        let may_park = may_retry
+            && matches!(
+                one.op,
+                DiskOp::Write { .. } | DiskOp::Unpack { .. } | DiskOp::Create { .. }
+            );
         if result == Err(DiskError::NoSpace) && may_park {
             if !one.is_retry {
                 (one.is_retry, one.since) = (true, self.clock);

@@ -8,7 +8,8 @@ use super::config::Config;
 use super::disk::{Disk, Purpose, Work};
 use super::job::reader::Reader;
 use super::job::steps::{Step, Steps};
-use super::op::DEVICE_FIX;
+use super::job::walk::Walk;
+use super::op::{DEVICE_FIX, Kept};
 use super::output::{Health, Loaded, Output, SaveId};
 use super::read::index::{Index, Tail};
 use super::read::recent::Recent;
@@ -26,6 +27,7 @@ use crate::faults::{self, Fault};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
 use millrace_wire::limits::{CATALOG_ROOM, CONTROL_ROOM, FREE_LOG_ROOM, SEGMENT_HEADER};
+use millrace_wire::segment::SegmentHeader;
 use millrace_wire::streams::LogKind;
 use millrace_wire::types::{BlockNo, BufferId, FileId, Tick, Time};
 
@@ -59,6 +61,8 @@ pub(crate) struct Files {
     pub(crate) swapping: Option<FileId>,
     /// Set while a skip is under way.
     pub(crate) after_gap: Option<AfterGap>,
+    /// The records that recovery has dropped and linked into `salvaged/`, and their last block.
+    pub(crate) dropped: Option<(Kept, BlockNo)>,
     committed: BlockNo,
     /// Whether the log holds records, or has had any since it was started or last free.
     has_load: bool,
@@ -89,6 +93,7 @@ impl Files {
             steps: Steps::default(),
             reader: Reader::default(),
             after_gap: None,
+            dropped: None,
             committed: BlockNo(0),
             sizes: Sizes::default(),
             preparer: Preparer::default(),
@@ -227,6 +232,13 @@ impl Files {
 
     pub(crate) fn commit(&mut self, end: BlockNo) {
         self.committed = self.committed.max(end);
+        let end = self.committed_end();
+        // Blocks of equal number and epoch are equal, and so are all blocks before them.
+        if let Some((kept, last)) = self.dropped.take_if(|(_, last)| *last < end)
+            && self.index.epoch_of(last) == Some(kept.epoch)
+        {
+            self.steps.push(Work::Repair, [Step::Unkeep(kept)]);
+        }
     }
 
     pub(crate) fn is_committed(&self, block: BlockNo) -> bool {
@@ -482,6 +494,39 @@ impl Files {
             && block < self.writer.durable_end()
         {
             self.damage.suspect(one.base(), block, self.disk.clock());
+        }
+    }
+
+    /// Asks for an empty file in the place of the missing one, which began where `walk` stopped.
+    pub(crate) fn replace_missing(&mut self, walk: &Walk) {
+        let (base, now) = (walk.place.base, self.disk.clock());
+        let create = Step::Create(self.disk.new_file(), walk.tail.segment(walk.log));
+        let saved = Step::Saved(self.saver.last_wanted());
+        self.steps.push(Work::Repair, [saved, create]);
+        self.damage.note(base, walk.tail.next, None, now);
+        self.note_end(base, walk.position);
+    }
+
+    /// That file exists. The damage now begins at its first block.
+    pub(crate) fn on_created(&mut self, file: FileId, header: SegmentHeader) {
+        let base = header.base_block;
+        let Some(before) = self.segments.of(base).map(Segment::base) else {
+            // A trim has overtaken the repair.
+            return self.steps.push(Work::Trim, [Step::Free(file)]);
+        };
+        if self.damage.first_in(before) == Some(base) {
+            self.damage.clear(before, base.next());
+        }
+        self.segments.insert(file, header);
+        self.suspect(base);
+        self.measure();
+    }
+
+    /// A walk has found where the blocks of a sealed segment end.
+    pub(crate) fn note_end(&mut self, base: BlockNo, end: u64) {
+        if let Some(one) = self.segments.get_mut(base).filter(|it| !it.is_end_known) {
+            (one.end, one.is_end_known) = (end, true);
+            self.measure();
         }
     }
 

@@ -270,6 +270,20 @@ impl Log {
                     files.disk.say(Output::Health(Health::Rewritten(what)));
                 }
             }
+            (Work::Repair, DiskOp::Create { file, header, .. }, _) => {
+                files.on_created(file, header);
+                self.scrub.interrupt();
+            }
+            (
+                _,
+                DiskOp::Keep {
+                    is_forced: true, ..
+                },
+                _,
+            ) if count == 0 => {
+                let what = Purpose::Background(Work::Keep).text();
+                self.fail(format!("{what}: {}", DiskError::NoSpace.text()));
+            }
             (Work::Trim, ..) => files.disk.retry_now(),
             (Work::Keep, _, Job::Truncate(it)) => it.on_kept(count > 0),
             (Work::Scrub, ..) => self.scrub.on_read(now, count, &files.config),

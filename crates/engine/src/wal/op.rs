@@ -79,6 +79,16 @@ pub enum DiskOp {
         /// It finds no space unless one more segment would fit as well.
         leaves_room: bool,
     },
+    /// Durably puts a segment with only this header in the place of a missing one, and opens it as
+    /// `file`. It has `segment_bytes`, but no space yet. No file has its name beforehand.
+    Create {
+        /// Names the operation.
+        ticket: Ticket,
+        /// The id it gets.
+        file: FileId,
+        /// The header, which also gives the name.
+        header: SegmentHeader,
+    },
     /// Gives the start of a file its space, and changes no byte. Completes with 1 if it lacked any.
     Allocate {
         /// Names the operation.
@@ -193,6 +203,15 @@ pub enum DiskOp {
         ticket: Ticket,
         /// The records.
         kept: Kept,
+        /// The links are made even if the log would then lack room to grow back.
+        is_forced: bool,
+    },
+    /// Removes that folder, if it exists, because the log holds its records again.
+    Unkeep {
+        /// Names the operation.
+        ticket: Ticket,
+        /// The records.
+        kept: Kept,
     },
     /// Makes the names in the log's directory durable.
     SyncDirectory {
@@ -217,6 +236,8 @@ impl DiskOp {
             | DiskOp::Read { ticket, .. }
             | DiskOp::Sync { ticket, .. }
             | DiskOp::Keep { ticket, .. }
+            | DiskOp::Unkeep { ticket, .. }
+            | DiskOp::Create { ticket, .. }
             | DiskOp::Allocate { ticket, .. }
             | DiskOp::Pack { ticket, .. }
             | DiskOp::Swap { ticket, .. }

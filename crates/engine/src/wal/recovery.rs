@@ -1,6 +1,6 @@
 //! Opens a log: reads the checkpoint and the segment headers, scans, and makes the result durable.
 //!
-//! Nothing changes on the disk until the scan has accepted the log. A log with neither a valid
+//! No file changes on the disk until the scan has accepted the log. A log with neither a valid
 //! checkpoint nor segments is *blank* (new). A log with segments but no valid checkpoint may have
 //! lost votes and blocks. Such a loss is also assumed after an unclean stop and a reboot, if
 //! `writes_survive` was off. Read `arrange.rs`, `scan.rs` and `start.rs` next.
@@ -21,12 +21,13 @@ use super::config::Config;
 use super::disk::{Purpose, Work};
 use super::files::Files;
 use super::job::reader::ReadableFile;
+use super::job::steps::Step;
 use super::job::walk::sound_header;
 use super::op::{DiskOp, FileEntry, FileName};
 use super::output::{Recovered, RecoveryError};
 use super::write::saver::{CHECKPOINT, read_copies};
 use crate::buffers::Buffers;
-use arrange::{Found, arrange};
+use arrange::{Found, arrange, missing_first};
 use millrace_wire::all_zero;
 use millrace_wire::body::ReplicaHistory;
 use millrace_wire::checkpoint::{self, Checkpoint, History};
@@ -112,6 +113,11 @@ impl Recovery {
                         *open += 1;
                         let op = |ticket| DiskOp::Open { ticket, file, name };
                         files.disk.submit(Purpose::Background(Work::Recover), op);
+                        break;
+                    }
+                    if let Some(header) = missing_first(&files.config, past, &self.found) {
+                        create_first(header, &mut self.found, files);
+                        *open += 1;
                         break;
                     }
                     let layout = arrange(&files.config, past.clone(), self.found.clone())?;
@@ -201,6 +207,24 @@ fn check_identity(config: &Config, checkpoint: &Checkpoint) -> Result<(), Recove
         rule,
         fix,
     })
+}
+
+/// Puts an empty file in the place of the log's first one. The scan then finds it damaged.
+fn create_first(header: segment::SegmentHeader, found: &mut Vec<Found>, files: &mut Files) {
+    let (name, len) = (
+        FileName::Segment(header.base_block),
+        files.config.segment_bytes,
+    );
+    let first = Found {
+        file: files.disk.new_file(),
+        header: Some(header),
+        ..Found::new(FileEntry { name, len })
+    };
+    files
+        .steps
+        .push(Work::Settle, [Step::Create(first.file, header)]);
+    let at = found.iter().position(|one| one.entry.name > name);
+    found.insert(at.expect("a later segment exists"), first);
 }
 
 /// Reads the header of a segment file and that of its first block.

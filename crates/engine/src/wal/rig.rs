@@ -388,7 +388,16 @@ impl Rig {
                 }
                 bytes.len()
             }
-            DiskOp::Keep { .. } => 1,
+            DiskOp::Create { file, header, .. } => {
+                let name = FileName::Segment(header.base_block);
+                let id = self.disk.create(name, self.disk.segment_bytes);
+                self.open.insert(file, id);
+                let mut page = [0; millrace_wire::limits::SEGMENT_HEADER];
+                millrace_wire::segment::write(&mut page, &header);
+                self.put(file, 0, &page, |_| true);
+                0
+            }
+            DiskOp::Keep { .. } | DiskOp::Unkeep { .. } => 1,
             DiskOp::Open { .. } | DiskOp::Sync { .. } | DiskOp::SyncDirectory { .. } => 0,
             other => panic!("only the simulator's disk carries out {other:?}"),
         }

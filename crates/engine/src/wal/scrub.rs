@@ -5,7 +5,8 @@
 //! segment with suspected damage is read first, at full speed. At a damaged block the walk stops
 //! until another member sends a copy. The copy is written and read back, and the walk resumes.
 //! Damaged segment headers and checkpoint copies are rewritten from memory. Read `repair.rs` for
-//! which fetched blocks are accepted.
+//! which fetched blocks are accepted. A missing file looks like damage at the end of the segment
+//! before it, until a fetched block shows that it begins a file.
 //!
 //! Only the first damaged block of a segment is known. The bytes after it prove nothing, because a
 //! record may contain what looks like a block.
@@ -282,20 +283,26 @@ impl Scrub {
         let mut inspection = Inspection::new(base, false, files);
         let within = headers.partition_point(|header| header.block < inspection.end);
         let headers = &headers[..proven(files, site, &headers[..within], committed_end)?];
-        if let Some(header) = headers
-            .iter()
-            .find(|one| one.first_in_segment && one.block != base)
-        {
-            let (name, block) = (file_name(header.block), header.block);
-            files.fail(format!(
-                "{name}: the file is missing: block {block} begins it; fix: {DAMAGE_FIX}"
-            ));
-            return Err(RepairRefusal::NotWanted);
-        }
+        let begins_file = |one: &BlockHeader| one.first_in_segment && one.block != base;
+        let headers = match headers.iter().position(begins_file) {
+            None => headers,
+            Some(_) if active(Fault::CloseAtMissingFile) => {
+                files.fail(format!("a file is missing; fix: {DAMAGE_FIX}"));
+                return Err(RepairRefusal::NotWanted);
+            }
+            Some(0) => {
+                files.disk.release([buffer]);
+                files.replace_missing(&walk);
+                self.interrupt();
+                return Ok(());
+            }
+            Some(count) => &headers[..count],
+        };
         let len: usize = headers.iter().map(BlockHeader::padded_len).sum();
-        if walk.position + len as u64 > inspection.walk.place.len {
-            return Err(RepairRefusal::Differs);
-        }
+        // The lost file may have been longer than this node's new ones.
+        let one = files.segments.get_mut(base).expect("damage is held");
+        one.len = one.len.max(walk.position + len as u64);
+        inspection.walk.place.len = one.len;
         // Checkpoint the damage first. If a crash tears the repair, the restart then rechecks it.
         let saved = Step::Saved(files.saver.last_wanted());
         let write = Step::Write(walk.place.file, walk.position, buffer, len);
@@ -373,6 +380,9 @@ impl Inspection {
             }
         }
         files.damage.clear(base, self.end);
+        if self.end == files.segments.end_of(base) && !active(Fault::CloseAtMissingFile) {
+            files.note_end(base, self.walk.position);
+        }
         Some(())
     }
 

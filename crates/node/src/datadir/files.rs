@@ -40,7 +40,12 @@ pub(crate) enum Job {
     Free(FileName, bool),
     /// Reopens a file. A hard-linked file is first replaced with a copy.
     Separate(FileName),
-    Keep(Kept),
+    Create(segment::SegmentHeader),
+    Keep {
+        kept: Kept,
+        is_forced: bool,
+    },
+    Unkeep(Kept),
     SyncDirectory,
 }
 
@@ -59,7 +64,8 @@ impl Job {
                 file_name(name)
             }
             Job::Provide { .. } | Job::Name(_) => file_name(FileName::Next),
-            Job::Keep(_) | Job::SyncDirectory => String::new(),
+            Job::Create(header) => segment::file_name(header.base_block),
+            Job::Keep { .. } | Job::Unkeep(_) | Job::SyncDirectory => String::new(),
         }
     }
 }
@@ -95,7 +101,7 @@ impl LogDirectory {
             } => {
                 let target = self.path(FileName::Next);
                 let provided = if is_sparse {
-                    spares.provide_sparse(&target).map(|()| 0)
+                    spares.provide_sparse(&target, &[]).map(|()| 0)
                 } else if leaves_room {
                     spares
                         .check_room_for_two()
@@ -118,10 +124,16 @@ impl LogDirectory {
             Job::Free(name, is_reusable) => self.free(name, is_reusable, spares).map(|()| None),
             Job::Name(base) => self.name(base).map(|()| None),
             Job::Separate(name) => self.separate(name, spares).map(Some),
-            Job::Keep(kept) => super::kept::link(&self.directory, kept).map(|had_room| {
-                answer = had_room.into();
-                None
-            }),
+            Job::Create(header) => self.create(&header, spares).map(Some),
+            Job::Unkeep(kept) => {
+                super::kept::remove(&self.directory, kept);
+                Ok(None)
+            }
+            Job::Keep { kept, is_forced } => super::kept::link(&self.directory, kept, is_forced)
+                .map(|had_room| {
+                    answer = had_room.into();
+                    None
+                }),
             Job::SyncDirectory => sync_directory(&self.directory).map(|()| None),
         };
         let can_wait = matches!(
@@ -131,26 +143,39 @@ impl LogDirectory {
         if done.is_ok() && can_wait {
             spares.out_of_descriptors.store(false, Ordering::Relaxed);
         }
-        done.map(|file| (file, answer)).map_err(|error| {
-            if can_wait && is_out_of_descriptors(&error) {
-                if !spares.out_of_descriptors.swap(true, Ordering::Relaxed) {
-                    tracing::error!(%error, "no descriptor is left for the next segment: the logs \
-                        of this node refuse appends until one is free, but still serve reads; fix: \
-                        raise the limit of open files (LimitNOFILE in the service, or prlimit for \
-                        the running node)");
-                }
-                return DiskError::NoSpace;
+        done.map(|file| (file, answer))
+            .map_err(|error| self.report(job, &error, can_wait, spares))
+    }
+
+    /// Logs why a job has failed, and returns that as the log knows it.
+    fn report(&self, job: Job, error: &io::Error, can_wait: bool, spares: &Spares) -> DiskError {
+        if can_wait && is_out_of_descriptors(error) {
+            if !spares.out_of_descriptors.swap(true, Ordering::Relaxed) {
+                tracing::error!(%error, "no descriptor is left for the next segment: the logs \
+                    of this node refuse appends until one is free, but still serve reads; fix: \
+                    raise the limit of open files (LimitNOFILE in the service, or prlimit for \
+                    the running node)");
             }
-            let failed = disk_error(&error);
-            // A full disk is not logged here: the log that needs the space reports it, once.
-            if let Some(denied) = denied(&self.directory.join(job.file()), &error) {
-                tracing::error!("{denied}; fix: {}", OWNER_FIX);
-            } else if failed != DiskError::NoSpace {
-                let directory = self.directory.display();
-                tracing::error!(%error, ?job, %directory, "a file operation failed");
-            }
-            failed
-        })
+            return DiskError::NoSpace;
+        }
+        let failed = disk_error(error);
+        // A full disk is not logged here: the log that needs the space reports it, once.
+        if let Some(denied) = denied(&self.directory.join(job.file()), error) {
+            tracing::error!("{denied}; fix: {}", OWNER_FIX);
+        } else if failed != DiskError::NoSpace {
+            let directory = self.directory.display();
+            tracing::error!(%error, ?job, %directory, "a file operation failed");
+        }
+        failed
+    }
+
+    /// Carries out `DiskOp::Create`.
+    fn create(&self, header: &segment::SegmentHeader, spares: &Spares) -> io::Result<File> {
+        let target = self.path(FileName::Segment(header.base_block));
+        let mut page = AlignedBytes::zeroed(DISK_ALIGNMENT);
+        segment::write(page.bytes_mut(), header);
+        spares.provide_sparse(&target, page.bytes())?;
+        open_direct(&target, false, self.dsync)
     }
 
     /// Carries out `DiskOp::Allocate`. Only a part of a file may take the space that is reserved.

@@ -2,7 +2,8 @@
 //!
 //! A folder holds hard links to the log's segments, so making it takes no time and no space. The
 //! node never writes or reuses a linked file (`hard_links.rs`). The folder's name says which
-//! records it is for, so a repeat after a crash finds the same folder. Only an operator removes it.
+//! records it is for, so a repeat after a crash finds the same folder. The node removes it only if
+//! the same process gets those very records back.
 
 use super::files::{create_directory, disk_error, parse_log_directory, sync_directory};
 use millrace_engine::shard::{DiskError, Kept};
@@ -57,17 +58,29 @@ pub(crate) fn list(data: &Path) -> Vec<Folder> {
     found
 }
 
+fn folder_of(
+    directory: &Path,
+    Kept {
+        from, end, epoch, ..
+    }: Kept,
+) -> PathBuf {
+    let log = directory.file_name().unwrap_or_default().display();
+    let name = format!("{log}-kept-{from}-{end}-{epoch}");
+    directory.with_file_name("salvaged").join(name)
+}
+
+/// Carries out `DiskOp::Unkeep`. If the folder stays, the status goes on naming it.
+pub(super) fn remove(directory: &Path, kept: Kept) {
+    let _ = fs::remove_dir_all(folder_of(directory, kept));
+}
+
 /// Carries out `DiskOp::Keep` for the log in `directory`. Returns whether there was room.
-pub(super) fn link(directory: &Path, kept: Kept) -> io::Result<bool> {
+pub(super) fn link(directory: &Path, kept: Kept, is_forced: bool) -> io::Result<bool> {
     // All logs of a node may find their gap at once, and each must count the others' links.
     static TURN: Mutex<()> = Mutex::new(());
     let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let salvaged = directory.with_file_name("salvaged");
-    let log = directory.file_name().unwrap_or_default().display();
-    let folder = salvaged.join(format!(
-        "{log}-kept-{}-{}-{}",
-        kept.from, kept.end, kept.epoch
-    ));
+    let folder = folder_of(directory, kept);
     let mut missing = Vec::new();
     for entry in fs::read_dir(directory)? {
         let name = entry?.file_name();
@@ -81,7 +94,7 @@ pub(super) fn link(directory: &Path, kept: Kept) -> io::Result<bool> {
     let spare_blocks = disk
         .f_bavail
         .saturating_sub(disk.f_blocks / 100 * SALVAGE_RESERVE_PERCENT);
-    if spare_blocks.saturating_mul(disk.f_frsize) < bytes_of(&salvaged) + new_bytes {
+    if !is_forced && spare_blocks.saturating_mul(disk.f_frsize) < bytes_of(&salvaged) + new_bytes {
         return Ok(false);
     }
     let link_all = || {

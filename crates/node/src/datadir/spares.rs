@@ -357,7 +357,7 @@ impl Spares {
 
     /// As `provide`, for a file that takes no space until it is written. It needs no room beside
     /// the reserve, so a stream can be deleted on a full disk.
-    pub(crate) fn provide_sparse(&self, target: &Path) -> io::Result<()> {
+    pub(crate) fn provide_sparse(&self, target: &Path, start: &[u8]) -> io::Result<()> {
         let directory = File::open(target.parent().expect("a segment lies in a directory"))?;
         // If another program has taken the reserve, spares give way to this file's first blocks.
         let _ = self.make_room(0);
@@ -365,6 +365,7 @@ impl Spares {
         let made = (|| {
             let file = files::open_direct(&path, true, false)?;
             file.set_len(self.segment_bytes)?;
+            file.write_all_at(start, 0)?;
             file.sync_all()?;
             files::rename_new(&path, target)?;
             directory

@@ -9,13 +9,11 @@ use crate::checks::verdict::Verdict;
 use crate::runs::report::Report;
 use crate::runs::{Script, run};
 use crate::scenarios::Traced;
-use crate::set::rot::Damage;
 
 type Ran = Result<Report, Verdict>;
 
 /// This list may only shrink.
-const PINNED: [(Rule, Script, u64); 5] = [
-    (defects::REBUILD, missing_segment, 0),
+const PINNED: [(Rule, Script, u64); 4] = [
     (defects::LAST_BATCH_TRIMMED, reader_at_the_log_start, 0),
     (defects::READER_OF_THE_LOSER, reader_of_the_loser, 0),
     (defects::LEFT_BEHIND, left_behind_and_a_lost_disk, 0),
@@ -36,13 +34,6 @@ fn each_known_defect_is_still_reached() {
         ended => Some((rule.name, ended.err())),
     };
     assert_eq!(Vec::from_iter(PINNED.into_iter().filter_map(miss)), []);
-}
-
-fn missing_segment(seed: u64, trace: Traced) -> Ran {
-    let mut it = trimming(&[3, 1], &[], seed, trace)?;
-    it.world.crash_machines(2..3, false);
-    it.world.damage_block(4, Damage::Missing, 0, 0);
-    it.finish()
 }
 
 /// The reader's last batch ends at the log's start, and the node has lost that record's epoch.

@@ -27,7 +27,12 @@ pub(crate) enum Step {
     Header(FileId, SegmentHeader),
     /// Write a segment's first block, and keep its buffer: file, buffer, length.
     FirstBlock(FileId, BufferId, usize),
-    Keep(Kept),
+    Keep {
+        kept: Kept,
+        is_forced: bool,
+    },
+    Unkeep(Kept),
+    Create(FileId, SegmentHeader),
     /// Unpack a file, if it is packed.
     Unpack(FileId),
     Name(FileId, BlockNo),
@@ -116,7 +121,17 @@ impl Steps {
             Step::FirstBlock(file, buffer, len) => {
                 disk.write(purpose, file, SEGMENT_HEADER as u64, buffer, 0..len);
             }
-            Step::Keep(kept) => disk.submit(purpose, |ticket| DiskOp::Keep { ticket, kept }),
+            Step::Keep { kept, is_forced } => disk.submit(purpose, |ticket| DiskOp::Keep {
+                ticket,
+                kept,
+                is_forced,
+            }),
+            Step::Unkeep(kept) => disk.submit(purpose, |ticket| DiskOp::Unkeep { ticket, kept }),
+            Step::Create(file, header) => disk.submit(purpose, |ticket| DiskOp::Create {
+                ticket,
+                file,
+                header,
+            }),
             Step::Header(file, header) => {
                 let buffer = disk.take(SEGMENT_HEADER, buffers)?;
                 segment::write(buffers.bytes_mut(buffer), &header);

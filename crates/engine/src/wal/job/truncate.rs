@@ -243,7 +243,10 @@ impl Truncation {
             return Some(Stage::Search(self.search(files)));
         };
         if kept.from < kept.end {
-            files.steps.push(Work::Keep, [Step::Keep(kept)]);
+            let is_forced = false;
+            files
+                .steps
+                .push(Work::Keep, [Step::Keep { kept, is_forced }]);
         }
         Some(Stage::Keep(kept, true))
     }

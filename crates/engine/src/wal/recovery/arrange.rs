@@ -1,7 +1,7 @@
 //! Decides from the checkpoint and the segment headers which files make up the log.
 //!
-//! It refuses a file of another log, a file under the wrong name, and a missing file whose blocks
-//! are known to have existed. It rebuilds damaged segment headers. Read `scan.rs` next.
+//! It refuses a file of another log, a file under the wrong name, and a missing file that no other
+//! member can replace. It rebuilds damaged segment headers. Read `scan.rs` next.
 
 use super::Past;
 use crate::wal::config::Config;
@@ -15,12 +15,9 @@ use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
 use millrace_wire::segment::{SegmentHeader, file_name};
 use millrace_wire::types::{BlockNo, Epoch, FileId};
 
-/// Operator advice for damage. The other members must be healthy, because a member whose log was
-/// moved away does not count towards a majority until it has caught up.
-pub const DAMAGE_FIX: &str = "restore the file from a copy; or, while every other member of the \
-    log is up and sound, move the log's directory away and restart the node, which then copies the \
-    log back (if another member has failed too, this may lose acknowledged records); \
-    or stop the node and see what `millrace salvage --config FILE --log ORIGIN-SHARD` can keep";
+/// The fix for a file that a replicated log cannot repair by itself.
+pub const DAMAGE_FIX: &str = "restore the file from a copy; or stop the node and see `millrace \
+    salvage --config FILE --log ORIGIN-SHARD`, after which the node copies the rest from the others";
 
 /// The fix for damage in a log that no other node holds.
 pub const ALONE_FIX: &str = "restore the file from a copy; or stop the node and see what \
@@ -135,6 +132,7 @@ pub(crate) fn arrange(
     // An earlier recovery may have dropped a damaged suffix, and with it the only segment file.
     let given_up = config.repairs && past.history == ReplicaHistory::Lost && chain.is_empty();
     let files_end = match &past.checkpoint {
+        _ if config.replaces_files() => start.block,
         Some(known) if given_up => known.scan_from.max(known.high_watermark),
         _ => known_end,
     };
@@ -178,6 +176,27 @@ pub(crate) fn arrange(
     })
 }
 
+/// The header of the log's first file, if that is missing and a repair can bring its blocks back.
+pub(crate) fn missing_first(
+    config: &Config,
+    past: &Past,
+    found: &[Found],
+) -> Option<SegmentHeader> {
+    let start = past
+        .checkpoint
+        .as_ref()
+        .filter(|it| !it.deleting)?
+        .log_start;
+    let name = FileName::Segment(start.block);
+    let first = found.iter().find(|one| one.entry.name >= name)?;
+    // A file of the wrong name or log is refused instead.
+    let is_own = first.header.is_none_or(|it| {
+        it.log == config.log && FileName::Segment(it.base_block) == first.entry.name
+    });
+    (first.entry.name > name && is_own && config.replaces_files())
+        .then(|| Tail::at_start(&start).segment(config.log))
+}
+
 /// One past the last block that is known to have existed.
 fn known_end(config: &Config, past: &Past) -> BlockNo {
     // If completed writes may be lost, the checkpoint can name blocks that never reached the disk.
@@ -215,7 +234,10 @@ fn sound_segments(
         let sound = one
             .header
             .filter(|header| header.log == config.log && header.base_block == base);
-        let existed = base < known_end || one.first.is_some_and(|first| first.block == base);
+        let existed = base < known_end
+            || one.first.is_some_and(|first| first.block == base)
+            || config.replaces_files() && at + 1 < named.len();
+        let is_trimmed = config.replaces_files() && start.is_some_and(|it| base < it.block);
         // A header that can be read is never replaced, even if it is the wrong one.
         let rebuilt = match one.header {
             None => rebuilt(config, one, base, start),
@@ -227,7 +249,7 @@ fn sound_segments(
                 is_unknown: rebuilt.is_none(),
                 ..*one
             };
-            if rebuilt.is_none() && (at == 0 || one.header.is_some()) {
+            if rebuilt.is_none() && (at == 0 && !is_trimmed || one.header.is_some()) {
                 let rule = "the segment's header and its first block are damaged, or another one's";
                 return Err(one.refuse(base, 0, rule));
             }

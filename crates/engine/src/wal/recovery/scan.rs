@@ -21,7 +21,8 @@
 //! A damaged log with no other member is refused. In a replicated log the scan skips to the next
 //! segment, whose header resumes the CRC chain. If that segment has no good block, or the skipped
 //! blocks may never have been written, the log ends before the damage instead. A replica shortened
-//! in this way must catch up before it votes again.
+//! in this way must catch up before it votes again. Intact blocks behind the end may be the last
+//! copies of acknowledged records, so `salvaged/` keeps them until the log has them again.
 //!
 //! Trusting the older segments spares a start from reading the whole log.
 
@@ -34,7 +35,7 @@ use crate::wal::config::Config;
 use crate::wal::job::reader::Reader;
 use crate::wal::job::search::{Mark, Search};
 use crate::wal::job::walk::{Seen, Walk, sound_header};
-use crate::wal::op::FileName;
+use crate::wal::op::{FileName, Kept};
 use crate::wal::output::{Damage, RecoveryError};
 use crate::wal::read::index::{Index, Tail};
 use crate::wal::write::producers::Producers;
@@ -78,6 +79,10 @@ pub(crate) struct Findings {
     pub(crate) damaged: Vec<BlockNo>,
     /// The damaged end that was dropped.
     pub(crate) missing: Option<Damage>,
+    /// The records of the sound headers behind the log's end, and their last block.
+    pub(crate) dropped: Option<(Kept, BlockNo)>,
+    /// Whether the log ends in an old segment, because the next one has no header to go on from.
+    pub(crate) ends_early: bool,
     /// The headers of a torn tail, in the order of the log.
     pub(crate) torn: Vec<(FileId, u64)>,
     /// The search beyond the log end. Set only if the data that it found must be zeroed.
@@ -146,8 +151,11 @@ impl Scan {
                 None if is_trusted => self.trust(reader, buffers)?,
                 None => self.verify(reader, buffers)?,
                 Some(search) if is_trusted => {
-                    self.check_repairable(&search)?;
-                    self.skip_damage();
+                    if self.can_skip(&search)? {
+                        self.skip_damage();
+                    } else {
+                        self.end_early();
+                    }
                 }
                 Some(search) => {
                     if self.decide(search)? && !self.rewind() {
@@ -200,6 +208,13 @@ impl Scan {
             (self.layout.chain[self.at], self.layout.chain[self.at + 1]);
         let walk = self.walk();
         if walk.tail.next == next.base_block {
+            if after.is_rebuilt
+                && !continues(&after, &next, &walk.tail)
+                && self.config.replaces_files()
+            {
+                self.end_early();
+                return Ok(());
+            }
             self.complete_next_header()?;
             self.skip();
             return Ok(());
@@ -311,6 +326,7 @@ impl Scan {
     /// Decides why the chain ends here: log end, torn tail or damage. True if the scan is over.
     fn decide(&mut self, search: Search) -> Result<bool, RecoveryError> {
         let (tail, marks) = (self.found.index.tail(), search.marks());
+        self.found.dropped = self.behind_end(marks);
         if let Some(suspect) = self.layout.suspect
             && let Some(mark) = marks.iter().find(|mark| mark.file == suspect.file)
         {
@@ -365,6 +381,29 @@ impl Scan {
         Ok(true)
     }
 
+    /// The records that a replicated log drops if it ends here, unless only the bad block has any.
+    fn behind_end(&self, marks: &[Mark]) -> Option<(Kept, BlockNo)> {
+        let tail = self.found.index.tail();
+        let mut later = marks.iter().filter(|mark| {
+            let header = &mark.header;
+            header.block > tail.next && header.epoch >= tail.epoch && header.record_count > 0
+        });
+        let last = later.clone().max_by_key(|mark| mark.header.block)?.header;
+        let first = later.next()?;
+        let file = self.searched(0).find(|one| one.file == first.file)?;
+        let FileName::Segment(segment) = file.entry.name else {
+            return None;
+        };
+        let kept = Kept {
+            segment,
+            from: tail.end_offset,
+            end: last.end_offset,
+            epoch: last.epoch,
+        };
+        let keeps = self.config.repairs && !faults::active(Fault::DropUnkept);
+        (keeps && kept.from < kept.end).then_some((kept, last.block))
+    }
+
     fn doubt_of(&self, search: &Search) -> Option<Doubt> {
         let mut traces = Traces::new(&self.config, &self.layout, search, self.found.index.tail());
         let first = self.bad.first().map(|bad| (bad.at, bad.position));
@@ -381,21 +420,22 @@ impl Scan {
         let (from, chain) = (self.found.index.tail().next, &self.layout.chain);
         // Having no file is fine if history is lost: an earlier recovery may have dropped it.
         let lacks_file = chain.is_empty() && self.layout.past.history != ReplicaHistory::Lost;
-        if !self.config.repairs || lacks_file {
+        if !self.config.repairs || lacks_file && !self.config.replaces_files() {
             return Err(self.refusal(search));
         }
         if let Some((after, next)) = chain.get(self.at + 1)
             && next.base_block > from
             && !(after.is_unknown && self.at + 2 == chain.len())
         {
-            self.check_repairable(search)?;
+            let can_skip = self.can_skip(search)?;
+            self.found.ends_early |= !can_skip;
             // A crash during a roll can leave the end of this segment unwritten.
             let later = search.marks().iter().filter(|mark| mark.file >= after.file);
             let later: usize = later.map(|mark| mark.header.padded_len()).sum();
             let was_durable = self.layout.checkpoint.scan_from >= next.base_block
                 && !self.layout.past.unsafe_loss
                 || later as u64 > WRITE_WINDOW;
-            if was_durable && self.at < self.newest {
+            if can_skip && was_durable && self.at < self.newest {
                 self.skip_damage();
                 (self.found.kept, self.found.end) = (self.at, 0);
                 return Ok(false);
@@ -422,7 +462,18 @@ impl Scan {
         if self.found.end > 0 || self.found.kept == 0 {
             return false;
         }
-        let at = self.found.kept - 1;
+        self.end_in(self.found.kept - 1);
+        true
+    }
+
+    /// Lets the log end in this trusted segment.
+    fn end_early(&mut self) {
+        self.found.ends_early = true;
+        self.end_in(self.at);
+    }
+
+    /// Checks a segment again in full, as the log's last one.
+    fn end_in(&mut self, at: usize) {
         let start = Tail::before(&self.layout.chain[at].1);
         self.found.index.truncate(start);
         (self.found.kept, self.found.torn, self.found.sweep) = (at, Vec::new(), None);
@@ -430,23 +481,21 @@ impl Scan {
         (self.layout.scan_at, self.newest) = (self.layout.scan_at.min(at), at);
         self.bad.clear();
         self.go_to(at);
-        true
     }
 
-    /// Refuses a damaged, sealed segment that a repair cannot restore.
-    fn check_repairable(&self, search: &Search) -> Result<(), RecoveryError> {
+    /// Whether the next segment's header resumes the chain after the damage in this one.
+    fn can_skip(&self, search: &Search) -> Result<bool, RecoveryError> {
         let (walk, (after, next)) = (self.walk(), self.layout.chain[self.at + 1]);
         let pages = walk.place.len.saturating_sub(walk.position) / DISK_ALIGNMENT as u64;
         let lacks_file =
             search.is_blank(walk.place.file) && next.base_block.0 - walk.tail.next.0 > pages;
-        if !self.config.repairs || pages == 0 || lacks_file {
+        let lacks_header =
+            after.is_unknown || after.is_rebuilt && next.prev_epoch != walk.tail.epoch;
+        let is_plain = self.config.repairs && pages > 0 && !lacks_file && !lacks_header;
+        if !is_plain && !self.config.replaces_files() {
             return Err(self.refusal(search));
         }
-        if after.is_unknown || after.is_rebuilt && next.prev_epoch != walk.tail.epoch {
-            let rule = "its header is damaged and so are the blocks before it";
-            return Err(after.refuse(next.base_block, 0, rule));
-        }
-        Ok(())
+        Ok(!lacks_header)
     }
 
     fn skip_damage(&mut self) {

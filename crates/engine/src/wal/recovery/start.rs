@@ -1,6 +1,7 @@
 //! Turns what the scan found into a log in service.
 //!
-//! First the checkpoint is saved, with the doubt. Then a torn tail is erased, unused files are
+//! First the blocks behind the log's end are linked into `salvaged/`, and the checkpoint is saved
+//! with the doubt. Then a torn tail is erased, unused files are
 //! freed, and damaged segment headers are rewritten. Next, every scanned file is synced, a
 //! `next.seg` that holds blocks of the log is renamed, and the directory is synced. Last, the
 //! checkpoint is saved with this run's state. Only then do the recovered blocks count as durable.
@@ -65,6 +66,13 @@ pub(crate) fn install((layout, mut found, producers): Scanned, files: &mut Files
     let missing = found.missing.as_ref().map(|one| ((one.from, one.end), now));
     files.damage.set_missing(missing);
     files.segments.has_dropped_end = missing.is_some();
+    files.dropped = found.dropped;
+    if let Some((kept, _)) = found.dropped {
+        let is_forced = found.ends_early;
+        files
+            .steps
+            .push(Work::Keep, [Step::Keep { kept, is_forced }]);
+    }
     queue_steps(&layout, &found, files);
     let (from, blocks) = (tail.next, found.torn.len() as u64);
     let config = &files.config;

@@ -280,6 +280,30 @@ impl Segments {
         });
     }
 
+    /// Adds an empty file between two segments.
+    pub(crate) fn insert(&mut self, file: FileId, header: SegmentHeader) {
+        let at = self
+            .list
+            .partition_point(|one| one.base() < header.base_block);
+        let next = self.list[at];
+        assert!(at > 0 && header.base_block < next.base(), "it fills a gap");
+        let new = Segment {
+            header,
+            file: Some(file),
+            end: self.segment_bytes,
+            is_end_known: false,
+            len: self.segment_bytes,
+            first_len: self.segment_bytes,
+            packed_len: None,
+            named: true,
+            leftovers_end: 0,
+            is_reusable: false,
+            // With the age of later blocks, retention keeps more and never less.
+            ..next
+        };
+        self.list.insert(at, new);
+    }
+
     /// Reserves space for the next block in the newest segment. Returns the segment's first block
     /// and the byte position. The file grows if the leader's segments are longer than ours.
     pub(crate) fn place(&mut self, padded: &[u8]) -> (BlockNo, u64) {

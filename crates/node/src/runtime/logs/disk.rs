@@ -346,7 +346,13 @@ impl Disk {
             DiskOp::Free {
                 file, is_reusable, ..
             } => self.change(log, ticket, file, Change::Free { is_reusable }),
-            DiskOp::Keep { kept, .. } => self.queue_job(log, ticket, NO_FILE, Job::Keep(kept)),
+            DiskOp::Create { file, header, .. } => {
+                self.queue_job(log, ticket, file, Job::Create(header))
+            }
+            DiskOp::Keep {
+                kept, is_forced, ..
+            } => self.queue_job(log, ticket, NO_FILE, Job::Keep { kept, is_forced }),
+            DiskOp::Unkeep { kept, .. } => self.queue_job(log, ticket, NO_FILE, Job::Unkeep(kept)),
             DiskOp::SyncDirectory { .. } => {
                 self.queue_job(log, ticket, NO_FILE, Job::SyncDirectory)
             }
@@ -663,12 +669,17 @@ impl Log {
         let name = match job {
             Job::Open(name) | Job::Separate(name) => name,
             Job::Provide { .. } => FileName::Next,
+            Job::Create(header) => FileName::Segment(header.base_block),
             Job::Name(base) => {
                 let open = self.files.get_mut(&id).expect("a named file is open");
                 open.name = FileName::Segment(base);
                 return;
             }
-            Job::Free(..) | Job::Allocate(..) | Job::Keep(_) | Job::SyncDirectory => return,
+            Job::Free(..)
+            | Job::Allocate(..)
+            | Job::Keep { .. }
+            | Job::Unkeep(_)
+            | Job::SyncDirectory => return,
         };
         let open = OpenFile::new(
             opened.expect("these jobs open a file"),
