@@ -70,6 +70,8 @@ pub struct Replica {
     leader: Leader,
     repairs: Repairs,
     damaged_blocks: u64,
+    /// A peer has found that this replica forgot a vote or an ack. That has yet to be saved.
+    is_outdated: bool,
     /// The leaders that an operator named to pause this follower. The pause outlasts their lead.
     paused_for: BTreeSet<NodeId>,
 }
@@ -90,6 +92,7 @@ impl Replica {
             leader: Leader::new(&config),
             repairs: Repairs::default(),
             damaged_blocks: 0,
+            is_outdated: false,
             paused_for: BTreeSet::new(),
             state: State::new(config),
         }
@@ -274,6 +277,7 @@ impl Replica {
     pub fn poll(&mut self, now: Time, log: &dyn LogView) -> Option<Output> {
         self.state.set_time(now);
         let output = self.state.pop().or_else(|| {
+            self.act_on_outdated();
             if self.state.rosters().is_resized() {
                 self.advance_roster(log);
             }
@@ -403,6 +407,14 @@ impl Replica {
             self.follower
                 .on_stamp(connection, stamp.unwrap_or_default());
             return state.rosters_mut().on_roster(connection, body);
+        }
+        if let (Body::Stopped(stopped), Some(_)) = (body, peer)
+            && stopped.why == leader::member::STOPPED_OUTDATED
+        {
+            // The frame may be late, and the replica may have caught up since.
+            self.is_outdated |=
+                state.promise().epoch < stopped.epoch || log.log_end() < stopped.block;
+            return self.act_on_outdated();
         }
         if let (Body::Where(request), Some(peer)) = (body, peer) {
             self.leader.defer_to(peer, request, state, log);
@@ -680,6 +692,29 @@ impl Replica {
         let may_drop = !state.config().mesh || self.follower.verified_end() >= log.log_end();
         let allowed = state.is_running() && leader.is_open && may_drop;
         (hopeless && uncommitted && allowed && !busy).then_some(from)
+    }
+
+    fn act_on_outdated(&mut self) {
+        let state = &mut self.state;
+        if self.is_outdated && state.is_running() && !state.is_saving() {
+            self.is_outdated = false;
+            if state.is_whole() {
+                let text = "a peer knows of votes or blocks that this disk lacks, as in an old \
+                            copy of it; this node catches up before it votes";
+                state.notice(Message::MemoryLost, text);
+                self.abstain();
+            }
+        }
+    }
+
+    /// Gives up the vote until this replica has caught up.
+    fn abstain(&mut self) {
+        let state = &mut self.state;
+        state.lose_history();
+        self.leader
+            .step_down("this node has given up its vote", state);
+        self.follower.unfollow(Code::Replaced, state);
+        self.follower.make_candidates_ask_again(state);
     }
 
     /// Retries failed repairs without the usual delay.

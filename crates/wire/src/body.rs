@@ -636,7 +636,8 @@ frames! {
     Stopped 0x31 {
         /// Epoch of the leader.
         epoch: Epoch,
-        /// 0: replicating. 1: an operator paused the link. 2: the logs differ.
+        /// 0: replicating. 1: an operator paused the link. 2: the logs differ. 3, from a
+        /// candidate too: the replica has forgotten a vote, or the blocks below `block`.
         why: u8,
         /// The block at which they differ.
         block: BlockNo,

@@ -337,6 +337,8 @@ pub enum Fault {
     CountUnpacked,
     /// Count a segment with the length of this node's file.
     CountFiles,
+    /// A node that has forgotten its acks keeps its vote.
+    TrustOldCopy,
     /// A start drops the intact blocks behind damage, and keeps no copy.
     DropUnkept,
     /// A missing or short segment closes a replicated log.
@@ -538,6 +540,7 @@ impl Fault {
         (Fault::WriteToPacked, "write_to_packed"),
         (Fault::CountUnpacked, "count_unpacked"),
         (Fault::CountFiles, "count_files"),
+        (Fault::TrustOldCopy, "trust_old_copy"),
         (Fault::DropUnkept, "drop_unkept"),
         (Fault::CloseAtMissingFile, "close_at_missing_file"),
         (Fault::TrimLargeSegment, "trim_large_segment"),

@@ -201,6 +201,7 @@ impl Leader {
             Body::Position(at) if !is_plausible(at) => member.fail(Code::BadFrame, state),
             Body::Position(position) => {
                 member.on_position(state.now(), position, epoch);
+                member.check_memory(position, state);
                 self.on_promised(position.promised, state);
             }
             Body::Pong(pong) => {

@@ -21,6 +21,8 @@ use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 pub const STOPPED_BY_OPERATOR: u8 = 1;
 /// `Stopped::why`: the logs differ.
 pub const STOPPED_DIVERGED: u8 = 2;
+/// `Stopped::why`: the member runs from an old copy of its files.
+pub const STOPPED_OUTDATED: u8 = 3;
 /// How many heartbeats carry a `Stopped`: the last one before a link resumes, and those after it,
 /// which announce the resume. The announcement repeats because a broken connection can lose it.
 const STOPPED_REPEATS: u8 = 4;
@@ -58,6 +60,8 @@ pub struct Member {
     history: Option<ReplicaHistory>,
     /// The last epoch in which the member voted for this node.
     promised: Epoch,
+    /// It acknowledged the committed blocks below this one, before its link was last reset.
+    acked_before: BlockNo,
     /// The last epoch in which the member refused its vote.
     refused: Epoch,
     /// Send time of the last heartbeat whose answer confirmed this leader's epoch.
@@ -221,7 +225,43 @@ impl Member {
     /// Resets the link: acks and credit belong to one connection and one epoch.
     pub fn reset(&mut self, state: &mut State) {
         self.end_handshake(Code::NotLeader, state);
+        self.acked_before = self.acked(state);
         self.link.reset();
+    }
+
+    /// The end of the committed blocks that the member has acknowledged to this process.
+    fn acked(&self, state: &State) -> BlockNo {
+        self.acked_before
+            .max(self.link.matched())
+            .min(state.high_watermark())
+    }
+
+    /// Takes the vote from a member that has forgotten a vote or an ack and does not know it, as
+    /// after a machine's snapshot. Call it after [`Member::on_position`].
+    pub fn check_memory(&mut self, position: &Position, state: &mut State) {
+        // An operator who accepts a loss leaves the member without a promise, or with a later one.
+        let is_comparable = (Epoch(1)..=self.promised).contains(&position.promised);
+        if !self.is_whole() || !is_comparable {
+            self.acked_before = BlockNo(0);
+            return;
+        }
+        let (epoch, block) = (self.promised, self.acked(state));
+        let lacks_blocks = position.next < block && self.tail.doubt.is_none();
+        let has_forgotten = position.promised < epoch || lacks_blocks;
+        if self.stage != Stage::Known
+            || !has_forgotten
+            || state.config().mesh
+            || active(Fault::TrustOldCopy)
+        {
+            return;
+        }
+        self.history = Some(ReplicaHistory::Lost);
+        if let Some(connection) = self.link.connection()
+            && self.can(Capability::StoppedLinks)
+        {
+            let why = STOPPED_OUTDATED;
+            state.send(connection, Stopped { epoch, why, block });
+        }
     }
 
     fn end_handshake(&mut self, code: Code, state: &mut State) {
