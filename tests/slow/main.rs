@@ -27,7 +27,6 @@ mod elections;
 mod failover;
 mod forward;
 mod founding;
-mod guide;
 mod health;
 mod history;
 mod hostile;
@@ -67,7 +66,6 @@ mod star_status;
 mod starts;
 mod streams;
 mod versions;
-mod year;
 mod zero_copy;
 
 /// Fails the test unless root runs it.

@@ -5,11 +5,18 @@
 //! tests change together. `procedures.rs` has the same procedures in other kinds of clusters.
 
 mod backup;
+mod disasters;
 mod forward;
+mod guide;
+mod kit;
 mod nodes;
 mod operations;
+mod refusals;
+mod restores;
 mod security;
 mod star;
+mod streams;
+mod tokens;
 
 use crate::support::machine::Machine;
 use crate::support::{assert_appended, feed, succeeds};
@@ -136,7 +143,7 @@ fn every_runbook_has_a_test() {
         "security",
         "star",
         "../released_program",
-        "../guide",
+        "guide",
     ];
     let read = |name| fs::read_to_string(format!("{ROOT}/tests/slow/runbooks/{name}.rs")).unwrap();
     // rustfmt may break a call into lines.

@@ -1,6 +1,6 @@
 //! Lost machines and disks.
 
-use super::*;
+use super::kit::*;
 use crate::crash_damage::damage::reboot;
 use crate::support::copies;
 use loadgen::local::process::Process;

@@ -1,6 +1,6 @@
 //! Streams in rights, leaders, lists, metrics and alerts.
 
-use super::*;
+use super::kit::*;
 use crate::monitoring::prometheus::Prometheus;
 use crate::support::loadgen::loadgen;
 use crate::support::{http, ports};

@@ -1,6 +1,6 @@
 //! Restores while the old cluster is still there, and who may read the files.
 
-use super::*;
+use super::kit::*;
 use std::os::unix::fs::PermissionsExt;
 
 #[test]

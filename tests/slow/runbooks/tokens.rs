@@ -1,6 +1,6 @@
 //! Tokens that are made and revoked once, for all nodes and sites.
 
-use super::*;
+use super::kit::*;
 use millrace::Credentials;
 use millrace::client::driver::blocking::Client;
 use millrace::wire::grants::Grant;
