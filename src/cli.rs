@@ -6,7 +6,6 @@
 mod append;
 mod backup;
 mod check;
-mod cluster;
 mod committed;
 mod credentials;
 mod cursor;
@@ -34,6 +33,7 @@ mod resize;
 mod restore;
 mod salvage;
 mod scrub;
+mod sockets;
 mod star;
 mod status;
 mod stream;
@@ -48,6 +48,7 @@ use millrace::bucket;
 use millrace::config::{Config, ConfigError, Overrides, Value, list, load};
 use millrace::datadir::{identity, removal};
 use millrace::local;
+use millrace::operator;
 use millrace::plans::node_address;
 use millrace::runtime::{self, ServeOptions, preflight};
 use millrace::status::Board;
@@ -258,6 +259,25 @@ enum Failure {
     Input(String),
     /// Exit code 1.
     Failed(String),
+}
+
+impl From<operator::Failure> for Failure {
+    fn from(failure: operator::Failure) -> Failure {
+        match failure.kind {
+            operator::Kind::Input => Failure::Input(failure.text),
+            _ => Failure::Failed(failure.text),
+        }
+    }
+}
+
+impl From<Failure> for operator::Failure {
+    fn from(failure: Failure) -> operator::Failure {
+        let (kind, text) = match failure {
+            Failure::Input(text) => (operator::Kind::Input, text),
+            Failure::Failed(text) => (operator::Kind::Final, text),
+        };
+        operator::Failure { kind, text }
+    }
 }
 
 impl From<ConfigError> for Failure {

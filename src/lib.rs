@@ -150,5 +150,8 @@ pub use millrace_node::{
     admin, atomic_file, config, datadir, init, local, machine, offline, plans, reactor, runtime,
     security, status, status as snapshot, status_json,
 };
+#[cfg(feature = "node")]
+#[doc(hidden)]
+pub use millrace_operator as operator;
 #[doc(hidden)]
 pub use millrace_wire::{self as wire, limits, types};

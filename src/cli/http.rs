@@ -6,9 +6,9 @@
 
 use super::credentials::credentials_at;
 use super::nodes::status;
-use super::{Failure, say};
 use millrace::Credentials;
 use millrace::client::driver::in_time;
+use millrace::operator::{Failure, Recipient};
 use millrace::status_json::Status;
 use millrace::transport::{Stream, connect, without_zone};
 use serde::Deserialize;
@@ -27,14 +27,19 @@ use ureq::unversioned::transport::{
 /// Timeout for each step of a request. It is longer than the node waits for its cores to answer.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Sends an order to a node's HTTP port and prints the result.
-pub(super) fn order(address: &str, path: &str) -> Result<(), Failure> {
+/// Sends an order to a node's HTTP port and returns its line for the operator.
+pub(super) fn text(address: &str, path: &str) -> Result<String, Failure> {
     #[derive(Deserialize)]
     struct Done {
         text: String,
     }
     let Done { text } = request(Method::POST, address, path, "")?;
-    Ok(say(format_args!("{text}"))?)
+    Ok(text)
+}
+
+/// The same, and prints that line.
+pub(super) fn order(address: &str, path: &str) -> Result<(), super::Failure> {
+    Ok(super::say(format_args!("{}", text(address, path)?))?)
 }
 
 /// Sends an order with a body, and prints nothing.
@@ -67,27 +72,33 @@ fn request<T: DeserializeOwned>(
     struct ErrorBody {
         error: String,
     }
-    let failed = |error| Failure::Failed(format!("{address}: {}", in_time(error, TIMEOUT)));
+    let failed = |error| Failure::temporary(format!("{address}: {}", in_time(error, TIMEOUT)));
     let (code, answer) = send(method, address, path, body).map_err(failed)?;
-    let unexpected = |_| Failure::Failed(format!("{address}: unexpected answer: {answer}"));
+    let unexpected = |_| Failure::temporary(format!("{address}: unexpected answer: {answer}"));
     if code != 200 {
         let ErrorBody { error } = serde_json::from_str(&answer).map_err(unexpected)?;
-        return Err(Failure::Failed(error));
+        // A conflict may pass, and a new node may have yet to learn the token.
+        return Err(match code {
+            400 | 403 | 404 => Failure::new(error),
+            _ => Failure::temporary(error),
+        });
     }
     serde_json::from_str(&answer).map_err(unexpected)
 }
 
 /// The HTTP port of the node at this address.
 pub(super) fn admin_port(node: &str) -> Result<String, Failure> {
-    admin_port_of(node, &status(node).map_err(Failure::Failed)?)
+    let status = status(node).map_err(Failure::temporary)?;
+    port_of(&Recipient::new(node, &status))
 }
 
 /// The node's HTTP address, from its status. A wildcard address is replaced by the node's host. A
 /// loopback address is accepted only if the same node answers there: if this command runs on
 /// another machine, that address could reach a different node.
-pub(super) fn admin_port_of(node: &str, status: &Status) -> Result<String, Failure> {
-    let Some(address) = status.admin.as_ref().map(|admin| &admin.address) else {
-        return Err(Failure::Failed(format!(
+pub(super) fn port_of(to: &Recipient) -> Result<String, Failure> {
+    let node = &to.address;
+    let Some(address) = &to.admin else {
+        return Err(Failure::new(format!(
             "the node at {node} has no HTTP port; fix: set node.admin, for example to \
              127.0.0.1:7900, and node.admin_control = true, and restart it"
         )));
@@ -100,7 +111,7 @@ pub(super) fn admin_port_of(node: &str, status: &Status) -> Result<String, Failu
     };
     let found = format!("{host}:{port}");
     if is_loopback(&found) {
-        check_same_node(node, &found, (status.cluster, status.node))?;
+        check_same_node(node, &found, (to.cluster, to.node))?;
     }
     Ok(found)
 }
@@ -124,7 +135,7 @@ fn check_same_node(node: &str, address: &str, ids: (u32, u32)) -> Result<(), Fai
              the node if it has stopped; if it is on another machine, {remote}"
         ),
     };
-    Err(Failure::Failed(why))
+    Err(Failure::temporary(why))
 }
 
 fn is_loopback(address: &str) -> bool {
@@ -220,7 +231,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let dying = std::thread::spawn(move || drop(listener.accept()));
-        let Err(Failure::Failed(why)) = check_same_node("127.0.0.1:7200", &address, (7, 1)) else {
+        let Err(Failure { text: why, .. }) = check_same_node("127.0.0.1:7200", &address, (7, 1))
+        else {
             panic!("nobody answered, yet the port is accepted");
         };
         dying.join().unwrap();

@@ -8,8 +8,7 @@ mod places;
 mod renew;
 mod units;
 
-use super::http::{admin_port_of, ask};
-use super::resize::{patiently, whole_cluster};
+use super::sockets::Sockets;
 use super::{ConfigArguments, Failure, credentials, node_address, restore, say};
 use clap::Args;
 use millrace::Credentials;
@@ -17,13 +16,11 @@ use millrace::config::{Config, Overrides, load};
 use millrace::init::{self, Files, Invitation, JoinToken, Owner, Purpose, Readers, Settings};
 use millrace::local::{CA, CONFIG, OPERATOR_TOKEN, SYSTEM_CONFIG};
 use millrace::offline::{self, backup::Backup};
+use millrace::operator::{Running, join};
 use millrace::runtime::{preflight, secret};
 use millrace::security::rules::{Need, Rules};
 use millrace::security::{Security, grants};
-use millrace::status_json::Status;
 use millrace::transport::{Flags, pem};
-use millrace::wire::capability::Capability;
-use serde_json::json;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf, absolute};
@@ -136,8 +133,10 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
             )?;
             accept(&invitation, &chosen, &mut files, &mut settings)?;
             let place = match arguments.join {
-                Some(_) => places::in_cluster(arguments, &invitation, &member, &mut settings)?,
-                None => places::in_new_site(arguments, &member, &mut settings)?,
+                Some(_) => {
+                    places::in_cluster(arguments, &invitation, &member.status, &mut settings)?
+                }
+                None => places::in_new_site(arguments, &member.status, &mut settings)?,
             };
             (place, Some(invitation))
         }
@@ -329,32 +328,8 @@ fn write_rules(rules: &str, files: &mut Files, settings: &mut Settings) -> Resul
     )?)
 }
 
-/// Asks the running node with the lowest id, so that machines that join together get different ids.
-fn ask_cluster(address: &str, purpose: Purpose) -> Result<(Invitation, Status), Failure> {
-    let asked = || {
-        let cluster = patiently(|| whole_cluster(&[address.to_owned()]))?;
-        let members = cluster.answering().filter(|(_, it)| !it.waits_to_join());
-        let (member, status) = members
-            .min_by_key(|(_, it)| it.number() == 0)
-            .expect("the cluster has a list");
-        if !status.can(Capability::SharedFacts) {
-            let text = format!(
-                "node {} is too old to invite a node; fix: upgrade it",
-                member.id
-            );
-            return Err(Failure::Failed(text));
-        }
-        let port = admin_port_of(&member.address, status)?;
-        let mut order = json!({ "reserves": purpose == Purpose::NewId });
-        if purpose == Purpose::Settings && status.can(Capability::Recovery) {
-            order["adds_none"] = true.into();
-        }
-        Ok((
-            ask(&port, "/resize/invite", &order.to_string())?,
-            status.clone(),
-        ))
-    };
-    asked().map_err(|(Failure::Failed(why) | Failure::Input(why))| {
+fn ask_cluster(address: &str, purpose: Purpose) -> Result<(Invitation, Running), Failure> {
+    join::invite(&mut Sockets::new(), address, purpose).map_err(|why| {
         Failure::Failed(format!(
             "{why}\nNothing was written. --join takes the --address of a running node, and \
              --token-file the {JOIN_TOKEN} of its cluster. If the operator's token was replaced, \

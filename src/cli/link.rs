@@ -4,10 +4,11 @@
 //! there. A pause covers all links between the two nodes, in both directions, until `resume` or a
 //! restart. The command fails if a node that runs did not carry out the order.
 
-use super::Failure;
-use super::http::{admin_port_of, order};
+use super::http::{port_of, text};
 use super::nodes::{Nodes, ask};
+use super::{Failure, say};
 use clap::{Args, Subcommand};
+use millrace::operator::Recipient;
 use millrace::types::whole;
 use std::process::ExitCode;
 
@@ -60,11 +61,15 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         match ask(node) {
             // A node has no link to itself, so skip the peer if several nodes are given.
             Ok(status) if nodes.addresses.len() > 1 && status.node == peer => {}
-            Ok(status) => match admin_port_of(node, &status).and_then(|it| order(&it, &path)) {
-                Ok(()) => is_done = true,
-                Err(Failure::Failed(why)) => refusals.push(why),
-                Err(bad_input) => return Err(bad_input),
-            },
+            Ok(status) => {
+                match port_of(&Recipient::new(node, &status)).and_then(|it| text(&it, &path)) {
+                    Ok(line) => {
+                        say(format_args!("{line}"))?;
+                        is_done = true;
+                    }
+                    Err(why) => refusals.push(why.text),
+                }
+            }
             Err(error) if error.is_refusal => refusals.push(error.why),
             // A node that is down needs no order: none outlasts a restart.
             Err(error) => silent.push(error.why),

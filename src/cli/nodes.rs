@@ -2,18 +2,19 @@
 //!
 //! Every command takes several nodes and works while one of them answers: `--node A --node B`,
 //! `--node A,B`, or the variable `MILLRACE_NODES`. All are asked at the same time, so a dead host
-//! costs nothing as long as another node answers.
+//! costs little as long as another node answers.
 
 use super::credentials::{credentials, of_local_node};
+use super::sockets::Sockets;
 use super::{Failure, node_address};
 use clap::Args;
 use millrace::Code;
 use millrace::Error;
 use millrace::client::driver::blocking::Client;
+use millrace::operator::{Running, stage};
 use millrace::status::cluster::NoStatus;
 use millrace::status_json::Status;
 use std::io;
-use std::sync::mpsc;
 use std::thread;
 
 /// The nodes to ask.
@@ -31,36 +32,10 @@ pub(super) struct Nodes {
     pub(super) addresses: Vec<String>,
 }
 
-/// A node that answered.
-#[derive(Clone, Debug)]
-pub(super) struct Answer {
-    /// Where it was asked.
-    pub(super) address: String,
-    /// What the node answered.
-    pub(super) status: Status,
-}
-
 impl Nodes {
     /// The node that answers first.
-    pub(super) fn first(&self) -> Result<Answer, Failure> {
-        let (sender, answers) = mpsc::channel();
-        for address in self.addresses.clone() {
-            let sender = sender.clone();
-            thread::spawn(move || {
-                let answer = status(&address);
-                // The send fails if another node answered first and the receiver is gone.
-                let _ = sender.send((address, answer));
-            });
-        }
-        drop(sender);
-        let mut errors = Vec::new();
-        for (address, answer) in answers {
-            match answer {
-                Ok(status) => return Ok(Answer { address, status }),
-                Err(why) => errors.push(why),
-            }
-        }
-        Err(Failure::Failed(errors.join("; ")))
+    pub(super) fn first(&self) -> Result<Running, Failure> {
+        Ok(stage::first(&mut Sockets::new(), &self.addresses)?)
     }
 
     /// Runs an action on each node and reports failures on standard error. Fails only if all nodes

@@ -1,26 +1,18 @@
-//! `millrace star`: shows and changes a star, a primary cluster and the secondaries that mirror it.
-//!
-//! An *order* is a request to change the star's topology. A node checks an order against its own
-//! log only. These commands add the checks that need the status of other nodes, send the order, and
-//! wait until it has taken effect. Without `--yes` they stop after the checks. Read `star/watch.rs`
-//! first, then the file of each subcommand.
+//! The arguments of `millrace star`. `operator/src/star.rs` has the procedures.
 
-mod add;
-mod apply;
 pub(super) mod diverged;
-mod order;
-pub(super) mod problems;
-mod promote;
 mod rejoin;
 mod show;
-mod switch;
-mod watch;
 
-pub(super) use watch::decode;
-
-use super::{Failure, say};
+use super::nodes::Nodes;
+use super::sockets::Sockets;
+use super::{Failure, node_address, plan_file};
 use clap::{Args, Subcommand};
+use millrace::operator::{stage, star};
+use millrace::plans;
 use millrace::star::change::OrderError;
+use millrace::types::{OriginId, whole};
+use std::path::PathBuf;
 use std::process::ExitCode;
 
 /// Arguments of `star`.
@@ -33,28 +25,82 @@ pub(super) struct Arguments {
 #[derive(Debug, Subcommand)]
 enum Action {
     /// Add a secondary that `millrace init --mirror-of` has made.
-    Add(add::Arguments),
+    Add(Add),
     /// Add and remove secondaries, and change addresses, so that the star matches a file.
-    Apply(apply::Arguments),
+    Apply(Apply),
     /// Show the topology and every log of every cluster. Exits with 1 if any has a problem.
     Show(show::Arguments),
     /// Make a secondary the primary without losing a record.
-    Switch(switch::Arguments),
+    Switch(Switch),
     /// Make the given nodes' cluster the primary after the primary has failed.
-    Promote(promote::Arguments),
+    Promote(Promote),
     /// Move aside the records of a stopped node that the current primary does not have.
     Rejoin(rejoin::Arguments),
 }
 
+#[derive(Args, Debug)]
+struct Add {
+    /// Any node of the site that `millrace init --mirror-of` has made.
+    #[arg(value_name = "HOST:PORT", value_parser = node_address)]
+    site: String,
+    #[command(flatten)]
+    nodes: Nodes,
+    /// Skip the records that were written so far.
+    #[arg(long)]
+    from_now: bool,
+    /// Make the change. Without this flag nothing is changed.
+    #[arg(long)]
+    yes: bool,
+}
+
+#[derive(Args, Debug)]
+struct Apply {
+    /// The star file: the primary, and every cluster with the addresses of its nodes.
+    file: PathBuf,
+    /// Make the change. Without this flag nothing is changed.
+    #[arg(long)]
+    yes: bool,
+}
+
+#[derive(Args, Debug)]
+struct Switch {
+    /// The id of the new primary.
+    #[arg(value_parser = whole(1, u32::MAX))]
+    cluster: u32,
+    #[command(flatten)]
+    nodes: Nodes,
+    /// Make the change. Without this flag nothing is changed.
+    #[arg(long)]
+    yes: bool,
+}
+
+#[derive(Args, Debug)]
+struct Promote {
+    /// Accept that the log loses the records which this cluster has not mirrored.
+    #[arg(long, required = true)]
+    force: bool,
+    #[command(flatten)]
+    nodes: Nodes,
+    /// Make the change. Without this flag nothing is changed.
+    #[arg(long)]
+    yes: bool,
+}
+
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
+    let world = &mut Sockets::new();
     match &arguments.action {
-        Action::Add(arguments) => add::run(arguments),
-        Action::Apply(arguments) => apply::run(arguments),
-        Action::Show(arguments) => return show::run(arguments),
-        Action::Switch(arguments) => switch::run(arguments),
-        Action::Promote(arguments) => promote::run(arguments),
-        Action::Rejoin(arguments) => rejoin::run(arguments),
-    }?;
+        Action::Add(it) => star::add(world, &it.nodes.addresses, &it.site, it.from_now, it.yes)?,
+        Action::Apply(it) => {
+            let plan = plan_file::read(&it.file, plans::star::parse)?;
+            star::apply(world, plan, it.yes)?;
+        }
+        Action::Show(it) => return show::run(it),
+        Action::Switch(it) => {
+            star::switch(world, &it.nodes.addresses, OriginId(it.cluster), it.yes)?
+        }
+        Action::Promote(it) => star::promote(world, &it.nodes.addresses, it.yes)?,
+        Action::Rejoin(it) => rejoin::run(it)?,
+    }
     Ok(ExitCode::SUCCESS)
 }
 
@@ -65,7 +111,5 @@ impl From<OrderError> for Failure {
 }
 
 pub(super) fn end_preview() -> Result<(), Failure> {
-    Ok(say(format_args!(
-        "nothing was changed: pass --yes to do it"
-    ))?)
+    Ok(stage::end_preview(&mut Sockets::new())?)
 }

@@ -10,23 +10,23 @@ mod lines;
 mod old_cluster;
 mod overview;
 
-use super::cluster;
 use super::nodes::{Nodes, status, status_text};
-use super::star::problems::of_other_clusters;
+use super::sockets::Sockets;
 use super::stream::in_force;
 use super::times::seconds;
 use super::{Failure, say};
 use clap::Args;
 use lines::lines;
+use millrace::operator::health::{self, is_grave};
+use millrace::operator::star::problems::of_other_clusters;
+use millrace::operator::{self, Step, stage};
 use millrace::status::cluster::Cluster;
 use millrace::status::problems::Problem;
 use millrace::status::problems::cluster::{problems, warnings};
 use std::io::IsTerminal;
 use std::process::ExitCode;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// Poll interval of `--watch` and `--wait`.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Clears a terminal and goes to its first line.
 const CLEAR: &str = "\x1b[2J\x1b[H";
 
@@ -60,37 +60,29 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if arguments.watch {
         return watch(nodes);
     }
-    let until = Instant::now() + Duration::from_secs(arguments.wait.unwrap_or(0));
-    loop {
-        let cluster = cluster::ask(nodes);
-        let is_well = |cluster: &Cluster| problems(cluster).is_empty();
-        let is_late = Instant::now() >= until;
-        if cluster.as_ref().is_ok_and(is_well) || is_late {
-            let cluster = cluster?;
-            let further = asked_further(&cluster);
-            if is_late || !further.iter().any(is_grave) {
-                let is_well = show(&cluster, further)?;
-                return Ok(ExitCode::from(u8::from(!is_well)));
-            }
-        }
-        std::thread::sleep(POLL_INTERVAL.min(until.saturating_duration_since(Instant::now())));
-    }
+    let wait = Duration::from_secs(arguments.wait.unwrap_or(0));
+    let (cluster, further) =
+        health::wait(&mut Sockets::new(), &nodes.addresses, wait, asked_further)?;
+    Ok(ExitCode::from(u8::from(!show(&cluster, further)?)))
 }
 
 /// Shows the cluster again and again, until the process is interrupted.
 fn watch(nodes: &Nodes) -> Result<ExitCode, Failure> {
-    loop {
-        let cluster = cluster::ask(nodes);
-        if std::io::stdout().is_terminal() {
-            say(format_args!("{CLEAR}"))?;
-        }
-        match cluster {
-            Ok(cluster) => drop(show(&cluster, asked_further(&cluster))?),
-            Err(Failure::Failed(why) | Failure::Input(why)) => say(format_args!("! {why}"))?,
-        }
-        say(format_args!(""))?;
-        std::thread::sleep(POLL_INTERVAL);
+    Ok(stage::run(&mut Sockets::new(), |survey| {
+        refresh(survey.cluster(&nodes.addresses)?).map_err(operator::Failure::from)?;
+        Ok(Step::wait(health::PAUSE))
+    })?)
+}
+
+fn refresh(cluster: Result<Cluster, operator::Failure>) -> Result<(), Failure> {
+    if std::io::stdout().is_terminal() {
+        say(format_args!("{CLEAR}"))?;
     }
+    match cluster {
+        Ok(cluster) => drop(show(&cluster, asked_further(&cluster))?),
+        Err(why) => say(format_args!("! {why}"))?,
+    }
+    Ok(say(format_args!(""))?)
 }
 
 /// The problems that the status of the members does not show.
@@ -102,10 +94,6 @@ fn asked_further(cluster: &Cluster) -> Vec<Problem> {
     .concat()
 }
 
-fn is_grave(problem: &Problem) -> bool {
-    problem.report().severity.fails_health()
-}
-
 /// Prints the cluster and its problems. Returns true if there are none.
 fn show(cluster: &Cluster, further: Vec<Problem>) -> Result<bool, Failure> {
     overview::print(cluster)?;
@@ -115,7 +103,8 @@ fn show(cluster: &Cluster, further: Vec<Problem>) -> Result<bool, Failure> {
     let mut warnings = lines(cluster, &[warnings(cluster), mild].concat());
     let mut in_star = cluster.answering().filter(|(_, it)| it.star.is_some());
     if let Some((member, _)) = in_star.next() {
-        warnings.extend(of_other_clusters(std::slice::from_ref(&member.address)));
+        let found = of_other_clusters(&mut Sockets::new(), std::slice::from_ref(&member.address));
+        warnings.extend(found.map_err(operator::Failure::from)?);
     }
     for warning in &warnings {
         say(format_args!("warning: {warning}"))?;

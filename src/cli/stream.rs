@@ -296,7 +296,7 @@ fn delete(Change { name, place, yes }: &Change) -> Result<(), Failure> {
 /// Prints the streams. Returns the copies that gave their sizes.
 fn list(streams: &Streams, place: &Place) -> Result<Result<Copies, String>, Failure> {
     let all = streams.list()?;
-    let copies = Copies::ask(
+    let copies = in_force::ask(
         &place.nodes.addresses,
         Duration::from_millis(place.timeout_ms),
     );
@@ -306,7 +306,10 @@ fn list(streams: &Streams, place: &Place) -> Result<Result<Copies, String>, Fail
             .to_vec(),
     ];
     for it in &all {
-        let size = copies.as_ref().ok().and_then(|copies| copies.size(it));
+        let size = copies
+            .as_ref()
+            .ok()
+            .and_then(|copies| copies.size(&it.logs));
         lines.push(vec![
             cell(&it.name),
             cell(it.shards),
@@ -342,7 +345,7 @@ fn list(streams: &Streams, place: &Place) -> Result<Result<Copies, String>, Fail
 
 fn list_as_json(place: &Place) -> Result<(), Failure> {
     let all = place.connect(StreamsConfig::new().only_lists())?.list()?;
-    let copies = Copies::ask(
+    let copies = in_force::ask(
         &place.nodes.addresses,
         Duration::from_millis(place.timeout_ms),
     )
@@ -354,7 +357,7 @@ fn list_as_json(place: &Place) -> Result<(), Failure> {
             "has_own_retention": it.has_own_retention,
             "retention_bytes": it.retention_bytes,
             "retention_age_s": it.retention_age.map(|it| it.as_secs()),
-            "bytes": copies.as_ref().and_then(|copies| copies.size(it)),
+            "bytes": copies.as_ref().and_then(|copies| copies.size(&it.logs)),
             "is_deleting": it.is_deleting,
         });
         say(format_args!("{line}"))?;

@@ -1,8 +1,7 @@
 //! Renders text tables.
 
 use super::say;
-use serde::Serialize;
-use serde_json::{Value, json};
+pub(super) use millrace::operator::text::{age, cell};
 use std::io;
 
 /// Shortens a cause to its leading code, if it has one.
@@ -13,28 +12,6 @@ pub(super) fn short(cause: &str) -> &str {
     match code.find(": ") {
         Some(end) if is_code => &cause[..cause.len() - code.len() + end],
         _ => cause,
-    }
-}
-
-/// A value as text; `-` for none and for empty text.
-pub(super) fn cell(value: impl Serialize) -> String {
-    match json!(value) {
-        Value::Null => "-".to_owned(),
-        Value::String(text) if text.is_empty() => "-".to_owned(),
-        Value::String(text) => text,
-        other => other.to_string(),
-    }
-}
-
-/// Formats a duration in its two largest units.
-pub(super) fn age(ms: u64) -> String {
-    let seconds = ms / 1000;
-    match seconds {
-        0 => format!("{ms} ms"),
-        1..60 => format!("{seconds} s"),
-        60..3600 => format!("{} min {} s", seconds / 60, seconds % 60),
-        3600..86400 => format!("{} h {} min", seconds / 3600, seconds / 60 % 60),
-        _ => format!("{} d {} h", seconds / 86400, seconds / 3600 % 24),
     }
 }
 

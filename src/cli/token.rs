@@ -6,11 +6,13 @@
 pub(super) mod file;
 pub(super) mod sites;
 
+use super::sockets::Sockets;
 use super::{ConfigArguments, Failure, say, table};
 use clap::{Args, Subcommand};
 use millrace::client::driver::Credentials;
 use millrace::init::Owner;
 use millrace::limits::{GRANT_BYTES, MAX_SHARDS};
+use millrace::operator::tokens::Sites;
 use millrace::security::grants::{fix_of_full_table, now_s, percent_full};
 use millrace::security::rules::{HASH_PREFIX, hash, hex};
 use millrace::transport::TOKEN_PREFIX;
@@ -18,7 +20,6 @@ use millrace::transport::pem::Unusable;
 use millrace::types::whole;
 use millrace::wire::grants::{Grant, Grants};
 use millrace::wire::streams::stream_name;
-use sites::Sites;
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -165,7 +166,7 @@ impl Place {
     }
 
     fn sites(&self) -> Result<Sites, Failure> {
-        Sites::ask(&self.arguments())
+        sites::find(&self.arguments())
     }
 }
 
@@ -263,7 +264,7 @@ fn grant(new: &New, token: &str) -> Result<(), Failure> {
             fix_of_full_table(&access_file.unwrap_or_default())
         )));
     }
-    let nodes = sites.store(std::slice::from_ref(&grant))?;
+    let nodes = sites.store(&mut Sockets::new(), std::slice::from_ref(&grant))?;
     eprintln!(
         "millrace: a token of {} ({}) is stored on {nodes} node(s)",
         grant.name, grant.rights
@@ -300,13 +301,16 @@ fn remove(revoke: &Revoke) -> Result<(), Failure> {
     revoke
         .check_rest(rest.iter().filter(|it| it.is_valid(now_s())).count())
         .map_err(refused)?;
-    let nodes = sites.store(&Vec::from_iter(chosen.iter().map(|it| it.revoked())))?;
+    let nodes = sites.store(
+        &mut Sockets::new(),
+        &Vec::from_iter(chosen.iter().map(|it| it.revoked())),
+    )?;
     eprintln!(
         "millrace: {} token(s) of {} are revoked on {nodes} node(s)",
         chosen.len(),
         revoke.name
     );
-    sites.warn_of_files(&revoke.name);
+    sites::warn_of_files(&sites, &revoke.name);
     match &sites.silent()[..] {
         [] => Ok(()),
         silent => Err(Failure::Failed(format!(

@@ -5,23 +5,27 @@
 //! `offline/salvage/tails.rs` finds and moves the tails, and makes an interrupted run repeatable.
 
 use super::end_preview;
-use super::watch::{GRACE, PATIENCE, POLL_INTERVAL, Watch};
 use crate::cli::credentials::credentials;
+use crate::cli::sockets::Sockets;
 use crate::cli::{ConfigArguments, Failure, backup, dump, say};
 use clap::Args;
 use millrace::client::driver::blocking::Client;
 use millrace::config::Config;
 use millrace::datadir::identity;
 use millrace::offline::salvage::tails::{self, Chain, Tail, Tails};
+use millrace::operator::star::Watch;
+use millrace::operator::star::rejoin::find_primary;
+use millrace::operator::{self, Step, stage};
 use millrace::types::{BlockNo, LogId};
 use millrace::wire::block;
-use millrace::wire::code::Code;
 use millrace::wire::streams::{Label, LogKind};
-use millrace::wire::topology::{Cluster, Topology};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::Instant;
+use std::time::Duration;
+
+/// How long a new leader may take until it serves its blocks.
+const PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
 pub(super) struct Arguments {
@@ -54,13 +58,13 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     identity::check(&config, false)?;
     let mut tails = Tails::open(&config).map_err(at(data))?;
     let known = tails.topology().map_err(at(data))?;
-    let watch = find_primary(&arguments.primary, &config, &known)?;
+    let watch = find_primary(&mut Sockets::new(), &arguments.primary, &config, &known)?;
     let unled = find_tails(&mut tails, &config, &watch)?;
     // An interrupted run may have begun to cut a log that has no leader now.
     if let Some(shard) = unled.first()
         && (tails.is_empty() || tails.was_interrupted())
     {
-        return Err(watch.no_leader(*shard));
+        return Err(watch.no_leader(*shard).into());
     }
     if !arguments.yes {
         return if tails.is_empty() {
@@ -102,7 +106,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         say(format_args!(
             "repeat this command once the other logs have a leader, with a new file for --dump"
         ))?;
-        return Err(watch.no_leader(*shard));
+        return Err(watch.no_leader(*shard).into());
     }
     Ok(say(format_args!(
         "start the node, and it will follow cluster {}",
@@ -118,10 +122,7 @@ fn find_tails(tails: &mut Tails, config: &Config, watch: &Watch) -> Result<Vec<u
     let mut in_pool = BTreeMap::new();
     for log in config.cluster.logs() {
         let shard = log.shard.0;
-        let Some(leader) = watch
-            .leader(shard)
-            .filter(|it| it.held(shard) >= watch.version())
-        else {
+        let Some(leader) = watch.current_leader(shard) else {
             say(format_args!(
                 "log {log}: left as it is, because it has no leader"
             ))?;
@@ -200,57 +201,18 @@ fn at(path: &Path) -> impl Fn(io::Error) -> Failure {
     move |error| Failure::Failed(format!("{}: {error}", path.display()))
 }
 
-/// Checks that the addresses belong to the current primary of this node's star.
-fn find_primary(addresses: &[String], config: &Config, known: &Topology) -> Result<Watch, Failure> {
-    let mut watch = Watch::star(addresses)?;
-    watch.find_topology()?;
-    // Another cluster may know of a later promotion.
-    watch.wait(GRACE, Watch::is_complete);
-    let (named, topology) = (watch.first(), watch.topology()?);
-    let (version, primary) = (topology.version, topology.primary);
-    // Two stars may use the same ids, but not the same addresses. Some nodes may have moved.
-    let is_related = |it: &Cluster| {
-        known
-            .cluster(it.id)
-            .is_some_and(|old| old.nodes.iter().any(|node| it.nodes.contains(node)))
-    };
-    let is_same_star = named.fixed_settings() == (config.cluster.origin.0, config.cluster.shards)
-        && (known.clusters.is_empty() || topology.clusters.iter().any(is_related));
-    let known = known.version;
-    let is_named = |it: &String| watch.at(it).is_ok_and(|it| it.cluster == primary);
-    let why = if !is_same_star {
-        "it belongs to another star".to_owned()
-    } else if named.setting(|it| it.star_fingerprint) != config.star_fingerprint() {
-        return Err(Failure::Failed(Code::WrongStar.explain([0; 2])));
-    } else if !addresses.iter().any(is_named) {
-        format!("the primary is cluster {primary}")
-    } else if version < known {
-        format!("its topology is {version}, and this node already has {known}")
-    } else if topology.cluster(config.cluster.id).is_none() {
-        format!("its star does not list cluster {}", config.cluster.id)
-    } else {
-        // A log without a leader must not hold up the others.
-        _ = watch.find_leaders(PATIENCE);
-        return Ok(watch);
-    };
-    Err(Failure::Failed(format!(
-        "cluster {} is not the primary of this node: {why}; fix: name a node of the current \
-         primary, which `millrace star show` lists",
-        named.cluster
-    )))
-}
-
 /// Asks a leader for the CRC of the committed block before `end`.
 fn chain(client: &mut Client, log: LogId, end: BlockNo) -> io::Result<Chain> {
-    let (last, until) = (end.previous().unwrap_or(end), Instant::now() + PATIENCE);
-    let (ok, bytes) = loop {
+    let last = end.previous().unwrap_or(end);
+    let asked = stage::retrying(&mut Sockets::new(), PATIENCE, |_| {
         match client.blocks(log, last, 1) {
-            Err(error) if backup::is_later(&error) && Instant::now() < until => {
-                std::thread::sleep(POLL_INTERVAL);
+            Err(error) if backup::is_later(&error) => {
+                Err(operator::Failure::temporary(error.to_string()).into())
             }
-            answer => break answer.map_err(io::Error::other)?,
+            answer => Ok(Step::Done(answer.map_err(|it| it.to_string())?)),
         }
-    };
+    });
+    let (ok, bytes) = asked.map_err(|why| io::Error::other(why.text))?;
     match block::read_header(&bytes) {
         _ if end < ok.log_start => Ok(Chain::Trimmed),
         _ if end == ok.log_start => Ok(Chain::Crc(ok.prev_crc)),

@@ -3,12 +3,12 @@
 //! It exits with 1 if any cluster has a problem (`problems.rs`). With `--json` or `--toml`, the
 //! exit code says only whether a node of a star answered.
 
-use super::problems;
-use super::watch::Watch;
 use crate::cli::nodes::Nodes;
+use crate::cli::sockets::Sockets;
 use crate::cli::table::{age, aligned, cell};
 use crate::cli::{Failure, say};
 use clap::Args;
+use millrace::operator::star::{Watch, problems};
 use millrace::star::change::OrderError;
 use millrace::status_json::{Link, Log, LogStar, Mirror, Role, StarCluster};
 use millrace::types::OriginId;
@@ -72,7 +72,7 @@ impl LogRow<'_> {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    let watch = problems::ask_all(&arguments.nodes.addresses)?;
+    let watch = problems::ask_all(&mut Sockets::new(), &arguments.nodes.addresses)?;
     if arguments.toml {
         let text = millrace::plans::star::write(watch.topology()?);
         say(format_args!("{text}"))?;

@@ -1,8 +1,8 @@
 //! `millrace status --detail`: one node's full status, as tables.
 
-use crate::cli::cluster::role_in_star;
 use crate::cli::say;
 use crate::cli::table::{Column, age, cell, short, table};
+use millrace::operator::text::role_in_star;
 use millrace::status_json::{Link, Log, Role, Source, Status};
 use serde_json::json;
 use std::io;

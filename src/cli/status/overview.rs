@@ -1,8 +1,8 @@
 //! The tables of `millrace status`: nodes, logs, streams, moves and cursors.
 
-use crate::cli::cluster::{bytes_to_move, progress, role_in_star};
 use crate::cli::say;
 use crate::cli::table::{age, aligned, bytes, cell};
+use millrace::operator::text::{bytes_to_move, progress, role_in_star};
 use millrace::status::cluster::{AskedNode, BEHIND_S, Cluster, LogKey, NoStatus, is_behind};
 use millrace::status_json::{Link, LinkState, Log, MirrorState, Role};
 use std::collections::BTreeMap;

@@ -5,38 +5,20 @@
 //! added cluster and each moved node before it gives the addresses to the primary. Only these and
 //! the primary have to answer.
 
+use super::order;
 use super::watch::{GRACE, PATIENCE, Seen, Watch};
-use super::{end_preview, order};
-use crate::cli::{Failure, plan_file, say};
-use clap::Args;
-use millrace::plans;
-use millrace::star::change::{self, Order, OrderError, Plan, Planned};
-use millrace::status_json::{CauseCode, Role, Settings};
-use millrace::types::OriginId;
-use millrace::wire::code::Code;
-use millrace::wire::topology::{Node, Topology, Version};
+use crate::stage::end_preview;
+use crate::{Ended, Failure, World};
+use millrace_engine::star::change::{self, Order, OrderError, Plan, Planned};
+use millrace_node::status_json::{CauseCode, Role, Settings};
+use millrace_wire::code::Code;
+use millrace_wire::topology::{Node, Topology, Version};
+use millrace_wire::types::OriginId;
 use std::collections::BTreeSet;
-use std::path::PathBuf;
 
-#[derive(Args, Debug)]
-pub(super) struct Arguments {
-    /// The star file: the primary, and every cluster with the addresses of its nodes.
-    file: PathBuf,
-    /// Make the change. Without this flag nothing is changed.
-    #[arg(long)]
-    yes: bool,
-}
-
-pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    carry_out(
-        plan_file::read(&arguments.file, plans::star::parse)?,
-        arguments.yes,
-    )
-}
-
-/// Checks and shows a plan. Changes the star only if it `is_meant`.
-pub(super) fn carry_out(mut plan: Plan, is_meant: bool) -> Result<(), Failure> {
-    let mut watch = find_primary(&plan)?;
+/// Checks and shows a plan. Changes the star only with `yes`.
+pub fn apply(world: &mut dyn World, mut plan: Plan, yes: bool) -> Result<(), Failure> {
+    let mut watch = find_primary(world, &plan)?;
     for cluster in &mut plan.clusters {
         cluster.shards = watch.first().setting(|it| it.shards);
     }
@@ -44,54 +26,57 @@ pub(super) fn carry_out(mut plan: Plan, is_meant: bool) -> Result<(), Failure> {
     let order = Order::Apply(plan.clone());
     let next = match change::next(current.as_ref(), watch.primary(), &order) {
         Err(OrderError::Unchanged) => {
-            return Ok(say(format_args!(
+            return Ok(say!(
+                world,
                 "the star is already as requested: topology {version}"
-            ))?);
+            )?);
         }
         next => next?,
     };
     if current.is_none() && !watch.first().status.finalized.iter().any(|it| it == "star") {
-        say(format_args!(
+        say!(
+            world,
             "warning: the primary needs `millrace finalize --yes` first"
-        ))?;
+        )?;
     }
     let current = current.unwrap_or_default();
     let clusters = plan.clusters.iter();
     let added: Vec<&Planned> = clusters.filter(|it| !is_listed(&current, it.id)).collect();
     for cluster in &added {
-        check_added(cluster, &plan, &watch)?;
+        check_added(world, cluster, &plan, &watch)?;
     }
     for cluster in &plan.clusters {
         for (_, node) in moved(&current, cluster.id, &cluster.nodes) {
-            check_moved(node, cluster, &watch)?;
+            check_moved(world, node, cluster, &watch)?;
         }
     }
     if !added.is_empty() {
-        watch.wait(GRACE, Watch::is_complete);
+        watch.wait(world, GRACE, Watch::is_complete)?;
         for node in watch.all().filter(|it| is_listed(&next, it.cluster)) {
             check_connections(node, &plan)?;
         }
     }
-    describe(&current, &next)?;
-    if !is_meant {
-        return end_preview();
+    describe(world, &current, &next)?;
+    if !yes {
+        return end_preview(world);
     }
-    order::commit(&mut watch, &order, version)?;
-    if watch.find_leaders(order::COMPLETION).is_err() {
-        return Err(Failure::Failed(format!(
+    order::commit(world, &mut watch, &order, version)?;
+    if watch.find_leaders(world, order::COMPLETION)?.is_err() {
+        return Err(Failure::new(format!(
             "topology {} is committed, but has not reached every shard yet; the change is not \
              undone; fix: see `millrace star show`, and start the nodes that are down",
             next.version
         )));
     }
-    say(format_args!("topology {} is in force", next.version))?;
+    say!(world, "topology {} is in force", next.version)?;
     for Planned { id, .. } in added {
-        if !watch.wait(PATIENCE, |it| {
+        if !watch.wait(world, PATIENCE, |it| {
             it.nodes(*id).any(|it| it.version() >= next.version)
-        }) {
-            say(format_args!(
+        })? {
+            say!(
+                world,
                 "warning: cluster {id} has not joined yet; `millrace star show` says why"
-            ))?;
+            )?;
         }
     }
     Ok(())
@@ -118,14 +103,19 @@ fn moved<'a>(
 }
 
 /// Checks the node at a new address. An outdated file would otherwise bring back a dead address.
-fn check_moved(node: &Node, cluster: &Planned, star: &Watch) -> Result<(), Failure> {
+fn check_moved(
+    world: &mut dyn World,
+    node: &Node,
+    cluster: &Planned,
+    star: &Watch,
+) -> Result<(), Failure> {
     let (id, Node { address, .. }) = (cluster.id, node);
     let mut watch = Watch::only(std::slice::from_ref(address));
-    watch.wait(PATIENCE, |it| {
+    watch.wait(world, PATIENCE, |it| {
         it.is_complete() && it.all().all(Seen::is_recovered)
-    });
+    })?;
     let seen = watch.at(address).map_err(|why| {
-        Failure::Failed(format!(
+        Failure::new(format!(
             "the file moves node {} of cluster {id} to an address that does not answer: {why}; \
              fix: start that node, or start from the file that `millrace star show --toml` prints",
             node.id
@@ -133,22 +123,22 @@ fn check_moved(node: &Node, cluster: &Planned, star: &Watch) -> Result<(), Failu
     })?;
     check_identity(seen, cluster)?;
     if seen.version() > star.version() || seen.fixed_settings() != star.first().fixed_settings() {
-        return Err(Failure::Failed(format!(
+        return Err(Failure::new(format!(
             "the node at {address} belongs to another star, or to a copy of cluster {id} that was \
              promoted: it has topology {}, and this star has {}; fix: correct the address",
             seen.version(),
             star.version()
         )));
     }
-    seen.check_limits(star.first()).map_err(Failure::Failed)
+    seen.check_limits(star.first()).map_err(Failure::new)
 }
 
 /// Starts polling the star through the plan's primary, and waits until every shard has a leader.
-fn find_primary(plan: &Plan) -> Result<Watch, Failure> {
+fn find_primary(world: &mut dyn World, plan: &Plan) -> Result<Watch, Failure> {
     let id = plan.centre()?;
     let centre = plan.clusters.iter().find(|it| it.id == id);
     let centre = centre.expect("the centre is listed");
-    let mut watch = Watch::star(&addresses(centre))?;
+    let mut watch = Watch::star(world, &addresses(centre))?;
     check_identity(watch.first(), centre)?;
     let mirrors = watch
         .first()
@@ -156,32 +146,37 @@ fn find_primary(plan: &Plan) -> Result<Watch, Failure> {
         .shards
         .iter()
         .any(|it| it.role == Role::Mirror);
-    if mirrors && watch.find_topology().is_err() {
-        return Err(Failure::Failed(format!(
+    if mirrors && watch.find_topology(world)?.is_err() {
+        return Err(Failure::new(format!(
             "cluster {id} has star.join set, so it cannot found a star; fix: name the cluster \
              that takes appends as the primary"
         )));
     }
-    watch.find_leaders(PATIENCE)?;
+    watch.find_leaders(world, PATIENCE)??;
     Ok(watch)
 }
 
 /// Checks a cluster that the plan adds. A majority of its nodes must answer: if the cluster was
 /// ever promoted, at least one node of every majority knows that.
-fn check_added(cluster: &Planned, plan: &Plan, star: &Watch) -> Result<(), Failure> {
+fn check_added(
+    world: &mut dyn World,
+    cluster: &Planned,
+    plan: &Plan,
+    star: &Watch,
+) -> Result<(), Failure> {
     let (id, addresses) = (cluster.id, addresses(cluster));
     let mut watch = Watch::only(&addresses);
     let has_majority = |it: &Watch| 2 * it.all().count() > addresses.len();
-    watch.wait(PATIENCE, |it| it.is_complete() || has_majority(it));
-    watch.wait(GRACE, Watch::is_complete);
-    watch.wait(PATIENCE, |it| it.all().all(Seen::is_recovered));
+    watch.wait(world, PATIENCE, |it| it.is_complete() || has_majority(it))?;
+    watch.wait(world, GRACE, Watch::is_complete)?;
+    watch.wait(world, PATIENCE, |it| it.all().all(Seen::is_recovered))?;
     for node in watch.all() {
         check_identity(node, cluster)?;
         check_connections(node, plan)?;
         if id != star.primary()
             && let Some(why) = outlived(node, star).or_else(|| misfit(node, star))
         {
-            return Err(Failure::Failed(format!("cluster {id} {why}")));
+            return Err(Failure::new(format!("cluster {id} {why}")));
         }
     }
     let errors: Vec<String> = addresses
@@ -189,17 +184,18 @@ fn check_added(cluster: &Planned, plan: &Plan, star: &Watch) -> Result<(), Failu
         .filter_map(|it| watch.at(it).err())
         .collect();
     if !has_majority(&watch) {
-        return Err(Failure::Failed(format!(
+        return Err(Failure::new(format!(
             "cluster {id} cannot be added unless most of its nodes answer: {}",
             errors.join("; ")
         )));
     }
     for error in errors {
-        say(format_args!(
+        say!(
+            world,
             "warning: a node of cluster {id} was not checked: {error}"
-        ))?;
+        )?;
     }
-    Ok(order::warn_without_control(&watch, id)?)
+    Ok(order::warn_without_control(world, &watch, id)?)
 }
 
 /// Checks that a node's ids and member list match the file, and that it can be part of a star.
@@ -235,7 +231,7 @@ fn check_identity(seen: &Seen, planned: &Planned) -> Result<(), Failure> {
     } else {
         return Ok(());
     };
-    Err(Failure::Failed(why))
+    Err(Failure::new(why))
 }
 
 /// The refusal that a joining node gets if its secret is not the primary's.
@@ -343,7 +339,7 @@ fn check_connections(node: &Seen, plan: &Plan) -> Result<(), Failure> {
     if needed <= limit / 2 {
         return Ok(());
     }
-    Err(Failure::Failed(format!(
+    Err(Failure::new(format!(
         "a star of {nodes} nodes needs {needed} connections for the {logs} logs of a core on node \
          {} of cluster {}, more than half of its limit of {limit}; fix: raise cores.count or a low \
          open-file limit or node.max_clients there, or list fewer clusters",
@@ -351,8 +347,8 @@ fn check_connections(node: &Seen, plan: &Plan) -> Result<(), Failure> {
     )))
 }
 
-fn describe(current: &Topology, next: &Topology) -> std::io::Result<()> {
-    say(format_args!("topology {}:", next.version))?;
+fn describe(world: &mut dyn World, current: &Topology, next: &Topology) -> Result<(), Ended> {
+    say!(world, "topology {}:", next.version)?;
     for cluster in &next.clusters {
         let change = match (is_listed(current, cluster.id), cluster.removed) {
             _ if cluster.id == next.primary => "is the primary",
@@ -362,10 +358,10 @@ fn describe(current: &Topology, next: &Topology) -> std::io::Result<()> {
             (false, false) => "is added: it gets the records from the start",
             (false, true) => continue,
         };
-        say(format_args!("  cluster {} {change}", cluster.id))?;
+        say!(world, "  cluster {} {change}", cluster.id)?;
         for (old, new) in moved(current, cluster.id, &cluster.nodes) {
             let (id, from, to) = (old.id, &old.address, &new.address);
-            say(format_args!("    node {id} moves from {from} to {to}"))?;
+            say!(world, "    node {id} moves from {from} to {to}")?;
         }
     }
     Ok(())

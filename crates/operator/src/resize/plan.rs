@@ -1,22 +1,22 @@
 //! Decides what a resize does, and refuses one that could stall or lose records. It changes
 //! nothing.
 
-use crate::cli::cluster::joined;
-use crate::cli::nodes::status;
-use crate::cli::star::decode;
-use millrace::limits::{SPACE_RESERVE, THINNEST_RATIO, UNPACKED_SEGMENTS};
-use millrace::placement::{self, Machine};
-use millrace::plans::cluster::{Node, Wanted};
-use millrace::star::change;
-use millrace::status::cluster::{AskedNode, Cluster};
-use millrace::status::problems::Problem;
-use millrace::status_json::{Log, Status};
-use millrace::types::{NodeId, OriginId, ShardId};
-use millrace::wire::roster::{Group, Roster};
-use millrace::wire::topology;
+use crate::star::decode;
+use crate::text::{joined, size, without_fix};
+use crate::{Stop, Survey};
+use millrace_engine::placement::{self, Machine};
+use millrace_engine::star::change;
+use millrace_node::plans::cluster::{Node, Wanted};
+use millrace_node::status::cluster::{AskedNode, Cluster};
+use millrace_node::status::problems::Problem;
+use millrace_node::status_json::{Log, Status};
+use millrace_wire::limits::{SPACE_RESERVE, THINNEST_RATIO, UNPACKED_SEGMENTS};
+use millrace_wire::roster::{Group, Roster};
+use millrace_wire::topology;
+use millrace_wire::types::{NodeId, OriginId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
-pub(in crate::cli) struct Plan {
+pub(crate) struct Plan {
     pub(super) wanted: Wanted,
     /// The nodes that are not listed yet.
     pub(super) added: BTreeMap<u32, Status>,
@@ -32,7 +32,7 @@ pub(super) struct Shard {
     stream: String,
     bytes: u64,
     /// The catalog and the free logs are no load, and take next to no space.
-    pub(in crate::cli) is_light: bool,
+    pub(crate) is_light: bool,
 }
 
 impl Shard {
@@ -56,7 +56,7 @@ pub(super) fn group(nodes: &[u32], leader: u32) -> Group {
 }
 
 /// A shard's leader, and its status there.
-pub(in crate::cli) fn led(cluster: &Cluster, shard: usize) -> Option<(&AskedNode, &Log)> {
+pub(crate) fn led(cluster: &Cluster, shard: usize) -> Option<(&AskedNode, &Log)> {
     let (_, first) = cluster.answering().next()?;
     let log = (first.shards.first()?.origin, shard as u16);
     let leader = cluster.leader(log)?;
@@ -64,21 +64,21 @@ pub(in crate::cli) fn led(cluster: &Cluster, shard: usize) -> Option<(&AskedNode
 }
 
 impl Plan {
-    pub(in crate::cli) fn new(wanted: Wanted, cluster: &Cluster) -> Result<Plan, String> {
+    pub(crate) fn new(wanted: Wanted, cluster: &Cluster, survey: &Survey) -> Result<Plan, Stop> {
         cluster.answering().try_for_each(|(_, it)| takes_part(it))?;
-        let first = cluster.newest().ok_or("no node answers")?;
+        let first = crate::newest(cluster);
         wanted.check_version(first)?;
         wanted
             .nodes
             .iter()
-            .try_for_each(|it| check_address(it, cluster))?;
+            .try_for_each(|it| check_address(it, cluster, survey))?;
         cluster
             .answering()
             .try_for_each(|(_, it)| it.check_pool(first.stream_shards()))?;
         let is_listed = |id| cluster.members.iter().any(|it| it.id == id);
         let mut added = BTreeMap::new();
         for node in wanted.nodes.iter().filter(|it| !is_listed(it.id)) {
-            let found = newcomer(node, first)?;
+            let found = newcomer(node, first, survey)?;
             cluster
                 .answering()
                 .try_for_each(|(_, member)| agrees(&found, member))?;
@@ -107,6 +107,18 @@ impl Plan {
             .map(|it| (NodeId(it.id), it.rack.as_deref()))
             .collect();
         place(&mut shards, &now, &machines, wanted.copies());
+        for Shard { to, .. } in &shards {
+            assert_eq!(
+                to.nodes.len(),
+                wanted.copies(),
+                "a shard gets all its copies"
+            );
+            let stays = |node: &NodeId| wanted.node(node.0).is_some();
+            assert!(
+                to.nodes.iter().all(stays),
+                "a node that leaves keeps no copy"
+            );
+        }
         let plan = Plan {
             removed: listed.filter(|id| wanted.node(*id).is_none()).collect(),
             wanted,
@@ -421,7 +433,11 @@ fn place(shards: &mut [Shard], now: &[Group], machines: &[Machine], copies: usiz
 }
 
 /// Refuses another address for a member, unless that member's disk answers there.
-fn check_address(Node { id, address, .. }: &Node, cluster: &Cluster) -> Result<(), String> {
+fn check_address(
+    Node { id, address, .. }: &Node,
+    cluster: &Cluster,
+    survey: &Survey,
+) -> Result<(), Stop> {
     let Some(listed) = cluster.listed(*id) else {
         return Ok(());
     };
@@ -430,14 +446,15 @@ fn check_address(Node { id, address, .. }: &Node, cluster: &Cluster) -> Result<(
     if cluster
         .answering()
         .any(|(_, it)| it.address_of(*id) == Some(address))
-        || status(address).is_ok_and(is_it)
+        || survey.status(address)?.is_ok_and(is_it)
     {
         return Ok(());
     }
     Err(format!(
         "node {id} is at {}, and does not answer at {address}; fix: correct the file",
         listed.address
-    ))
+    )
+    .into())
 }
 
 /// A shard's voters, the target of its move, and its size.
@@ -473,7 +490,11 @@ fn takes_part(status: &Status) -> Result<(), String> {
 }
 
 /// The status of a node that is to be added to the cluster of `member`.
-fn newcomer(Node { id, address, .. }: &Node, member: &Status) -> Result<Status, String> {
+fn newcomer(
+    Node { id, address, .. }: &Node,
+    member: &Status,
+    survey: &Survey,
+) -> Result<Status, Stop> {
     if member
         .resize
         .as_ref()
@@ -482,10 +503,11 @@ fn newcomer(Node { id, address, .. }: &Node, member: &Status) -> Result<Status, 
         return Err(format!(
             "node {id} was removed, and an id is never used again; fix: make a new node in an \
              empty folder, with `millrace init --join`"
-        ));
+        )
+        .into());
     }
-    let found = status(address).map_err(|why| {
-        let why = why.split("; fix: ").next().unwrap_or_default();
+    let found = survey.status(address)?.map_err(|why| {
+        let why = without_fix(&why.why);
         format!("new node {id} does not answer: {why}; fix: start it, or correct its address")
     })?;
     let settings = |it: &Status| it.settings.map(|it| it.star_fingerprint);
@@ -517,9 +539,10 @@ fn newcomer(Node { id, address, .. }: &Node, member: &Status) -> Result<Status, 
              {shards} and the cluster's star.origin and log.max_* keys"
         )
     } else {
-        return takes_part(&found).map(|()| found);
+        takes_part(&found)?;
+        return Ok(found);
     };
-    Err(format!("new node {id} at {address} {why}"))
+    Err(format!("new node {id} at {address} {why}").into())
 }
 
 /// Refuses a new node whose shared settings or access rules differ from a member's.
@@ -538,11 +561,4 @@ fn agrees(new: &Status, member: &Status) -> Result<(), String> {
         member.node,
         differences.join(", ")
     ))
-}
-
-pub(in crate::cli) fn size(bytes: u64) -> String {
-    match bytes >> 20 {
-        mib @ 0..10_240 => format!("{mib} MiB"),
-        mib => format!("{} GiB", mib >> 10),
-    }
 }

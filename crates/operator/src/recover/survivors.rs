@@ -1,18 +1,16 @@
 //! Finds the nodes that take part in a recovery, and refuses if one that runs would be left out.
 
-use crate::cli::Failure;
-use crate::cli::node::same_id::Running;
-use crate::cli::nodes::{status, statuses};
-use crate::cli::resize::{newest, whole_cluster};
-use millrace::membership::needed_to_replace;
-use millrace::recover::{LogCopy, Participant};
-use millrace::status::cluster::{AskedNode, Cluster};
-use millrace::status::problems::cluster::other_tokens;
-use millrace::status_json::{Log, Role, Status, number_of};
-use millrace::types::{BlockNo, Epoch, NodeId, ShardId};
-use millrace::wire::capability::Capability;
+use crate::replace::same_id::{check_fits, listing, lists};
+use crate::{Failure, Order, Orders, Running, Stop, Survey, newest};
+use millrace_engine::membership::needed_to_replace;
+use millrace_engine::recover::{LogCopy, Participant};
+use millrace_node::status::cluster::{AskedNode, Cluster};
+use millrace_node::status::problems::cluster::other_tokens;
+use millrace_node::status_json::{Log, Role, Status, number_of};
+use millrace_wire::capability::Capability;
+use millrace_wire::types::{BlockNo, Epoch, NodeId, ShardId};
 
-pub(super) struct Survey {
+pub(super) struct Survivors {
     /// As it was at the start.
     pub(super) cluster: Cluster,
     /// The members that answer, then the new machines.
@@ -21,18 +19,19 @@ pub(super) struct Survey {
     named: Vec<u32>,
 }
 
-fn refuse<T>(why: String) -> Result<T, Failure> {
-    Err(Failure::Failed(format!("nothing was changed: {why}")))
+fn refuse<T>(why: String) -> Result<T, Stop> {
+    Err(Failure::new(why).unchanged().into())
 }
 
-impl Survey {
-    pub(super) fn take(seeds: &[String], new: &[String]) -> Result<Survey, Failure> {
-        let cluster = whole_cluster(seeds)?;
+impl Survivors {
+    pub(super) fn of(survey: &Survey, seeds: &[String], new: &[String]) -> Result<Survivors, Stop> {
+        let cluster = survey.whole_cluster(seeds)?;
         if !cluster.is_set {
             return refuse("a mesh needs no majority; fix: use `millrace replace`".to_owned());
         }
         if newest(&cluster).number() == 0 {
-            return refuse("the nodes have never all met; fix: start them all".to_owned());
+            let why = "the nodes have never all met; fix: start them all";
+            return Err(Failure::temporary(why.to_owned()).unchanged().into());
         }
         let (mut nodes, mut named) = (Vec::new(), Vec::new());
         for (member, status) in cluster.answering() {
@@ -40,20 +39,13 @@ impl Survey {
             let is_replaced =
                 status.number() != 0 && listed != 0 && ![0, listed].contains(&status.disk());
             if !is_replaced {
-                nodes.push(Running {
-                    address: member.address.clone(),
-                    status: status.clone(),
-                });
+                nodes.push(Running::of((member, status)));
             }
         }
         for address in new {
-            let status = status(address).map_err(Failure::Failed)?;
-            let (id, disk) = (status.node, status.disk());
-            let machine = Running {
-                address: address.clone(),
-                status,
-            };
-            machine.check_fits(&cluster)?;
+            let machine = survey.node(address)?;
+            let (id, disk) = (machine.status.node, machine.status.disk());
+            check_fits(&machine, &cluster)?;
             nodes.retain(|it| it.status.disk() != disk);
             if let Some(other) = nodes.iter().find(|it| it.status.node == id) {
                 return refuse(format!(
@@ -65,18 +57,18 @@ impl Survey {
             nodes.push(machine);
             named.push(id);
         }
-        let survey = Survey {
+        let survivors = Survivors {
             cluster,
             nodes,
             named,
         };
-        survey
+        survivors
             .nodes
             .iter()
             .try_for_each(|it| check_ready(&it.status))
-            .or_else(refuse)?;
-        survey.check_silence()?;
-        Ok(survey)
+            .map_err(Failure::unchanged)?;
+        survivors.check_silence()?;
+        Ok(survivors)
     }
 
     /// A node that runs, but cannot be asked, may hold the best logs.
@@ -89,53 +81,52 @@ impl Survey {
             if let Err(error) = &member.status
                 && self.nodes.iter().all(|it| it.status.disk() != listed)
             {
-                return refuse(format!(
+                let why = format!(
                     "node {} runs, but cannot be asked: {}",
                     member.id, error.why
-                ));
+                );
+                return Err(Failure::temporary(why).unchanged());
             }
         }
         Ok(())
     }
 
-    /// Tries each node's HTTP port, and a member's handshake with each new machine.
-    pub(super) fn check_orders(&self) -> Result<(), Failure> {
+    /// Orders that try each node's HTTP port, and a member's handshake with each new machine.
+    pub(super) fn trials(&self) -> Orders {
+        let mut orders = Orders::new();
         for node in &self.nodes {
             // An empty node may learn the operator's token only when it joins.
             let lacks_tokens =
                 node.status.number() == 0 && other_tokens(self.first(), &node.status).is_some();
             if !lacks_tokens || !node.status.takes_orders() {
-                node.order("/resize/moves", &[(); 0])?;
+                orders.push((node.recipient(), Order::Trial));
             }
             if self.named.contains(&node.status.node)
                 && let Some(member) = self.peers(node).next()
             {
-                member.list(node, true)?;
+                orders.push(listing(member, node, true));
             }
         }
-        Ok(())
+        orders
     }
 
     /// The same nodes now. Fails unless each answers with the same disk.
-    pub(super) fn look_again(&self) -> Result<Vec<Running>, Failure> {
+    pub(super) fn look_again(&self, survey: &Survey) -> Result<Vec<Running>, Stop> {
         let again = |(known, answer): (&Running, Result<Status, _>)| match answer {
             Ok(status) if status.disk() == known.status.disk() => {
-                check_ready(&status).map_err(Failure::Failed)?;
+                check_ready(&status)?;
                 Ok(Running {
                     address: known.address.clone(),
                     status,
                 })
             }
-            _ => Err(Failure::Failed(format!(
+            _ => Err(Failure::temporary(format!(
                 "node {} no longer answers; fix: start it, and repeat the command",
                 known.status.node
             ))),
         };
-        self.nodes
-            .iter()
-            .zip(statuses(&self.addresses()))
-            .map(again)
-            .collect()
+        let answers = self.nodes.iter().zip(survey.statuses(&self.addresses())?);
+        Ok(answers.map(again).collect::<Result<_, Failure>>()?)
     }
 
     pub(super) fn addresses(&self) -> Vec<String> {
@@ -160,9 +151,9 @@ impl Survey {
             .filter(|it| it.status.node != of.status.node && it.status.number() != 0)
     }
 
-    pub(super) fn list(&self, node: NodeId) -> Result<(), Failure> {
-        self.peers(self.node(node))
-            .try_for_each(|it| it.list(self.node(node), false))
+    pub(super) fn list(&self, node: NodeId) -> Orders {
+        let new = self.node(node);
+        self.peers(new).map(|it| listing(it, new, false)).collect()
     }
 
     /// The members that neither answer nor have a new machine.
@@ -199,7 +190,7 @@ impl Survey {
             .collect()
     }
 
-    fn star(&self) -> Option<&millrace::status_json::Star> {
+    fn star(&self) -> Option<&millrace_node::status_json::Star> {
         self.nodes.iter().find_map(|it| it.status.star.as_ref())
     }
 
@@ -230,7 +221,7 @@ impl Survey {
                 cluster: status.number(),
                 // The others accept a blank disk at a known address by themselves.
                 is_listed: !self.named.contains(&status.node)
-                    || self.peers(node).all(|it| it.lists(node)),
+                    || self.peers(node).all(|it| lists(&it.status, node)),
                 logs: logs.map(|it| (ShardId(it.shard), self.copy(it))).collect(),
             }
         };
@@ -261,7 +252,7 @@ impl Survey {
 }
 
 /// Refuses a node whose status does not show all that it holds.
-fn check_ready(status: &Status) -> Result<(), String> {
+fn check_ready(status: &Status) -> Result<(), Failure> {
     let with = |role| status.shards.iter().find(|it| it.role == role);
     let logs = status.settings.map_or(0, |it| usize::from(it.logs()));
     let lost_list = status
@@ -269,6 +260,7 @@ fn check_ready(status: &Status) -> Result<(), String> {
         .iter()
         .flatten()
         .find(|it| it.kind == "member_list_lost");
+    let for_now = |why| Err(Failure::temporary(format!("node {} {why}", status.node)));
     let why = if !status.can(Capability::Recovery) {
         "is too old for a recovery; fix: upgrade it".to_owned()
     } else if status.is_shut_out() {
@@ -279,12 +271,14 @@ fn check_ready(status: &Status) -> Result<(), String> {
             log.failed
         )
     } else if with(Role::Recovering).is_some() || status.shards.len() < logs {
-        "is still reading its logs; fix: repeat this when it has started".to_owned()
+        return for_now("is still reading its logs; fix: repeat this when it has started");
     } else if lost_list.is_some() {
-        "has lost its members.toml; fix: back it up, and use `millrace init --from-backup`"
-            .to_owned()
+        // Its peers may still send it the list.
+        return for_now(
+            "has lost its members.toml; fix: back it up, and use `millrace init --from-backup`",
+        );
     } else {
         return Ok(());
     };
-    Err(format!("node {} {why}", status.node))
+    Err(Failure::new(format!("node {} {why}", status.node)))
 }

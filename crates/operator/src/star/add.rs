@@ -3,34 +3,25 @@
 //! It makes the plan of the star as it is, with that cluster, and gives it to `apply.rs`.
 
 use super::{apply, decode};
-use crate::cli::nodes::{Nodes, status};
-use crate::cli::resize::{newest, patiently, whole_cluster};
-use crate::cli::{Failure, node_address};
-use clap::Args;
-use millrace::star::change::{Plan, Planned};
-use millrace::status_json::Status;
-use millrace::types::{NodeId, OriginId};
-use millrace::wire::topology::Node;
+use crate::{Failure, World, newest, stage};
+use millrace_engine::star::change::{Plan, Planned};
+use millrace_node::status_json::Status;
+use millrace_wire::topology::Node;
+use millrace_wire::types::{NodeId, OriginId};
 
-#[derive(Args, Debug)]
-pub(super) struct Arguments {
-    /// Any node of the site that `millrace init --mirror-of` has made.
-    #[arg(value_name = "HOST:PORT", value_parser = node_address)]
-    site: String,
-    #[command(flatten)]
-    nodes: Nodes,
-    /// Skip the records that were written so far.
-    #[arg(long)]
+/// Adds the cluster of the node at `site` to the star of `seeds`. Changes nothing without `yes`.
+pub fn add(
+    world: &mut dyn World,
+    seeds: &[String],
+    site: &str,
     from_now: bool,
-    /// Make the change. Without this flag nothing is changed.
-    #[arg(long)]
     yes: bool,
-}
-
-pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let new = patiently(|| status(&arguments.site)).map_err(Failure::Failed)?;
-    let new = planned(&new, arguments.from_now);
-    let cluster = whole_cluster(&arguments.nodes.addresses)?;
+) -> Result<(), Failure> {
+    let new = planned(
+        &stage::patiently(world, |it| it.node(site))?.status,
+        from_now,
+    );
+    let cluster = stage::once(world, |it| it.whole_cluster(seeds))?;
     let known = cluster
         .answering()
         .filter_map(|(_, it)| decode(&it.star.as_ref()?.encoded));
@@ -54,11 +45,11 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         None => clusters.push(new),
         Some(same) if same.nodes == new.nodes && new.id != primary => {}
         Some(_) => {
-            return Err(Failure::Failed(format!(
+            return Err(Failure::new(format!(
                 "nothing was changed: {} has the cluster id {}, which is in use; fix: run this at \
                  the primary, for a site that `millrace init --mirror-of` has made since the last \
                  `star add`",
-                arguments.site, new.id
+                site, new.id
             )));
         }
     }
@@ -67,7 +58,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         .filter(|it| it.id != primary)
         .map(|it| (primary, it.id))
         .collect();
-    apply::carry_out(Plan { clusters, edges }, arguments.yes)
+    apply(world, Plan { clusters, edges }, yes)
 }
 
 fn planned(member: &Status, from_now: bool) -> Planned {

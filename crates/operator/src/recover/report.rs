@@ -1,25 +1,31 @@
 //! What `millrace recover` says before it changes anything, and afterwards.
 
-use super::survey::Survey;
-use crate::cli::table::{aligned, cell};
-use crate::cli::{Failure, say, token};
-use millrace::recover::{Need, best_holder};
-use millrace::types::{NodeId, ShardId};
+use super::survivors::Survivors;
+use crate::text::cell;
+use crate::{Failure, Line, Order, Reply, World, tokens};
+use millrace_engine::recover::{Need, best_holder};
+use millrace_wire::types::{NodeId, ShardId};
 use std::collections::BTreeMap;
 
-pub(super) fn before(survey: &Survey, needs: &BTreeMap<ShardId, Need>) -> Result<(), Failure> {
-    for member in survey
+pub(super) fn before(
+    world: &mut dyn World,
+    survivors: &Survivors,
+    needs: &BTreeMap<ShardId, Need>,
+) -> Result<(), Failure> {
+    for member in survivors
         .cluster
         .members
         .iter()
         .filter(|it| it.status.is_err())
     {
-        say(format_args!(
+        say!(
+            world,
             "node {} at {} is silent, and will be shut out",
-            member.id, member.address
-        ))?;
+            member.id,
+            member.address
+        )?;
     }
-    let participants = survey.participants();
+    let participants = survivors.participants();
     let mut lines = vec![
         ["stuck shard", "best copy", "ends at offset"]
             .map(str::to_owned)
@@ -27,10 +33,10 @@ pub(super) fn before(survey: &Survey, needs: &BTreeMap<ShardId, Need>) -> Result
     ];
     for (shard, _) in needs.iter().filter(|(_, it)| it.is_stuck()) {
         let holder = best_holder(&participants, *shard);
-        let log = holder.and_then(|it| survey.node(it).status.shard(shard.0));
+        let log = holder.and_then(|it| survivors.node(it).status.shard(shard.0));
         if log.is_none_or(|it| !it.is_light()) {
             lines.push(vec![
-                log.or(survey.first().shard(shard.0))
+                log.or(survivors.first().shard(shard.0))
                     .map_or(cell(shard.0), |it| it.name()),
                 holder.map_or("none".to_owned(), |it| format!("node {it}")),
                 cell(log.map(|it| it.durable_offset)),
@@ -38,63 +44,75 @@ pub(super) fn before(survey: &Survey, needs: &BTreeMap<ShardId, Need>) -> Result
         }
     }
     if lines.len() > 1 {
-        aligned(&lines)?;
-        say(format_args!(
+        world.say(Line::Table(lines))?;
+        say!(
+            world,
             "later records are lost, even if they were acknowledged"
-        ))?;
+        )?;
     }
-    let lists = Vec::from_iter(
-        survey
-            .nodes
-            .iter()
-            .flat_map(|it| token::sites::ask(&it.address, &[])),
-    );
-    let tokens = token::sites::merged(lists.iter());
+    let mut lists = Vec::new();
+    for node in &survivors.nodes {
+        if let Ok(Reply::Tokens(list)) =
+            world.order(&node.recipient(), &Order::Tokens(Vec::new()))?
+        {
+            lists.push(list);
+        }
+    }
+    let tokens = tokens::merged(lists.iter());
     if tokens.iter().next().is_some() {
-        say(format_args!(
+        say!(
+            world,
             "\nthese tokens stay valid; revoke again any that you had revoked:"
-        ))?;
-        token::print(&tokens)?;
+        )?;
+        world.say(Line::Tokens(tokens))?;
     }
-    Ok(say(format_args!(""))?)
+    Ok(say!(world, "")?)
 }
 
-pub(super) fn after(survey: &Survey, lost: &[ShardId]) -> Result<(), Failure> {
-    for member in survey.silent() {
-        let (id, new) = (member.id, survey.cluster.new_machine(member.id));
-        say(format_args!(
+pub(super) fn after(
+    world: &mut dyn World,
+    survivors: &Survivors,
+    lost: &[ShardId],
+) -> Result<(), Failure> {
+    for member in survivors.silent() {
+        let (id, new) = (member.id, survivors.cluster.new_machine(member.id));
+        say!(
+            world,
             "node {id} is shut out: start it with an empty data directory, or {new}, and run \
              `millrace node replace {id} HOST:PORT`"
-        ))?;
+        )?;
     }
-    if survey.secondary().is_some() {
-        say(format_args!(
+    if survivors.secondary().is_some() {
+        say!(
+            world,
             "start each secondary that `millrace star show` calls diverged with \
              empty data directories"
-        ))?;
+        )?;
     }
     if !lost.is_empty() {
-        return Err(without_copies(survey, lost));
+        return Err(without_copies(survivors, lost));
     }
-    if !survey.is_secondary() && survey.first().stream_shards() > 0 {
+    if !survivors.is_secondary() && survivors.first().stream_shards() > 0 {
         // The list of streams and their logs may have lost different changes.
-        crate::cli::stream::repair_at(&survey.addresses())?;
+        let order = Order::RepairStreams(survivors.addresses());
+        world.order(&survivors.nodes[0].recipient(), &order)??;
     }
-    Ok(say(format_args!(
+    Ok(say!(
+        world,
         "recovered; restart the programs that report a second cluster"
-    ))?)
+    )?)
 }
 
-fn without_copies(survey: &Survey, lost: &[ShardId]) -> Failure {
+fn without_copies(survivors: &Survivors, lost: &[ShardId]) -> Failure {
     let mut text = format!(
         "no copy is left of {} shards; fix: one after the other,",
         lost.len()
     );
-    for node in survey.participants() {
+    for node in survivors.participants() {
         // Once most holders have a shard, it has a leader, and a further restore is refused.
         let holds = |it: &&ShardId| {
             node.logs[it].voters.iter().any(|voters| {
-                let present = survey
+                let present = survivors
                     .participants()
                     .into_iter()
                     .filter(|it| voters.contains(&it.node));
@@ -112,7 +130,5 @@ fn without_copies(survey: &Survey, lost: &[ShardId]) -> Failure {
             );
         }
     }
-    Failure::Failed(
-        text + "\nor give their records up with `millrace recover --without-backup --yes`",
-    )
+    Failure::new(text + "\nor give their records up with `millrace recover --without-backup --yes`")
 }

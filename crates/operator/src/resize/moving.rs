@@ -8,26 +8,22 @@
 
 use super::plan::{Plan, group, led};
 use super::waiting::{Wait, Waiting};
-use super::{ask_newest, newest};
-use crate::cli::Failure;
-use crate::cli::cluster::progress;
-use crate::cli::http::{admin_port_of, post};
-use crate::cli::node::same_id::Running;
-use crate::cli::nodes::status;
-use millrace::limits::SPACE_RESERVE;
-use millrace::plans::cluster::Version;
-use millrace::status::cluster::{AskedNode, Cluster};
-use millrace::status_json::{LinkState, Log, Role, Status};
-use millrace::types::NodeId;
-use millrace::wire::capability::Capability;
-use serde_json::{Value, json};
+use crate::replace::same_id::listing;
+use crate::stage::{self, PAUSE};
+use crate::text::{progress, without_fix};
+use crate::{Ask, Failure, Next, Order, Orders, Recipient, Running, Step, Survey, World, newest};
+use millrace_node::plans::cluster::Version;
+use millrace_node::status::cluster::{AskedNode, Cluster};
+use millrace_node::status_json::{LinkState, Log, Role, Status, number_of};
+use millrace_wire::capability::Capability;
+use millrace_wire::limits::SPACE_RESERVE;
+use millrace_wire::node_list::{Change, ListVersion, Place};
+use millrace_wire::types::{NodeId, ShardId};
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The first pause of a stage. Most steps of an idle cluster take no longer.
 const FIRST_PAUSE: Duration = Duration::from_millis(25);
-/// The longest pause between two looks.
-pub(super) const PAUSE: Duration = Duration::from_millis(200);
 /// How long the command waits for the nodes to reconnect, once all is done.
 const RECONNECT: Duration = Duration::from_secs(3);
 /// How long it waits for the preferred leaders. One that is still copying takes over later.
@@ -36,10 +32,19 @@ const HAND_BACK: Duration = Duration::from_secs(5);
 /// What a stage still waits for, the most telling first. Empty once it is done.
 type Waits = Vec<Wait>;
 
+#[derive(Clone, Copy, PartialEq)]
+enum Stage {
+    Scrub,
+    List,
+    Move,
+    Remove,
+}
+
 struct Run<'a> {
     plan: &'a Plan,
     addresses: Vec<String>,
-    patience: Duration,
+    waiting: Waiting,
+    pause: Duration,
     /// The passes that each node's scrub must reach in each shard.
     passes: BTreeMap<(u32, u16), u64>,
     /// The version of the list that this plan holds. None while a node is too old to check it.
@@ -51,6 +56,7 @@ struct Run<'a> {
 }
 
 pub(super) fn carry_out(
+    world: &mut dyn World,
     plan: &Plan,
     cluster: &Cluster,
     patience: Duration,
@@ -72,91 +78,90 @@ pub(super) fn carry_out(
     let mut run = Run {
         plan,
         addresses: listed.chain(new.map(|it| &it.address)).cloned().collect(),
-        patience,
+        waiting: Waiting::new(patience),
+        pause: FIRST_PAUSE,
         passes: BTreeMap::new(),
         base: has_versions.then(|| newest(cluster).list_version()),
         has_begun: false,
         seen: Version::of(newest(cluster)),
     };
     // The usual causes of a refused order should show before anything changes.
-    for (member, status) in cluster.answering() {
-        post(
-            &admin_port_of(&member.address, status)?,
-            "/resize/moves",
-            "[]",
-        )?;
+    for (member, _) in cluster.answering() {
+        world.order(&Recipient::of(member), &Order::Trial)??;
     }
-    greet_new_nodes(plan, cluster)?;
-    run.until_done(Run::scrub)?;
-    run.until_done(|run, cluster| Ok(run.list(cluster, &[])))?;
-    run.until_done(|run, cluster| Ok(run.shards(cluster)))?;
-    let stays = |it: &&AskedNode| !plan.removed.contains(&it.id);
-    let staying = ask_newest(&run.addresses)?;
-    run.addresses = staying
-        .members
-        .iter()
-        .filter(stays)
-        .map(|it| it.address.clone())
-        .collect();
-    run.until_done(|run, cluster| Ok(run.list(cluster, &plan.removed)))?;
-    // A new list closes all connections. `status` should not meet them closed.
-    let until = Instant::now() + RECONNECT;
-    std::thread::sleep(PAUSE);
-    while Instant::now() < until && ask_newest(&run.addresses).is_ok_and(|it| is_reconnecting(&it))
-    {
-        std::thread::sleep(PAUSE);
+    greet_new_nodes(world, plan, cluster)?;
+    for current in [Stage::Scrub, Stage::List, Stage::Move, Stage::Remove] {
+        stage::run(world, |survey| run.next(current, survey))?;
+        (run.waiting, run.pause) = (Waiting::new(patience), FIRST_PAUSE);
     }
-    hand_back(&run.addresses);
+    stage::run(world, |survey| reconnect(survey, &run.addresses))?;
+    hand_back(world, &run.addresses)?;
     Ok(run.seen)
+}
+
+/// A new list closes all connections. `status` should not meet them closed.
+fn reconnect(survey: &Survey, addresses: &[String]) -> Next<()> {
+    let waits = survey.elapsed < PAUSE
+        || survey
+            .newest_cluster(addresses)?
+            .is_ok_and(|it| is_reconnecting(&it));
+    if waits && survey.elapsed < RECONNECT {
+        return Ok(Step::wait(PAUSE));
+    }
+    Ok(Step::Done(()))
 }
 
 /// Hands all logs to their preferred leaders, which would take over by themselves only later. A new
 /// stream chooses free logs by their present leaders.
-pub(in crate::cli) fn hand_back(addresses: &[String]) {
-    let until = Instant::now() + HAND_BACK;
-    while let Ok(cluster) = ask_newest(addresses) {
-        let mut is_done = true;
-        for (member, status) in cluster
-            .answering()
-            .filter(|(_, it)| it.can(Capability::Recovery))
-        {
-            let mut pairs = Vec::new();
-            for log in status.shards.iter().filter(|it| it.role == Role::Leader) {
-                let to = log.roster.as_ref().map_or(member.id, |it| it.preferred);
-                if to != member.id
-                    && let Some((_, successor)) = cluster.answering().find(|(it, _)| it.id == to)
+pub(crate) fn hand_back(world: &mut dyn World, addresses: &[String]) -> Result<(), Failure> {
+    stage::run(world, |survey| next_hand_overs(survey, addresses))
+}
+
+fn next_hand_overs(survey: &Survey, addresses: &[String]) -> Next<()> {
+    let Ok(cluster) = survey.newest_cluster(addresses)? else {
+        return Ok(Step::Done(()));
+    };
+    let (mut is_done, mut orders) = (true, Orders::new());
+    for (member, status) in cluster
+        .answering()
+        .filter(|(_, it)| it.can(Capability::Recovery))
+    {
+        let mut pairs = Vec::new();
+        for log in status.shards.iter().filter(|it| it.role == Role::Leader) {
+            let to = log.roster.as_ref().map_or(member.id, |it| it.preferred);
+            if to != member.id
+                && let Some((_, successor)) = cluster.answering().find(|(it, _)| it.id == to)
+            {
+                is_done = false;
+                if successor
+                    .shard(log.shard)
+                    .is_some_and(|it| it.roster == log.roster)
                 {
-                    is_done = false;
-                    if successor
-                        .shard(log.shard)
-                        .is_some_and(|it| it.roster == log.roster)
-                    {
-                        pairs.push((log.shard, to));
-                    }
+                    pairs.push((ShardId(log.shard), NodeId(to)));
                 }
             }
-            if !pairs.is_empty() {
-                order(member, "/resize/leaders", &json!(pairs).to_string());
-            }
         }
-        let is_open = |it: &Log| it.open || it.role == Role::Mirror || it.role == Role::Idle;
-        if is_done
-            && cluster
-                .answering()
-                .all(|(_, it)| it.shards.iter().all(is_open))
-            || Instant::now() >= until
-        {
-            break;
+        if !pairs.is_empty() {
+            orders.push((Recipient::of(member), Order::HandOver(pairs)));
         }
-        std::thread::sleep(PAUSE);
     }
+    let is_open = |it: &Log| it.open || it.role == Role::Mirror || it.role == Role::Idle;
+    is_done &= cluster
+        .answering()
+        .all(|(_, it)| it.shards.iter().all(is_open));
+    // A dead host can make the first survey late. Its orders are still given.
+    let is_late = survey.elapsed >= HAND_BACK && (orders.is_empty() || !survey.given.is_empty());
+    if is_done || is_late {
+        return Ok(Step::Done(()));
+    }
+    Ok(Step::give(orders, PAUSE))
 }
 
 /// Lets a member try its handshake with each new node. A wrong secret shows in no status, and would
 /// otherwise show only after the node has used up its id.
-fn greet_new_nodes(plan: &Plan, cluster: &Cluster) -> Result<(), Failure> {
+fn greet_new_nodes(world: &mut dyn World, plan: &Plan, cluster: &Cluster) -> Result<(), Failure> {
     let mut members = cluster.answering();
-    let Some((member, status)) = members.find(|(_, it)| it.can(Capability::SharedFacts)) else {
+    let Some((member, _)) = members.find(|(_, it)| it.can(Capability::SharedFacts)) else {
         return Ok(());
     };
     for node in plan
@@ -165,18 +170,11 @@ fn greet_new_nodes(plan: &Plan, cluster: &Cluster) -> Result<(), Failure> {
         .iter()
         .filter(|it| plan.added.contains_key(&it.id))
     {
-        let body = json!({ "id": node.id, "address": node.address }).to_string();
-        let greeted = post(
-            &admin_port_of(&member.address, status)?,
-            "/resize/greet",
-            &body,
-        );
-        greeted.map_err(|(Failure::Failed(why) | Failure::Input(why))| {
-            Failure::Failed(format!(
-                "node {} cannot work with new node {}: {why}",
-                member.id, node.id
-            ))
-        })?;
+        let order = Order::Greet(NodeId(node.id), node.address.clone());
+        let context = format!("node {} cannot work with new node {}", member.id, node.id);
+        world
+            .order(&Recipient::of(member), &order)?
+            .map_err(|why| why.after(context))?;
     }
     Ok(())
 }
@@ -185,7 +183,12 @@ fn greet_new_nodes(plan: &Plan, cluster: &Cluster) -> Result<(), Failure> {
 ///
 /// Configurations still name the machines that were replaced. Only the node list overruled them,
 /// and a restore begins a new list. In any other cluster, such an address is a deliberate route.
-fn overrule_old_addresses(plan: &Plan, cluster: &Cluster) -> Waits {
+fn overrule_old_addresses(
+    plan: &Plan,
+    cluster: &Cluster,
+    survey: &Survey,
+    orders: &mut Orders,
+) -> Result<Waits, Ask> {
     let mut waits = Waits::new();
     let is_restored = |it: &Status| {
         it.resize
@@ -193,35 +196,30 @@ fn overrule_old_addresses(plan: &Plan, cluster: &Cluster) -> Waits {
             .is_some_and(|it| it.restored_from.is_some())
     };
     if !cluster.answering().any(|(_, it)| is_restored(it)) {
-        return waits;
+        return Ok(waits);
     }
     for (member, own) in cluster.answering().filter(|(_, it)| it.number() != 0) {
         // A connection proves nothing, because the peer may have dialed it.
         for peer in own.members.iter().filter(|it| it.node != member.id) {
-            let find = |address: &String| {
-                let status = status(address).ok()?;
-                (status.disk() == peer.disk_number()).then(|| Running {
+            let find = |address: &String| -> Result<_, Ask> {
+                let status = survey.status(address)?.ok();
+                let status = status.filter(|it| it.disk() == peer.disk_number());
+                Ok(status.map(|status| Running {
                     address: address.clone(),
                     status,
-                })
+                }))
             };
             if let Some(node) = plan.wanted.node(peer.node)
                 && node.address != peer.address
-                && let Some(found) = find(&node.address)
-                && find(&peer.address).is_none()
+                && let Some(found) = find(&node.address)?
+                && find(&peer.address)?.is_none()
             {
-                let misled = Running {
-                    address: member.address.clone(),
-                    status: own.clone(),
-                };
-                waits.push(Wait::from(match misled.list(&found, false) {
-                    Ok(()) => format!("node {} learns where node {} is", member.id, node.id),
-                    Err(Failure::Failed(why) | Failure::Input(why)) => why,
-                }));
+                orders.push(listing(&Running::of((member, own)), &found, false));
+                waits.push(format!("node {} learns where node {} is", member.id, node.id).into());
             }
         }
     }
-    waits
+    Ok(waits)
 }
 
 /// Whether a link between two nodes that answer is down.
@@ -232,39 +230,63 @@ fn is_reconnecting(cluster: &Cluster) -> bool {
 }
 
 impl Run<'_> {
-    fn until_done(
-        &mut self,
-        stage: impl Fn(&mut Self, &Cluster) -> Result<Waits, Failure>,
-    ) -> Result<(), Failure> {
-        let mut waiting = Waiting::new(self.patience);
-        let mut pause = FIRST_PAUSE;
-        loop {
-            let waits = match ask_newest(&self.addresses) {
-                Ok(cluster) => {
-                    cluster
-                        .newest()
-                        .map_or(Ok(()), |it| self.check_version(it))?;
-                    waiting.measure(&cluster);
-                    let mut waits = overrule_old_addresses(self.plan, &cluster);
-                    waits.extend(stage(self, &cluster)?);
-                    waits
-                }
-                Err(Failure::Failed(why) | Failure::Input(why)) => vec![why.into()],
-            };
-            if waits.is_empty() {
-                return Ok(());
+    fn next(&mut self, stage: Stage, survey: &Survey) -> Next<()> {
+        for given in &survey.given {
+            if let ((leader, Order::ChangeList(change)), Ok(_)) = given {
+                self.base = change.base.map(|(count, _)| (count + 1, leader.node));
+                self.has_begun = true;
             }
-            waiting.go_on(&waits)?;
-            std::thread::sleep(pause);
-            pause = PAUSE.min(pause * 3 / 2);
         }
+        let mut orders = Orders::new();
+        let mut waits = match survey.newest_cluster(&self.addresses)? {
+            Ok(cluster) => {
+                let mut waits = overrule_old_addresses(self.plan, &cluster, survey, &mut orders)?;
+                cluster
+                    .newest()
+                    .map_or(Ok(()), |it| self.check_version(it))?;
+                self.waiting.measure(&cluster, survey.elapsed);
+                let removed = &self.plan.removed;
+                waits.extend(match stage {
+                    Stage::Scrub => self.scrub(&cluster, &mut orders)?,
+                    Stage::List => self.list(&cluster, &[], &mut orders),
+                    Stage::Move => self.shards(&cluster, &mut orders),
+                    Stage::Remove => self.list(&cluster, removed, &mut orders),
+                });
+                if stage == Stage::Move && waits.is_empty() {
+                    let staying = cluster
+                        .members
+                        .iter()
+                        .filter(|it| !removed.contains(&it.id));
+                    self.addresses = staying.map(|it| it.address.clone()).collect();
+                }
+                waits
+            }
+            Err(why) => vec![why.text.into()],
+        };
+        if waits.is_empty() {
+            assert!(orders.is_empty(), "a stage waits for each order's effect");
+            return Ok(Step::Done(()));
+        }
+        let refusals = survey.refusals()?.into_iter();
+        waits.splice(
+            ..0,
+            refusals.map(|it| without_fix(&it.text).to_owned().into()),
+        );
+        let lines = Vec::from_iter(self.waiting.go_on(&waits, survey.elapsed)?);
+        let pause = self.pause;
+        self.pause = PAUSE.min(pause * 3 / 2);
+        Ok(Step::Again {
+            lines,
+            orders,
+            pause,
+        })
     }
 
     /// Fails if another plan has changed the list.
     fn check_version(&mut self, newest: &Status) -> Result<(), Failure> {
         let (found, now) = (newest.list_version(), Version::of(newest));
         if self.base.is_some_and(|base| found > base) {
-            return Err(Failure::Failed(format!(
+            return Err(Failure::new(format!(
                 "the cluster has changed under this plan ({}); fix: if another command is at work, \
                  let it end and see `millrace node list`; else repeat this one",
                 self.seen.changes_until(&now)
@@ -275,7 +297,7 @@ impl Run<'_> {
     }
 
     /// Scrubs the copies that stay of each shard that is to have fewer.
-    fn scrub(&mut self, cluster: &Cluster) -> Result<Waits, Failure> {
+    fn scrub(&mut self, cluster: &Cluster, orders: &mut Orders) -> Result<Waits, Failure> {
         let mut waits = Waits::new();
         for (member, status) in cluster.answering() {
             let mut needs_order = false;
@@ -297,18 +319,16 @@ impl Run<'_> {
                     needs_order |= running.is_none();
                 }
             }
-            waits.extend(
-                needs_order
-                    .then(|| order(member, "/scrub/now", ""))
-                    .flatten(),
-            );
+            if needs_order {
+                orders.push((Recipient::of(member), Order::Scrub));
+            }
         }
-        self.plan.check_damage(cluster).map_err(Failure::Failed)?;
+        self.plan.check_damage(cluster).map_err(Failure::new)?;
         Ok(waits)
     }
 
     /// Makes the list that of the file, with the nodes that leave unless they are in `remove`.
-    fn list(&mut self, cluster: &Cluster, remove: &[u32]) -> Waits {
+    fn list(&self, cluster: &Cluster, remove: &[u32], orders: &mut Orders) -> Waits {
         let Plan { wanted, added, .. } = self.plan;
         let has_list = |status: &Status| {
             let mut ids = status.members.iter().map(|it| it.node);
@@ -319,22 +339,26 @@ impl Run<'_> {
         let Some((leader, _)) = led(cluster, 0) else {
             return vec!["shard 0 has no leader".to_owned().into()];
         };
-        let node = |node: &millrace::plans::cluster::Node| {
+        let node = |node: &millrace_node::plans::cluster::Node| {
             let disk = added
                 .get(&node.id)
                 .and_then(|it| it.resize.clone())
                 .and_then(|it| it.waiting_disk.or(it.disk));
-            json!({ "id": node.id, "address": node.address, "rack": node.rack, "disk": disk })
+            let place = Place {
+                address: node.address.clone(),
+                rack: node.rack.clone().unwrap_or_default(),
+            };
+            (NodeId(node.id), place, disk.map(|it| number_of(Some(&it))))
         };
-        let nodes: Vec<Value> = wanted.nodes.iter().map(node).collect();
-        let change = json!({ "copies": wanted.copies(), "nodes": nodes, "remove": remove });
         let status = leader.status.as_ref().expect("it leads");
         if !self.has_begun || !has_list(status) {
-            if let Some(refused) = order(leader, "/resize/nodes", &self.based(change).to_string()) {
-                return vec![refused];
-            }
-            self.base = self.base.map(|(count, _)| (count + 1, leader.id));
-            self.has_begun = true;
+            let change = Change {
+                copies: wanted.copies() as u8,
+                nodes: wanted.nodes.iter().map(node).collect(),
+                remove: remove.iter().copied().map(NodeId).collect(),
+                base: self.base(),
+            };
+            orders.push((Recipient::of(leader), Order::ChangeList(change)));
             return vec!["the nodes are getting the new list".to_owned().into()];
         }
         let mut waits = Waits::new();
@@ -361,18 +385,15 @@ impl Run<'_> {
         waits
     }
 
-    /// An order that the nodes refuse once another plan has begun.
-    fn based(&self, mut order: Value) -> Value {
-        if let Some(base) = self.base {
-            order["base"] = json!(base);
-        }
-        order
+    /// The nodes refuse an order with this version once another plan has begun.
+    fn base(&self) -> Option<ListVersion> {
+        self.base.map(|(count, node)| (count, NodeId(node)))
     }
 
     /// Gives each leader the targets that it lacks.
-    fn shards(&self, cluster: &Cluster) -> Waits {
+    fn shards(&self, cluster: &Cluster, orders: &mut Orders) -> Waits {
         let (mut waits, mut later) = (Waits::new(), Waits::new());
-        let mut targets: BTreeMap<u32, (&AskedNode, Vec<Value>)> = BTreeMap::new();
+        let mut targets: BTreeMap<u32, (&AskedNode, Vec<_>)> = BTreeMap::new();
         for (shard, planned) in self.plan.shards.iter().enumerate() {
             let (to, name) = (&planned.to, format!("shard {}", planned.name));
             let Some((leader, log)) = led(cluster, shard) else {
@@ -381,10 +402,8 @@ impl Run<'_> {
             };
             let roster = log.roster.as_ref();
             if roster.is_none_or(|it| group(&it.to, it.preferred) != *to) {
-                let nodes = Vec::from_iter(to.nodes.iter().map(|it| it.0));
-                let target = json!({ "shard": shard, "nodes": nodes, "leader": to.leader.0 });
                 let (_, given) = targets.entry(leader.id).or_insert((leader, Vec::new()));
-                given.push(self.based(target));
+                given.push((ShardId(shard as u16), to.clone()));
                 later.push(format!("{name}: its move to {to} has not begun").into());
             } else if let Some(line) = progress(log) {
                 waits.push(Wait {
@@ -392,11 +411,11 @@ impl Run<'_> {
                     step: format!("{name}: {}", roster.map_or("", |it| &it.step)),
                 });
             } else {
-                later.extend(finish(cluster, leader, log, to.leader));
+                later.extend(finish(cluster, leader, log, to.leader, orders));
             }
         }
         for (leader, given) in targets.into_values() {
-            waits.extend(order(leader, "/resize/moves", &json!(given).to_string()));
+            orders.push((Recipient::of(leader), Order::Move(given, self.base())));
         }
         waits.extend(later);
         waits
@@ -424,7 +443,13 @@ fn full_disks(cluster: &Cluster, log: &Log) -> String {
 
 /// After a shard's move, waits for the deletions, and hands over to the preferred leader. A node
 /// that does not answer does both when it returns.
-fn finish(cluster: &Cluster, leader: &AskedNode, log: &Log, preferred: NodeId) -> Option<Wait> {
+fn finish(
+    cluster: &Cluster,
+    leader: &AskedNode,
+    log: &Log,
+    preferred: NodeId,
+    orders: &mut Orders,
+) -> Option<Wait> {
     let (shard, roster) = (log.shard, log.roster.as_ref()?);
     let name = log.name();
     let mut former = cluster
@@ -442,19 +467,10 @@ fn finish(cluster: &Cluster, leader: &AskedNode, log: &Log, preferred: NodeId) -
         if known.is_none_or(|it| !it.is_stable() || it.preferred != preferred.0) {
             return format!("shard {name}: node {preferred} lacks the new roster").into();
         }
-        let refused = order(leader, &format!("/shards/{shard}/promote/{preferred}"), "");
-        refused.unwrap_or_else(|| format!("shard {name}: handing over to node {preferred}").into())
+        orders.push((
+            Recipient::of(leader),
+            Order::Promote(ShardId(shard), preferred),
+        ));
+        format!("shard {name}: handing over to node {preferred}").into()
     })
-}
-
-/// Sends an order. Returns why it failed.
-fn order(member: &AskedNode, path: &str, body: &str) -> Option<Wait> {
-    let port = admin_port_of(&member.address, member.status.as_ref().ok()?);
-    match port.and_then(|port| post(&port, path, body)) {
-        Ok(()) => None,
-        Err(Failure::Failed(why) | Failure::Input(why)) => {
-            let why = why.split("; fix: ").next().unwrap_or_default();
-            Some(format!("node {}: {why}", member.id).into())
-        }
-    }
 }

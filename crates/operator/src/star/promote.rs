@@ -4,58 +4,42 @@
 //! while any shard still has a leader in the old primary. It also shows whether promoting another
 //! secondary would lose fewer records.
 
+use super::order;
 use super::watch::{GRACE, PATIENCE, Seen, Watch};
-use super::{end_preview, order};
+use crate::stage::end_preview;
+use crate::{Failure, Line, World};
+use millrace_engine::star::change::{self, Order, OrderError};
+use millrace_node::status_json::{Log, MirrorState, Role};
+use millrace_wire::types::OriginId;
 
-use crate::cli::nodes::Nodes;
-
-use crate::cli::table::aligned;
-use crate::cli::{Failure, say};
-use clap::Args;
-
-use millrace::star::change::{self, Order, OrderError};
-use millrace::status_json::{Log, MirrorState, Role};
-use millrace::types::OriginId;
-
-#[derive(Args, Debug)]
-pub(super) struct Arguments {
-    /// Accept that the log loses the records which this cluster has not mirrored.
-    #[arg(long, required = true)]
-    force: bool,
-    #[command(flatten)]
-    nodes: Nodes,
-    /// Make the change. Without this flag nothing is changed.
-    #[arg(long)]
-    yes: bool,
-}
-
-pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let mut watch = Watch::star(&arguments.nodes.addresses)?;
-    watch.find_topology()?;
-    watch.wait(GRACE, Watch::is_complete);
-    let here = named_cluster(&watch, &arguments.nodes)?;
+/// Promotes the cluster of `seeds`. Changes nothing without `yes`.
+pub fn promote(world: &mut dyn World, seeds: &[String], yes: bool) -> Result<(), Failure> {
+    let mut watch = Watch::star(world, seeds)?;
+    watch.find_topology(world)??;
+    watch.wait(world, GRACE, Watch::is_complete)?;
+    let here = named_cluster(&watch, seeds)?;
     let needed = watch.majority(here);
-    watch.wait(PATIENCE, |it| {
+    watch.wait(world, PATIENCE, |it| {
         let has_voters = |shard| it.lacks_majority(here, shard, |_| true).is_none();
         it.is_complete() || it.nodes(here).count() >= needed && it.shards().all(has_voters)
-    });
+    })?;
     // A log that is still being read shows no records, has no vote and takes no order.
-    watch.wait(order::COMPLETION, |it| {
+    watch.wait(world, order::COMPLETION, |it| {
         it.nodes(here).all(Seen::is_recovered)
-    });
-    if arguments.yes {
+    })?;
+    if yes {
         // A node refuses the promotion while it is connected to the old primary's leader. If that
         // leader has vanished, wait for the connection to time out.
-        watch.wait(2 * PATIENCE, |it| {
+        watch.wait(world, 2 * PATIENCE, |it| {
             is_removed(it, here) || has_leader(it) || !it.nodes(here).any(hears_leader)
-        });
+        })?;
     }
     let current = watch.topology()?.clone();
     if current.primary == here && current.reign.is_forced() {
-        say(format_args!("cluster {here} was already promoted"))?;
-        if arguments.yes {
-            order::await_appends(&mut watch, here, current.reign)?;
-            repair_streams(&watch, here)?;
+        say!(world, "cluster {here} was already promoted")?;
+        if yes {
+            order::await_appends(world, &mut watch, here, current.reign)?;
+            repair_streams(world, &watch, here)?;
         }
         return Ok(());
     }
@@ -68,39 +52,45 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let effect = if leaves {
         "of a star of its own"
     } else {
-        compare(&watch, here)?;
+        compare(world, &watch, here)?;
         "without the records that it has not mirrored"
     };
     if let Some(why) = order::risk_to_cursors(&watch, here) {
-        say(format_args!("warning: {why}"))?;
+        say!(world, "warning: {why}")?;
     }
     let version = next.version;
-    say(format_args!(
+    say!(
+        world,
         "topology {version}: cluster {here} becomes the primary {effect}"
-    ))?;
-    if !arguments.yes {
-        return end_preview();
+    )?;
+    if !yes {
+        return end_preview(world);
     }
-    order::force(node)?;
-    order::await_appends(&mut watch, here, version)?;
-    repair_streams(&watch, here)
+    order::force(world, node)?;
+    order::await_appends(world, &mut watch, here, version)?;
+    repair_streams(world, &watch, here)
 }
 
 /// A promotion may have lost a part of a create or a delete.
-pub(super) fn repair_streams(watch: &Watch, here: OriginId) -> Result<(), Failure> {
+pub(super) fn repair_streams(
+    world: &mut dyn World,
+    watch: &Watch,
+    here: OriginId,
+) -> Result<(), Failure> {
     if watch.first().status.stream_shards() == 0 {
         return Ok(());
     }
     let nodes = Vec::from_iter(watch.nodes(here).map(|it| it.address.clone()));
-    crate::cli::stream::repair_at(&nodes)
+    let order = crate::Order::RepairStreams(nodes);
+    world.order(&watch.first().recipient(), &order)?.map(drop)
 }
 
-fn named_cluster(watch: &Watch, nodes: &Nodes) -> Result<OriginId, Failure> {
+fn named_cluster(watch: &Watch, seeds: &[String]) -> Result<OriginId, Failure> {
     let here = watch.first().cluster;
-    let mut named = nodes.addresses.iter().filter_map(|it| watch.at(it).ok());
+    let mut named = seeds.iter().filter_map(|it| watch.at(it).ok());
     match named.find(|it| it.cluster != here) {
         None => Ok(here),
-        Some(other) => Err(Failure::Input(format!(
+        Some(other) => Err(Failure::input(format!(
             "--node names clusters {here} and {}; fix: name only nodes of the cluster to promote",
             other.cluster
         ))),
@@ -133,7 +123,7 @@ fn primary_answers(watch: &Watch) -> Failure {
         None => return OrderError::PrimaryAnswers(primary).into(),
     };
     let address = leaders.next().map_or("", |it| &it.address);
-    Failure::Failed(format!(
+    Failure::new(format!(
         "the primary, cluster {primary}, {why}, but still leads at {address}; fix: repair it as \
          `millrace status --node {address}` says, or stop all its nodes and repeat this command"
     ))
@@ -163,7 +153,7 @@ fn receiver(watch: &Watch, here: OriginId) -> Result<&Seen, Failure> {
     let node = match watch.nodes(here).max_by_key(rank) {
         Some(node) if count >= needed => node,
         _ => {
-            return Err(Failure::Failed(format!(
+            return Err(Failure::new(format!(
                 "only {count} of the nodes of cluster {here} answer, and an election needs \
                  {needed}; fix: start more of them, or promote another cluster"
             )));
@@ -183,13 +173,13 @@ fn receiver(watch: &Watch, here: OriginId) -> Result<&Seen, Failure> {
             None => continue,
         };
         let shard = watch.name(shard);
-        return Err(Failure::Failed(format!(
+        return Err(Failure::new(format!(
             "fewer than {needed} nodes of cluster {here} can vote in shard {shard}; fix: start all \
              its nodes, with empty data directories if their disks are lost"
         )));
     }
     if node.version().branch() < watch.version().branch() && !is_removed(watch, here) {
-        return Err(Failure::Failed(format!(
+        return Err(Failure::new(format!(
             "cluster {here} has missed a promotion: cluster {} is the primary; their topologies \
              are {} and {}; fix: restore the line between them, or stop the other cluster",
             watch.primary(),
@@ -201,7 +191,7 @@ fn receiver(watch: &Watch, here: OriginId) -> Result<&Seen, Failure> {
 }
 
 /// Prints each cluster's durable offsets, and warns of clusters that are ahead of `here`.
-fn compare(watch: &Watch, here: OriginId) -> Result<(), Failure> {
+fn compare(world: &mut dyn World, watch: &Watch, here: OriginId) -> Result<(), Failure> {
     let clusters = watch.topology()?.clusters.iter().filter(|it| !it.removed);
     let clusters: Vec<OriginId> = clusters.map(|it| it.id).collect();
     let mut lines = vec![vec!["shard".to_owned()]];
@@ -237,9 +227,9 @@ fn compare(watch: &Watch, here: OriginId) -> Result<(), Failure> {
             lines.push(line);
         }
     }
-    aligned(&lines)?;
+    world.say(Line::Table(lines))?;
     for warning in warnings {
-        say(format_args!("warning: {warning}"))?;
+        say!(world, "warning: {warning}")?;
     }
     Ok(())
 }

@@ -4,40 +4,49 @@
 //! warnings. The node's `status/problems/star.rs` has the checks.
 
 use super::watch::{GRACE, Watch};
-use crate::cli::Failure;
-use millrace::status::problems::cluster::other_tokens;
-use millrace::status::problems::{Problem, StarNode, star};
-use millrace::types::OriginId;
-use millrace::wire::topology::Cluster;
+use crate::{Ended, Failure, World};
+use millrace_node::status::problems::cluster::other_tokens;
+use millrace_node::status::problems::{Problem, StarNode, star};
+use millrace_wire::topology::Cluster;
+use millrace_wire::types::OriginId;
 
 /// Asks every node of the star of these nodes.
-pub(super) fn ask_all(addresses: &[String]) -> Result<Watch, Failure> {
-    let mut watch = Watch::star(addresses)?;
-    watch.find_topology()?;
-    watch.wait(2 * GRACE, Watch::is_complete);
+pub fn ask_all(world: &mut dyn World, addresses: &[String]) -> Result<Watch, Failure> {
+    let mut watch = Watch::star(world, addresses)?;
+    watch.find_topology(world)??;
+    watch.wait(world, 2 * GRACE, Watch::is_complete)?;
     Ok(watch)
 }
 
 /// The clusters of the star, and the cluster that was asked even if it is removed.
-pub(super) fn clusters(watch: &Watch) -> impl Iterator<Item = &Cluster> {
+pub fn clusters(watch: &Watch) -> impl Iterator<Item = &Cluster> {
     let all = watch.topology().into_iter().flat_map(|it| &it.clusters);
     all.filter(|it| !it.removed || it.id == watch.first().cluster)
 }
 
 /// A node of another cluster that answers, and lacks this capability.
-pub fn other_node_without(capability: &str, addresses: &[String]) -> Option<StarNode> {
-    let watch = ask_all(addresses).ok()?;
+pub(crate) fn other_node_without(
+    world: &mut dyn World,
+    capability: &str,
+    addresses: &[String],
+) -> Result<Option<StarNode>, Ended> {
+    let Ok(watch) = Ended::sift(ask_all(world, addresses))? else {
+        return Ok(None);
+    };
     let mut others = watch.all().filter(|it| it.cluster != watch.first().cluster);
-    let older = others.find(|it| !it.status.capabilities.iter().any(|it| it == capability))?;
-    Some(StarNode {
-        cluster: older.cluster.0,
-        node: older.node.0,
-    })
+    let older = others.find(|it| !it.status.capabilities.iter().any(|it| it == capability));
+    Ok(older.map(|it| StarNode {
+        cluster: it.cluster.0,
+        node: it.node.0,
+    }))
 }
 
 /// The problems of all clusters but the one of these nodes.
-pub fn of_other_clusters(addresses: &[String]) -> Vec<String> {
-    match ask_all(addresses) {
+pub fn of_other_clusters(
+    world: &mut dyn World,
+    addresses: &[String],
+) -> Result<Vec<String>, Ended> {
+    match Ended::sift(ask_all(world, addresses))? {
         Ok(watch) => {
             let is_other = |cluster| cluster != watch.first().cluster;
             let mut found = of(&watch, is_other);
@@ -55,14 +64,14 @@ pub fn of_other_clusters(addresses: &[String]) -> Vec<String> {
                         .map(Problem::to_string),
                 );
             }
-            found
+            Ok(found)
         }
-        Err(Failure::Failed(why) | Failure::Input(why)) => vec![why],
+        Err(why) => Ok(vec![why.text]),
     }
 }
 
 /// The problems of the chosen clusters, one line each.
-pub(super) fn of(watch: &Watch, is_chosen: impl Fn(OriginId) -> bool) -> Vec<String> {
+pub fn of(watch: &Watch, is_chosen: impl Fn(OriginId) -> bool) -> Vec<String> {
     let mut found = Vec::new();
     for cluster in clusters(watch).filter(|it| is_chosen(it.id)) {
         // A node that refuses this command may be the leader.

@@ -4,16 +4,15 @@
 //! harmless, so [`commit`] retries. A forced promotion is repeated only after a refusal: each other
 //! repetition would create a new topology version.
 
-use super::watch::{GRACE, PATIENCE, POLL_INTERVAL, Seen, Watch};
-use crate::cli::http::{admin_port_of, post};
-use crate::cli::{Failure, say};
-use millrace::limits::STAR_START_MS;
-use millrace::star::change::{self, Order, OrderError, Plan, Planned};
-use millrace::status_json::{Log, MirrorState, Role};
-use millrace::types::OriginId;
-use millrace::wire::topology::Version;
-use serde_json::{Value, json};
-use std::time::{Duration, Instant};
+use super::watch::{GRACE, PATIENCE, Seen, Watch};
+use crate::stage::{self, SHORT_PAUSE};
+use crate::{Ended, Failure, Next, Step, Survey, World};
+use millrace_engine::star::change::{self, Order, OrderError};
+use millrace_node::status_json::{Log, MirrorState, Role};
+use millrace_wire::limits::STAR_START_MS;
+use millrace_wire::topology::Version;
+use millrace_wire::types::OriginId;
+use std::time::Duration;
 
 /// How long to retry. A restarted primary may refuse orders while it waits for the other clusters,
 /// so this is longer than that wait.
@@ -21,38 +20,25 @@ const RETRY: Duration = Duration::from_millis(STAR_START_MS + 2_000);
 /// How long an accepted change may take to reach every shard.
 pub(super) const COMPLETION: Duration = Duration::from_secs(20);
 
-/// Sends an order once.
-fn send(node: &Seen, order: &Order) -> Result<(), Failure> {
-    let (path, body) = match order {
-        Order::Apply(plan) => ("/star/apply".to_owned(), body(plan).to_string()),
-        Order::Switch(to) => (format!("/star/switch/{to}"), String::new()),
-        Order::Force => ("/star/force".to_owned(), String::new()),
-    };
-    let port = admin_port_of(&node.address, &node.status)?;
-    post(&port, &path, &body)
-}
-
 /// Sends a forced promotion, and repeats it while the node is starting.
-pub(super) fn force(node: &Seen) -> Result<(), Failure> {
-    let (until, busy) = (Instant::now() + RETRY, OrderError::Busy.to_string());
-    loop {
-        match send(node, &Order::Force) {
-            Err(Failure::Failed(why)) if why == busy && Instant::now() < until => {
-                std::thread::sleep(POLL_INTERVAL);
-            }
-            other => return other,
-        }
-    }
+pub(super) fn force(world: &mut dyn World, node: &Seen) -> Result<(), Failure> {
+    let order = (node.recipient(), crate::Order::Star(Order::Force));
+    stage::insist(world, RETRY, &order)
 }
 
 /// Warns of nodes that take no orders. Their cluster may be unable to take over or to hand back.
-pub(super) fn warn_without_control(watch: &Watch, cluster: OriginId) -> std::io::Result<()> {
+pub(super) fn warn_without_control(
+    world: &mut dyn World,
+    watch: &Watch,
+    cluster: OriginId,
+) -> Result<(), Ended> {
     let mut closed = watch.nodes(cluster).filter(|it| !it.status.takes_orders());
     closed.try_for_each(|Seen { node, .. }| {
-        say(format_args!(
+        say!(
+            world,
             "warning: node {node} of cluster {cluster} takes no orders, which a later switch or \
              promotion needs; fix: set node.admin and node.admin_control = true there"
-        ))
+        )
     })
 }
 
@@ -69,56 +55,67 @@ pub(super) fn risk_to_cursors(watch: &Watch, cluster: OriginId) -> Option<String
     ))
 }
 
-fn body(plan: &Plan) -> Value {
-    let cluster = |it: &Planned| {
-        let nodes: Vec<_> = it.nodes.iter().map(|it| (it.id.0, &it.address)).collect();
-        json!({ "id": it.id.0, "shards": it.shards, "from_now": it.from_now, "nodes": nodes })
-    };
-    let clusters: Vec<_> = plan.clusters.iter().map(cluster).collect();
-    let edges: Vec<_> = plan.edges.iter().map(|(from, to)| (from.0, to.0)).collect();
-    json!({ "clusters": clusters, "edges": edges })
-}
-
 /// Sends an `apply` or `switch` to the leader of shard 0 until it is committed. `checked` is the
 /// topology version on which the caller based its checks.
-pub(super) fn commit(watch: &mut Watch, order: &Order, checked: Version) -> Result<(), Failure> {
-    let mut transient = vec![
-        OrderError::Busy,
-        OrderError::NotLeader,
-        OrderError::Unchanged,
-    ];
-    if let Order::Switch(to) = order {
-        transient.push(OrderError::Behind(*to));
-    }
-    let (until, mut was_accepted) = (Instant::now() + RETRY, false);
-    while watch.version() == checked {
-        let (pause, failure) = match watch.leader(0).map(|leader| send(leader, order)) {
-            None => (POLL_INTERVAL, watch.no_leader(0)),
-            Some(Ok(())) => {
-                was_accepted = true;
-                (2 * GRACE, OrderError::Busy.into())
-            }
-            Some(Err(Failure::Failed(why)))
-                if was_accepted || transient.iter().any(|it| it.to_string() == why) =>
-            {
-                (POLL_INTERVAL, Failure::Failed(why))
-            }
-            Some(Err(failure)) => return Err(failure),
-        };
-        if !watch.wait(pause, |it| it.version() != checked) && Instant::now() >= until {
-            let unknown = "the order was accepted and may still be committed; fix: see `millrace \
-                           star show`, then repeat this command";
-            return Err(if was_accepted {
-                Failure::Failed(unknown.to_owned())
-            } else {
-                failure
-            });
-        }
-    }
+pub(super) fn commit(
+    world: &mut dyn World,
+    watch: &mut Watch,
+    order: &Order,
+    checked: Version,
+) -> Result<(), Failure> {
+    let mut commit = Commit {
+        order,
+        checked,
+        accepted_at: None,
+    };
+    stage::run(world, |survey| commit.next(watch, survey))?;
     match change::next(watch.topology().ok(), watch.primary(), order) {
         Err(OrderError::Unchanged) => Ok(()),
         // Another operator's change came first.
         _ => Err(OrderError::Busy.into()),
+    }
+}
+
+struct Commit<'a> {
+    order: &'a Order,
+    checked: Version,
+    /// When a leader last accepted the order.
+    accepted_at: Option<Duration>,
+}
+
+impl Commit<'_> {
+    /// Ends when the topology has changed.
+    fn next(&mut self, watch: &mut Watch, survey: &Survey) -> Next<()> {
+        watch.update(survey)?;
+        let mut failure = watch.no_leader(0);
+        match survey.given.first() {
+            Some((_, Ok(_))) => self.accepted_at = Some(survey.elapsed),
+            Some((_, Err(why))) if why.is_temporary() || self.accepted_at.is_some() => {
+                failure = why.clone()
+            }
+            Some((_, Err(why))) => return Err(why.clone().into()),
+            None => {}
+        }
+        if watch.version() != self.checked {
+            return Ok(Step::Done(()));
+        }
+        if self
+            .accepted_at
+            .is_some_and(|at| survey.elapsed < at + 2 * GRACE)
+        {
+            return Ok(Step::wait(SHORT_PAUSE));
+        }
+        if survey.elapsed < RETRY {
+            let order = crate::Order::Star(self.order.clone());
+            let order = watch.leader(0).map(|it| (it.recipient(), order));
+            return Ok(Step::give(Vec::from_iter(order), SHORT_PAUSE));
+        }
+        if self.accepted_at.is_some() {
+            let unknown = "the order was accepted and may still be committed; fix: see `millrace \
+                           star show`, then repeat this command";
+            failure = Failure::new(unknown.to_owned());
+        }
+        Err(failure.into())
     }
 }
 
@@ -146,6 +143,7 @@ fn rival(watch: &Watch, cluster: OriginId, from: Version) -> Option<&Seen> {
 /// Waits until every shard takes appends in `cluster`, under version `from` or a later one. Fails
 /// if another cluster has become the primary meanwhile.
 pub(super) fn await_appends(
+    world: &mut dyn World,
     watch: &mut Watch,
     cluster: OriginId,
     from: Version,
@@ -163,18 +161,18 @@ pub(super) fn await_appends(
     // A node may have promoted `cluster` from a newer topology than the command saw, so a loss
     // counts only if it lasts.
     for _ in 0..2 {
-        watch.wait(COMPLETION, |it| has_lost(it) || closed(it).is_none());
+        watch.wait(world, COMPLETION, |it| has_lost(it) || closed(it).is_none())?;
         if from.is_forced() {
-            watch.wait(PATIENCE, |it| {
+            watch.wait(world, PATIENCE, |it| {
                 has_lost(it) || rival(it, cluster, from).is_none()
-            });
+            })?;
         }
-        if !has_lost(watch) || !watch.wait(GRACE, |it| !has_lost(it)) {
+        if !has_lost(watch) || !watch.wait(world, GRACE, |it| !has_lost(it))? {
             break;
         }
     }
     if let Some(winner) = successor(watch, cluster, from) {
-        return Err(Failure::Failed(format!(
+        return Err(Failure::new(format!(
             "cluster {winner} is the primary, not cluster {cluster}: another operator's change \
              made topology {}, which overrides {from}; fix: use cluster {winner}, and run \
              `millrace star rejoin` on the nodes that `millrace star show` lists as diverged",
@@ -186,20 +184,22 @@ pub(super) fn await_appends(
             node, cluster: id, ..
         }) = rival(watch, cluster, from)
     {
-        say(format_args!(
+        say!(
+            world,
             "warning: node {node} of cluster {id} does not follow cluster {cluster} yet; if that \
              cluster was promoted too, both may take appends; see `millrace star show`"
-        ))?;
+        )?;
     }
     if let Some(shard) = closed(watch) {
         let shard = watch.name(shard);
-        return Err(Failure::Failed(format!(
+        return Err(Failure::new(format!(
             "topology {from} makes cluster {cluster} the primary, but shard {shard} takes no \
              appends there yet; the change is not undone; fix: see `millrace star show`, and \
              start the nodes that are down"
         )));
     }
-    Ok(say(format_args!(
+    Ok(say!(
+        world,
         "cluster {cluster} is the primary: every shard takes appends"
-    ))?)
+    )?)
 }

@@ -1,23 +1,19 @@
 //! The latest status of every node of a star.
 //!
-//! Each address has a thread that polls it until the watch is dropped. A command waits only for
-//! the condition that it needs, so a dead or frozen node delays nothing else.
+//! Each wait is a stage that polls all addresses. A command waits only for the condition that it
+//! needs, so a dead or frozen node delays nothing else.
 
-use crate::cli::Failure;
-use crate::cli::nodes;
-use millrace::star::change::OrderError;
-use millrace::status::cluster::NoStatus;
-use millrace::status::problems::Problem;
-use millrace::status_json::{Log, LogStar, Role, Roster, Settings, Status};
-use millrace::types::{NodeId, OriginId};
-use millrace::wire::topology::{Topology, Version};
+use crate::stage::{self, SHORT_PAUSE};
+use crate::{Ask, Failure, Recipient, Step, Survey, World};
+use millrace_engine::star::change::OrderError;
+use millrace_node::status::cluster::NoStatus;
+use millrace_node::status::problems::Problem;
+use millrace_node::status_json::{Log, LogStar, Role, Roster, Settings, Status};
+use millrace_wire::topology::{Topology, Version};
+use millrace_wire::types::{NodeId, OriginId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
-use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-/// Poll interval. Cores publish their status at the same rate.
-pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long to wait for nodes that a command can do without.
 pub(super) const GRACE: Duration = Duration::from_secs(1);
 /// How long to wait for nodes that a command needs, or for an election.
@@ -30,16 +26,17 @@ const SHARED_LIMITS: [&str; 3] = [
     "log.max_block_records",
 ];
 
-type Polled = (String, Result<Status, NoStatus>);
-
 /// A node that answers.
 #[derive(Clone)]
-pub(super) struct Seen {
-    pub(super) address: String,
+pub struct Seen {
+    /// Where it was asked.
+    pub address: String,
     pub(super) cluster: OriginId,
-    pub(super) node: NodeId,
+    /// Its id.
+    pub node: NodeId,
     pub(super) topology: Option<Topology>,
-    pub(super) status: Status,
+    /// Its last answer.
+    pub status: Status,
 }
 
 impl Seen {
@@ -53,7 +50,12 @@ impl Seen {
         }
     }
 
-    pub(super) fn version(&self) -> Version {
+    pub(super) fn recipient(&self) -> Recipient {
+        Recipient::new(&self.address, &self.status)
+    }
+
+    /// The version of its topology; 0 without one.
+    pub fn version(&self) -> Version {
         self.topology.as_ref().map_or(Version(0), |it| it.version)
     }
 
@@ -133,16 +135,16 @@ pub fn decode(hex: &str) -> Option<Topology> {
     Some(Topology::decode(&bytes?)?.0)
 }
 
-pub(super) struct Watch {
+/// The last answer from each address.
+#[derive(Default)]
+pub struct Watch {
     /// The first node that answered. Its star is the one being watched.
     first: Option<Seen>,
     newest: Option<Topology>,
     /// Whether to ask the nodes that the topology names.
     follows: bool,
-    asked: BTreeSet<String>,
+    asked: Vec<String>,
     answers: BTreeMap<String, Result<Seen, NoStatus>>,
-    sender: SyncSender<Polled>,
-    receiver: Receiver<Polled>,
 }
 
 impl Watch {
@@ -152,66 +154,71 @@ impl Watch {
         let mut nodes = self.all().filter(|it| clusters.contains(&it.cluster));
         nodes
             .try_for_each(|it| it.status.check_pool(own).and(it.check_limits(self.first())))
-            .map_err(Failure::Failed)
+            .map_err(Failure::new)
     }
 
     /// Watches these nodes and the rest of their star. Fails unless one of them answers.
-    pub(super) fn star(addresses: &[String]) -> Result<Watch, Failure> {
+    pub(super) fn star(world: &mut dyn World, addresses: &[String]) -> Result<Watch, Failure> {
         let mut watch = Watch::only(addresses);
         watch.follows = true;
-        watch.wait(PATIENCE, |it| it.first.is_some() || it.is_complete());
+        watch.wait(world, PATIENCE, |it| it.first.is_some() || it.is_complete())?;
         if watch.first.is_none() {
             let errors: Vec<String> = addresses
                 .iter()
                 .filter_map(|it| watch.at(it).err())
                 .collect();
-            return Err(Failure::Failed(errors.join("; ")));
+            return Err(Failure::new(errors.join("; ")));
         }
         Ok(watch)
     }
 
     /// Watches only these addresses.
     pub(super) fn only(addresses: &[String]) -> Watch {
-        let (sender, receiver) = sync_channel(0);
-        let mut watch = Watch {
-            first: None,
-            newest: None,
-            follows: false,
-            asked: BTreeSet::new(),
-            answers: BTreeMap::new(),
-            sender,
-            receiver,
-        };
+        let mut watch = Watch::default();
         addresses.iter().for_each(|address| watch.ask(address));
         watch
     }
 
     fn ask(&mut self, address: &str) {
-        if self.asked.insert(address.to_owned()) {
-            let (sender, address) = (self.sender.clone(), address.to_owned());
-            thread::spawn(move || {
-                while sender.send((address.clone(), nodes::ask(&address))).is_ok() {
-                    thread::sleep(POLL_INTERVAL);
-                }
-            });
+        if !self.asked.iter().any(|it| it == address) {
+            self.asked.push(address.to_owned());
         }
     }
 
     /// Takes answers until the condition holds. Returns false if the time runs out first.
-    pub(super) fn wait(&mut self, patience: Duration, is_met: impl Fn(&Watch) -> bool) -> bool {
-        let until = Instant::now() + patience;
-        while !is_met(self) {
-            let left = until.checked_duration_since(Instant::now());
-            let Some(Ok((address, status))) = left.map(|it| self.receiver.recv_timeout(it)) else {
-                return false;
-            };
-            let mut seen = status.map(|status| Seen::new(address.clone(), status));
-            if self.follows {
-                seen = seen.and_then(|seen| self.follow(seen));
-            }
-            self.answers.insert(address, seen);
+    pub(super) fn wait(
+        &mut self,
+        world: &mut dyn World,
+        patience: Duration,
+        is_met: impl Fn(&Watch) -> bool,
+    ) -> Result<bool, Failure> {
+        if is_met(self) {
+            return Ok(true);
         }
-        true
+        stage::run(world, |survey| {
+            self.update(survey)?;
+            Ok(match is_met(self) {
+                false if survey.elapsed < patience => Step::wait(SHORT_PAUSE),
+                is_met => Step::Done(is_met),
+            })
+        })
+    }
+
+    /// Takes in the answers that have arrived, also from the nodes that those answers name.
+    pub(super) fn update(&mut self, survey: &Survey) -> Result<(), Ask> {
+        let mut done = 0;
+        while done < self.asked.len() {
+            let arrived = survey.arrived(&self.asked[done..])?;
+            done = self.asked.len();
+            for (address, status) in arrived {
+                let mut seen = status.map(|status| Seen::new(address.clone(), status));
+                if self.follows {
+                    seen = seen.and_then(|seen| self.follow(seen));
+                }
+                self.answers.insert(address, seen);
+            }
+        }
+        Ok(())
     }
 
     /// Learns a node's topology, unless the node belongs to another star.
@@ -247,7 +254,8 @@ impl Watch {
         self.answers.len() == self.asked.len()
     }
 
-    pub(super) fn first(&self) -> &Seen {
+    /// The first node that answered.
+    pub fn first(&self) -> &Seen {
         self.first.as_ref().expect("a star starts with an answer")
     }
 
@@ -268,16 +276,19 @@ impl Watch {
     }
 
     /// The topology with the highest version that any node has reported.
-    pub(super) fn topology(&self) -> Result<&Topology, OrderError> {
+    pub fn topology(&self) -> Result<&Topology, OrderError> {
         self.newest.as_ref().ok_or(OrderError::NoStar)
     }
 
     /// Waits for the nodes that are still silent or recovering, unless a topology is known.
-    pub(super) fn find_topology(&mut self) -> Result<(), OrderError> {
-        self.wait(PATIENCE, |it| {
+    pub(super) fn find_topology(
+        &mut self,
+        world: &mut dyn World,
+    ) -> Result<Result<(), OrderError>, Failure> {
+        self.wait(world, PATIENCE, |it| {
             it.newest.is_some() || it.is_complete() && it.all().all(Seen::is_recovered)
-        });
-        self.topology().map(|_| ())
+        })?;
+        Ok(self.topology().map(|_| ()))
     }
 
     pub(super) fn version(&self) -> Version {
@@ -285,7 +296,7 @@ impl Watch {
     }
 
     /// The primary, or the cluster that was asked if it has no star.
-    pub(super) fn primary(&self) -> OriginId {
+    pub fn primary(&self) -> OriginId {
         self.topology()
             .map_or(self.first().cluster, |it| it.primary)
     }
@@ -301,7 +312,7 @@ impl Watch {
     }
 
     /// Why the node that the topology lists at an address is not among [`Watch::nodes`].
-    pub(super) fn absence(&self, address: &str) -> NoStatus {
+    pub fn absence(&self, address: &str) -> NoStatus {
         if let Some(Err(error)) = self.answers.get(address) {
             return error.clone();
         }
@@ -310,12 +321,13 @@ impl Watch {
         }))
     }
 
-    pub(super) fn all(&self) -> impl Iterator<Item = &Seen> {
+    /// The nodes that answer.
+    pub fn all(&self) -> impl Iterator<Item = &Seen> {
         self.answers.values().flatten()
     }
 
     /// The nodes of a cluster that answer. A node with two addresses appears once.
-    pub(super) fn nodes(&self, cluster: OriginId) -> impl Iterator<Item = &Seen> {
+    pub fn nodes(&self, cluster: OriginId) -> impl Iterator<Item = &Seen> {
         let mut ids = BTreeSet::new();
         self.all()
             .filter(move |it| it.cluster == cluster && ids.insert(it.node))
@@ -350,17 +362,24 @@ impl Watch {
         leaders.max_by_key(|it| it.shard(shard).map(|log| log.epoch))
     }
 
+    /// The same, if that leader holds the newest topology.
+    pub fn current_leader(&self, shard: u16) -> Option<&Seen> {
+        self.leader(shard)
+            .filter(|it| it.held(shard) >= self.version())
+    }
+
     /// Waits until every shard has a leader that holds the newest topology.
-    pub(super) fn find_leaders(&mut self, patience: Duration) -> Result<(), Failure> {
+    pub(super) fn find_leaders(
+        &mut self,
+        world: &mut dyn World,
+        patience: Duration,
+    ) -> Result<Result<(), Failure>, Failure> {
         let unled = |it: &Watch| {
-            let is_led = |shard| {
-                it.leader(shard)
-                    .is_some_and(|node| node.held(shard) >= it.version())
-            };
-            it.shards().find(|shard| !is_led(*shard))
+            it.shards()
+                .find(|shard| it.current_leader(*shard).is_none())
         };
-        self.wait(patience, |it| unled(it).is_none());
-        unled(self).map_or(Ok(()), |shard| Err(self.no_leader(shard)))
+        self.wait(world, patience, |it| unled(it).is_none())?;
+        Ok(unled(self).map_or(Ok(()), |shard| Err(self.no_leader(shard))))
     }
 
     /// Whether the primary leads logs without a topology, and no node of it knows the star.
@@ -378,7 +397,8 @@ impl Watch {
         Problem::PrimaryLeaderless { cluster, shard }
     }
 
-    pub(super) fn no_leader(&self, shard: u16) -> Failure {
-        Failure::Failed(self.leaderless(shard).to_string())
+    /// The same as a failure.
+    pub fn no_leader(&self, shard: u16) -> Failure {
+        Failure::new(self.leaderless(shard).to_string())
     }
 }

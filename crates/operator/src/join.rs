@@ -1,0 +1,31 @@
+//! Asks a running cluster for what `millrace init` needs to make a further node.
+
+use crate::{Failure, Order, Reply, Running, World, stage};
+use millrace_node::init::{Invitation, Purpose};
+use millrace_wire::capability::Capability;
+
+/// Asks the running node with the lowest id, so that machines that join together get different ids.
+pub fn invite(
+    world: &mut dyn World,
+    address: &str,
+    purpose: Purpose,
+) -> Result<(Invitation, Running), Failure> {
+    let cluster = stage::patiently(world, |it| it.whole_cluster(&[address.to_owned()]))?;
+    let members = cluster.answering().filter(|(_, it)| !it.waits_to_join());
+    let member = members.min_by_key(|(_, it)| it.number() == 0);
+    let member = Running::of(member.expect("the cluster has a list"));
+    if !member.status.can(Capability::SharedFacts) {
+        return Err(Failure::new(format!(
+            "node {} is too old to invite a node; fix: upgrade it",
+            member.status.node
+        )));
+    }
+    let purpose = match purpose {
+        Purpose::Settings if !member.status.can(Capability::Recovery) => Purpose::Preview,
+        known => known,
+    };
+    match world.order(&member.recipient(), &Order::Invite(purpose))?? {
+        Reply::Invitation(invitation) => Ok((invitation, member)),
+        _ => unreachable!("the world gives each order its kind of reply"),
+    }
+}

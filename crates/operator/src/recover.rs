@@ -1,0 +1,192 @@
+//! `millrace recover`: restarts the shards that have lost their majority.
+//!
+//! `engine/src/recover.rs` decides each step. This file makes orders of them, `recover/report.rs`
+//! says what would be kept, and `recover/survivors.rs` finds the nodes that take part.
+
+mod report;
+mod survivors;
+
+use crate::resize::hand_back;
+use crate::stage::{self, PAUSE, STARTING, end_preview};
+use crate::{Failure, Next, Order, Orders, Step, Survey, World};
+use millrace_engine::recover::{self, Adoption, Need, Recovery};
+use millrace_wire::types::{NodeId, ShardId};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+use survivors::Survivors;
+
+/// What the operator has asked for.
+#[derive(Clone, Debug, Default)]
+pub struct Request {
+    /// Addresses of members.
+    pub seeds: Vec<String>,
+    /// Addresses of the machines that take the places of lost ones.
+    pub new: Vec<String>,
+    /// Whether to change anything.
+    pub yes: bool,
+    /// Whether to recover a primary, although a secondary may hold more records.
+    pub despite_secondaries: bool,
+    /// Whether a shard without any copy begins again, empty.
+    pub without_backup: bool,
+    /// How long to wait without progress.
+    pub wait: Duration,
+    /// The cluster's new number: random, and not 0.
+    pub random: u64,
+}
+
+/// Shows what a recovery would keep, and carries it out if the request says so.
+pub fn run(world: &mut dyn World, request: &Request) -> Result<(), Failure> {
+    let survivors = stage::patiently(world, |it| Survivors::of(it, &request.seeds, &request.new))?;
+    let mut recovery = Recovery::new(
+        &survivors.participants(),
+        survivors.formers(),
+        request.random,
+    );
+    recovery.accepts_empty = request.without_backup;
+    let needs = recovery.needs(&survivors.participants());
+    if needs.values().any(Need::is_stuck) || survivors.are_too_few() {
+        report::before(world, &survivors, &needs)?;
+        check(&survivors, &needs, request)?;
+    } else if survivors.may_be_repeated() {
+        // An earlier run has given all orders that can lose records.
+        recovery.number = survivors.first().number();
+    } else {
+        return Err(Failure::new(
+            "nothing was changed: no shard has lost its majority; fix: for a lost machine, follow \
+             `millrace status`"
+                .to_owned(),
+        ));
+    }
+    for (to, order) in survivors.trials() {
+        world
+            .order(&to, &order)?
+            .map_err(|it| it.at_node(to.node))?;
+    }
+    if !request.yes {
+        return end_preview(world);
+    }
+    let mut run = Run {
+        recovery,
+        survivors,
+        patience: request.wait,
+        steps: Vec::new(),
+        advanced_at: Duration::ZERO,
+    };
+    let lost = stage::retrying(world, STARTING, |survey| run.next(survey))?;
+    hand_back(world, &run.survivors.addresses())?;
+    report::after(world, &run.survivors, &lost)
+}
+
+fn check(
+    survivors: &Survivors,
+    needs: &BTreeMap<ShardId, Need>,
+    request: &Request,
+) -> Result<(), Failure> {
+    if let Some(address) = survivors.secondary()
+        && !request.despite_secondaries
+    {
+        return Err(Failure::new(format!(
+            "nothing was changed: a secondary may hold more records; fix: stop this cluster's \
+             nodes and see `millrace star promote --force --node {address}`, or pass \
+             --despite-secondaries"
+        )));
+    }
+    let mut absent = BTreeSet::new();
+    for need in needs.values() {
+        if let Need::Machines(nodes) = need {
+            absent.extend(nodes.iter().map(|it| it.0));
+        }
+    }
+    if request.new.is_empty() && survivors.are_too_few() {
+        absent.extend(survivors.silent().map(|it| it.id));
+    }
+    if absent.is_empty() {
+        return Ok(());
+    }
+    let lines = absent
+        .iter()
+        .map(|id| format!("\n  {}", survivors.cluster.new_machine(*id)));
+    let named = String::from_iter(request.new.iter().map(|it| format!(" {it}")));
+    Err(Failure::new(format!(
+        "nothing was changed: too few nodes answer; fix: start the silent ones, with an empty data \
+         directory if the disk is lost. For lost machines:{}\nthen run `millrace \
+         recover{named}{} --yes`",
+        String::from_iter(lines),
+        " HOST:PORT".repeat(absent.len())
+    )))
+}
+
+struct Run {
+    recovery: Recovery,
+    survivors: Survivors,
+    patience: Duration,
+    /// The steps so far, each with its line. Only a new step is progress.
+    steps: Vec<(recover::Step, String)>,
+    advanced_at: Duration,
+}
+
+impl Run {
+    /// Ends with the shards that have no copy left.
+    fn next(&mut self, survey: &Survey) -> Next<Vec<ShardId>> {
+        use recover::Step::{Adopt, AwaitLog, AwaitNode, Done, List, Renumber};
+        self.survivors.nodes = self.survivors.look_again(survey)?;
+        let step = self.recovery.next(&self.survivors.participants());
+        let (line, orders) = match &step {
+            Done(lost) => return Ok(Step::Done(lost.clone())),
+            Renumber(node) => (
+                format!("node {node} takes a new cluster number"),
+                self.renumber(*node),
+            ),
+            List(node) => (
+                format!(
+                    "node {node} is listed at {}",
+                    self.survivors.node(*node).address
+                ),
+                self.survivors.list(*node),
+            ),
+            Adopt(all) => (
+                "the best copies become the whole logs".to_owned(),
+                self.adopt(all),
+            ),
+            AwaitNode(node) => (format!("waiting until node {node} has joined"), Vec::new()),
+            AwaitLog(_) => ("waiting for leaders".to_owned(), Vec::new()),
+        };
+        let (refusals, mut lines) = (survey.refusals()?, Vec::new());
+        if !self.steps.iter().any(|(known, _)| *known == step) {
+            if !self.steps.iter().any(|(_, said)| *said == line) {
+                lines.push(line.clone());
+            }
+            self.steps.push((step, line));
+            self.advanced_at = survey.elapsed;
+        } else if survey.elapsed - self.advanced_at > self.patience {
+            let stuck = format!(
+                "no progress for {} s: {line}; fix: read the nodes' log lines, \
+                 and repeat the command",
+                self.patience.as_secs()
+            );
+            return Err(refusals.first().map_or(stuck, Failure::to_string).into());
+        }
+        Ok(Step::Again {
+            lines,
+            orders,
+            pause: PAUSE,
+        })
+    }
+
+    fn renumber(&self, node: NodeId) -> Orders {
+        let order = Order::Renumber(self.recovery.number, self.recovery.recoveries.clone());
+        vec![(self.survivors.node(node).recipient(), order)]
+    }
+
+    fn adopt(&self, adoptions: &[(NodeId, ShardId, Adoption)]) -> Orders {
+        let mut by_node = BTreeMap::<NodeId, Vec<_>>::new();
+        for (node, shard, adoption) in adoptions {
+            by_node.entry(*node).or_default().push((*shard, *adoption));
+        }
+        let order = |(node, shards)| {
+            let to = self.survivors.node(node).recipient();
+            (to, Order::Adopt(self.recovery.number, shards))
+        };
+        by_node.into_iter().map(order).collect()
+    }
+}

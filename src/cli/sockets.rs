@@ -1,0 +1,251 @@
+//! The world in which the operator's procedures run for a command: sockets, a terminal and a clock.
+//!
+//! It turns each typed order into its request, and decides nothing. Read `operator/src/world.rs`.
+
+use super::{http, nodes, say, stream, table, token};
+use millrace::config::{Config, NodeList};
+use millrace::init::Purpose;
+use millrace::operator::{Answer, Ended, Failure, Line, Order, Outcome, Recipient, Reply, World};
+use millrace::recover::Adoption;
+use millrace::runtime::replace;
+use millrace::security::Security;
+use millrace::star::change::{self, OrderError, Plan, Planned};
+use millrace::types::NodeId;
+use millrace::wire::disks::Standing;
+use millrace::wire::node_list::{Change, ListVersion};
+use serde_json::{Value, json};
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::mpsc::{self, Receiver};
+use std::thread;
+use std::time::{Duration, Instant};
+
+/// How long a poll waits for a node that it has just asked.
+const PROMPT: Duration = Duration::from_millis(100);
+
+pub(super) struct Sockets {
+    began: Instant,
+    /// The polled addresses whose answers are still to be fetched, and until when to wait for each.
+    polled: BTreeMap<String, (Receiver<Answer>, Instant)>,
+    own: Option<OwnNode>,
+    /// The members of which that node has been told.
+    members: BTreeSet<String>,
+}
+
+/// The node in whose name `millrace replace` connects.
+pub(super) struct OwnNode {
+    pub(super) config: Config,
+    pub(super) security: Arc<Security>,
+    pub(super) standing: Standing,
+}
+
+impl Sockets {
+    pub(super) fn new() -> Sockets {
+        Sockets {
+            began: Instant::now(),
+            polled: BTreeMap::new(),
+            own: None,
+            members: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn of_node(own: OwnNode) -> Sockets {
+        Sockets {
+            own: Some(own),
+            ..Sockets::new()
+        }
+    }
+}
+
+impl World for Sockets {
+    fn statuses(&mut self, addresses: &[String]) -> Result<Vec<Answer>, Ended> {
+        let answers = nodes::statuses(addresses);
+        if let Some(own) = &self.own {
+            // A node accepts only the certificates of the members that it knows.
+            let peers = answers.iter().flatten();
+            let peers = peers.filter(|it| it.cluster == own.config.cluster.id.0);
+            let members = peers.flat_map(|it| &it.members);
+            let new = members.filter(|it| self.members.insert(it.address.clone()));
+            own.security.add_members(new.map(|it| it.address.clone()));
+        }
+        Ok(answers)
+    }
+
+    fn poll(&mut self, addresses: &[String]) -> Result<Vec<Option<Answer>>, Ended> {
+        for address in addresses {
+            self.polled.entry(address.clone()).or_insert_with(|| {
+                let ((sender, answer), address) = (mpsc::channel(), address.clone());
+                thread::spawn(move || drop(sender.send(nodes::ask(&address))));
+                (answer, Instant::now() + PROMPT)
+            });
+        }
+        let fetch = |address| {
+            let (answer, until) = self.polled.get(address)?;
+            let left = until.saturating_duration_since(Instant::now());
+            let answer = answer.recv_timeout(left).ok()?;
+            self.polled.remove(address);
+            Some(answer)
+        };
+        Ok(addresses.iter().map(fetch).collect())
+    }
+
+    fn order(&mut self, to: &Recipient, order: &Order) -> Result<Outcome, Ended> {
+        Ok(send(to, order, self.own.as_ref()))
+    }
+
+    fn orders(&mut self, orders: &[(Recipient, Order)]) -> Result<Vec<Outcome>, Ended> {
+        // Tokens also go to nodes that may be dead, and their timeouts must not add up.
+        if orders.iter().all(|(_, it)| matches!(it, Order::Tokens(_))) {
+            return Ok(nodes::all_at_once(orders, |(to, it)| send(to, it, None)));
+        }
+        orders.iter().map(|(to, it)| self.order(to, it)).collect()
+    }
+
+    fn say(&mut self, line: Line) -> Result<(), Ended> {
+        let printed = match line {
+            Line::Text(text) => say(format_args!("{text}")),
+            Line::Table(rows) => table::aligned(&rows),
+            Line::Tokens(tokens) => token::print(&tokens),
+            Line::Note(text) => {
+                eprintln!("millrace: {text}");
+                Ok(())
+            }
+        };
+        printed.map_err(|error| Ended(error.to_string()))
+    }
+
+    fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    fn pause(&mut self, time: Duration) -> Result<(), Ended> {
+        thread::sleep(time);
+        Ok(())
+    }
+}
+
+fn send(to: &Recipient, order: &Order, own: Option<&OwnNode>) -> Outcome {
+    let post = |path: &str, body: Value| post(to, path, &body.to_string());
+    let text = |path: &str| http::text(&http::port_of(to)?, path).map(Reply::Text);
+    match order {
+        Order::Trial => post("/resize/moves", json!([])),
+        Order::FindPort => http::port_of(to).map(|_| Reply::Done),
+        Order::Invite(purpose) => invite(to, *purpose),
+        Order::Greet(node, at) => post("/resize/greet", json!({ "id": node.0, "address": at })),
+        Order::ChangeList(change) => post("/resize/nodes", list_body(change)),
+        Order::Move(targets, base) => {
+            let targets = targets.iter().map(|(shard, to)| {
+                let nodes = Vec::from_iter(to.nodes.iter().map(|it| it.0));
+                let target = json!({ "shard": shard.0, "nodes": nodes, "leader": to.leader.0 });
+                based(target, *base)
+            });
+            post("/resize/moves", targets.collect())
+        }
+        Order::HandOver(pairs) => {
+            let pairs = pairs.iter().map(|(shard, to)| json!([shard.0, to.0]));
+            post("/resize/leaders", pairs.collect())
+        }
+        Order::Promote(shard, node) => {
+            self::post(to, &format!("/shards/{shard}/promote/{node}"), "")
+        }
+        Order::Replace(replacement) => post("/resize/replace", json!(replacement)),
+        Order::AnnounceDisk => announce(to, own.expect("`replace` acts as a node")),
+        Order::Renumber(number, it) => {
+            let body = json!({ "cluster": number, "formers": it.formers, "disks": it.disks });
+            post("/recover/renumber", body)
+        }
+        Order::Adopt(number, shards) => {
+            let shards = Vec::from_iter(shards.iter().map(|(shard, it)| match it {
+                Adoption::Vote(after) => (shard.0, Some(after.0)),
+                Adoption::DropDoubt => (shard.0, None),
+            }));
+            post(
+                "/recover/adopt",
+                json!({ "cluster": number, "shards": shards }),
+            )
+        }
+        Order::RepairStreams(nodes) => Ok(stream::repair_at(nodes).map(|()| Reply::Done)?),
+        Order::Star(order) => change_star(to, order),
+        Order::Finalize { compact_records } if *compact_records => {
+            text("/finalize/compact-records")
+        }
+        Order::Finalize { .. } => text("/finalize"),
+        Order::Scrub => text("/scrub/now"),
+        Order::Repair => text("/scrub/repair"),
+        Order::Tokens(entries) => token::sites::ask(&to.address, entries).map(Reply::Tokens),
+    }
+}
+
+fn post(to: &Recipient, path: &str, body: &str) -> Outcome {
+    http::post(&http::port_of(to)?, path, body).map(|()| Reply::Done)
+}
+
+fn invite(to: &Recipient, purpose: Purpose) -> Outcome {
+    let mut body = json!({ "reserves": purpose == Purpose::NewId });
+    if purpose == Purpose::Settings {
+        body["adds_none"] = true.into();
+    }
+    http::ask(&http::port_of(to)?, "/resize/invite", &body.to_string()).map(Reply::Invitation)
+}
+
+fn announce(to: &Recipient, own: &OwnNode) -> Outcome {
+    let peer = (NodeId(to.node), to.address.as_str());
+    let list = replace::order(&own.config, &own.security, &own.standing, peer)
+        .map_err(Failure::temporary)?;
+    let members = NodeList::new(&own.config, &list);
+    own.security
+        .add_members(members.peers().map(|(_, it)| it.to_owned()));
+    Ok(Reply::List(list))
+}
+
+fn list_body(change: &Change) -> Value {
+    let nodes = Vec::from_iter(change.nodes.iter().map(|(node, place, disk)| {
+        let rack = Some(&place.rack).filter(|it| !it.is_empty());
+        let disk = disk.map(|it| format!("{it:016x}"));
+        json!({ "id": node.0, "address": place.address, "rack": rack, "disk": disk })
+    }));
+    let remove = Vec::from_iter(change.remove.iter().map(|it| it.0));
+    let body = json!({ "copies": change.copies, "nodes": nodes, "remove": remove });
+    based(body, change.base)
+}
+
+/// An older node refuses the key, even without a value.
+fn based(mut body: Value, base: Option<ListVersion>) -> Value {
+    if let Some((count, node)) = base {
+        body["base"] = json!([count, node.0]);
+    }
+    body
+}
+
+fn change_star(to: &Recipient, order: &change::Order) -> Outcome {
+    use OrderError::{Behind, Busy, NotLeader, Unchanged};
+    let (outcome, passing) = match order {
+        change::Order::Apply(plan) => (
+            post(to, "/star/apply", &plan_body(plan).to_string()),
+            vec![Busy, NotLeader, Unchanged],
+        ),
+        change::Order::Switch(id) => (
+            post(to, &format!("/star/switch/{id}"), ""),
+            vec![Busy, NotLeader, Unchanged, Behind(*id)],
+        ),
+        change::Order::Force => (post(to, "/star/force", ""), vec![Busy]),
+    };
+    // Nodes send an `OrderError` as its text. After any other failure the order may have worked.
+    outcome.map_err(|Failure { text, .. }| {
+        if passing.iter().any(|it| it.to_string() == text) {
+            Failure::temporary(text)
+        } else {
+            Failure::new(text)
+        }
+    })
+}
+
+fn plan_body(plan: &Plan) -> Value {
+    let cluster = |it: &Planned| {
+        let nodes: Vec<_> = it.nodes.iter().map(|it| (it.id.0, &it.address)).collect();
+        json!({ "id": it.id.0, "shards": it.shards, "from_now": it.from_now, "nodes": nodes })
+    };
+    let clusters: Vec<_> = plan.clusters.iter().map(cluster).collect();
+    let edges: Vec<_> = plan.edges.iter().map(|(from, to)| (from.0, to.0)).collect();
+    json!({ "clusters": clusters, "edges": edges })
+}
