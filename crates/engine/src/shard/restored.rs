@@ -7,9 +7,21 @@
 use crate::replica::fresh_epoch;
 use crate::star::change::{self, Order, Plan, Planned};
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
+use millrace_wire::cursors::Name;
 use millrace_wire::roster::Roster;
 use millrace_wire::topology::{Topology, Version};
 use millrace_wire::types::{LogId, Time};
+
+/// The name of the cursor with which a restore suspends a log's retention.
+pub const HOLD: &str = "restore-hold";
+/// That cursor counts only with this mark. The mark stops the trims of other marked cursors, and
+/// only an operator may set or delete it.
+pub const HOLD_MARK_S: u32 = u32::MAX;
+
+/// [`HOLD`] as the name of a cursor.
+pub fn hold_name() -> Name {
+    Name::new(HOLD).expect("it is a name")
+}
 
 /// A log whose blocks were copied from a backup.
 #[derive(Clone, Debug)]

@@ -10,7 +10,8 @@
 //! | follower | no: it trims to its leader's log start |
 //!
 //! The retention in a log's tag overrules the node's settings. While a tag is not committed, the
-//! log keeps everything, unless disks are full ([`point_ahead_of`]).
+//! log keeps everything, unless disks are full ([`point_ahead_of`]). So does a restored log, until
+//! an operator deletes its hold (`restored.rs`).
 //!
 //! A cursor counts once its entry is committed. While disks are too full for that, the leader's
 //! answer to the reader is enough (`held.rs`): a trim needs no space.
@@ -31,6 +32,7 @@
 //! - A packed copy replaces a segment. That needs a saved commit of a later block; every block is
 //!   checked, and the copy is synced and read back.
 
+use super::restored::{HOLD_MARK_S, hold_name};
 use super::{Context, Retention, Role, View, WalConfig, held};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
@@ -70,6 +72,13 @@ pub(super) fn point_ahead_of(order: &TagOrder, cx: &mut Context, now: Time) -> O
             point
         }
     })
+}
+
+/// Whether a restore has suspended the log's retention.
+fn is_on_hold(cx: &Context) -> bool {
+    let cursors = cx.log.cursors();
+    cursors.mark().is_some()
+        && cursors.get(hold_name()).and_then(|it| it.trim_after_s) == Some(HOLD_MARK_S)
 }
 
 /// Trims up to `to`, and tells operators if age was the reason.
@@ -160,6 +169,10 @@ impl Trimming {
     /// ticket to act on.
     pub fn advance(&mut self, cx: &mut Context, now: Time, urgent: Option<BlockNo>) -> bool {
         (cx.config.wal.retention, cx.config.wal.bookkeeping_allowance) = self.current(cx);
+        if is_on_hold(cx) {
+            let retention = &mut cx.config.wal.retention;
+            (retention.trim_bytes, retention.age_us) = (None, None);
+        }
         cx.log.set_retention(cx.config.wal.retention);
         self.note_committed_mark(cx);
         match cx.role() {
