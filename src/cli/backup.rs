@@ -9,13 +9,17 @@ mod run;
 use super::{Failure, node_address, say};
 use clap::Args;
 pub(super) use copying::is_later;
-use millrace::limits::CATCH_UP_BYTES_PER_S;
 use millrace::offline::backup::{Backup, Held, LastRun};
 use millrace::offline::salvage::Damage;
-use millrace::types::{Offset, whole};
+use millrace::types::{LogId, whole};
 use run::Run;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::time::Duration;
+
+/// What to do about a damaged log, while its cluster lives.
+const DAMAGE_FIX: &str = "take another copy of this backup, or begin a new one in an empty \
+                          directory; `millrace dump` still prints the intact records";
 
 /// Arguments of `backup`.
 #[derive(Args, Debug)]
@@ -32,10 +36,14 @@ pub(super) struct Arguments {
     /// The backup directory: a new one, or an existing backup to extend.
     #[arg(long, value_name = "DIR", required_unless_present = "verify")]
     to: Option<PathBuf>,
-    /// Maximum bytes per second to copy; 0 for no limit.
-    #[arg(long, value_name = "BYTES", default_value_t = CATCH_UP_BYTES_PER_S)]
-    #[arg(value_parser = whole(0, u64::MAX))]
-    bytes_per_s: u64,
+    /// Drop the records and streams that the cluster removed longer ago than this, such as 30d;
+    /// default: keep them all.
+    #[arg(long, value_name = "AGE", value_parser = super::times::age, conflicts_with = "verify")]
+    keep: Option<Duration>,
+    /// Maximum bytes per second to copy; 0 for no limit. Default: 64 MiB/s, or more to stay ahead
+    /// of the appends.
+    #[arg(long, value_name = "BYTES", value_parser = whole(0, u64::MAX))]
+    bytes_per_s: Option<u64>,
     /// Read a backup from end to end, and compare it with its checksums and with its last complete
     /// run. Asks no node.
     #[arg(long, value_name = "DIR", conflicts_with = "to")]
@@ -56,7 +64,10 @@ fn verify(directory: &Path) -> Result<ExitCode, Failure> {
     let mut is_sound = true;
     for log in backup.logs()? {
         let fault = match backup.verify(log)? {
-            Err(damage) => damaged(&damage),
+            Err(damage) => {
+                print_losses(&backup, log)?;
+                format!("{}; fix: {DAMAGE_FIX}", damaged(&damage))
+            }
             Ok(held) => {
                 let Some(why) = backup.shortfall(&held) else {
                     print(&backup, &held, "sound")?;
@@ -66,7 +77,14 @@ fn verify(directory: &Path) -> Result<ExitCode, Failure> {
             }
         };
         is_sound = false;
-        eprintln!("millrace: log {log}: {fault}");
+        eprintln!("millrace: {}: {fault}", backup.last_owner(log)?);
+    }
+    for list in backup.damaged_lists() {
+        is_sound = false;
+        eprintln!(
+            "millrace: {} is damaged or missing, which costs no record; fix: run `millrace backup`",
+            list.display()
+        );
     }
     if backup.last_run() == LastRun::NoneComplete {
         let text = "the backup is incomplete: every run was interrupted or failed; fix: run \
@@ -83,6 +101,7 @@ fn verify(directory: &Path) -> Result<ExitCode, Failure> {
 pub(super) fn print_age(backup: &Backup) -> std::io::Result<()> {
     match backup.last_run() {
         LastRun::Complete(time) => say(format_args!("the last complete run began at {time}")),
+        LastRun::NoneComplete => Ok(()),
         _ => say(format_args!(
             "an older version wrote this backup, and did not record whether a run was complete; \
              the next `millrace backup` records that"
@@ -90,11 +109,10 @@ pub(super) fn print_age(backup: &Backup) -> std::io::Result<()> {
     }
 }
 
-/// Where a backup is damaged, and what to do.
+/// Where a backup is damaged.
 pub(super) fn damaged(damage: &Damage) -> String {
     format!(
-        "{} is damaged at {}, block {}: {}; fix: take another copy of this backup, or begin a \
-         new one in an empty directory",
+        "{} is damaged at {}, block {}: {}",
         damage.file.display(),
         damage.position,
         damage.block,
@@ -102,44 +120,36 @@ pub(super) fn damaged(damage: &Damage) -> String {
     )
 }
 
+/// Prints which offsets a damaged log lacks.
+pub(super) fn print_losses(backup: &Backup, log: LogId) -> std::io::Result<()> {
+    for loss in backup.losses(log)? {
+        eprintln!("millrace: {loss}");
+    }
+    Ok(())
+}
+
 /// Prints what a log holds, and which offsets it lacks.
 pub(super) fn print(backup: &Backup, held: &Held, what: &str) -> std::io::Result<()> {
-    let Held {
-        log, start, end, ..
-    } = held;
+    let (log, owner) = (held.log, backup.owner(held)?);
+    let (start, end) = (held.start.offset.0, held.end.offset.0);
     // The free logs of a pool would hide the others.
-    if log.shard.0 >= backup.shards() && start.offset == end.offset && held.before.is_empty() {
+    if owner.shard().is_none() && start == end && held.before.is_empty() {
         return Ok(());
     }
-    let tag = backup.tag(held)?;
-    let owner = match tag.label {
-        Some(label) => format!(" (shard {} of stream {})", label.shard, label.name),
-        None if log.shard.0 == backup.shards() => " (list of streams)".to_owned(),
-        None => String::new(),
-    };
-    // Clients count from the start of their stream, which may not be the log's first.
-    let offsets = |from: u64, to: u64| {
-        if from < to && to <= tag.start.offset.0 {
-            return format!("offsets {from} to {to} of deleted streams");
-        }
-        let [from, to] = [from, to].map(|it| tag.start.shown_offset(Offset(it)));
-        format!("offsets {from} to {to}")
-    };
-    let range = offsets(start.offset.0, end.offset.0);
     say(format_args!(
-        "log {log}: blocks {} to {}, {range}, {what}{owner}",
-        start.block, end.block
+        "{owner}: {}, {what}",
+        owner.offsets(start, end)
     ))?;
     for &(from, to) in &held.before {
-        let range = offsets(from, to);
+        let range = owner.offsets(from, to);
         say(format_args!(
-            "log {log}: {range} are kept separately in {log}.offsets-{from}-{to}"
+            "{owner}: {range} are kept separately in {log}.offsets-{from}-{to}, for `millrace dump`"
         ))?;
     }
     for (from, to) in held.missing() {
-        let range = offsets(from, to);
+        let range = owner.offsets(from, to);
         say(format_args!(
-            "log {log}: {range} are missing: the cluster trimmed them before they were copied"
+            "{owner}: {range} are missing: the cluster trimmed them before they were copied"
         ))?;
     }
     Ok(())

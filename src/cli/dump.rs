@@ -1,44 +1,138 @@
-//! `millrace dump`: prints the records in a folder of `salvaged/`, as lines of JSON.
+//! `millrace dump`: prints the records in a backup or in a folder of `salvaged/`, as lines of JSON.
 //!
-//! `star rejoin --dump` writes the same lines.
+//! `offline/dump.rs` chooses the blocks. `star rejoin --dump` writes the same lines.
 
 use super::Failure;
 use super::print::Shown;
 use clap::Args;
 use millrace::client::codec;
-use millrace::offline::salvage::folder;
+use millrace::offline::backup::Backup;
+use millrace::offline::dump::{Findings, Selection, read_backup, read_folder};
+use millrace::security::grants::now_s;
+use millrace::types::whole;
+use millrace::wire::batch::{self, BatchPrefix};
 use millrace::wire::block::{self, BlockHeader};
+use millrace::wire::record;
 use millrace::wire::streams::{DEFAULT_ID, Tag};
-use millrace::wire::{batch, record};
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::path::PathBuf;
+use std::time::Duration;
 
 /// Arguments of `dump`.
 #[derive(Args, Debug)]
 pub(super) struct Arguments {
-    /// A folder in salvaged/ of a node's data directory. The node may run.
+    /// A backup, one log's folder in it, or a folder in salvaged/ of a node. The node may run.
     folder: PathBuf,
+    /// Only this stream of a backup, which may be deleted; default: all streams.
+    #[arg(long, value_name = "NAME", value_parser = super::stream::name)]
+    stream: Option<String>,
+    /// Only this shard of that stream.
+    #[arg(long, value_parser = whole(0, u16::MAX), requires = "stream")]
+    shard: Option<u16>,
+    /// Only the records that the cluster has trimmed or deleted, and that a run of `millrace
+    /// backup` first found removed within this time, such as 1d.
+    #[arg(long, value_name = "AGE", value_parser = super::times::age)]
+    removed_within: Option<Duration>,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let (path, mut out) = (
-        arguments.folder.display(),
-        BufWriter::new(io::stdout().lock()),
-    );
-    let read = folder::read(&arguments.folder, |header, bytes, tag| {
-        write_block(header, bytes, tag, &mut out)
+    let (mut out, mut is_whole) = (BufWriter::new(io::stdout().lock()), true);
+    let found = read(arguments, |header, bytes, tag| {
+        for (bytes, prefix) in block::walk(bytes, header) {
+            if !write_batch(bytes, &prefix, tag, &mut out)? {
+                eprintln!("millrace: {}", undecodable(&prefix));
+                is_whole = false;
+            }
+        }
+        Ok(())
     });
     out.flush()?;
-    read.map_err(|error| match error.kind() {
+    let found = found?;
+    for (name, ids) in found.streams.iter().filter(|(_, ids)| ids.len() > 1) {
+        eprintln!(
+            "millrace: warning: these are the records of {} streams that had the name {name}; to \
+             get only the last deleted one, pass --removed-within with a shorter time",
+            ids.len()
+        );
+    }
+    for loss in &found.losses {
+        eprintln!("millrace: {loss}");
+    }
+    for log in &found.unnamed {
+        eprintln!(
+            "millrace: log {log} has records that have lost the name of their stream; a dump \
+             without --stream prints them as shard {}",
+            log.shard
+        );
+    }
+    if !is_whole || !found.losses.is_empty() || !found.unnamed.is_empty() {
+        let text = "the records named above were left out; fix: look for them in another copy of \
+                    the backup, or in the same log's folder on another node";
+        return Err(Failure::Failed(text.to_owned()));
+    }
+    check_selection(arguments, &found)
+}
+
+fn read(
+    arguments: &Arguments,
+    visit: impl FnMut(&BlockHeader, &[u8], &Tag) -> io::Result<()>,
+) -> Result<Findings, Failure> {
+    let (folder, path) = (&arguments.folder, arguments.folder.display());
+    let within = arguments.removed_within;
+    let selection = Selection {
+        stream: arguments.stream.clone(),
+        shard: arguments.shard,
+        removed_after_s: within.map(|it| now_s().saturating_sub(it.as_secs())),
+    };
+    if Backup::is_in(folder) || selection != Selection::default() {
+        return Ok(read_backup(&Backup::open(folder)?, &selection, visit)?);
+    }
+    let losses = read_folder(folder, visit).map_err(|error| match error.kind() {
         ErrorKind::BrokenPipe => error.into(),
         ErrorKind::NotFound | ErrorKind::InvalidInput | ErrorKind::NotADirectory => {
             Failure::Input(format!(
-                "{path} is no folder of salvaged/ on this machine; fix: name one that `millrace \
-                 status` lists, under the name that the node gave it"
+                "{path} is no folder of salvaged/ and no backup on this machine; fix: name a \
+                 backup, or a folder that `millrace status` lists, under the name that the node \
+                 gave it"
             ))
         }
         _ => Failure::Failed(format!("{path}: {error}")),
+    })?;
+    Ok(Findings {
+        losses,
+        ..Findings::default()
     })
+}
+
+/// An empty output must not pass for an undone mistake.
+fn check_selection(arguments: &Arguments, found: &Findings) -> Result<(), Failure> {
+    if let Some(name) = &arguments.stream
+        && !found.streams.contains_key(name)
+    {
+        let names = Vec::from_iter(found.streams.keys().cloned()).join(", ");
+        return Err(Failure::Input(format!(
+            "the backup has no stream {name}; fix: name one of {names}"
+        )));
+    }
+    if found.streams.values().any(|ids| !ids.is_empty()) {
+        return Ok(());
+    }
+    if arguments.removed_within.is_some() {
+        let text = "the backup has no such records that were removed within that time; fix: run \
+                    `millrace backup` first, or pass a longer time";
+        return Err(Failure::Failed(text.to_owned()));
+    }
+    if let Some(shard) = arguments.shard {
+        eprintln!("millrace: warning: the backup has no record in a shard {shard} of that stream");
+    }
+    Ok(())
+}
+
+fn undecodable(batch: &BatchPrefix) -> String {
+    format!(
+        "the batch at offset {} of shard {} cannot be decoded",
+        batch.base_offset, batch.log.shard
+    )
 }
 
 /// Writes the records of a block as `read --format json` does, each with its shard.
@@ -48,29 +142,44 @@ pub(super) fn write_block(
     tag: &Tag,
     out: &mut dyn Write,
 ) -> io::Result<()> {
-    for (bytes, prefix) in block::walk(bytes, header).filter(|it| it.1.record_count > 0) {
-        let unreadable = || {
-            io::Error::other(format!(
-                "the batch at offset {} of shard {} cannot be decoded; salvaged/ keeps its \
-                 bytes; fix: for `star rejoin`, leave out --dump",
-                prefix.base_offset, header.log.shard
-            ))
-        };
-        let half = batch::client_half(bytes);
-        let stored = &bytes[usize::from(prefix.header_len)..prefix.total_len()];
-        let body = codec::decompress(&half, stored).map_err(|_| unreadable())?;
-        for (offset, record) in
-            (tag.start.shown_offset(prefix.base_offset).0..).zip(record::read_body(&half, &body))
-        {
-            let record = record.map_err(|_| unreadable())?;
-            let mut line = Shown::new(&record, offset, half.flags & batch::FLAG_UPDATE != 0).json();
-            line["shard"] = header.log.shard.0.into();
-            // The log may belong to another stream by now.
-            if let Some(label) = tag.label.filter(|it| it.id != DEFAULT_ID) {
-                (line["stream"], line["shard"]) = (label.name.as_str().into(), label.shard.into());
-            }
-            writeln!(out, "{line}")?;
+    for (bytes, prefix) in block::walk(bytes, header) {
+        if !write_batch(bytes, &prefix, tag, out)? {
+            return Err(io::Error::other(format!(
+                "{}; salvaged/ keeps its bytes; fix: for `star rejoin`, leave out --dump",
+                undecodable(&prefix)
+            )));
         }
     }
     Ok(())
+}
+
+/// Returns false if a producer has sent bytes that are no records.
+fn write_batch(
+    bytes: &[u8],
+    prefix: &BatchPrefix,
+    tag: &Tag,
+    out: &mut dyn Write,
+) -> io::Result<bool> {
+    if prefix.record_count == 0 {
+        return Ok(true);
+    }
+    let half = batch::client_half(bytes);
+    let stored = &bytes[usize::from(prefix.header_len)..prefix.total_len()];
+    let Ok(body) = codec::decompress(&half, stored) else {
+        return Ok(false);
+    };
+    let offsets = tag.start.shown_offset(prefix.base_offset).0..;
+    for (offset, record) in offsets.zip(record::read_body(&half, &body)) {
+        let Ok(record) = record else {
+            return Ok(false);
+        };
+        let mut line = Shown::new(&record, offset, half.flags & batch::FLAG_UPDATE != 0).json();
+        line["shard"] = prefix.log.shard.0.into();
+        // The log may belong to another stream by now.
+        if let Some(label) = tag.label.filter(|it| it.id != DEFAULT_ID) {
+            (line["stream"], line["shard"]) = (label.name.as_str().into(), label.shard.into());
+        }
+        writeln!(out, "{line}")?;
+    }
+    Ok(true)
 }

@@ -1,7 +1,7 @@
 //! `millrace restore`: creates the data directory of a new cluster's node from a backup, or brings
 //! back a shard that a running cluster has lost.
 
-use super::backup::{damaged, print, print_age};
+use super::backup::{damaged, print, print_age, print_losses};
 use super::credentials;
 use super::nodes::statuses;
 use super::{ConfigArguments, Failure, say};
@@ -11,11 +11,14 @@ use millrace::datadir::identity;
 use millrace::local::OPERATOR_TOKEN;
 use millrace::offline::backup::Backup;
 use millrace::offline::restore::{
-    RestoreError, makes_secondary, restore, restore_shard, shortfalls,
+    Hold, RestoreError, RestoredLog, makes_secondary, restore_logs, restore_shard, shortfalls,
 };
 use millrace::security::rules::{Rules, hash};
+use millrace::shard::restored::HOLD;
 use millrace::status::problems::ShellWord;
 use millrace::status_json::Status;
+use millrace::types::LogId;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
@@ -25,13 +28,17 @@ pub(super) struct Arguments {
     /// The directory of the backup.
     #[arg(long, value_name = "DIR")]
     from: PathBuf,
-    /// Restore a backup that is known to be incomplete. A missing log starts empty.
+    /// Restore a backup that is incomplete or damaged. A missing shard starts empty, and a damaged
+    /// one gets its newest run of intact records.
     #[arg(long)]
     incomplete: bool,
     /// Restore only these shards, on a stopped node of a running cluster that has lost them.
-    /// `millrace recover` prints the numbers, also for the shards of streams.
+    /// Without --stream, these are the numbers that `millrace recover` prints.
     #[arg(long, value_delimiter = ',')]
     shard: Vec<u16>,
+    /// The stream whose shards --shard names.
+    #[arg(long, value_name = "NAME", value_parser = super::stream::name, requires = "shard")]
+    stream: Option<String>,
     /// Found a new cluster on this one node, although its configuration has cluster.join.
     #[arg(long, conflicts_with = "shard")]
     new_cluster: bool,
@@ -41,27 +48,16 @@ pub(super) struct Arguments {
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let config = arguments.config.load()?;
+    if !arguments.shard.is_empty() {
+        return restore_shards(arguments, &config).map(|()| ExitCode::SUCCESS);
+    }
     let (backup, is_complete) = open(&arguments.from, arguments.incomplete)?;
     if arguments.new_cluster && identity::is_in_use(&config.node.data_dir) {
         let text = "nothing was restored: the node is running; fix: stop it first";
         return Err(Failure::Input(text.to_owned()));
     }
-    if !arguments.shard.is_empty() {
-        let peers = peers(&config, &backup)?;
-        for shard in &arguments.shard {
-            let held = restore_shard(&backup, &config, *shard, &peers).map_err(failure)?;
-            print(&backup, &held, "restored")?;
-        }
-        say(format_args!(
-            "start the node; the shard gets a leader once most of its holders have it"
-        ))?;
-        print_repair(&config)?;
-        return Ok(ExitCode::SUCCESS);
-    }
     check_founding(&config, &backup, arguments.new_cluster)?;
-    for held in &restore(&backup, &config).map_err(failure)? {
-        print(&backup, held, "restored")?;
-    }
+    restore_all(&backup, &config, arguments.incomplete)?;
     if is_complete {
         print_age(&backup)?;
     }
@@ -73,10 +69,95 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     Ok(ExitCode::SUCCESS)
 }
 
+/// Fills the data directory, and prints what it holds.
+pub(super) fn restore_all(
+    backup: &Backup,
+    config: &Config,
+    accepts_damage: bool,
+) -> Result<(), Failure> {
+    print_restored(
+        backup,
+        &restore_logs(backup, config, accepts_damage).map_err(failure)?,
+    )
+}
+
+fn restore_shards(arguments: &Arguments, config: &Config) -> Result<(), Failure> {
+    let backup = Backup::open(&arguments.from)?;
+    let mut numbers = arguments.shard.clone();
+    if let Some(stream) = &arguments.stream {
+        for shard in &mut numbers {
+            let Some(log) = backup.log_of(stream, *shard)? else {
+                return Err(Failure::Input(format!(
+                    "the backup has no shard {shard} of stream {stream}; fix: name one that \
+                     `millrace backup --verify {}` lists",
+                    ShellWord(arguments.from.display().to_string())
+                )));
+            };
+            *shard = log.shard.0;
+        }
+    }
+    let mut logs = backup.logs()?;
+    logs.retain(|it| numbers.contains(&it.shard.0));
+    check_complete(&backup, &logs, arguments.incomplete)?;
+    let peers = peers(config, &backup)?;
+    for number in numbers {
+        let restored = restore_shard(&backup, config, number, &peers, arguments.incomplete);
+        print_restored(&backup, &[restored.map_err(failure)?])?;
+    }
+    say(format_args!(
+        "start the node; the shard gets a leader once most of its holders have it"
+    ))?;
+    print_repair(config)
+}
+
+fn print_restored(backup: &Backup, logs: &[RestoredLog]) -> Result<(), Failure> {
+    let mut on_hold = BTreeSet::new();
+    for RestoredLog { held, damage, hold } in logs {
+        print(backup, held, "restored")?;
+        let owner = backup.owner(held)?;
+        if let Some(damage) = damage {
+            eprintln!("millrace: warning: {owner}: {}", damaged(damage));
+            print_losses(backup, held.log)?;
+        }
+        match hold {
+            Hold::Needless => {}
+            Hold::Set => on_hold.extend(owner.shard().map(|(stream, _)| stream.to_owned())),
+            Hold::NoRoom => eprintln!(
+                "millrace: warning: {owner} has no room for the cursor {HOLD}, so its retention \
+                 applies at once; fix: keep this backup, from which `millrace dump` prints the \
+                 trimmed records"
+            ),
+        }
+    }
+    if logs.iter().any(|it| it.damage.is_some()) {
+        say(format_args!(
+            "a damaged shard has only the offsets that are listed as restored; `millrace dump {}` \
+             prints all intact records",
+            ShellWord(backup.directory().display().to_string())
+        ))?;
+    }
+    for stream in on_hold {
+        say(format_args!(
+            "stream {stream} trims nothing until you have checked its limits, and run `millrace \
+             cursor delete {HOLD} --stream {stream} --all`"
+        ))?;
+    }
+    Ok(())
+}
+
 /// The backup, and whether it is complete. Refuses one that is not, unless that is accepted.
 pub(super) fn open(path: &Path, accepts_incomplete: bool) -> Result<(Backup, bool), Failure> {
     let backup = Backup::open(path)?;
-    let lacks = shortfalls(&backup).map_err(failure)?;
+    let is_complete = check_complete(&backup, &backup.logs()?, accepts_incomplete)?;
+    Ok((backup, is_complete))
+}
+
+fn check_complete(
+    backup: &Backup,
+    logs: &[LogId],
+    accepts_incomplete: bool,
+) -> Result<bool, Failure> {
+    let lacks = shortfalls(backup, logs)?;
     for line in &lacks {
         eprintln!("millrace: {line}");
     }
@@ -85,7 +166,7 @@ pub(super) fn open(path: &Path, accepts_incomplete: bool) -> Result<(Backup, boo
                     pass --incomplete to restore what this one holds";
         return Err(Failure::Failed(text.to_owned()));
     }
-    Ok((backup, lacks.is_empty()))
+    Ok(lacks.is_empty())
 }
 
 /// The status of the other nodes that answer.
@@ -137,10 +218,6 @@ pub(super) fn print_repair(config: &Config) -> Result<(), Failure> {
     if config.cluster.stream_shards > 0 && !makes_secondary(config) {
         say(format_args!(
             "once the cluster runs, run `millrace stream repair`"
-        ))?;
-        say(format_args!(
-            "warning: each stream is trimmed by the limits that it had in the backup; if you have \
-             raised one since, keep this backup, and repeat `millrace stream set`"
         ))?;
     }
     Ok(())
@@ -209,8 +286,10 @@ pub(super) fn failure(error: RestoreError) -> Failure {
     match error {
         RestoreError::Config(error) => error.into(),
         RestoreError::Files(error) => error.into(),
-        RestoreError::Damaged(damage) => {
-            Failure::Failed(format!("nothing was restored: {}", damaged(&damage)))
-        }
+        RestoreError::Damaged(damage) => Failure::Failed(format!(
+            "nothing was restored: {}; fix: use another copy of this backup, or pass --incomplete \
+             to restore what is intact",
+            damaged(&damage)
+        )),
     }
 }

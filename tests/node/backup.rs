@@ -6,6 +6,9 @@ use crate::support::{
     wait_until,
 };
 use millrace::limits::FRAME_HEADER;
+use millrace::offline::backup::pace::least_time;
+use millrace::offline::backup::removals::{Removals, Start, Starts};
+use millrace::types::LogId;
 use millrace::wire::body::{Body, Error};
 use millrace::wire::code::Code;
 use millrace::wire::frame;
@@ -476,4 +479,102 @@ fn a_restored_cluster_adds_nothing_to_the_backup_of_its_lost_history() {
     let before = copies::files(&newer);
     assert!(prints(&run, 1).contains("differs from the backup"));
     copies::assert_unchanged(&newer, &before);
+}
+
+#[test]
+fn a_log_without_its_oldest_file_blocks_no_other() {
+    let old = Cluster::new(1).shards(2).started();
+    old.append(0..5000);
+    old.create("empty", 1);
+    let backup = old.file("backup");
+    let run = ["backup", "--node", &old.address(1), "--to", path(&backup)];
+    let said = prints(&run, 0);
+    assert!(
+        said.contains("shard 0 of stream empty, log 7-3: offsets 0 to 0,"),
+        "{said}"
+    );
+    fs::remove_file(backup.join(format!("7-0/{:020}.seg", 0))).unwrap();
+    old.append(5000..5010);
+    assert!(prints(&run, 1).contains("log 7-0 is not copied"));
+    let mut new = new_machine(2);
+    assert!(restore(&new, &backup, &[], 1).contains("--incomplete"));
+    let said = restore(&new, &backup, &["--incomplete"], 0);
+    new.start_all();
+    new.wait_until_equal();
+    assert_eq!(new.read(1, 1).len(), 5010);
+    let start = 5000 - new.read(1, 0).len();
+    assert!(
+        start < 5000 && said.contains(&format!("offsets 0 to {start} are lost")),
+        "{said}"
+    );
+}
+
+#[test]
+fn dump_prints_the_records_after_damage_in_a_salvaged_folder() {
+    let mut single = Cluster::new(1).started();
+    (0..6).for_each(|it| append(&single.address(1), &lines(it..it + 1)));
+    single.stop_all();
+    let segment = single.data(1).join(format!("7-0/{:020}.seg", 0));
+    let bytes = fs::read(&segment).unwrap();
+    let place = |record: &[u8]| bytes.windows(8).position(|it| it == record).unwrap() as u64;
+    // A record, the header of a later block, and the header of the last one.
+    flip(&segment, place(b"record 1"));
+    flip(&segment, place(b"record 3") / 4096 * 4096);
+    flip(&segment, place(b"record 5") / 4096 * 4096);
+    support::succeeds(single.command_on(1, "salvage --log 7-0 --yes"));
+    let said = prints(&["dump", path(&single.data(1).join("salvaged/7-0-1"))], 1);
+    let printed = (0..6).filter(|it| said.contains(&format!("record {it}")));
+    assert_eq!(Vec::from_iter(printed), [0, 2, 4]);
+    for loss in ["offsets 1 to 2", "offsets 3 to 4", "any offsets from 5 on"] {
+        assert!(
+            said.contains(&format!("log 7-0: {loss} are lost")),
+            "{said}"
+        );
+    }
+}
+
+#[test]
+fn the_default_pace_stays_ahead_of_any_appends() {
+    let second = Duration::from_secs(1);
+    for logs in [1, 12, 1024] {
+        for appended_to_each in [1 << 10, 6 << 20, 1 << 30] {
+            assert!(logs * least_time(appended_to_each, second, logs, None) <= second / 2);
+        }
+    }
+    // A quiet cluster keeps the default of 64 MiB/s, and the flag is a strict limit.
+    assert_eq!(least_time(64 << 20, 3600 * second, 12, None), second);
+    assert_eq!(least_time(8 << 20, second, 12, Some(4 << 20)), 2 * second);
+}
+
+#[test]
+fn a_removal_counts_from_the_first_run_that_saw_it() {
+    let (mut removals, log) = (Removals::default(), LogId::default());
+    let start = |block| Start {
+        block,
+        offset: block,
+    };
+    // The time, the start at the leader and the lowest one, and where a backup that keeps removed
+    // records for 100 s may begin.
+    for (now_s, leader, lowest, place) in [
+        (1000, 5, 5, 0),
+        (1099, 7, 7, 0),
+        (1100, 7, 7, 5),
+        // A clock that is behind once makes nothing older.
+        (10, 8, 8, 0),
+        (1101, 8, 8, 5),
+        // A secondary still has block 6.
+        (1199, 9, 6, 6),
+        (1200, 9, 9, 8),
+    ] {
+        let starts = Starts {
+            leader: start(leader),
+            lowest: start(lowest),
+        };
+        assert_eq!(
+            removals.note(log, starts, now_s, Some(100)),
+            start(place),
+            "at {now_s}"
+        );
+    }
+    assert_eq!(removals.offsets_after(log, 1150), 8..9);
 }

@@ -36,7 +36,9 @@ fn line(number: usize) -> String {
 
 /// Each log's end offset, as reported by the backup.
 fn named_ends(said: &str) -> Vec<usize> {
-    let logs = said.lines().filter(|line| line.starts_with("log 7-"));
+    let logs = said
+        .lines()
+        .filter(|line| line.contains("of stream default"));
     let end = |line: &str| {
         let offsets = line.split_once("offsets 0 to ").expect("from the start").1;
         offsets.split(',').next().and_then(|end| end.parse().ok())

@@ -17,6 +17,7 @@
 mod support;
 
 mod age;
+mod backups;
 mod bounds;
 mod broken_disk;
 mod chaos;

@@ -2,11 +2,16 @@
 //!
 //! [`backup`] stores committed blocks in the node's own format. [`restore`] creates a data
 //! directory from a backup. [`salvage`] truncates a log that no peer can repair. [`trial`] tries a
-//! recovery. They use blocking I/O and no network; their commands are in `cli`.
+//! recovery. [`dump`] reads records. They use blocking I/O and no network; their commands are in
+//! `cli`.
 //!
-//! Start with `offline/scan.rs`: all of them read segments through it, with the WAL's own checks.
+//! Start with `offline/scan.rs`, which reads segments with the WAL's own checks, up to the first
+//! damage. `offline/intact.rs` reads past damage.
 
 pub mod backup;
+pub mod dump;
+mod intact;
+pub mod owner;
 mod padded;
 pub mod restore;
 pub mod salvage;

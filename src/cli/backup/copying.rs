@@ -8,6 +8,8 @@ use millrace::client;
 use millrace::client::driver::ClientError;
 use millrace::client::driver::blocking::Client;
 use millrace::limits::MAX_BLOCK_BYTES;
+use millrace::offline::backup::pace::least_time;
+use millrace::offline::backup::removals::{Start, Starts};
 use millrace::offline::backup::{Copy, Held, Refused};
 use millrace::types::{BlockNo, Epoch, LogId};
 use millrace::wire::block;
@@ -38,6 +40,11 @@ pub(super) struct OneLog {
     resumes_at: Option<LogStart>,
     /// Records were trimmed before they were copied.
     has_new_gap: bool,
+    /// How often that happened after this run had begun to copy the log.
+    times_overtaken: u32,
+    /// The log start at the leader, and the lowest at any node.
+    leader_start: Option<Start>,
+    lowest_start: Option<Start>,
     /// A node's blocks differ from the backup's.
     differs: bool,
 }
@@ -57,6 +64,8 @@ pub(super) enum Outcome {
     Complete,
     /// As `Complete`, but retention removed some records before they were copied.
     NewGap,
+    /// Retention was faster than this run.
+    Overtaken,
     /// It is not a copy of this log.
     Differs,
     /// A node has committed blocks that no node returned, or no node answered for this log.
@@ -78,6 +87,9 @@ impl OneLog {
             led: None,
             resumes_at: None,
             has_new_gap: false,
+            times_overtaken: 0,
+            leader_start: None,
+            lowest_start: None,
             differs: false,
         }
     }
@@ -97,12 +109,27 @@ impl OneLog {
         match self.led {
             _ if self.differs => Outcome::Differs,
             _ if self.target.is_none_or(|target| end.block < target) => Outcome::Short,
+            _ if self.is_overtaken() => Outcome::Overtaken,
             Some(epoch) if epoch <= end.prev_epoch && self.has_new_gap => Outcome::NewGap,
             Some(epoch) if epoch <= end.prev_epoch => Outcome::Complete,
             _ => self
                 .short_leader
                 .map_or(Outcome::Unconfirmed, Outcome::Ahead),
         }
+    }
+
+    /// Even a fast run may lose its first segment, because that is the next one to be trimmed.
+    fn is_overtaken(&self) -> bool {
+        let has_lost_all = Some(self.held().start.block) >= self.target;
+        self.times_overtaken > 1 || self.times_overtaken == 1 && has_lost_all
+    }
+
+    /// The copy and the cluster's log starts, if the copy reaches the log's end.
+    pub(super) fn confirmed(&mut self) -> Option<(&mut Copy, Starts)> {
+        let lowest = self.lowest_start?;
+        let leader = self.leader_start.unwrap_or(lowest);
+        matches!(self.outcome(), Outcome::Complete | Outcome::NewGap)
+            .then_some((&mut self.copy, Starts { leader, lowest }))
     }
 
     /// Accepts the copy's end without a leader, because the log can get no further block.
@@ -162,6 +189,11 @@ impl OneLog {
         loop {
             let first = self.held().end.block;
             let (ok, run) = fetch(client, log, first, MAX_BLOCK_BYTES as u32, patience)?;
+            let start = Start::from(log_start(&ok));
+            self.lowest_start = Some(self.lowest_start.map_or(start, |it| it.min(start)));
+            if leads.is_some() {
+                self.leader_start = Some(start);
+            }
             if target.is_none() {
                 self.target = self.target.max(Some(ok.committed_end));
                 if has_all {
@@ -179,8 +211,11 @@ impl OneLog {
                 }
                 return Ok(());
             }
+            let before = self.copy.tick();
             self.add(&run)?;
-            pace.wait(run.len());
+            let ticks = before.zip(self.copy.tick());
+            let written_us = ticks.map_or(0, |(before, after)| after.0.saturating_sub(before.0));
+            pace.wait(run.len(), Duration::from_micros(written_us));
             if run.is_empty() || self.held().end.block >= target {
                 return Ok(());
             }
@@ -236,6 +271,7 @@ impl OneLog {
             return Ok(false);
         };
         self.has_new_gap = true;
+        self.times_overtaken += u32::from(end > self.from);
         self.begin_at(start)?;
         Ok(true)
     }
@@ -326,27 +362,24 @@ fn explain(error: &ClientError) -> String {
 
 /// Limits the copy rate, to leave disk and network bandwidth for the cluster's clients.
 pub(super) struct Pace {
-    bytes_per_s: u64,
-    begun: Instant,
-    bytes: u64,
+    bytes_per_s: Option<u64>,
+    logs: u32,
+    /// When the bytes so far may have been copied.
+    due: Instant,
 }
 
 impl Pace {
-    pub(super) fn new(bytes_per_s: u64) -> Pace {
+    pub(super) fn new(bytes_per_s: Option<u64>, logs: usize) -> Pace {
         Pace {
             bytes_per_s,
-            begun: Instant::now(),
-            bytes: 0,
+            logs: logs as u32,
+            due: Instant::now(),
         }
     }
 
-    /// Counts received bytes and sleeps to stay within the rate limit.
-    fn wait(&mut self, bytes: usize) {
-        self.bytes += bytes as u64;
-        if self.bytes_per_s > 0 {
-            let due = self.bytes as f64 / self.bytes_per_s as f64;
-            let due = self.begun + Duration::from_secs_f64(due);
-            thread::sleep(due.saturating_duration_since(Instant::now()));
-        }
+    /// Counts received bytes, which the cluster wrote within `written_in`, and sleeps if needed.
+    fn wait(&mut self, bytes: usize, written_in: Duration) {
+        self.due += least_time(bytes as u64, written_in, self.logs, self.bytes_per_s);
+        thread::sleep(self.due.saturating_duration_since(Instant::now()));
     }
 }

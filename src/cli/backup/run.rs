@@ -5,12 +5,14 @@
 //! has confirmed the end of every log. During an election it asks all nodes again.
 
 use super::copying::{OneLog, Outcome, PAUSE, Pace, Stopped};
-use super::{Arguments, damaged, print};
+use super::{Arguments, DAMAGE_FIX, damaged, print};
 use crate::cli::credentials::credentials;
-use crate::cli::{Failure, nodes};
+use crate::cli::table::bytes;
+use crate::cli::{Failure, nodes, say};
 use millrace::client::driver::blocking::Client;
 use millrace::limits::STAR_START_MS;
-use millrace::offline::backup::Backup;
+use millrace::offline::backup::{Backup, Size};
+use millrace::security::grants::now_s;
 use millrace::types::{LogId, NodeId, Offset, OriginId, ReadLevel, ShardId};
 use millrace::wire::body::MetadataOk;
 use millrace::wire::code::Code;
@@ -42,7 +44,10 @@ pub(super) struct Run<'a> {
     removed: Option<OriginId>,
     /// Each warning is printed once, however often the nodes are asked.
     warned: BTreeSet<String>,
-    pace: Pace,
+    /// Logs that cannot be extended. They hold up no other log.
+    damaged: BTreeSet<LogId>,
+    bytes_per_s: Option<u64>,
+    keep: Option<Duration>,
 }
 
 impl<'a> Run<'a> {
@@ -56,7 +61,9 @@ impl<'a> Run<'a> {
             lost: BTreeMap::new(),
             removed: None,
             warned: BTreeSet::new(),
-            pace: Pace::new(arguments.bytes_per_s),
+            damaged: BTreeSet::new(),
+            bytes_per_s: arguments.bytes_per_s,
+            keep: arguments.keep,
         }
     }
 
@@ -149,7 +156,7 @@ impl<'a> Run<'a> {
         };
         for (log, one) in &mut self.logs {
             one.save()?;
-            if let Ok(Some(topology)) = backup.topology(*log)?
+            if let Some(topology) = backup.topology(*log)?
                 && is_removed(&topology, cluster)
             {
                 one.confirm();
@@ -188,22 +195,39 @@ impl<'a> Run<'a> {
             }
         };
         // A node may have a larger pool than those before it.
-        let known = self.logs.keys().map(|it| it.shard.0 + 1).max().unwrap_or(0);
-        for shard in (known..cluster.leaders.len() as u16).map(ShardId) {
+        for shard in (0..cluster.leaders.len() as u16).map(ShardId) {
             for origin in cluster.origins.iter().copied() {
-                let log = LogId { origin, shard };
-                let copy = backup.copy(log)?;
-                let copy = copy.map_err(|damage| Failure::Failed(damaged(&damage)))?;
-                if let Some(start) = backup.recorded_start(log)
-                    && let Some(why) = backup.shortfall(copy.held())
-                {
-                    self.warn(format!("log {log}: {why}; it is copied again"));
-                    self.lost.insert(log, start);
-                }
-                self.logs.insert(log, OneLog::new(copy, shard.0 > shards));
+                self.open_log(&backup, LogId { origin, shard })?;
             }
         }
         self.backup = Some(backup);
+        Ok(())
+    }
+
+    fn open_log(&mut self, backup: &Backup, log: LogId) -> Result<(), Failure> {
+        if self.logs.contains_key(&log) || self.damaged.contains(&log) {
+            return Ok(());
+        }
+        let copy = match backup.copy(log)? {
+            Ok(copy) => copy,
+            Err(damage) => {
+                let (owner, why) = (backup.last_owner(log)?, damaged(&damage));
+                self.warn(format!("{owner} is not copied: {why}; fix: {DAMAGE_FIX}"));
+                self.damaged.insert(log);
+                return Ok(());
+            }
+        };
+        if let Some(why) = backup.shortfall(copy.held())
+            && let Some(start) = backup.recorded_start(log)?
+        {
+            self.warn(format!(
+                "{}: {why}; it is copied again",
+                backup.last_owner(log)?
+            ));
+            self.lost.insert(log, start);
+        }
+        self.logs
+            .insert(log, OneLog::new(copy, log.shard.0 > backup.shards()));
         Ok(())
     }
 
@@ -211,12 +235,13 @@ impl<'a> Run<'a> {
     /// differs, no log may get a block, or the backup would mix two histories.
     fn ask(&mut self, client: &mut Client, address: &str) -> Result<(), Failure> {
         let mut patience = PATIENCE;
+        let mut pace = Pace::new(self.bytes_per_s, self.logs.len());
         let logs = self.logs.values_mut();
         let mut results: Vec<_> = logs.map(|one| one.compare(client, &mut patience)).collect();
         if !self.differs() {
             for (one, result) in self.logs.values_mut().zip(&mut results) {
                 if let Ok(has_all) = *result
-                    && let Err(why) = one.take(client, has_all, &mut self.pace, &mut patience)
+                    && let Err(why) = one.take(client, has_all, &mut pace, &mut patience)
                 {
                     *result = Err(why);
                 }
@@ -250,25 +275,30 @@ impl<'a> Run<'a> {
                         that runs";
             return Err(Failure::Failed(text.to_owned()));
         };
-        let (mut reaches_ends, mut is_whole) = (true, true);
+        let mut reaches_ends = self.damaged.is_empty();
+        let mut is_whole = reaches_ends;
         for (log, one) in &mut self.logs {
             let new = one.save()?;
             let (held, outcome) = (one.held(), one.outcome());
             print(&backup, held, &format!("{new} blocks new"))?;
             if let Some(text) = explain(outcome) {
-                eprintln!("millrace: log {log}: {text}");
+                eprintln!("millrace: {}: {text}", backup.owner(held)?);
             }
             reaches_ends &= matches!(outcome, Outcome::Complete | Outcome::NewGap);
             is_whole &= outcome == Outcome::Complete;
             if let Some(start) = self.lost.get(log).filter(|it| **it < held.start.offset) {
-                let end = held.start.offset;
+                let owner = backup.owner(held)?;
                 eprintln!(
-                    "millrace: log {log}: offsets {start} to {end} were lost from the backup, and \
-                     the cluster has trimmed them; fix: keep any older copy of this backup"
+                    "millrace: {owner}: {} were lost from the backup, and the cluster has trimmed \
+                     them; fix: keep any older copy of this backup",
+                    owner.offsets(start.0, held.start.offset.0)
                 );
                 is_whole = false;
             }
         }
+        let before = self.keep.map(|_| backup.size()).transpose()?;
+        let confirmed = self.logs.values_mut().filter_map(OneLog::confirmed);
+        backup.expire(confirmed, now_s(), self.keep.map(|it| it.as_secs()))?;
         if reaches_ends {
             let logs: Vec<_> = self.logs.values().map(|one| one.held().clone()).collect();
             backup.note_nodes(&self.addresses)?;
@@ -277,8 +307,26 @@ impl<'a> Run<'a> {
                 .try_for_each(|it| backup.note_settings(it))?;
             backup.complete(began, &logs)?;
         }
+        print_size(backup.size()?, before)?;
         Ok(ExitCode::from(u8::from(!is_whole)))
     }
+}
+
+/// `before` is the size before `--keep` was applied, if the run had that flag.
+fn print_size(size: Size, before: Option<Size>) -> std::io::Result<()> {
+    let keep = match before {
+        Some(before) => format!(
+            "; --keep dropped {}",
+            bytes(before.all.saturating_sub(size.all))
+        ),
+        None if size.removed > 0 => "; to bound that, pass --keep AGE".to_owned(),
+        None => String::new(),
+    };
+    say(format_args!(
+        "the backup takes {}, of which the cluster has removed {}{keep}",
+        bytes(size.all),
+        bytes(size.removed)
+    ))
 }
 
 fn is_removed(topology: &Topology, cluster: OriginId) -> bool {
@@ -293,6 +341,10 @@ fn waits_for_leader(one: &OneLog) -> bool {
 fn explain(outcome: Outcome) -> Option<String> {
     Some(match outcome {
         Outcome::Complete | Outcome::NewGap | Outcome::Differs => return None,
+        Outcome::Overtaken => "retention was faster than this run; fix: run the command again \
+            without --bytes-per-s; if that is not enough, use a faster disk or line, or raise the \
+            stream's limits"
+            .to_owned(),
         Outcome::Short => {
             "no node returned the whole log; fix: see above, and run the command again".to_owned()
         }

@@ -3,10 +3,8 @@
 
 use super::Arguments;
 use crate::cli::Failure;
-use crate::cli::restore::failure;
 use millrace::init::{Invitation, Settings};
 use millrace::offline::backup::Backup;
-use millrace::offline::restore::RestoreError;
 use millrace::status_json::Status;
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -167,12 +165,7 @@ pub(super) fn of_backup(
         &last.shard.0.saturating_sub(backup.shards()).to_string(),
     )?;
     for log in &logs {
-        if backup
-            .topology(*log)?
-            .map_err(RestoreError::Damaged)
-            .map_err(failure)?
-            .is_some()
-        {
+        if backup.topology(*log)?.is_some() {
             return join_star(
                 settings,
                 first.origin.0,

@@ -1,8 +1,8 @@
-//! Looks for the cluster of which this one is a restored backup.
+//! What a restore has left to do: the old cluster may still answer, and retention is on hold.
 
 use crate::cli::nodes::{all_at_once, ask};
 use millrace::status::cluster::Cluster;
-use millrace::status::problems::{Problem, ShellWord};
+use millrace::status::problems::{Problem, ShellWord, holds};
 use millrace::transport::connect;
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use std::time::Duration;
 const CONNECT: Duration = Duration::from_millis(500);
 
 pub(super) fn problems(cluster: &Cluster) -> Vec<Problem> {
-    let mut found = Vec::new();
+    let mut found = holds::warnings(cluster);
     for (member, status) in cluster.answering() {
         let Some(old) = status
             .resize

@@ -36,6 +36,7 @@ fn a_drill_restores_a_star_with_new_secrets_and_stops_nothing() {
     let [a] = cluster();
     let [secondary] = a.second_site();
     succeeds(a.command("token new shop --read --out shop.token"));
+    succeeds(a.command("stream set orders --retention-age 1d --yes"));
     succeeds(a.shell("umask 022; millrace backup --to backup"));
     let mut drill = Machine::new();
     let from = format!("--from-backup {}", a.file("backup").display());
@@ -49,6 +50,8 @@ fn a_drill_restores_a_star_with_new_secrets_and_stops_nothing() {
     drill.start();
     let status = status_with(&drill, "if this is a drill");
     succeeds(drill.shell(printed(&status, "rm ")));
+    let status = status_with(&drill, "trims nothing");
+    succeeds(drill.shell(printed(&status, "millrace cursor delete")));
     let second = Machine::joining(&drill.invitation());
     succeeds(drill.command(&format!("node add {}", second.address)));
     assert_works(&second, "one\n");
@@ -77,7 +80,7 @@ fn a_stream_in_a_reused_log_is_named_and_restored_on_each_holder() {
     let a = &machines[0];
     for record in ["old\n", "one\n"] {
         succeeds(a.command("stream delete orders --yes"));
-        succeeds(a.command("stream create orders --shards 2"));
+        succeeds(a.command("stream create orders --shards 2 --retention-age 1d"));
         for shard in 0..2 {
             let append = a.command(&format!("append --stream orders --shard {shard}"));
             assert_appended(&feed(append, record));
@@ -89,7 +92,9 @@ fn a_stream_in_a_reused_log_is_named_and_restored_on_each_holder() {
     let scrubbed = succeeds(a.command("scrub"));
     for name in ["shard 0 of stream orders", "shard 1 of stream orders"] {
         assert!(
-            verified.contains(&format!("offsets 0 to 1, sound ({name})")),
+            verified
+                .lines()
+                .any(|it| it.starts_with(name) && it.ends_with("offsets 0 to 1, sound")),
             "{verified}"
         );
         assert!(scrubbed.contains(name), "{scrubbed}");

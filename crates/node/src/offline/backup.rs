@@ -2,9 +2,11 @@
 //!
 //! ```text
 //! DIR/backup.toml                 which cluster, and its last complete run (`manifest.rs`)
+//! DIR/removed.toml                when the cluster removed which records (`removals.rs`)
 //! DIR/7-0/checkpoint              where the log begins; all below its high watermark is durable
 //! DIR/7-0/00000000000000000000.seg
 //! DIR/7-0.offsets-0-4711/         what was copied before a gap
+//! DIR/deleted/7-3.offsets-0-9/    what was copied of a deleted stream
 //! ```
 //!
 //! A segment equals the node's byte for byte, without the unused space at its end. If the
@@ -13,35 +15,45 @@
 //! truncates the rest. If the node trimmed blocks before they were copied, the backup moves its
 //! older part aside and continues after the gap. Read `cli/backup.rs` and `restore.rs` next.
 
+mod lists;
 mod manifest;
 mod noted;
+pub mod pace;
+pub mod removals;
+pub(super) mod rescue;
 
 pub use noted::NotedSettings;
 
-use super::padded::{Padded, pack, unpack};
+use super::intact::{Blocks, Remains, files, first_tag, spare_tag, write_spare_tag};
+use super::owner::{Loss, Owner};
+use super::padded::{pack, unpack};
 use super::scan::{Damage, Headers, Segment, Stop, after, header_at, segments, walk};
 use crate::atomic_file;
 use crate::datadir::files::{create_directory, parse_log_directory};
 use crate::datadir::hard_links::open_unshared;
+use lists::{MANIFEST, NODES, REMOVALS, SETTINGS};
 pub use manifest::LastRun;
 use manifest::Manifest;
 use millrace_wire::checkpoint::{self, Checkpoint, LogStart};
 use millrace_wire::limits::MAX_NODES;
-use millrace_wire::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
+use millrace_wire::limits::{CHECKPOINT_COPY, SEGMENT_HEADER};
 use millrace_wire::packed::is_thin;
 use millrace_wire::segment::{self, file_name};
-use millrace_wire::streams::Tag;
+use millrace_wire::streams::{LogKind, Tag};
 use millrace_wire::topology::Topology;
-use millrace_wire::types::{BlockNo, LogId, Offset, OriginId};
+use millrace_wire::types::{BlockNo, LogId, Offset, OriginId, Tick};
 use millrace_wire::{batch, block};
+use removals::{Removals, Start, Starts};
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
-const MANIFEST: &str = "backup.toml";
-/// The addresses of the nodes, one a line. Older versions would refuse them in the manifest.
-const NODES: &str = "nodes";
+/// The folder for the parts of deleted streams.
+const DELETED: &str = "deleted";
+/// A part has this name while it is removed, so that a kill leaves no half of a part.
+const DROPPING: &str = "dropping";
 
 /// Bytes written between syncs. A killed backup copies at most this much again.
 const SAVE_BYTES: u64 = 64 << 20;
@@ -66,6 +78,21 @@ pub struct Held {
     pub end: LogStart,
     /// Offsets copied before a gap, each range in a directory of its own.
     pub before: Vec<(u64, u64)>,
+}
+
+/// A folder with earlier records of a log: those before a gap, or of a deleted stream.
+pub(super) struct Part {
+    path: PathBuf,
+    offsets: Range<u64>,
+}
+
+/// The bytes of a backup's segment files.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Size {
+    /// All of them.
+    pub all: u64,
+    /// Those that the cluster has removed.
+    pub removed: u64,
 }
 
 /// Why blocks received from a node were not added to the backup.
@@ -99,6 +126,8 @@ pub struct Copy {
     unpacked: Option<Vec<[LogStart; 2]>>,
     /// Where the newest segment begins.
     newest: Option<LogStart>,
+    /// The tick of the last block that was added.
+    tick: Option<Tick>,
 }
 
 /// The result of scanning a log's files.
@@ -112,8 +141,7 @@ pub(super) struct Scan {
 impl Backup {
     /// Opens the backup of this cluster, or begins it in a directory that is empty or missing.
     pub fn create(directory: &Path, cluster: OriginId, shards: u16) -> io::Result<Backup> {
-        let path = directory.join(MANIFEST);
-        if !path.exists() {
+        if !MANIFEST.exists(directory) {
             let parent = directory
                 .parent()
                 .filter(|parent| !parent.as_os_str().is_empty());
@@ -153,8 +181,8 @@ impl Backup {
             );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, text));
         };
-        if !path.exists() {
-            atomic_file::write(&path, Manifest::new(cluster, shards).text().as_bytes())?;
+        if !MANIFEST.exists(directory) {
+            MANIFEST.write(directory, &Manifest::new(cluster, shards).text())?;
         }
         Backup::locked(directory, Some(lock))?.of(cluster, shards)
     }
@@ -187,10 +215,7 @@ impl Backup {
             return Ok(());
         }
         self.manifest.set_packed();
-        atomic_file::write(
-            &self.directory.join(MANIFEST),
-            self.manifest.text().as_bytes(),
-        )
+        MANIFEST.write(&self.directory, &self.manifest.text())
     }
 
     /// How many shards the stream `default` has.
@@ -198,11 +223,29 @@ impl Backup {
         self.manifest.shards
     }
 
+    /// Whether a directory holds a backup.
+    pub fn is_in(directory: &Path) -> bool {
+        MANIFEST.exists(directory)
+    }
+
+    /// Where it is.
+    pub fn directory(&self) -> &Path {
+        &self.directory
+    }
+
+    fn folder(&self, log: LogId) -> PathBuf {
+        self.directory.join(log.to_string())
+    }
+
+    pub(super) fn kind(&self, log: LogId) -> LogKind {
+        LogKind::of(log.shard.0, self.shards())
+    }
+
     /// Opens a backup that is there.
     pub fn open(directory: &Path) -> io::Result<Backup> {
-        if !directory.join(MANIFEST).is_file() {
+        if !Backup::is_in(directory) {
             let text = format!(
-                "{} is not a backup: it has no {MANIFEST}; fix: name the directory that \
+                "{} is not a backup: it has no backup.toml; fix: name the directory that \
                  `millrace backup --to` was given",
                 directory.display()
             );
@@ -212,8 +255,13 @@ impl Backup {
     }
 
     fn locked(directory: &Path, lock: Option<File>) -> io::Result<Backup> {
-        let path = directory.join(MANIFEST);
-        let text = fs::read_to_string(&path).map_err(|error| error.to_string());
+        let path = MANIFEST.path(directory);
+        let text = MANIFEST
+            .read(directory)
+            .map_err(|error| match error.kind() {
+                io::ErrorKind::PermissionDenied => format!("{error}; fix: run this as its owner"),
+                _ => format!("{error}; fix: {}", manifest::FIX),
+            });
         let manifest = text.and_then(|text| Manifest::parse(&text));
         let manifest = manifest.map_err(|why| {
             let text = format!("{}: {why}", path.display());
@@ -240,14 +288,19 @@ impl Backup {
         self.manifest.last_run()
     }
 
-    /// Why a log is incomplete: it is empty, or shorter than after the last complete run.
+    /// Why a log is incomplete: it is empty, or has lost its end or got a gap since the last
+    /// complete run.
     pub fn shortfall(&self, held: &Held) -> Option<String> {
-        self.manifest.shortfall(held)
+        let stream = self.last_owner(held.log).map(|it| it.tag.start);
+        self.manifest.shortfall(held, stream.unwrap_or_default())
     }
 
-    /// The first offset of a log after the last complete run.
-    pub fn recorded_start(&self, log: LogId) -> Option<Offset> {
-        self.manifest.copied(log).map(|it| it.start())
+    /// The first offset of a log after the last complete run. None if a later run has moved those
+    /// records into a part.
+    pub fn recorded_start(&self, log: LogId) -> io::Result<Option<Offset>> {
+        let parts = self.parts(log)?;
+        let start = self.manifest.copied(log).map(|it| it.start());
+        Ok(start.filter(|start| parts.iter().all(|it| it.offsets.start < start.0)))
     }
 
     /// Records that `logs` hold all that was committed at the time `began`. They must be saved.
@@ -255,16 +308,12 @@ impl Backup {
         let sized = |held: &Held| Ok((held.clone(), self.bytes(held.log)?));
         let logs = logs.iter().map(sized).collect::<io::Result<Vec<_>>>()?;
         self.manifest.complete(began, &logs);
-        let path = self.directory.join(MANIFEST);
-        atomic_file::write(&path, self.manifest.text().as_bytes())
+        MANIFEST.write(&self.directory, &self.manifest.text())
     }
 
     /// Records where the cluster's nodes are.
     pub fn note_nodes(&self, addresses: &[String]) -> io::Result<()> {
-        atomic_file::write(
-            &self.directory.join(NODES),
-            (addresses.join("\n") + "\n").as_bytes(),
-        )
+        NODES.write(&self.directory, &(addresses.join("\n") + "\n"))
     }
 
     /// Notes the settings of the node with this status.
@@ -273,30 +322,94 @@ impl Backup {
             return Ok(());
         };
         let text = toml::to_string(&noted).expect("flags and text are valid TOML");
-        atomic_file::write(&self.directory.join(noted::FILE), text.as_bytes())
+        SETTINGS.write(&self.directory, &text)
     }
 
     /// None if an older version made the backup, or if it lacked the right `status`.
     pub fn noted_settings(&self) -> io::Result<Option<NotedSettings>> {
-        let path = self.directory.join(noted::FILE);
-        let damaged = |error: toml::de::Error| {
+        let damaged = |why: &str| {
             io::Error::other(format!(
-                "{}: {}; fix: remove this file, and pass the settings with --set",
-                path.display(),
-                error.message()
+                "{}: {why}; fix: remove this file, and pass the settings with --set",
+                SETTINGS.path(&self.directory).display(),
             ))
         };
-        match fs::read(&path) {
+        match SETTINGS.read(&self.directory) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            bytes => NotedSettings::parse(&String::from_utf8_lossy(&bytes?))
+            Err(error) => Err(damaged(&error.to_string())),
+            Ok(text) => NotedSettings::parse(&text)
                 .map(Some)
-                .map_err(damaged),
+                .map_err(|it| damaged(it.message())),
         }
+    }
+
+    /// Its own small files that are damaged or missing. A complete run writes them anew.
+    pub fn damaged_lists(&self) -> Vec<PathBuf> {
+        Vec::from_iter(
+            lists::ALL
+                .iter()
+                .filter_map(|it| it.damaged(&self.directory)),
+        )
+    }
+
+    pub(super) fn removals(&self) -> Removals {
+        let text = REMOVALS.read(&self.directory).unwrap_or_default();
+        toml::from_str(&text).unwrap_or_default()
+    }
+
+    /// Notes where these logs begin in the cluster, and drops what the cluster removed at least
+    /// `keep_s` seconds before the Unix time `now_s`. Each copy must be saved and complete.
+    pub fn expire<'a>(
+        &self,
+        logs: impl Iterator<Item = (&'a mut Copy, Starts)>,
+        now_s: u64,
+        keep_s: Option<u64>,
+    ) -> io::Result<()> {
+        let (mut removals, dropping) = (self.removals(), self.directory.join(DROPPING));
+        remove_folder(&dropping)?;
+        for (copy, mut starts) in logs {
+            // A deleted stream is gone before its blocks are trimmed.
+            let (log, stream) = (copy.held.log, self.owner(&copy.held)?.tag.start);
+            let (block, offset) = (stream.block.0, stream.offset.0);
+            starts.leader = starts.leader.max(Start { block, offset });
+            let place = removals.note(log, starts, now_s, keep_s);
+            if place == Start::default() {
+                continue;
+            }
+            // The oldest records go first, so that a kill leaves no gap.
+            for part in self
+                .parts(log)?
+                .iter()
+                .filter(|it| it.offsets.end <= place.offset)
+            {
+                remove_part(&part.path, &dropping)?;
+            }
+            copy.held.before = self.before(log)?;
+            copy.drop_before(BlockNo(place.block))?;
+        }
+        let text = toml::to_string(&removals).map_err(io::Error::other)?;
+        REMOVALS.write(&self.directory, &text)
+    }
+
+    /// What its segment files take.
+    pub fn size(&self) -> io::Result<Size> {
+        let (mut size, removals) = (Size::default(), self.removals());
+        for log in self.logs()? {
+            let start = removals.newest(log);
+            let parts = self.parts(log)?.into_iter().map(|it| it.path);
+            for folder in parts.chain([self.folder(log)]) {
+                for file in files(&folder, log)? {
+                    let bytes = fs::metadata(&file.path)?.len();
+                    size.all += bytes;
+                    size.removed += if file.named.0 < start.block { bytes } else { 0 };
+                }
+            }
+        }
+        Ok(size)
     }
 
     /// Where the nodes were at the last complete run; none if an older version made it.
     pub fn nodes(&self) -> Vec<String> {
-        let text = fs::read_to_string(self.directory.join(NODES)).unwrap_or_default();
+        let text = NODES.read(&self.directory).unwrap_or_default();
         text.split_whitespace()
             .take(4 * MAX_NODES)
             .map(str::to_owned)
@@ -306,7 +419,7 @@ impl Backup {
     /// The total size of a log's segment files, with padding. A packed file that is cut short
     /// counts for nothing.
     fn bytes(&self, log: LogId) -> io::Result<u64> {
-        let segments = segments(&self.directory.join(log.to_string()), log)?;
+        let segments = segments(&self.folder(log), log)?;
         Ok(segments
             .iter()
             .filter(|one| !one.is_packed || one.start.is_some())
@@ -314,44 +427,117 @@ impl Backup {
             .sum())
     }
 
-    /// Reads every block of a log, and of its parts before gaps. Checks its CRCs, and that it
-    /// continues the previous block.
+    /// Reads every block of a log and of its parts. Checks its CRCs, and that it continues the
+    /// previous block.
     pub fn verify(&self, log: LogId) -> io::Result<Result<Held, Damage>> {
-        for (from, to) in self.before(log)? {
-            let part = self.directory.join(part_name(log, from, to));
-            if let Err(damage) = self.scan_in(&part, log, true)? {
+        for part in self.parts(log)? {
+            if let Err(damage) = self.scan_in(&part.path, log, true)? {
                 return Ok(Err(damage));
             }
         }
         Ok(self.scan(log, true)?.map(|scan| scan.held))
     }
 
-    /// The newest topology of a star in a log. Each segment repeats the current topology, so only
-    /// the last segment with blocks is read.
-    pub fn topology(&self, log: LogId) -> io::Result<Result<Option<Topology>, Damage>> {
-        match self.scan(log, false)? {
-            Ok(scan) => newest_topology(&scan).map(Ok),
-            Err(damage) => Ok(Err(damage)),
+    /// The records of a log and its parts that are damaged or missing. Reads every block.
+    pub fn losses(&self, log: LogId) -> io::Result<Vec<Loss>> {
+        let (remains, mut losses) = (self.remains(log, &self.parts(log)?)?, Vec::new());
+        for (owner, offsets) in remains.owners() {
+            losses.extend(remains.read(owner, &offsets, |_, _| Ok(()))?);
         }
+        Ok(losses)
     }
 
-    /// Says whose records a log holds now. Each segment begins with the tag, and each stream with a
-    /// new segment.
-    pub fn tag(&self, held: &Held) -> io::Result<Tag> {
-        if held.log.shard.0 <= self.shards() || held.start.block == held.end.block {
-            return Ok(Tag::default());
+    /// The files of a log and of these parts, whatever their state.
+    pub(super) fn remains(&self, log: LogId, parts: &[Part]) -> io::Result<Remains> {
+        let (mut remains, folder) = (Remains::new(log, Some(self.kind(log))), self.folder(log));
+        for part in parts {
+            remains.add(&part.path)?;
+            remains.expect(part.offsets.clone());
         }
-        let segments = segments(&self.directory.join(held.log.to_string()), held.log)?;
-        let newest = segments.iter().rfind(|one| one.named < held.end.block);
-        let mut file = Padded::open(&newest.ok_or(io::ErrorKind::NotFound)?.path)?;
-        let (header, bytes) = block_at(&mut file, SEGMENT_HEADER as u64)?;
-        Ok(Tag::in_block(bytes, &header).unwrap_or_default())
+        remains.add(&folder)?;
+        let copied = self.manifest.copied(log);
+        let known = super::salvage::read_checkpoint(&folder).ok().flatten();
+        // The checkpoint is newer, if a run was killed while it dropped files.
+        let start = known.map(|it| it.log_start.offset);
+        if let Some(Offset(start)) = start.or(copied.map(|it| it.start())) {
+            remains.expect(start..copied.map_or(start, |it| it.end_offset.max(start)));
+        }
+        remains.expect_blocks(&folder, BlockNo(copied.map_or(0, |it| it.end_block)));
+        Ok(remains)
+    }
+
+    /// The newest topology of a star in a log. Each segment begins with the current topology, so
+    /// an earlier segment is read only if that block is damaged.
+    pub fn topology(&self, log: LogId) -> io::Result<Option<Topology>> {
+        for file in files(&self.folder(log), log)?.iter().rev() {
+            let (mut blocks, mut newest, mut has_first) = (Blocks::open(file, log)?, None, false);
+            while let Some((header, bytes)) = blocks.next()? {
+                has_first |= header.first_in_segment;
+                for (batch, prefix) in block::walk(bytes, &header) {
+                    if prefix.kind == batch::Kind::Config.number() {
+                        let body = &batch[usize::from(prefix.header_len)..];
+                        newest = Topology::decode(body).map(|it| it.0).or(newest);
+                    }
+                }
+            }
+            if has_first || newest.is_some() {
+                return Ok(newest);
+            }
+        }
+        Ok(None)
+    }
+
+    /// Whose records lie at the end of `held`.
+    pub fn owner(&self, held: &Held) -> io::Result<Owner> {
+        self.owner_before(
+            held.log,
+            Some(held.end.block).filter(|it| *it > held.start.block),
+        )
+    }
+
+    /// Whose records a log held last, even if it is damaged.
+    pub fn last_owner(&self, log: LogId) -> io::Result<Owner> {
+        self.owner_before(log, None)
+    }
+
+    fn owner_before(&self, log: LogId, end: Option<BlockNo>) -> io::Result<Owner> {
+        let (kind, folder, mut tag) = (self.kind(log), self.folder(log), None);
+        if kind == LogKind::Pool {
+            let files = files(&folder, log)?;
+            if let Some(file) = files
+                .iter()
+                .rfind(|it| end.is_none_or(|end| it.named < end))
+            {
+                tag = first_tag(file, log)?;
+            }
+            if end.is_none() {
+                tag = spare_tag(&folder)
+                    .into_iter()
+                    .chain(tag)
+                    .max_by_key(|it| it.block);
+            }
+        }
+        Ok(Owner {
+            log,
+            kind: Some(kind),
+            tag: tag.unwrap_or_default(),
+        })
+    }
+
+    /// The log that held this shard of a stream last.
+    pub fn log_of(&self, stream: &str, shard: u16) -> io::Result<Option<LogId>> {
+        for log in self.logs()? {
+            if self.last_owner(log)?.shard() == Some((stream, shard)) {
+                return Ok(Some(log));
+            }
+        }
+        Ok(None)
     }
 
     /// Checks a log's newest file and opens the log for appending. Returns any damage in that file.
     /// Checks all files if they are smaller than after the last complete run.
     pub fn copy(&self, log: LogId) -> io::Result<Result<Copy, Damage>> {
-        let directory = self.directory.join(log.to_string());
+        let directory = self.folder(log);
         if is_unused(&directory, log)? {
             create_directory(&directory)?;
             save(
@@ -390,12 +576,13 @@ impl Backup {
             file,
             unsaved: 0,
             sequence: scan.sequence,
+            tick: None,
         }))
     }
 
     /// Scans all files of a log, or only the newest durable file and later ones.
     pub(super) fn scan(&self, log: LogId, whole: bool) -> io::Result<Result<Scan, Damage>> {
-        self.scan_in(&self.directory.join(log.to_string()), log, whole)
+        self.scan_in(&self.folder(log), log, whole)
     }
 
     fn scan_in(
@@ -448,17 +635,21 @@ impl Backup {
 
     /// Offsets of a log that were copied before a gap, ascending.
     fn before(&self, log: LogId) -> io::Result<Vec<(u64, u64)>> {
-        let prefix = format!("{log}.offsets-");
-        let mut found = Vec::new();
-        for entry in fs::read_dir(&self.directory)? {
-            let name = entry?.file_name();
-            let range = name.to_str().and_then(|name| name.strip_prefix(&prefix));
-            let range = range.and_then(|range| range.split_once('-'));
-            let range = range.and_then(|(from, to)| Some((from.parse().ok()?, to.parse().ok()?)));
-            found.extend(range);
-        }
+        let parts = parts_in(&self.directory, log)?;
+        let mut found = Vec::from_iter(parts.iter().map(|it| (it.offsets.start, it.offsets.end)));
         found.sort_unstable();
         Ok(found)
+    }
+
+    /// All parts of a log, ascending.
+    pub(super) fn parts(&self, log: LogId) -> io::Result<Vec<Part>> {
+        let mut parts = parts_in(&self.directory, log)?;
+        let deleted = self.directory.join(DELETED);
+        if deleted.try_exists()? {
+            parts.extend(parts_in(&deleted, log)?);
+        }
+        parts.sort_by_key(|it| (it.offsets.start, it.offsets.end));
+        Ok(parts)
     }
 }
 
@@ -473,6 +664,44 @@ impl Held {
 }
 
 impl Copy {
+    /// A log without blocks in an empty folder.
+    fn empty(folder: &Path, log: LogId, start: LogStart, is_packed: bool) -> Copy {
+        Copy {
+            held: Held {
+                log,
+                start,
+                end: start,
+                before: Vec::new(),
+            },
+            directory: folder.to_owned(),
+            file: None,
+            unsaved: 0,
+            sequence: 0,
+            unpacked: is_packed.then(Vec::new),
+            newest: None,
+            tick: None,
+        }
+    }
+
+    /// When the cluster wrote the last block that this process has added.
+    pub fn tick(&self) -> Option<Tick> {
+        self.tick
+    }
+
+    /// Removes the segments that end at or before `block`. The newest one stays: the next run
+    /// compares its last block with the cluster's.
+    fn drop_before(&mut self, block: BlockNo) -> io::Result<()> {
+        let files = segments(&self.directory, self.held.log)?;
+        let mut starts = files.iter().filter_map(|it| it.start);
+        let start = starts.rfind(|it| it.block <= block && it.block < self.held.end.block);
+        if let Some(start) = start.filter(|it| it.block > self.held.start.block) {
+            self.held.start = start;
+            self.save()?;
+        }
+        let mut dropped = files.iter().filter(|it| it.named < self.held.start.block);
+        dropped.try_for_each(|it| fs::remove_file(&it.path))
+    }
+
     /// What the log holds now.
     pub fn held(&self) -> &Held {
         &self.held
@@ -513,6 +742,9 @@ impl Copy {
             }
             if header.first_in_segment {
                 self.roll()?;
+                if let Some(tag) = Tag::in_block(bytes, &header) {
+                    write_spare_tag(&self.directory, &tag)?;
+                }
             }
             let Some((file, position)) = &mut self.file else {
                 return Err(Refused::Unsound(end.block));
@@ -521,6 +753,7 @@ impl Copy {
             *position += len as u64;
             self.unsaved += len as u64;
             self.held.end = after(&header);
+            self.tick = Some(header.last_tick);
         }
         if self.unsaved >= SAVE_BYTES {
             self.save()?;
@@ -558,8 +791,12 @@ impl Copy {
         let log = self.held.log;
         if !self.is_empty() {
             let (from, to) = (self.held.start.offset.0, self.held.end.offset.0);
-            let aside = part_name(log, from, to);
-            fs::rename(&self.directory, self.directory.with_file_name(aside))?;
+            let aside = self.directory.with_file_name(part_name(log, from, to));
+            // Only parts without records can get the same name.
+            if from == to && self.held.before.pop_if(|it| *it == (from, to)).is_some() {
+                remove_part(&aside, &self.directory.with_file_name(DROPPING))?;
+            }
+            fs::rename(&self.directory, aside)?;
             self.held.before.push((from, to));
             create_directory(&self.directory)?;
         }
@@ -569,15 +806,15 @@ impl Copy {
     }
 
     /// As `begin_anew`, after a delete or a create. Nothing is missing then. The files of a deleted
-    /// stream move into `deleted/`, where no restore looks.
+    /// stream move into `deleted/`, where only `dump` looks.
     pub fn begin_stream(&mut self, start: LogStart) -> io::Result<()> {
         self.begin_anew(start)?;
-        let deleted = self.directory.with_file_name("deleted");
+        let deleted = self.directory.with_file_name(DELETED);
         for (from, to) in std::mem::take(&mut self.held.before) {
             let name = part_name(self.held.log, from, to);
             let part = self.directory.with_file_name(&name);
             if from == to {
-                fs::remove_dir_all(part)?;
+                remove_part(&part, &self.directory.with_file_name(DROPPING))?;
             } else {
                 create_directory(&deleted)?;
                 fs::rename(part, deleted.join(name))?;
@@ -623,38 +860,50 @@ fn part_name(log: LogId, from: u64, to: u64) -> String {
     format!("{log}.offsets-{from}-{to}")
 }
 
+/// The log and the offsets in the name of a part.
+pub(super) fn parse_part(name: &str) -> Option<(LogId, Range<u64>)> {
+    let (log, offsets) = name.split_once(".offsets-")?;
+    let (from, to) = offsets.split_once('-')?;
+    Some((
+        parse_log_directory(log)?,
+        from.parse().ok()?..to.parse().ok()?,
+    ))
+}
+
+fn parts_in(directory: &Path, log: LogId) -> io::Result<Vec<Part>> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        let named = entry.file_name().to_str().and_then(parse_part);
+        if let Some((_, offsets)) = named.filter(|it| it.0 == log) {
+            found.push(Part {
+                path: entry.path(),
+                offsets,
+            });
+        }
+    }
+    Ok(found)
+}
+
+/// Removes a part by way of the name `dropping`.
+fn remove_part(part: &Path, dropping: &Path) -> io::Result<()> {
+    remove_folder(dropping)?;
+    atomic_file::commit(part, dropping)?;
+    remove_folder(dropping)
+}
+
+/// Removes a folder, if it is there.
+pub(super) fn remove_folder(folder: &Path) -> io::Result<()> {
+    if folder.try_exists()? {
+        fs::remove_dir_all(folder)?;
+    }
+    Ok(())
+}
+
 /// Whether a log's directory is missing, or has neither a checkpoint nor segments.
 fn is_unused(directory: &Path, log: LogId) -> io::Result<bool> {
     Ok(!directory.try_exists()?
         || !directory.join("checkpoint").try_exists()? && segments(directory, log)?.is_empty())
-}
-
-fn newest_topology(scan: &Scan) -> io::Result<Option<Topology>> {
-    let end = scan.held.end.block;
-    let Some(segment) = scan.segments.iter().rfind(|one| one.named < end) else {
-        return Ok(None);
-    };
-    let mut file = Padded::open(&segment.path)?;
-    let (mut position, mut newest) = (SEGMENT_HEADER as u64, None);
-    for _ in segment.named.0..end.0 {
-        let (header, bytes) = block_at(&mut file, position)?;
-        position += bytes.len() as u64;
-        for (batch, prefix) in block::walk(bytes, &header) {
-            if prefix.kind == batch::Kind::Config.number() {
-                let body = &batch[usize::from(prefix.header_len)..prefix.total_len()];
-                newest = Topology::decode(body).map(|it| it.0).or(newest);
-            }
-        }
-    }
-    Ok(newest)
-}
-
-/// A block of a file that was checked.
-fn block_at(file: &mut Padded, position: u64) -> io::Result<(block::BlockHeader, &[u8])> {
-    let header = block::read_header(file.view(position, DISK_ALIGNMENT)?)
-        .map_err(|_| io::ErrorKind::InvalidData)?;
-    let bytes = file.view(position, header.padded_len())?;
-    Ok((header, bytes))
 }
 
 /// Durably records that a log holds the blocks from `start` to `end`.

@@ -4,6 +4,7 @@ use crate::atomic_file;
 use crate::datadir::files::allocate;
 use crate::datadir::packed::Pages;
 use crate::datadir::unreadable::read_at;
+use millrace_wire::limits::DISK_ALIGNMENT;
 use millrace_wire::packed::{self, Table};
 use millrace_wire::segment::{self, SegmentHeader};
 use std::fs::File;
@@ -46,6 +47,18 @@ impl Padded {
         })
     }
 
+    /// The file's own bytes, even if it is packed.
+    pub(super) fn raw(path: &Path) -> io::Result<Padded> {
+        let file = File::open(path)?;
+        Ok(Padded {
+            len: file.metadata()?.len(),
+            file,
+            table: None,
+            window: Vec::new(),
+            start: 0,
+        })
+    }
+
     pub(super) fn is_packed(&self) -> bool {
         self.table.is_some()
     }
@@ -65,9 +78,12 @@ impl Padded {
     /// As `read`, but reads ahead.
     pub(super) fn view(&mut self, position: u64, len: usize) -> io::Result<&[u8]> {
         if position < self.start || (position - self.start) as usize + len > self.window.len() {
-            let mut bytes = vec![0; len.max(PIECE.min(self.len.saturating_sub(position)) as usize)];
-            self.read(position, &mut bytes)?;
-            (self.start, self.window) = (position, bytes);
+            // A failed read is retried by pages, so it must begin at a page.
+            let start = position - position % DISK_ALIGNMENT as u64;
+            let needed = (position - start) as usize + len;
+            let mut bytes = vec![0; needed.max(PIECE.min(self.len.saturating_sub(start)) as usize)];
+            self.read(start, &mut bytes)?;
+            (self.start, self.window) = (start, bytes);
         }
         Ok(&self.window[(position - self.start) as usize..][..len])
     }

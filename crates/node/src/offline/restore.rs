@@ -10,12 +10,16 @@
 //!
 //! With `cluster.copies`, every node is restored, and copies only the logs that it holds. With
 //! `cluster.join`, this node founds the new cluster alone, and the others are added later.
-//! `restore/shard.rs` restores one log into a cluster that lives on.
+//! `restore/shard.rs` restores one log into a cluster that lives on. `restore/hold.rs` suspends
+//! retention.
 
+mod hold;
 mod shard;
 
+pub use hold::Hold;
 pub use shard::restore_shard;
 
+use super::backup::rescue::rescue;
 use super::backup::{Backup, Held, LastRun, Scan, two_copies};
 use super::scan::Damage;
 use crate::atomic_file;
@@ -63,22 +67,46 @@ impl From<ConfigError> for RestoreError {
     }
 }
 
-/// Why a backup is incomplete, one line a cause. Reads only the newest file of each log.
-pub fn shortfalls(backup: &Backup) -> Result<Vec<String>, RestoreError> {
+/// What a restore has made of one log.
+#[derive(Clone, Debug)]
+pub struct RestoredLog {
+    /// The blocks that it took from the backup.
+    pub held: Held,
+    /// The first damage in the backup's log. `held` may then be only a part of that log.
+    pub damage: Option<Damage>,
+    /// Whether retention waits for the operator.
+    pub hold: Hold,
+}
+
+/// Why a backup is incomplete for these logs, one line a cause. Reads only the newest file of each
+/// log, and leaves damage to the restore.
+pub fn shortfalls(backup: &Backup, logs: &[LogId]) -> io::Result<Vec<String>> {
     let mut found = Vec::new();
     if backup.last_run() == LastRun::NoneComplete {
         found.push("no run of `millrace backup` was complete".to_owned());
     }
-    for log in backup.logs()? {
-        let scan = backup.scan(log, false)?.map_err(RestoreError::Damaged)?;
-        let why = backup.shortfall(&scan.held);
-        found.extend(why.map(|why| format!("log {log}: {why}")));
+    for log in logs {
+        if let Ok(scan) = backup.scan(*log, false)?
+            && let Some(why) = backup.shortfall(&scan.held)
+        {
+            found.push(format!("{}: {why}", backup.last_owner(*log)?));
+        }
     }
     Ok(found)
 }
 
-/// Restores a backup into the configured data directory. Returns what each copied log holds.
+/// As [`restore_logs`], for a sound backup.
 pub fn restore(backup: &Backup, config: &Config) -> Result<Vec<Held>, RestoreError> {
+    let logs = restore_logs(backup, config, false)?;
+    Ok(logs.into_iter().map(|it| it.held).collect())
+}
+
+/// Restores a backup into the configured data directory. Returns the copied logs.
+pub fn restore_logs(
+    backup: &Backup,
+    config: &Config,
+    accepts_damage: bool,
+) -> Result<Vec<RestoredLog>, RestoreError> {
     let logs = backup.logs()?;
     check_same_logs(backup, config)?;
     let directory = &config.node.data_dir;
@@ -88,7 +116,7 @@ pub fn restore(backup: &Backup, config: &Config) -> Result<Vec<Held>, RestoreErr
     let lock = identity::lock(directory)?;
     // Check again under the lock: another restore may have filled the directory meanwhile.
     check_empty(directory)?;
-    let done = fill(backup, &logs, config);
+    let done = fill(backup, &logs, config, accepts_damage);
     if done.is_err() {
         // Remove `node.toml` last, so that no node starts on leftovers. Keep the original error.
         let cleared = clear(directory).and_then(|()| fs::remove_file(directory.join("node.toml")));
@@ -100,7 +128,12 @@ pub fn restore(backup: &Backup, config: &Config) -> Result<Vec<Held>, RestoreErr
     done
 }
 
-fn fill(backup: &Backup, logs: &[LogId], config: &Config) -> Result<Vec<Held>, RestoreError> {
+fn fill(
+    backup: &Backup,
+    logs: &[LogId],
+    config: &Config,
+    accepts_damage: bool,
+) -> Result<Vec<RestoredLog>, RestoreError> {
     let directory = &config.node.data_dir;
     let identity = directory.join("node.toml");
     atomic_file::write(&identity, UNFINISHED.as_bytes())?;
@@ -124,10 +157,9 @@ fn fill(backup: &Backup, logs: &[LogId], config: &Config) -> Result<Vec<Held>, R
         let folder = directory.join(log.to_string());
         create_directory(&folder)?;
         let checkpoint = if restored.roster.voters.has(config.node.id) {
-            let scan = backup.scan(*log, true)?.map_err(RestoreError::Damaged)?;
-            copy(&scan, &folder)?;
-            (restored.start, restored.end) = (scan.held.start, scan.held.end);
-            all.push(scan.held);
+            let copied = copy_log(backup, *log, &folder, config, accepts_damage)?;
+            (restored.start, restored.end) = (copied.held.start, copied.held.end);
+            all.push(copied);
             let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
             restored.checkpoint(Time(now.as_micros() as u64))
         } else {
@@ -164,7 +196,7 @@ fn topologies(
 ) -> Result<Vec<Option<Topology>>, RestoreError> {
     let mut found = Vec::new();
     for log in logs {
-        found.push(backup.topology(*log)?.map_err(RestoreError::Damaged)?);
+        found.push(backup.topology(*log)?);
     }
     let (cluster, join) = (&config.cluster, &config.star.join);
     let refuse = |rule: &str, fix: &str| {
@@ -215,7 +247,32 @@ fn standalone_topology(config: &Config, after: Version) -> Result<Topology, Conf
     })
 }
 
-/// Copies a log's blocks.
+/// Fills an empty folder with the segments of a log.
+fn copy_log(
+    backup: &Backup,
+    log: LogId,
+    folder: &Path,
+    config: &Config,
+    accepts_damage: bool,
+) -> Result<RestoredLog, RestoreError> {
+    let (held, damage) = match backup.scan(log, true)? {
+        Ok(scan) => {
+            copy(&scan, folder)?;
+            (scan.held, None)
+        }
+        Err(damage) if accepts_damage => (rescue(backup, log, folder)?, Some(damage)),
+        Err(damage) => return Err(RestoreError::Damaged(damage)),
+    };
+    // A mirror's log must equal the primary's.
+    let hold = if makes_secondary(config) {
+        Hold::Needless
+    } else {
+        hold::add(folder, &held, config)?
+    };
+    Ok(RestoredLog { held, damage, hold })
+}
+
+/// Copies the blocks of a sound log.
 fn copy(scan: &Scan, directory: &Path) -> io::Result<()> {
     let whole = scan.segments.iter().enumerate();
     for (at, one) in whole.take(scan.stop.at + 1) {
@@ -226,8 +283,8 @@ fn copy(scan: &Scan, directory: &Path) -> io::Result<()> {
         } else {
             one.len
         };
-        // A kill may have left a file without a block.
-        if len == 0 {
+        // A kill may have left a file without a block, or a file that `--keep` has dropped.
+        if !(scan.held.start.block..scan.held.end.block).contains(&one.named) {
             continue;
         }
         let target = directory.join(one.path.file_name().unwrap_or_default());

@@ -10,11 +10,13 @@
 //! | `problems/peers.rs` | the others, as one node sees them | the page, the metric |
 //! | `problems/redundancy.rs` | the copies of each shard | the page, the metric, `status` |
 //! | `problems/cluster.rs` | the status of all nodes of a cluster | `millrace status` |
+//! | `problems/holds.rs` | the retention of restored streams | `millrace status` |
 //! | `problems/star.rs` | the status of all nodes of a star | `millrace star show` |
 
 mod budgets;
 pub mod cluster;
 mod facts;
+pub mod holds;
 pub mod node;
 mod peers;
 pub mod redundancy;
@@ -475,6 +477,10 @@ problems! {
         StreamUnlisted { shards: String } => Warning,
             text("{shards}: the log has a stream or a retention that the list of streams lacks"),
             fix("run `millrace stream repair`");
+        RetentionOnHold { stream: String, leader: NodeFlag } => Warning,
+            text("stream {stream} was restored and trims nothing, so it can fill the disk"),
+            fix("check its limits and marked cursors, then run `millrace cursor delete {} \
+                 --stream {stream} --all{leader}`", millrace_engine::shard::restored::HOLD);
         StreamsNotCompared { why: String } => Warning,
             text("the limits in force may differ from the list of streams: {why}");
         ShardCursorMissed { cursor: String, shard: String, records: u64, flags: String }

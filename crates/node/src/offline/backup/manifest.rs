@@ -5,6 +5,7 @@
 //! record. Format 1 has no record; its first complete run upgrades it to format 2.
 
 use super::Held;
+use millrace_wire::streams::StreamStart;
 use millrace_wire::types::{BlockNo, LogId, Offset, OriginId, ShardId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -16,6 +17,11 @@ const FORMAT: u32 = 2;
 const WITH_POOL: u32 = 3;
 /// The format with packed segments, which an older version would take for damage.
 const PACKED: u32 = 4;
+
+/// What to do if neither the file nor its spare can be read.
+pub(super) const FIX: &str = "take this file from another copy of the backup; or write the lines \
+    `format = 4`, `cluster = ID` and `shards = N` into it, with the old cluster.id and \
+    cluster.shards, and restore with --incomplete";
 
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq, Serialize)]
 #[serde(deny_unknown_fields)]
@@ -43,8 +49,8 @@ pub(super) struct Copied {
     origin: u32,
     shard: u16,
     start_offset: u64,
-    end_offset: u64,
-    end_block: u64,
+    pub(super) end_offset: u64,
+    pub(super) end_block: u64,
     /// Total size of its segment files.
     pub(super) bytes: u64,
 }
@@ -75,7 +81,7 @@ impl Manifest {
     pub(super) fn parse(text: &str) -> Result<Manifest, String> {
         let damaged = |error: toml::de::Error| {
             let cause = error.message().trim_end();
-            format!("{cause}; fix: take this file from another copy of the backup")
+            format!("{cause}; fix: {FIX}")
         };
         let table: toml::Table = text.parse().map_err(damaged)?;
         // A later format may have other keys, so its number is judged first.
@@ -161,19 +167,26 @@ impl Manifest {
     }
 
     /// Why a log is incomplete. Every log has at least the block that opened its first epoch.
-    pub(super) fn shortfall(&self, held: &Held) -> Option<String> {
+    pub(super) fn shortfall(&self, held: &Held, stream: StreamStart) -> Option<String> {
+        let shown = |offset| stream.shown_offset(offset);
         let copied = self.copied(held.log);
         let has = if held.end.block == BlockNo(0) {
             "it is missing or empty".to_owned()
         } else if copied.is_some_and(|it| held.end.block.0 < it.end_block) {
-            format!("it ends at offset {}", held.end.offset)
+            format!("it ends at offset {}", shown(held.end.offset))
+        } else if copied.is_some_and(|it| held.missing().iter().any(|gap| gap.0 >= it.end_offset)) {
+            format!(
+                "an incomplete run began it anew at offset {}",
+                shown(held.start.offset)
+            )
         } else {
             return None;
         };
         Some(match copied {
             Some(it) => format!(
                 "{has}, but the last complete run copied offsets {} to {}",
-                it.start_offset, it.end_offset
+                shown(it.start()),
+                shown(Offset(it.end_offset))
             ),
             None => has,
         })

@@ -31,8 +31,15 @@ fn a_complete_run_upgrades_format_1() {
     let mut manifest = Manifest::parse(FORMAT_1).unwrap();
     assert_eq!(manifest.last_run(), LastRun::Unrecorded);
     assert_eq!(manifest.logs(&[]), [held(0, 0).log, held(1, 0).log]);
-    assert_eq!(manifest.shortfall(&held(0, 1)), None);
-    assert!(manifest.shortfall(&held(1, 0)).is_some());
+    assert_eq!(
+        manifest.shortfall(&held(0, 1), StreamStart::default()),
+        None
+    );
+    assert!(
+        manifest
+            .shortfall(&held(1, 0), StreamStart::default())
+            .is_some()
+    );
     let began = "2026-01-02T03:04:05Z".to_owned();
     manifest.complete(began, &[(held(0, 9), 40960), (held(1, 4), 20480)]);
     assert_eq!(manifest.text(), FORMAT_2);
@@ -42,7 +49,11 @@ fn a_complete_run_upgrades_format_1() {
 #[test]
 fn a_log_must_reach_the_last_complete_run() {
     let manifest = Manifest::parse(FORMAT_2).unwrap();
-    let short = [8, 9, 10].map(|blocks| manifest.shortfall(&held(0, blocks)).is_some());
+    let short = [8, 9, 10].map(|blocks| {
+        manifest
+            .shortfall(&held(0, blocks), StreamStart::default())
+            .is_some()
+    });
     assert_eq!(short, [true, false, false]);
 }
 

@@ -5,8 +5,6 @@ use millrace_wire::capability::Capability;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-pub(super) const FILE: &str = "settings.toml";
-
 /// The settings of a cluster at its last backup.
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[non_exhaustive]

@@ -3,15 +3,15 @@
 //! Which nodes hold the log is for the cluster to say, because it may have moved since the backup.
 //! The log is built in a folder of its own and then renamed. A crash leaves the empty log or none.
 
-use super::{RestoreError, check_same_logs, copy};
+use super::{RestoreError, RestoredLog, check_same_logs, copy_log};
 use crate::atomic_file;
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::{create_directory, sync_directory};
 use crate::datadir::identity;
-use crate::offline::backup::{Backup, Held, two_copies};
+use crate::offline::backup::{Backup, Held, remove_folder, two_copies};
 use crate::status_json::{Log, Role, Status};
 use millrace_engine::replica::fresh_epoch;
-use millrace_engine::shard::restored::Restored;
+use millrace_engine::shard::restored::{HOLD, Restored};
 use millrace_wire::capability::Capability;
 use millrace_wire::checkpoint::Checkpoint;
 use millrace_wire::roster::{Group, Roster, Step};
@@ -30,7 +30,8 @@ pub fn restore_shard(
     config: &Config,
     shard: u16,
     peers: &[Status],
-) -> Result<Held, RestoreError> {
+    accepts_damage: bool,
+) -> Result<RestoredLog, RestoreError> {
     let refused = |(rule, fix): Refusal| ConfigError::new("--shard", shard, rule, fix);
     check_same_logs(backup, config)?;
     let data = &config.node.data_dir;
@@ -50,9 +51,16 @@ pub fn restore_shard(
         .into());
     }
     let roster = roster(config, log, &folder, reported).map_err(refused)?;
-    let scan = backup.scan(log, true)?.map_err(RestoreError::Damaged)?;
-    let start = backup.tag(&scan.held)?.start;
-    check_holders(config, &roster, &scan.held, start, peers).map_err(refused)?;
+    let staged = data.join("restoring");
+    let stage = || -> Result<RestoredLog, RestoreError> {
+        remove_folder(&staged)?;
+        create_directory(&staged)?;
+        let copied = copy_log(backup, log, &staged, config, accepts_damage)?;
+        let start = backup.owner(&copied.held)?.tag.start;
+        check_holders(config, &roster, &copied.held, start, peers).map_err(refused)?;
+        Ok(copied)
+    };
+    let copied = stage().inspect_err(|_| _ = remove_folder(&staged))?;
 
     let now = Time(
         SystemTime::UNIX_EPOCH
@@ -62,8 +70,8 @@ pub fn restore_shard(
     );
     let last = Epoch(reported.epoch)
         .max(roster.stamp.epoch)
-        .max(scan.held.end.prev_epoch);
-    let Held { start, end, .. } = scan.held;
+        .max(copied.held.end.prev_epoch);
+    let Held { start, end, .. } = copied.held;
     let restored = Restored {
         log,
         roster,
@@ -76,23 +84,11 @@ pub fn restore_shard(
         promised: fresh_epoch(last, now),
         ..restored.checkpoint(now)
     };
-    let staged = data.join("restoring");
-    remove(&staged)?;
-    create_directory(&staged)?;
-    copy(&scan, &staged).inspect_err(|_| _ = remove(&staged))?;
     atomic_file::write(&staged.join("checkpoint"), &two_copies(&checkpoint))?;
-    remove(&folder)?;
+    remove_folder(&folder)?;
     fs::rename(&staged, &folder)?;
     sync_directory(data)?;
-    Ok(scan.held)
-}
-
-fn remove(folder: &Path) -> std::io::Result<()> {
-    if folder.exists() {
-        fs::remove_dir_all(folder)
-    } else {
-        Ok(())
-    }
+    Ok(copied)
 }
 
 /// The log as the node with its newest roster reports it.
@@ -199,7 +195,10 @@ fn check_holders(
         };
         // A status counts from the start of the stream, once the node has read the log's tag.
         let ends = [stream.shown_offset(held.end.offset).0, held.end.offset.0];
-        let is_equal = copy.log_end == held.end.block.0 && ends.contains(&copy.durable_offset);
+        // Its restore may have added the block with the hold.
+        let added = u64::from(copy.cursors.iter().any(|it| it.name == HOLD));
+        let is_equal =
+            copy.log_end == held.end.block.0 + added && ends.contains(&copy.durable_offset);
         if copy.log_end > 0 && !is_equal {
             let fix = "keep that copy: see `millrace recover`";
             return Err((
