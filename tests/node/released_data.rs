@@ -4,6 +4,11 @@
 //! three copies to two and back, and got 384 records under `fifo`: each is its offset, filled with
 //! dots to 60,000 bytes. The cursor `billing` was set to 380. After the backup, all nodes were
 //! killed, so the newest segments hold leftovers.
+//!
+//! The backups in `tests/data/9ee2d54` and `tests/data/e89a3a5` have the formats 3 and 4. Each had
+//! one run with the lines 1 to 5 in the stream `gone`. A second run followed its delete, the lines
+//! 1 to 300 in `default`, and 1 to 20 in `orders`, which has a limit. `slow/forward/released.rs`
+//! describes 7a0d4cd. Earlier releases made no backups.
 
 use crate::support::{Cluster, assert_appended, copies, feed, prints, succeeds};
 
@@ -49,4 +54,42 @@ fn a_killed_set_of_the_last_release_goes_on_and_its_backup_is_restored() {
     let single = Cluster::by_hand(1).shards(1);
     succeeds(single.command_on(1, &format!("restore --from {backup}")));
     assert_whole(&single.started());
+}
+
+#[test]
+fn the_backup_of_each_release_is_restored_and_extended() {
+    let numbers = |last| String::from_iter((1..=last).map(|it| format!("{it}\n")));
+    let long = String::from_iter((288..384).map(|at| format!("{at:.<60000}\n")));
+    for (commit, pool, mut lines) in [
+        ("7a0d4cd", 0, numbers(60)),
+        ("a330931", 0, long),
+        ("9ee2d54", 2, numbers(300)),
+        ("e89a3a5", 2, numbers(300)),
+    ] {
+        let mut single = Cluster::by_hand(1).pool(pool).with(FIFO);
+        copies::unpack(&format!("{commit}/backup"), &single.file("backup"));
+        let backup = single.file("backup").display().to_string();
+        succeeds(single.command_on(1, &format!("restore --from {backup}")));
+        single.start_all();
+        succeeds(single.command("cursor delete restore-hold --stream default --all"));
+        assert_appended(&feed(single.command("append"), "new\n"));
+        lines += "new\n";
+        succeeds(single.command(&format!("backup --to {backup} --keep 1d")));
+        prints(&["backup", "--verify", &backup], 0);
+        single.restore();
+        assert!(
+            succeeds(single.command("read --level confirmed")) == lines,
+            "{commit}"
+        );
+        if pool > 0 {
+            let read = single.command("read --stream orders --level confirmed");
+            assert_eq!(succeeds(read), numbers(20));
+            assert_eq!(
+                prints(&["dump", &backup, "--stream", "gone"], 0)
+                    .lines()
+                    .count(),
+                5
+            );
+        }
+    }
 }
