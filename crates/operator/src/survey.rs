@@ -184,7 +184,7 @@ impl Survey {
         Ok(Ok(cluster))
     }
 
-    /// The cluster, as the node with the newest list has it. A node that waits to be added has none.
+    /// The cluster, as the node with the newest list has it. A node that waits to join has none.
     pub fn newest_cluster(&self, seeds: &[String]) -> Result<Result<Cluster, Failure>, Ask> {
         let cluster = match self.cluster(seeds)? {
             Ok(cluster) => cluster,
