@@ -5,18 +5,19 @@
 
 use super::http::{admin_port, get, order, post};
 use super::nodes::Nodes;
+use super::sockets::Sockets;
 use super::table::{Column, age, cell, table};
 use super::times::time_us;
 use super::{Failure, encoded, say};
 use clap::{Args, Subcommand};
 use millrace::forward::ring::{HEADER, Ring};
+use millrace::operator::{Step, Stop, stage};
 use millrace::status::BackfillProgress;
 use millrace::status_json::{self, Subject};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::thread;
 use std::time::Duration;
 
 /// Poll interval for a backfill's progress.
@@ -205,30 +206,30 @@ fn backfill(wanted: &Backfill) -> Result<ExitCode, Failure> {
     let entries = encoded(wanted.entries.as_deref().unwrap_or(""));
     post(&port, &format!("{path}?{range}&entries={entries}"), "")?;
     let (name, mut said) = (&wanted.task.task, String::new());
-    loop {
-        thread::sleep(POLL_INTERVAL);
+    let progress = stage::run(&mut Sockets::new(), |_| {
         let progress: BackfillProgress = get(&port, &path)?;
-        if !progress.done {
-            if progress.paused {
-                return Err(Failure::Failed(format!(
-                    "{name} is paused: the records are queued, but not sent; fix: `millrace \
-                     forward resume {name}`"
-                )));
-            }
-            if progress.waits != said && !progress.waits.is_empty() {
-                eprintln!("millrace: waiting for {name}, which is {}", progress.waits);
-                said = progress.waits;
-            }
-            continue;
+        if progress.done {
+            return Ok(Step::Done(progress));
         }
-        let (queued, seen, lost) = (progress.queued, progress.seen, progress.lost);
-        let outcome = match lost {
-            0 => "the target has them, 0 were lost meanwhile".to_owned(),
-            _ => format!("{lost} were lost meanwhile, see `millrace forward list`"),
-        };
-        say(format_args!("queued {queued} of {seen} records; {outcome}"))?;
-        return Ok(ExitCode::from(u8::from(lost > 0)));
-    }
+        if progress.paused {
+            return Err(Stop::from(format!(
+                "{name} is paused: the records are queued, but not sent; fix: `millrace forward \
+                 resume {name}`"
+            )));
+        }
+        if progress.waits != said && !progress.waits.is_empty() {
+            eprintln!("millrace: waiting for {name}, which is {}", progress.waits);
+            said = progress.waits;
+        }
+        Ok(Step::wait(POLL_INTERVAL))
+    })?;
+    let (queued, seen, lost) = (progress.queued, progress.seen, progress.lost);
+    let outcome = match lost {
+        0 => "the target has them, 0 were lost meanwhile".to_owned(),
+        _ => format!("{lost} were lost meanwhile, see `millrace forward list`"),
+    };
+    say(format_args!("queued {queued} of {seen} records; {outcome}"))?;
+    Ok(ExitCode::from(u8::from(lost > 0)))
 }
 
 fn ring(path: &Path) -> Result<ExitCode, Failure> {
