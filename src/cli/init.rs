@@ -11,7 +11,7 @@ mod units;
 use super::sockets::Sockets;
 use super::{ConfigArguments, Failure, credentials, node_address, restore, say};
 use clap::Args;
-use millrace::Credentials;
+use millrace::client::driver::blocking::Client;
 use millrace::config::{Config, Overrides, load};
 use millrace::init::{self, Files, Invitation, JoinToken, Owner, Purpose, Readers, Settings};
 use millrace::local::{CA, CONFIG, OPERATOR_TOKEN, SYSTEM_CONFIG};
@@ -19,12 +19,14 @@ use millrace::offline::{self, backup::Backup};
 use millrace::operator::{Running, join};
 use millrace::runtime::{preflight, secret};
 use millrace::security::rules::{Need, Rules};
-use millrace::security::{Security, grants};
+use millrace::security::{Security, grants, member};
 use millrace::transport::{Flags, pem};
+use millrace::{Credentials, Error};
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf, absolute};
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::{fs, io};
 
 const JOIN_TOKEN: &str = "join.token";
 /// The example that the Debian package installs as its configuration.
@@ -153,6 +155,9 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
         checked(&path)
     };
     let mut config = write(&mut files, id)?;
+    if let Some(address) = arguments.asked() {
+        check_secret(&config, address)?;
+    }
     // The id is taken last, so that a mistake does not use it up. It may differ by now.
     if let (Some(address), None) = (&arguments.join, arguments.node_id) {
         id = ask_cluster(address, Purpose::NewId)?.0.id;
@@ -384,6 +389,27 @@ fn checked(path: &Path) -> Result<Config, Failure> {
     }
     millrace::admin::bind(&config)?;
     Ok(config)
+}
+
+/// Proves the new node's secret to the node at `address`. A join token keeps the first secret.
+fn check_secret(config: &Config, address: &str) -> Result<(), Failure> {
+    let secrets = secret::read(config)?;
+    // With a CA of nodes, only members may try a secret.
+    if secrets.is_none() || config.tls.node_ca_file.is_some() {
+        return Ok(());
+    }
+    let security = Arc::new(Security::load(config, secrets)?);
+    match Client::connect_with(address, &member::credentials(&security)) {
+        Err(Error::Io(_, error)) if error.kind() == io::ErrorKind::PermissionDenied => {
+            Err(Failure::Failed(format!(
+                "nothing was written: the node at {address} has another secret, and {JOIN_TOKEN} \
+                 holds only the cluster's first; fix: copy that node's secret to a file `new` \
+                 here, and add --set cluster.secret_file=new"
+            )))
+        }
+        // Any other failure says nothing about the secret.
+        _ => Ok(()),
+    }
 }
 
 fn report(arguments: &Arguments, config: &Config, path: &Path) -> Result<(), Failure> {

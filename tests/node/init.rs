@@ -133,3 +133,22 @@ fn blank_nodes_with_released_configurations_finalize_all_but_compact_records() {
         );
     }
 }
+
+#[test]
+fn a_join_token_with_an_outdated_secret_is_refused() {
+    let mut a = Machine::founder("");
+    a.stop();
+    fs::write(a.file("secret"), "n".repeat(32)).unwrap();
+    a.start();
+    let mut b = Machine::new();
+    for role in ["--join", "--mirror-of"] {
+        let init = b.init(&a.invitation().replace("--join", role));
+        fails(init, &["another secret", "--set cluster.secret_file=new"]);
+        assert!(!b.file("millrace.toml").exists());
+    }
+    fs::copy(a.file("secret"), b.file("new")).unwrap();
+    succeeds(b.init(&format!("{} --set cluster.secret_file=new", a.invitation())));
+    assert_eq!(b.id(), 2, "a refusal uses up no id");
+    b.start();
+    succeeds(a.command(&format!("node add {}", b.address)));
+}
