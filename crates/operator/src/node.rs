@@ -111,20 +111,16 @@ fn check_other_id(id: u32, address: &str, new: &Status, cluster: &Cluster) -> Re
         .iter()
         .any(|it| it.id == id && it.is_alive());
     let dead = cluster.members.iter().find(|it| !it.is_alive());
-    // After an interrupted run the new node is a member too. But `init` has given it the highest
-    // id, and each log that moves to it leaves the other node. The successor of a dead node may
-    // also have been added with `node add`.
-    let mut rosters = new.shards.iter().filter_map(|it| it.roster.as_ref());
-    let shares_log = rosters.any(|it| it.to.contains(&id) && it.to.contains(&new.node));
-    let is_old = new.node != id
-        && new.number() == newest(cluster).number()
-        && ((runs && shares_log) || cluster.members.iter().any(|it| it.id > new.node));
+    let now = newest(cluster);
+    let is_member = new.node != id && is_new(&Wanted::of(now), now, address, new) == Ok(false);
     let why = match dead {
-        _ if is_old => format!(
-            "{address} is node {} already; fix: name the new machine, or go on without one: \
-             `millrace node remove {id}`",
-            new.node
-        ),
+        _ if is_member && now.member(id).is_some() && !is_under_way(id, new.node, cluster) => {
+            format!(
+                "{address} is node {} already; fix: name the new machine; to go on without one, or \
+                 to finish an interrupted replacement, run `millrace node remove {id}`",
+                new.node
+            )
+        }
         Some(dead) if runs && new.waits_to_join() => format!(
             "node {id} runs, and node {0} does not; fix: start node {0}, or run `millrace node \
              replace {0} {address}`",
@@ -133,6 +129,21 @@ fn check_other_id(id: u32, address: &str, new: &Status, cluster: &Cluster) -> Re
         _ => return Ok(()),
     };
     Err(Failure::new(format!("nothing was changed: {why}")))
+}
+
+/// Whether the moves prove that an earlier run has begun to replace node `old` by node `new`. A
+/// move from one to the other is not enough, because `node add` makes such moves too.
+fn is_under_way(old: u32, new: u32, cluster: &Cluster) -> bool {
+    let roster = |shard| led(cluster, shard)?.1.roster.as_ref();
+    let rosters = Vec::from_iter((0..cluster.logs().len()).map(roster));
+    let keeps_nothing = rosters
+        .iter()
+        .all(|it| it.is_some_and(|it| !it.to.contains(&old)));
+    let hands_over = rosters
+        .iter()
+        .flatten()
+        .any(|it| it.from.contains(&old) && !it.from.contains(&new) && it.to.contains(&new));
+    keeps_nothing && hands_over
 }
 
 /// The cluster that is `now`, after the request.
