@@ -1,0 +1,130 @@
+//! `millrace finalize`, `promote` and `scrub`, and the spread of tokens.
+
+use crate::resize::obey;
+use crate::scene::{Scene, address, addresses};
+use crate::star::star;
+use crate::table::{Row, does, ends_when_killed, refuses};
+use millrace_node::security::grants;
+use millrace_operator::tokens::{self, Sites};
+use millrace_operator::{Failure, Order, Outcome, Reply, World, finalize, promote, scrub, stage};
+use millrace_wire::grants::Grant;
+use serde_json::json;
+
+fn finalize(world: &mut dyn World) -> Result<(), Failure> {
+    finalize::run(world, &addresses(&[11]), true, true)
+}
+
+fn promote(world: &mut dyn World) -> Result<(), Failure> {
+    promote::run(world, &addresses(&[13, 12]), "default", 0, 2)
+}
+
+fn scrub(world: &mut dyn World) -> Result<(), Failure> {
+    let is_sound = scrub::run(world, &address(11), true, false)?;
+    is_sound
+        .then_some(())
+        .ok_or(Failure::new("unsound".to_owned()))
+}
+
+fn revoke(world: &mut dyn World) -> Result<(), Failure> {
+    let (own, peers) = (address(11), addresses(&[12]));
+    let status = stage::once(world, |it| tokens::member(it, &own, &peers, (1, 0xc)))?;
+    let entry = Grant {
+        hash: "ab".to_owned(),
+        is_revoked: true,
+        name: "shop".to_owned(),
+        rights: String::new(),
+        expires_at_s: None,
+    };
+    Sites::ask(world, &status)?.store(world, &[entry]).map(drop)
+}
+
+/// A node that has only the entries that it is given.
+fn store(_: &mut Scene, at: u32, order: &Order) -> Outcome {
+    let list = json!({ "ids": [at / 10, at % 10], "stored": [], "of_file": [] });
+    let mut list: grants::TokenList = serde_json::from_value(list).unwrap();
+    if let Order::Tokens(entries) = order {
+        list.stored = entries.iter().cloned().map(grants::Row).collect();
+    }
+    Ok(Reply::Tokens(list))
+}
+
+fn hand_over(scene: &mut Scene, _: u32, _: &Order) -> Outcome {
+    scene.set(1, "shards.0.leader", 2);
+    Ok(Reply::Done)
+}
+
+#[test]
+fn finalize_needs_every_node() {
+    let rows: &[Row] = &[
+        ("node 3 (n13:1) cannot be reached", |it| it.kill(13)),
+        ("node 7 of cluster 1 answers", |it| it.set(13, "node", 7)),
+        ("node 3 lacks", |it| it.set(13, "capabilities", json!([]))),
+        ("node 3 takes no orders", |it| {
+            it.set(13, "admin.control", false)
+        }),
+        ("upgrade all clusters", |it| {
+            it.set(22, "capabilities", json!([]))
+        }),
+    ];
+    refuses(&star(), finalize, rows);
+    let rows: &[Row] = &[("11 <- Finalize .. 13 <- Finalize .. done", |it| it)];
+    does(&star(), finalize, rows);
+    ends_when_killed(&star(), finalize);
+}
+
+#[test]
+fn promote_goes_to_the_leader_and_waits_for_the_next() {
+    let rows: &[Row] = &[
+        ("11 <- Promote .. node 2 leads", |it| it.on_order(hand_over)),
+        ("node 2 leads", |it| {
+            it.delay(13, 1_000_000).on_order(hand_over)
+        }),
+        ("after 10 s: node 2 did not take", |it| it),
+        ("n13:1: no status; n12:1: no status", |it| {
+            it.kill(12).kill(13)
+        }),
+    ];
+    does(Scene::of(3).set(1, "shards.0.leader", 1), promote, rows);
+}
+
+#[test]
+fn a_scrub_is_sound_only_if_every_log_was_read_and_is_whole() {
+    let rows: &[Row] = &[
+        ("11 <- Scrub .. done", |it| it),
+        ("closed: EIO .. unsound", |it| {
+            it.set(11, "shards.0.failed", "EIO")
+        }),
+        ("not scrubbed .. unsound", |it| {
+            it.set(11, "shards.0.damage.scrubbed", false)
+        }),
+        ("DAMAGED .. after 30 s: unsound", |it| {
+            it.set(
+                11,
+                "shards.0.damage.faulty",
+                json!([{ "from": 1, "end": 2, "since_us": 0 }]),
+            )
+        }),
+    ];
+    does(Scene::of(3).on_order(obey), scrub, rows);
+}
+
+#[test]
+fn a_change_of_tokens_must_reach_every_site() {
+    let rows: &[Row] = &[
+        ("after 15 s .. cluster 2 .. has not stored", |it| it),
+        ("has its own tokens .. done", |it| {
+            it.set(1, "security.own_grants", true)
+        }),
+        ("12 <- Tokens([Grant .. done", |it| {
+            it.kill(11).set(1, "star", ())
+        }),
+    ];
+    does(star().on_order(store), revoke, rows);
+    let rows: &[Row] = &[
+        ("Input .. is no member", |it| it.blank(11, 1)),
+        ("nothing was changed .. too old", |it| {
+            it.on_order(|_, _, _| Err(Failure::new("too old".to_owned())))
+        }),
+    ];
+    refuses(&star(), revoke, rows);
+}
