@@ -111,7 +111,7 @@ enum Command {
     Scrub(scrub::Arguments),
     /// Inspect a damaged log of a stopped node, and truncate it at the damage.
     Salvage(salvage::Arguments),
-    /// Print the records in a folder of a node's salvaged/, as lines of JSON.
+    /// Print the records in a backup or in a folder of salvaged/, as lines of JSON.
     Dump(dump::Arguments),
     /// Back up the committed blocks of a running cluster. Later runs copy only new blocks.
     Backup(backup::Arguments),

@@ -15,7 +15,7 @@ use millrace::client::driver::blocking::Client;
 use millrace::config::{Config, Overrides, load};
 use millrace::init::{self, Files, Invitation, JoinToken, Owner, Purpose, Readers, Settings};
 use millrace::local::{CA, CONFIG, OPERATOR_TOKEN, SYSTEM_CONFIG};
-use millrace::offline::{self, backup::Backup};
+use millrace::offline::backup::Backup;
 use millrace::operator::{Running, join};
 use millrace::runtime::{preflight, secret};
 use millrace::security::rules::{Need, Rules};
@@ -64,7 +64,7 @@ pub(super) struct Arguments {
     /// Found a cluster with the records and settings of this backup, and with new secrets.
     #[arg(long, value_name = "DIR", group = "role")]
     from_backup: Option<PathBuf>,
-    /// Restore that backup, although it is known to be incomplete.
+    /// Restore that backup, although it is known to be incomplete or damaged.
     #[arg(long, requires = "from_backup")]
     incomplete: bool,
     /// Sign a new certificate for this machine's node, with the key in join.token. With --address,
@@ -107,11 +107,7 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
     }
     let mut settings = Settings::new(arguments.address())?;
     let chosen = arguments.chosen_settings()?;
-    let backup = arguments
-        .from_backup
-        .as_ref()
-        .map(|it| restore::open(it, arguments.incomplete));
-    let backup = backup.transpose()?.map(|(backup, _)| backup);
+    let backup = open_backup(arguments)?;
     let path = absolute(&arguments.config)?;
     let mut files = begin(arguments, &path, &mut settings)?;
     let ((mut id, mut nodes), invitation) = match arguments.asked() {
@@ -165,12 +161,13 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
         config = write(&mut files, id)?;
     }
     files.claim_data()?;
-    fill_data(&config, invitation.as_ref(), backup.as_ref(), &mut files)?;
+    let (invitation, backup) = (invitation.as_ref(), backup.as_ref());
+    fill_data(arguments, &config, invitation, backup, &mut files)?;
     files.keep()?;
     report(arguments, &config, &path)?;
     say(format_args!(
         "\n{}",
-        next_steps(arguments, &config, invitation.as_ref())
+        next_steps(arguments, &config, invitation)
     ))?;
     if backup.is_some() {
         restore::print_repair(&config)?;
@@ -178,7 +175,15 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
     Ok(ExitCode::SUCCESS)
 }
 
+fn open_backup(arguments: &Arguments) -> Result<Option<Backup>, Failure> {
+    let Some(path) = &arguments.from_backup else {
+        return Ok(None);
+    };
+    Ok(Some(restore::open(path, arguments.incomplete)?.0))
+}
+
 fn fill_data(
+    arguments: &Arguments,
     config: &Config,
     invitation: Option<&Invitation>,
     backup: Option<&Backup>,
@@ -190,9 +195,7 @@ fn fill_data(
             files.write(config.node.data_dir.join(grants::FILE), text, Readers::Node)?;
         }
     } else if let Some(backup) = backup {
-        for held in &offline::restore::restore(backup, config).map_err(restore::failure)? {
-            super::backup::print(backup, held, "restored")?;
-        }
+        restore::restore_all(backup, config, arguments.incomplete)?;
         super::backup::print_age(backup)?;
         if backup
             .noted_settings()?

@@ -282,7 +282,7 @@ fn print_next_steps(config: &Config) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) fn failure(error: RestoreError) -> Failure {
+fn failure(error: RestoreError) -> Failure {
     match error {
         RestoreError::Config(error) => error.into(),
         RestoreError::Files(error) => error.into(),

@@ -496,6 +496,12 @@ fn a_log_without_its_oldest_file_blocks_no_other() {
     fs::remove_file(backup.join(format!("7-0/{:020}.seg", 0))).unwrap();
     old.append(5000..5010);
     assert!(prints(&run, 1).contains("log 7-0 is not copied"));
+    let (machine, from) = (
+        support::machine::Machine::new(),
+        format!("--from-backup {}", path(&backup)),
+    );
+    support::fails(machine.init(&from), &["--incomplete"]);
+    support::succeeds(machine.init(&format!("{from} --incomplete")));
     let mut new = new_machine(2);
     assert!(restore(&new, &backup, &[], 1).contains("--incomplete"));
     let said = restore(&new, &backup, &["--incomplete"], 0);
