@@ -8,26 +8,25 @@ mod places;
 mod renew;
 mod units;
 
-use super::http::{admin_port_of, ask};
-use super::resize::{patiently, whole_cluster};
+use super::sockets::Sockets;
 use super::{ConfigArguments, Failure, credentials, node_address, restore, say};
 use clap::Args;
-use millrace::Credentials;
+use millrace::client::driver::blocking::Client;
 use millrace::config::{Config, Overrides, load};
 use millrace::init::{self, Files, Invitation, JoinToken, Owner, Purpose, Readers, Settings};
 use millrace::local::{CA, CONFIG, OPERATOR_TOKEN, SYSTEM_CONFIG};
-use millrace::offline::{self, backup::Backup};
+use millrace::offline::backup::Backup;
+use millrace::operator::{Running, join};
 use millrace::runtime::{preflight, secret};
 use millrace::security::rules::{Need, Rules};
-use millrace::security::{Security, grants};
-use millrace::status_json::Status;
+use millrace::security::{Security, grants, member};
 use millrace::transport::{Flags, pem};
-use millrace::wire::capability::Capability;
-use serde_json::json;
+use millrace::{Credentials, Error};
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf, absolute};
 use std::process::ExitCode;
+use std::sync::Arc;
+use std::{fs, io};
 
 const JOIN_TOKEN: &str = "join.token";
 /// The example that the Debian package installs as its configuration.
@@ -65,7 +64,7 @@ pub(super) struct Arguments {
     /// Found a cluster with the records and settings of this backup, and with new secrets.
     #[arg(long, value_name = "DIR", group = "role")]
     from_backup: Option<PathBuf>,
-    /// Restore that backup, although it is known to be incomplete.
+    /// Restore that backup, although it is known to be incomplete or damaged.
     #[arg(long, requires = "from_backup")]
     incomplete: bool,
     /// Sign a new certificate for this machine's node, with the key in join.token. With --address,
@@ -108,11 +107,7 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
     }
     let mut settings = Settings::new(arguments.address())?;
     let chosen = arguments.chosen_settings()?;
-    let backup = arguments
-        .from_backup
-        .as_ref()
-        .map(|it| restore::open(it, arguments.incomplete));
-    let backup = backup.transpose()?.map(|(backup, _)| backup);
+    let backup = open_backup(arguments)?;
     let path = absolute(&arguments.config)?;
     let mut files = begin(arguments, &path, &mut settings)?;
     let ((mut id, mut nodes), invitation) = match arguments.asked() {
@@ -136,8 +131,10 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
             )?;
             accept(&invitation, &chosen, &mut files, &mut settings)?;
             let place = match arguments.join {
-                Some(_) => places::in_cluster(arguments, &invitation, &member, &mut settings)?,
-                None => places::in_new_site(arguments, &member, &mut settings)?,
+                Some(_) => {
+                    places::in_cluster(arguments, &invitation, &member.status, &mut settings)?
+                }
+                None => places::in_new_site(arguments, &member.status, &mut settings)?,
             };
             (place, Some(invitation))
         }
@@ -154,6 +151,9 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
         checked(&path)
     };
     let mut config = write(&mut files, id)?;
+    if let Some(address) = arguments.asked() {
+        check_secret(&config, address)?;
+    }
     // The id is taken last, so that a mistake does not use it up. It may differ by now.
     if let (Some(address), None) = (&arguments.join, arguments.node_id) {
         id = ask_cluster(address, Purpose::NewId)?.0.id;
@@ -161,12 +161,13 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
         config = write(&mut files, id)?;
     }
     files.claim_data()?;
-    fill_data(&config, invitation.as_ref(), backup.as_ref(), &mut files)?;
+    let (invitation, backup) = (invitation.as_ref(), backup.as_ref());
+    fill_data(arguments, &config, invitation, backup, &mut files)?;
     files.keep()?;
     report(arguments, &config, &path)?;
     say(format_args!(
         "\n{}",
-        next_steps(arguments, &config, invitation.as_ref())
+        next_steps(arguments, &config, invitation)
     ))?;
     if backup.is_some() {
         restore::print_repair(&config)?;
@@ -174,7 +175,15 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
     Ok(ExitCode::SUCCESS)
 }
 
+fn open_backup(arguments: &Arguments) -> Result<Option<Backup>, Failure> {
+    let Some(path) = &arguments.from_backup else {
+        return Ok(None);
+    };
+    Ok(Some(restore::open(path, arguments.incomplete)?.0))
+}
+
 fn fill_data(
+    arguments: &Arguments,
     config: &Config,
     invitation: Option<&Invitation>,
     backup: Option<&Backup>,
@@ -186,9 +195,7 @@ fn fill_data(
             files.write(config.node.data_dir.join(grants::FILE), text, Readers::Node)?;
         }
     } else if let Some(backup) = backup {
-        for held in &offline::restore::restore(backup, config).map_err(restore::failure)? {
-            super::backup::print(backup, held, "restored")?;
-        }
+        restore::restore_all(backup, config, arguments.incomplete)?;
         super::backup::print_age(backup)?;
         if backup
             .noted_settings()?
@@ -329,32 +336,8 @@ fn write_rules(rules: &str, files: &mut Files, settings: &mut Settings) -> Resul
     )?)
 }
 
-/// Asks the running node with the lowest id, so that machines that join together get different ids.
-fn ask_cluster(address: &str, purpose: Purpose) -> Result<(Invitation, Status), Failure> {
-    let asked = || {
-        let cluster = patiently(|| whole_cluster(&[address.to_owned()]))?;
-        let members = cluster.answering().filter(|(_, it)| !it.waits_to_join());
-        let (member, status) = members
-            .min_by_key(|(_, it)| it.number() == 0)
-            .expect("the cluster has a list");
-        if !status.can(Capability::SharedFacts) {
-            let text = format!(
-                "node {} is too old to invite a node; fix: upgrade it",
-                member.id
-            );
-            return Err(Failure::Failed(text));
-        }
-        let port = admin_port_of(&member.address, status)?;
-        let mut order = json!({ "reserves": purpose == Purpose::NewId });
-        if purpose == Purpose::Settings && status.can(Capability::Recovery) {
-            order["adds_none"] = true.into();
-        }
-        Ok((
-            ask(&port, "/resize/invite", &order.to_string())?,
-            status.clone(),
-        ))
-    };
-    asked().map_err(|(Failure::Failed(why) | Failure::Input(why))| {
+fn ask_cluster(address: &str, purpose: Purpose) -> Result<(Invitation, Running), Failure> {
+    join::invite(&mut Sockets::new(), address, purpose).map_err(|why| {
         Failure::Failed(format!(
             "{why}\nNothing was written. --join takes the --address of a running node, and \
              --token-file the {JOIN_TOKEN} of its cluster. If the operator's token was replaced, \
@@ -409,6 +392,27 @@ fn checked(path: &Path) -> Result<Config, Failure> {
     }
     millrace::admin::bind(&config)?;
     Ok(config)
+}
+
+/// Proves the new node's secret to the node at `address`. A join token keeps the first secret.
+fn check_secret(config: &Config, address: &str) -> Result<(), Failure> {
+    let secrets = secret::read(config)?;
+    // With a CA of nodes, only members may try a secret.
+    if secrets.is_none() || config.tls.node_ca_file.is_some() {
+        return Ok(());
+    }
+    let security = Arc::new(Security::load(config, secrets)?);
+    match Client::connect_with(address, &member::credentials(&security)) {
+        Err(Error::Io(_, error)) if error.kind() == io::ErrorKind::PermissionDenied => {
+            Err(Failure::Failed(format!(
+                "nothing was written: the node at {address} has another secret, and {JOIN_TOKEN} \
+                 holds only the cluster's first; fix: copy that node's secret to a file `new` \
+                 here, and add --set cluster.secret_file=new"
+            )))
+        }
+        // Any other failure says nothing about the secret.
+        _ => Ok(()),
+    }
 }
 
 fn report(arguments: &Arguments, config: &Config, path: &Path) -> Result<(), Failure> {

@@ -17,6 +17,7 @@
 mod support;
 
 mod age;
+mod backups;
 mod bounds;
 mod broken_disk;
 mod chaos;
@@ -27,7 +28,6 @@ mod elections;
 mod failover;
 mod forward;
 mod founding;
-mod guide;
 mod health;
 mod history;
 mod hostile;
@@ -67,7 +67,6 @@ mod star_status;
 mod starts;
 mod streams;
 mod versions;
-mod year;
 mod zero_copy;
 
 /// Fails the test unless root runs it.

@@ -1,0 +1,134 @@
+//! What `millrace recover` says before it changes anything, and afterwards.
+
+use super::survivors::Survivors;
+use crate::text::cell;
+use crate::{Failure, Line, Order, Reply, World, tokens};
+use millrace_engine::recover::{Need, best_holder};
+use millrace_wire::types::{NodeId, ShardId};
+use std::collections::BTreeMap;
+
+pub(super) fn before(
+    world: &mut dyn World,
+    survivors: &Survivors,
+    needs: &BTreeMap<ShardId, Need>,
+) -> Result<(), Failure> {
+    for member in survivors
+        .cluster
+        .members
+        .iter()
+        .filter(|it| it.status.is_err())
+    {
+        say!(
+            world,
+            "node {} at {} is silent, and will be shut out",
+            member.id,
+            member.address
+        )?;
+    }
+    let participants = survivors.participants();
+    let mut lines = vec![
+        ["stuck shard", "best copy", "ends at offset"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
+    for (shard, _) in needs.iter().filter(|(_, it)| it.is_stuck()) {
+        let holder = best_holder(&participants, *shard);
+        let log = holder.and_then(|it| survivors.node(it).status.shard(shard.0));
+        if log.is_none_or(|it| !it.is_light()) {
+            lines.push(vec![
+                log.or(survivors.first().shard(shard.0))
+                    .map_or(cell(shard.0), |it| it.name()),
+                holder.map_or("none".to_owned(), |it| format!("node {it}")),
+                cell(log.map(|it| it.durable_offset)),
+            ]);
+        }
+    }
+    if lines.len() > 1 {
+        world.say(Line::Table(lines))?;
+        say!(
+            world,
+            "later records are lost, even if they were acknowledged"
+        )?;
+    }
+    let mut lists = Vec::new();
+    for node in &survivors.nodes {
+        if let Ok(Reply::Tokens(list)) =
+            world.order(&node.recipient(), &Order::Tokens(Vec::new()))?
+        {
+            lists.push(list);
+        }
+    }
+    let tokens = tokens::merged(lists.iter());
+    if tokens.iter().next().is_some() {
+        say!(
+            world,
+            "\nthese tokens stay valid; revoke again any that you had revoked:"
+        )?;
+        world.say(Line::Tokens(tokens))?;
+    }
+    Ok(say!(world, "")?)
+}
+
+pub(super) fn after(
+    world: &mut dyn World,
+    survivors: &Survivors,
+    lost: &[ShardId],
+) -> Result<(), Failure> {
+    for member in survivors.silent() {
+        let (id, new) = (member.id, survivors.cluster.new_machine(member.id));
+        say!(
+            world,
+            "node {id} is shut out: start it with an empty data directory, or {new}, and run \
+             `millrace node replace {id} HOST:PORT`"
+        )?;
+    }
+    if survivors.secondary().is_some() {
+        say!(
+            world,
+            "start each secondary that `millrace star show` calls diverged with \
+             empty data directories"
+        )?;
+    }
+    if !lost.is_empty() {
+        return Err(without_copies(survivors, lost));
+    }
+    if !survivors.is_secondary() && survivors.first().stream_shards() > 0 {
+        // The list of streams and their logs may have lost different changes.
+        let order = Order::RepairStreams(survivors.addresses());
+        world.order(&survivors.nodes[0].recipient(), &order)??;
+    }
+    Ok(say!(
+        world,
+        "recovered; restart the programs that report a second cluster"
+    )?)
+}
+
+fn without_copies(survivors: &Survivors, lost: &[ShardId]) -> Failure {
+    let mut text = format!(
+        "no copy is left of {} shards; fix: one after the other,",
+        lost.len()
+    );
+    for node in survivors.participants() {
+        // Once most holders have a shard, it has a leader, and a further restore is refused.
+        let holds = |it: &&ShardId| {
+            node.logs[it].voters.iter().any(|voters| {
+                let present = survivors
+                    .participants()
+                    .into_iter()
+                    .filter(|it| voters.contains(&it.node));
+                present
+                    .take(voters.len() / 2 + 1)
+                    .any(|it| it.node == node.node)
+            })
+        };
+        let shards = Vec::from_iter(lost.iter().filter(holds).map(ShardId::to_string)).join(",");
+        if !shards.is_empty() {
+            let NodeId(id) = node.node;
+            text += &format!(
+                "\n  stop node {id}, run `millrace restore --from BACKUP --shard \
+                 {shards}` there, and start it"
+            );
+        }
+    }
+    Failure::new(text + "\nor give their records up with `millrace recover --without-backup --yes`")
+}
