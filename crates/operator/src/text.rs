@@ -54,7 +54,7 @@ pub fn progress(log: &Log) -> Option<String> {
         why => format!("{from} -> {to}  {}: {}", cell(&roster.step), cell(why)),
     };
     let (left, all) = (roster.bytes_left, log.damage.bytes.max(roster.bytes_left));
-    if left > 0 && !roster.waits_for.ends_with("answer") {
+    if left > 0 && roster.silent.is_none() {
         line += &format!(
             ", {} %, {} MiB left",
             (all - left) * 100 / all,

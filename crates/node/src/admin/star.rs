@@ -2,7 +2,7 @@
 //!
 //! Each route passes one request to the core that owns shard 0. It answers with the new topology's
 //! version, without waiting for the change to commit. Checks that need to contact other clusters
-//! are in `cli/star`.
+//! are in `operator/src/star.rs`.
 
 use super::http::{Desk, ONLY_SHOWS, ORDER_TIMEOUT, json_page, refuse};
 use axum::body::{Body, to_bytes};

@@ -76,6 +76,9 @@ pub struct Roster {
     pub preferred: u32,
     /// At the leader: what the move waits for.
     pub waits_for: String,
+    /// At the leader: the new holder whose silence holds the move up.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub silent: Option<u32>,
     /// At the leader: about how many bytes the slowest new holder lacks.
     pub bytes_left: u64,
 }

@@ -170,6 +170,10 @@ pub(super) fn roster(log: &LogStatus) -> Option<json::Roster> {
         to: ids(&roster.target().nodes),
         preferred: roster.target().leader.0,
         waits_for,
+        silent: match log.obstacle {
+            Some(Obstacle::Silent(node)) if roster.step != Step::Stable => Some(node.0),
+            _ => None,
+        },
         bytes_left: bytes_left as u64,
     })
 }
