@@ -95,12 +95,6 @@ pub fn shortfalls(backup: &Backup, logs: &[LogId]) -> io::Result<Vec<String>> {
     Ok(found)
 }
 
-/// As [`restore_logs`], for a sound backup.
-pub fn restore(backup: &Backup, config: &Config) -> Result<Vec<Held>, RestoreError> {
-    let logs = restore_logs(backup, config, false)?;
-    Ok(logs.into_iter().map(|it| it.held).collect())
-}
-
 /// Restores a backup into the configured data directory. Returns the copied logs.
 pub fn restore_logs(
     backup: &Backup,
