@@ -11,6 +11,7 @@ use millrace::runtime::replace;
 use millrace::security::Security;
 use millrace::star::change::{self, OrderError, Plan, Planned};
 use millrace::types::NodeId;
+use millrace::types::ShardId;
 use millrace::wire::disks::Standing;
 use millrace::wire::node_list::{Change, ListVersion};
 use serde_json::{Value, json};
@@ -154,16 +155,7 @@ fn send(to: &Recipient, order: &Order, own: Option<&OwnNode>) -> Outcome {
             let body = json!({ "cluster": number, "formers": it.formers, "disks": it.disks });
             post("/recover/renumber", body)
         }
-        Order::Adopt(number, shards) => {
-            let shards = Vec::from_iter(shards.iter().map(|(shard, it)| match it {
-                Adoption::Vote(after) => (shard.0, Some(after.0)),
-                Adoption::DropDoubt => (shard.0, None),
-            }));
-            post(
-                "/recover/adopt",
-                json!({ "cluster": number, "shards": shards }),
-            )
-        }
+        Order::Adopt(number, shards) => post("/recover/adopt", adoptions(*number, shards)),
         Order::RepairStreams(nodes) => Ok(stream::repair_at(nodes).map(|()| Reply::Done)?),
         Order::Star(order) => change_star(to, order),
         Order::Finalize { compact_records } if *compact_records => {
@@ -214,6 +206,32 @@ fn based(mut body: Value, base: Option<ListVersion>) -> Value {
     if let Some((count, node)) = base {
         body["base"] = json!([count, node.0]);
     }
+    body
+}
+
+/// The body of `/recover/adopt`. An older node refuses the keys that it does not know.
+fn adoptions(number: u64, orders: &[(ShardId, Adoption)]) -> serde_json::Value {
+    let mut lists = BTreeMap::from([("shards", Vec::new())]);
+    for (ShardId(shard), order) in orders {
+        let (key, entry) = match order {
+            Adoption::Vote(after) => ("shards", json!([shard, after.0])),
+            Adoption::DropDoubt => ("shards", json!([shard, null])),
+            Adoption::Abstain => ("abstains", json!(shard)),
+            Adoption::Cut(block) => ("cuts", json!([shard, block.0])),
+            Adoption::Enlist {
+                after,
+                voters,
+                target,
+            } => {
+                let groups = [voters, target]
+                    .map(|it| (it.leader.0, Vec::from_iter(it.nodes.iter().map(|it| it.0))));
+                ("rosters", json!([shard, after.0, groups]))
+            }
+        };
+        lists.entry(key).or_default().push(entry);
+    }
+    let mut body = json!(lists);
+    body["cluster"] = number.into();
     body
 }
 

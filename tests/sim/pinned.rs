@@ -24,6 +24,7 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::StartMatchesAll,
     Fault::CloseAtMissingFile,
     Fault::DropUnkept,
+    Fault::DeleteWithoutLeader,
     Fault::TrustOldCopy,
 ];
 

@@ -5,6 +5,7 @@
 //! them.
 
 use crate::faults::{Fault, active};
+use crate::shard::{LogStatus, Role};
 use millrace_wire::disks::{Membership, Standing};
 use millrace_wire::node_facts::TrimLimits;
 use millrace_wire::node_list::Change;
@@ -41,6 +42,46 @@ pub fn changed(standing: &Standing, change: &Change) -> Result<Membership, Strin
 /// How many other nodes must store a new disk, so that the old one is in no majority of `nodes`.
 pub fn needed_to_replace(nodes: usize) -> usize {
     (nodes / 2 + 1).min(nodes - 1)
+}
+
+/// Whether the log runs without the disk of `peer`, as far as the node `own` sees. Only if all logs
+/// do may a blank disk replace it without an operator: its volume may just not be mounted.
+///
+/// `up` has the `nodes` that are connected, and `own`. Without `elections`, no leader is needed.
+pub fn runs_without(
+    peer: NodeId,
+    own: NodeId,
+    nodes: &[NodeId],
+    up: &[NodeId],
+    elections: bool,
+    log: &LogStatus,
+) -> bool {
+    if active(Fault::TakeAnyBlankDisk) {
+        return true;
+    }
+    let holds_all = |node: &&NodeId| match log.links.iter().find(|it| it.peer == **node) {
+        _ if **node == own => log.star.can_vote,
+        Some(link) if log.role == Role::Leader => link.matched >= log.high_watermark,
+        _ => true,
+    };
+    let is_new = log.epoch.0 == 0
+        && log.log_end.0 == 0
+        && log.roster.as_ref().is_none_or(|it| it.stamp.is_first());
+    let is_led = log.open_epoch.is_some() && log.leader.is_some_and(|it| it != peer);
+    let spares = |voters: &[NodeId]| {
+        let others = voters.iter().filter(|it| **it != peer && up.contains(it));
+        let others = others.filter(|it| is_new || holds_all(it)).count();
+        // Either node of a pair was part of every majority.
+        let needs_leader = elections && voters.len() > 2 && !is_new && log.role != Role::Mirror;
+        !voters.contains(&peer)
+            || others >= needed_to_replace(voters.len()).max(1) && (is_led || !needs_leader)
+    };
+    match &log.roster {
+        _ if matches!(log.role, Role::Recovering | Role::Failed) => false,
+        _ if log.star.mirror.as_ref().is_some_and(|it| it.hears_leader) => true,
+        Some(roster) => roster.halves().all(|it| spares(&it.nodes)),
+        None => spares(nodes),
+    }
 }
 
 /// Why a node's disk must not be replaced now.

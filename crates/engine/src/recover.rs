@@ -2,16 +2,23 @@
 //!
 //! 1. Every node that answers takes a new cluster number, which shuts the silent ones out.
 //! 2. The new machines take the places of lost nodes.
-//! 3. In each stuck log, just enough voters *adopt* what they hold as their whole history. The best
-//!    log comes first, so every majority includes it, and it wins the election.
+//! 3. In each stuck log, every node with a copy becomes a voter, if a move had left it out. Shorter
+//!    copies first give up their votes, if they could elect one of themselves.
+//! 4. Just enough voters *adopt* what they hold as their whole history. The best log comes first,
+//!    so every majority includes it, and it wins the election.
+//! 5. The others catch up. If a damaged block stops them and no copy repairs it, the leader moves
+//!    the rest of its log to `salvaged/`, and step 4 begins again.
 //!
 //! The command looks at the nodes, asks [`Recovery::next`], gives the orders, and looks again. It
 //! keeps nothing, so a killed command begins anew. The simulator runs the same loop.
 
+mod copies;
+
 use crate::faults::{Fault, active};
-use core::cmp::Reverse;
+use copies::Copies;
 use millrace_wire::limits::FORMER_NUMBERS;
 use millrace_wire::recoveries::Recoveries;
+use millrace_wire::roster::Group;
 use millrace_wire::types::{BlockNo, Epoch, NodeId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,6 +33,8 @@ pub struct Participant {
     pub cluster: u64,
     /// Whether the other nodes list it with this disk, at its present address.
     pub is_listed: bool,
+    /// Whether another disk has taken its place. It then lacks the votes of that disk.
+    pub is_replaced: bool,
     /// Its logs. Empty in a secondary, which elects no leaders.
     pub logs: BTreeMap<ShardId, LogCopy>,
 }
@@ -35,6 +44,8 @@ pub struct Participant {
 pub struct LogCopy {
     /// The groups of which the log needs a majority each; empty if the node does not know them.
     pub voters: Vec<Vec<NodeId>>,
+    /// The group with which its move ends; none unless the cluster is resized.
+    pub target: Option<Group>,
     /// The epoch of its last block, and its end.
     pub position: (Epoch, BlockNo),
     /// The highest epoch that it has voted in.
@@ -45,11 +56,28 @@ pub struct LogCopy {
     pub doubt: Option<BlockNo>,
     /// Whether it is the leader.
     pub leads: bool,
+    /// Whether it leads, and a majority has caught up with it.
+    pub commits: bool,
+    /// If it was elected and cannot commit: its first damaged block.
+    pub blocked_at: Option<BlockNo>,
 }
 
 /// An operator's word to one voter, that the loss of blocks is accepted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Adoption {
+    /// Its vote does not count until it has caught up.
+    Abstain,
+    /// It writes a roster, which the other nodes then take.
+    Enlist {
+        /// The roster's epoch lies far above this one.
+        after: Epoch,
+        /// The nodes that vote from now on.
+        voters: Group,
+        /// Those of them to which the log moves once it has a leader.
+        target: Group,
+    },
+    /// It moves this damaged block and all later ones to `salvaged/`, and abstains.
+    Cut(BlockNo),
     /// Its vote counts from now on, in epochs far above this one.
     Vote(Epoch),
     /// It stops waiting for blocks that it may have lost.
@@ -59,15 +87,15 @@ pub enum Adoption {
 /// What a log needs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// It has a leader.
+    /// It takes appends.
     Nothing,
-    /// It can elect a leader by itself.
+    /// It can elect a leader by itself, or its nodes are catching up.
     Time,
     /// These orders.
     Adoptions(Vec<(NodeId, Adoption)>),
     /// New machines for some of these voters, because too few answer.
     Machines(Vec<NodeId>),
-    /// No voter that answers holds a block.
+    /// No node that answers holds a block.
     Backup,
 }
 
@@ -89,9 +117,9 @@ pub enum Step {
     Adopt(Vec<(NodeId, ShardId, Adoption)>),
     /// Waits until this node has the list.
     AwaitNode(NodeId),
-    /// Waits until this log has a leader, or until the nodes agree on its voters.
+    /// Waits until this log takes appends, or until the nodes agree on its voters.
     AwaitLog(ShardId),
-    /// Every log has a leader, but these, which have no copy left.
+    /// Every log takes appends, but these, which have no copy left.
     Done(Vec<ShardId>),
 }
 
@@ -144,6 +172,14 @@ impl Recovery {
     }
 
     fn under_new_number(&self, nodes: &[Participant]) -> Step {
+        let stale_votes = nodes.iter().filter(|it| it.is_replaced).flat_map(|node| {
+            let whole = node.logs.iter().filter(|(_, it)| it.is_whole);
+            whole.map(|(shard, _)| (node.node, *shard, Adoption::Abstain))
+        });
+        let orders = Vec::from_iter(stale_votes);
+        if !orders.is_empty() {
+            return Step::Adopt(orders);
+        }
         if let Some(new) = nodes.iter().find(|it| !it.is_listed) {
             return Step::List(new.node);
         }
@@ -154,7 +190,7 @@ impl Recovery {
         for (shard, need) in self.needs(nodes) {
             let voters = nodes
                 .iter()
-                .map(|it| it.logs.get(&shard).map(|it| &it.voters));
+                .map(|it| it.logs.get(&shard).map(|it| (&it.voters, &it.target)));
             match need {
                 Need::Nothing => {}
                 _ if BTreeSet::from_iter(voters).len() > 1 => awaited = Some(shard),
@@ -175,127 +211,12 @@ impl Recovery {
     /// What each log needs.
     pub fn needs(&self, nodes: &[Participant]) -> BTreeMap<ShardId, Need> {
         let shards = BTreeSet::from_iter(nodes.iter().flat_map(|it| it.logs.keys()));
-        let need = |shard: &ShardId| (*shard, Voters::of(nodes, *shard).need(self.accepts_empty));
+        let need = |shard: &ShardId| (*shard, Copies::of(nodes, *shard).need(self.accepts_empty));
         shards.into_iter().map(need).collect()
     }
 }
 
-/// The voter whose copy of a log a recovery keeps; none if no voter holds a block.
+/// The node whose copy of a log a recovery keeps; none if no node holds a block.
 pub fn best_holder(nodes: &[Participant], shard: ShardId) -> Option<NodeId> {
-    Some(Voters::of(nodes, shard).best()?.0)
-}
-
-/// The voters of one log.
-struct Voters<'a> {
-    groups: &'a [Vec<NodeId>],
-    /// Those that answer, the best log first.
-    copies: Vec<(NodeId, &'a LogCopy)>,
-}
-
-impl<'a> Voters<'a> {
-    fn of(nodes: &'a [Participant], shard: ShardId) -> Voters<'a> {
-        let copies = nodes
-            .iter()
-            .filter_map(|it| Some((it.node, it.logs.get(&shard)?)));
-        let mut copies = Vec::from_iter(copies);
-        copies.sort_by_key(|(node, it)| (Reverse(it.position), !it.is_whole, *node));
-        let mut known = copies.iter().map(|(_, it)| &it.voters[..]);
-        let groups = known.find(|it| !it.is_empty()).unwrap_or_default();
-        copies.retain(|(node, _)| groups.iter().any(|it| it.contains(node)));
-        Voters { groups, copies }
-    }
-
-    fn best(&self) -> Option<(NodeId, &'a LogCopy)> {
-        self.copies
-            .first()
-            .copied()
-            .filter(|(_, it)| it.position.1 > BlockNo(0))
-    }
-
-    fn those(&self, holds: impl Fn(&LogCopy) -> bool) -> Vec<NodeId> {
-        self.copies
-            .iter()
-            .filter(|(_, it)| holds(it))
-            .map(|(node, _)| *node)
-            .collect()
-    }
-
-    /// The groups in which these nodes are no majority.
-    fn short(&self, nodes: &[NodeId]) -> Vec<&'a Vec<NodeId>> {
-        let count = |group: &[NodeId]| group.iter().filter(|it| nodes.contains(it)).count();
-        self.groups
-            .iter()
-            .filter(|it| 2 * count(it) <= it.len())
-            .collect()
-    }
-
-    fn need(&self, accepts_empty: bool) -> Need {
-        let (answering, whole) = (self.those(|_| true), self.those(|it| it.is_whole));
-        let absent = |group: &Vec<NodeId>| {
-            Vec::from_iter(group.iter().copied().filter(|it| !answering.contains(it)))
-        };
-        if let Some(group) = self.short(&answering).first() {
-            return Need::Machines(absent(group));
-        }
-        if !self.those(|it| it.leads).is_empty() {
-            return Need::Nothing;
-        }
-        // Either node of a pair was part of every majority.
-        let is_pair = matches!(self.groups, [only] if only.len() == 2) && !whole.is_empty();
-        let lacks_votes = !is_pair && !self.short(&whole).is_empty();
-        // Once all voters answer, only a proven commit keeps them from electing the best log.
-        let are_all = self.groups.iter().all(|it| absent(it).is_empty());
-        let whole_ends = self.copies.iter().filter(|(_, it)| it.is_whole);
-        let (_, end) = whole_ends
-            .map(|(_, it)| it.position)
-            .max()
-            .unwrap_or_default();
-        let doubting = self.those(|it| it.doubt.is_some_and(|proven| !are_all || proven > end));
-        if !lacks_votes && doubting.is_empty() {
-            return Need::Time;
-        }
-        if self.best().is_none() && !accepts_empty {
-            return Need::Backup;
-        }
-        let promised = self
-            .copies
-            .iter()
-            .map(|(_, it)| it.promised.max(it.position.0))
-            .max();
-        let (nodes, adoption) = match self.new_votes(whole) {
-            none if none.is_empty() => (doubting, Adoption::DropDoubt),
-            nodes => (nodes, Adoption::Vote(promised.unwrap_or_default())),
-        };
-        Need::Adoptions(nodes.into_iter().map(|it| (it, adoption)).collect())
-    }
-
-    /// The best log, and the fewest further voters that make a majority with the `whole` ones.
-    fn new_votes(&self, mut whole: Vec<NodeId>) -> Vec<NodeId> {
-        if active(Fault::AdoptsTooMany) {
-            return self.those(|it| !it.is_whole);
-        }
-        let before = whole.len();
-        whole.extend(
-            self.best()
-                .filter(|(_, it)| !it.is_whole)
-                .map(|(node, _)| node),
-        );
-        while let short @ [_, ..] = &self.short(&whole)[..] {
-            // During a move, a vote should not also enlarge a group that has its majority.
-            let rank = |node: &NodeId| {
-                let helped = short.iter().filter(|it| it.contains(node)).count();
-                (
-                    Reverse(helped),
-                    self.groups.iter().filter(|it| it.contains(node)).count(),
-                )
-            };
-            let others = self
-                .copies
-                .iter()
-                .map(|it| it.0)
-                .filter(|it| !whole.contains(it));
-            whole.push(others.min_by_key(rank).expect("a majority answers"));
-        }
-        whole.split_off(before)
-    }
+    Copies::of(nodes, shard).holders().first().copied()
 }

@@ -867,24 +867,41 @@ impl Replica {
     }
 
     /// Carries out an order of `millrace recover` now, or never. The command looks and repeats.
-    pub fn adopt(&mut self, now: Time, adoption: Adoption, log: &dyn LogView) {
+    /// Returns the block at which the owner must cut the log.
+    pub fn adopt(&mut self, now: Time, adoption: Adoption, log: &dyn LogView) -> Option<BlockNo> {
         self.advance_time(now);
         let state = &mut self.state;
         let is_busy = state.is_saving() || state.rosters().is_busy() || log.is_truncating();
         let is_led = self.leader.phase() > Phase::Gathering || state.heard_leader().is_some();
-        if !state.is_running()
-            || state.membership().is_none()
-            || state.is_idle()
-            || is_busy
-            || is_led
-        {
-            return;
+        if !state.is_running() || state.membership().is_none() || is_busy {
+            return None;
         }
         match adoption {
-            Adoption::Vote(after) => adoption::vote(after, state, log),
+            Adoption::Cut(from) => {
+                self.abstain();
+                self.state.forget_commits(from);
+                self.follower.forget_leaders(&mut self.state);
+                self.repairs = Repairs::default();
+                return Some(from);
+            }
+            _ if is_led => return None,
+            Adoption::Abstain if state.is_whole() => self.abstain(),
+            Adoption::Abstain => {}
+            Adoption::Enlist {
+                after,
+                voters,
+                target,
+            } => adoption::enlist(after, voters, target, state),
+            _ if state.is_idle() => return None,
+            Adoption::Vote(after) => {
+                // Whatever the next election truncates may have been acknowledged.
+                state.mark(Epoch(after.0 + 1));
+                adoption::vote(after, state, log);
+            }
             Adoption::DropDoubt => adoption::drop_doubt(state, log),
         }
-        self.follower.make_candidates_ask_again(state);
+        self.follower.make_candidates_ask_again(&mut self.state);
+        None
     }
 
     /// Sets the rate at which this node catches up; 0 means unlimited.

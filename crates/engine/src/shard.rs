@@ -38,6 +38,7 @@ mod view;
 
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
+use crate::recover::Adoption;
 pub use crate::replica::Pulses;
 use crate::replica::{self, LogView, Promise};
 use crate::star::{self, change};
@@ -408,7 +409,7 @@ impl ReplicatedLog {
             Event::ShortSegments => cx.log.allow_short_segments(),
             Event::Stalled { lasted_us } => cx.replica.stalled(now, lasted_us),
             Event::Move(target) => _ = cx.replica.move_to(target),
-            Event::Adopt(adoption) => cx.replica.adopt(now, adoption, &view),
+            Event::Adopt(adoption) => self.adopt(now, *adoption),
             Event::CatchUp { bytes_per_s } => cx.replica.set_catch_up(bytes_per_s),
             Event::Scrub { read } => {
                 if read {
@@ -530,6 +531,7 @@ impl ReplicatedLog {
             Output::Truncated => {
                 // The durable end moved back: the replacement blocks are not durable yet.
                 self.appends.durable(cx.log.durable_end());
+                cx.committed_offset = cx.committed_offset.min(cx.log.end_offset());
                 cx.replica.deleted();
                 cx.replica.truncated();
             }
@@ -568,8 +570,7 @@ impl ReplicatedLog {
                 self.open_epoch(now, buffers);
             }
             Output::Truncate { from } => {
-                let reason = "they are damaged, and no other member can replace them";
-                self.receiving.truncate(cx, from, reason.to_owned());
+                self.receiving.drop_damaged(cx, from);
             }
             Output::Committed { end } => {
                 self.appends.timing.reached(Stage::Committed, end, now);
@@ -607,6 +608,18 @@ impl ReplicatedLog {
             && self.cx.log.append_local(now, epoch, buffers).is_ok()
         {
             self.opening = None;
+        }
+    }
+
+    /// Carries out an order of `millrace recover`.
+    fn adopt(&mut self, now: Time, adoption: Adoption) {
+        let cx = &mut self.cx;
+        if matches!(adoption, Adoption::Cut(from) if !cx.log.can_cut(from)) {
+            return;
+        }
+        if let Some(from) = cx.replica.adopt(now, adoption, &View(&cx.log)) {
+            self.receiving.cut(cx, from);
+            self.appends.committed(cx.replica.high_watermark());
         }
     }
 

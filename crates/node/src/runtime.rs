@@ -30,6 +30,7 @@ mod peers;
 mod process;
 mod server;
 
+pub use cluster::status::describe;
 pub use control::replace;
 pub use process::options::ServeOptions;
 pub use process::signals::Signals;

@@ -9,8 +9,9 @@ mod survivors;
 use crate::resize::hand_back;
 use crate::stage::{self, PAUSE, STARTING, end_preview};
 use crate::{Failure, Next, Order, Orders, Step, Survey, World};
-use millrace_engine::recover::{self, Adoption, Need, Recovery};
-use millrace_wire::types::{NodeId, ShardId};
+use millrace_engine::recover::{self, Adoption, Need, Participant, Recovery};
+use millrace_wire::limits::REPAIR_WAIT_S;
+use millrace_wire::types::{BlockNo, NodeId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use survivors::Survivors;
@@ -44,7 +45,9 @@ pub fn run(world: &mut dyn World, request: &Request) -> Result<(), Failure> {
     );
     recovery.accepts_empty = request.without_backup;
     let needs = recovery.needs(&survivors.participants());
-    if needs.values().any(Need::is_stuck) || survivors.are_too_few() {
+    let has_refused_disk =
+        survivors.has_refused_disk(needs.values().all(|it| *it == Need::Nothing));
+    if needs.values().any(Need::is_stuck) || survivors.are_too_few() || has_refused_disk {
         report::before(world, &survivors, &needs)?;
         check(&survivors, &needs, request)?;
     } else if survivors.may_be_repeated() {
@@ -71,6 +74,8 @@ pub fn run(world: &mut dyn World, request: &Request) -> Result<(), Failure> {
         patience: request.wait,
         steps: Vec::new(),
         advanced_at: Duration::ZERO,
+        copied: BTreeMap::new(),
+        blocked: BTreeMap::new(),
     };
     let lost = stage::retrying(world, STARTING, |survey| run.next(survey))?;
     hand_back(world, &run.survivors.addresses())?;
@@ -120,9 +125,13 @@ struct Run {
     recovery: Recovery,
     survivors: Survivors,
     patience: Duration,
-    /// The steps so far, each with its line. Only a new step is progress.
+    /// The steps so far, each with its line. A new step is progress.
     steps: Vec<(recover::Step, String)>,
     advanced_at: Duration,
+    /// The ends of the copies that catch up.
+    copied: BTreeMap<NodeId, BlockNo>,
+    /// Since when damage stops each leader.
+    blocked: BTreeMap<(NodeId, ShardId, BlockNo), Duration>,
 }
 
 impl Run {
@@ -130,7 +139,11 @@ impl Run {
     fn next(&mut self, survey: &Survey) -> Next<Vec<ShardId>> {
         use recover::Step::{Adopt, AwaitLog, AwaitNode, Done, List, Renumber};
         self.survivors.nodes = self.survivors.look_again(survey)?;
-        let step = self.recovery.next(&self.survivors.participants());
+        let nodes = self.survivors.participants();
+        let step = self.after_repairs(self.recovery.next(&nodes), survey.elapsed);
+        if let AwaitLog(shard) = step {
+            self.note_catch_up(&nodes, shard, survey.elapsed);
+        }
         let (line, orders) = match &step {
             Done(lost) => return Ok(Step::Done(lost.clone())),
             Renumber(node) => (
@@ -144,12 +157,12 @@ impl Run {
                 ),
                 self.survivors.list(*node),
             ),
-            Adopt(all) => (
-                "the best copies become the whole logs".to_owned(),
-                self.adopt(all),
-            ),
+            Adopt(all) => (report::adoptions(&self.survivors, all), self.adopt(all)),
             AwaitNode(node) => (format!("waiting until node {node} has joined"), Vec::new()),
-            AwaitLog(_) => ("waiting for leaders".to_owned(), Vec::new()),
+            AwaitLog(_) => (
+                "waiting for leaders, and for a majority to catch up".to_owned(),
+                Vec::new(),
+            ),
         };
         let (refusals, mut lines) = (survey.refusals()?, Vec::new());
         if !self.steps.iter().any(|(known, _)| *known == step) {
@@ -173,6 +186,45 @@ impl Run {
         })
     }
 
+    /// Holds a cut back until the new leader has had time to ask the other copies for the block.
+    fn after_repairs(&mut self, step: recover::Step, now: Duration) -> recover::Step {
+        let before = std::mem::take(&mut self.blocked);
+        let recover::Step::Adopt(mut orders) = step else {
+            return step;
+        };
+        let waits = orders
+            .first()
+            .map(|(_, shard, _)| recover::Step::AwaitLog(*shard));
+        orders.retain(|(node, shard, order)| {
+            let Adoption::Cut(block) = order else {
+                return true;
+            };
+            let key = (*node, *shard, *block);
+            let since = before.get(&key).copied().unwrap_or(now);
+            self.blocked.insert(key, since);
+            (now - since).as_secs() >= REPAIR_WAIT_S
+        });
+        waits
+            .filter(|_| orders.is_empty())
+            .unwrap_or(recover::Step::Adopt(orders))
+    }
+
+    /// A long log takes long to copy, and each new block of a follower is progress.
+    fn note_catch_up(&mut self, nodes: &[Participant], shard: ShardId, now: Duration) {
+        let end = |node: &Participant| {
+            let copy = node.logs.get(&shard).filter(|it| !it.leads)?;
+            Some((node.node, copy.position.1))
+        };
+        let ends = BTreeMap::from_iter(nodes.iter().filter_map(end));
+        if ends
+            .iter()
+            .any(|(node, end)| self.copied.get(node).is_some_and(|it| it < end))
+        {
+            self.advanced_at = now;
+        }
+        self.copied = ends;
+    }
+
     fn renumber(&self, node: NodeId) -> Orders {
         let order = Order::Renumber(self.recovery.number, self.recovery.recoveries.clone());
         vec![(self.survivors.node(node).recipient(), order)]
@@ -181,7 +233,10 @@ impl Run {
     fn adopt(&self, adoptions: &[(NodeId, ShardId, Adoption)]) -> Orders {
         let mut by_node = BTreeMap::<NodeId, Vec<_>>::new();
         for (node, shard, adoption) in adoptions {
-            by_node.entry(*node).or_default().push((*shard, *adoption));
+            by_node
+                .entry(*node)
+                .or_default()
+                .push((*shard, adoption.clone()));
         }
         let order = |(node, shards)| {
             let to = self.survivors.node(node).recipient();

@@ -609,7 +609,7 @@ frames! {
     Disks 0x24 {
         /// Number of the sender's disk.
         disk: u64,
-        /// 1: the disk is blank.
+        /// 1: the disk is blank. 2: also, `--new-member` says that the old one is lost.
         is_new: u8,
         /// 1: an operator ordered that this disk replace the sender's previously accepted disk.
         replaces: u8,

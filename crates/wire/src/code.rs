@@ -211,15 +211,16 @@ codes! {
     WrongDisk 43 Final
         "this disk was replaced or belongs to another node; the cluster accepts a different disk \
          for this node id",
-        "run the node with the accepted disk; if that one is lost, start the node with an empty \
-         data directory, never with an old copy";
+        "run the node with the accepted disk; if that one is lost, see `millrace status` before \
+         you start the node with an empty data directory";
     ForeignDisk 44 Final
         "the disks belong to two clusters",
         "start the node with its own data directory, or with an empty one";
     NotReplaced 45 Final
-        "a blank disk at another address has the id of a known node",
-        "if that node is lost for good, run `millrace node replace ID HOST:PORT`; else correct \
-         node.id";
+        "a blank disk has the id of a known node, but another address, or a shard needs the old \
+         disk",
+        "mount that node's volume, or correct node.id; if its disk is lost for good, run `millrace \
+         node replace ID HOST:PORT`";
     DisksUnknown 46 Later
         "the nodes have not agreed on their disk numbers yet",
         "start all nodes except a replaced one, with this version; if two lists still differ, \

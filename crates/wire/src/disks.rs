@@ -17,10 +17,10 @@
 //!    numbers are refused. Otherwise both store the newer entry for each node id and compare again.
 //!    Frames flow only when the lists are equal and name both disks.
 //! 3. **Replacing.** A blank (empty) disk takes over its node's entry, and raises the entry's
-//!    generation number by 1. This is automatic at the node's known address; any other address
-//!    needs `millrace node replace`. A disk with records is never accepted as a replacement,
-//!    because it may lack records that its node acknowledged. A disk stays blank until it takes
-//!    part in a vote or gets blocks.
+//!    generation number by 1. This is automatic at the node's known address, while all logs run
+//!    without the old disk. Otherwise it needs `millrace node replace` or `recover`. A disk with
+//!    records may lack some that its node acknowledged, so only `recover` takes one back, without
+//!    its votes. A disk stays blank until it takes part in a vote or gets blocks.
 //! 4. **Changes.** A node whose list changes closes all connections made under the old list.
 //! 5. **Disputes.** Two entries contradict each other if they have the same generation but differ
 //!    otherwise, or if they differ only in the generation. A list is checked if its file has a
@@ -62,6 +62,9 @@ const ADDRESS_MAX: usize = 300;
 /// The `address` of a `Disks` frame that is no order, if the sender's list is [`Proof::Checked`].
 /// Releases without checksums send an empty address there, and ignore this one.
 const CHECKED: &str = "checked";
+
+/// The `is_new` of a blank disk whose node was started with `--new-member`.
+pub const NEW_MEMBER: u8 = 2;
 
 /// Why a node sends a `Disks` frame. The frame has this in its fields `replaces` and `address`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -393,7 +396,7 @@ impl Standing {
     }
 
     /// Decides how to act on `peer`'s answer to [`Standing::says`]. `nodes`: all configured ids,
-    /// ascending. `at_home`: the peer is at its known address.
+    /// ascending. `at_home`: the peer is at its known address, and no log needs its old disk.
     pub fn meet(&self, peer: NodeId, said: &Disks, nodes: &[NodeId], at_home: bool) -> Outcome {
         let mine = &self.membership;
         let theirs = Membership::of_frame(said);

@@ -337,6 +337,14 @@ pub enum Fault {
     CountUnpacked,
     /// Count a segment with the length of this node's file.
     CountFiles,
+    /// A blank disk replaces its node's disk although the logs need that.
+    TakeAnyBlankDisk,
+    /// A former holder deletes its copy although the log has no leader.
+    DeleteWithoutLeader,
+    /// A recovery ends once each log has a leader, even one that cannot commit.
+    RecoverIgnoresDamage,
+    /// A recovery ignores the copies of a move's learners.
+    OnlyVotersCount,
     /// A node that has forgotten its acks keeps its vote.
     TrustOldCopy,
     /// A start drops the intact blocks behind damage, and keeps no copy.
@@ -540,6 +548,10 @@ impl Fault {
         (Fault::WriteToPacked, "write_to_packed"),
         (Fault::CountUnpacked, "count_unpacked"),
         (Fault::CountFiles, "count_files"),
+        (Fault::TakeAnyBlankDisk, "take_any_blank_disk"),
+        (Fault::DeleteWithoutLeader, "delete_without_leader"),
+        (Fault::RecoverIgnoresDamage, "recover_ignores_damage"),
+        (Fault::OnlyVotersCount, "only_voters_count"),
         (Fault::TrustOldCopy, "trust_old_copy"),
         (Fault::DropUnkept, "drop_unkept"),
         (Fault::CloseAtMissingFile, "close_at_missing_file"),

@@ -57,9 +57,13 @@ pub const SEGMENTS_PER_AGE: u64 = 4;
 /// It lasts at least this long, because each segment costs the preparation of a whole file.
 pub const SHORTEST_SEGMENT_S: u64 = 10;
 
-/// Default for `scrub_bytes_per_s`: a tenth of a slow disk's sequential read rate. Scrubbing a
-/// terabyte takes a day and a half.
+/// Default for `scrub_bytes_per_s`: a tenth of a slow disk's sequential read rate. A node with
+/// more data than that reads in half an interval scrubs faster (`ScrubBudget::fit`).
 pub const SCRUB_BYTES_PER_S: u64 = 8 << 20;
+
+/// How long a damaged block must stop a leader before `recover` gives it up. The leader asks every
+/// other copy several times meanwhile.
+pub const REPAIR_WAIT_S: u64 = 5;
 
 /// Pause before a repair is retried when no node could supply the blocks.
 pub const REPAIR_RETRY_MS: u64 = 2_000;

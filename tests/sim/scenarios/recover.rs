@@ -145,10 +145,10 @@ impl Disaster {
                 }
                 Step::Adopt(mut all) => {
                     if rng.flip() {
-                        all = vec![all[rng.index(all.len())]];
+                        all = vec![all.swap_remove(rng.index(all.len()))];
                     }
                     for (node, _, adoption) in all {
-                        world.deliver(node_index(node), Event::Adopt(adoption))?;
+                        world.deliver(node_index(node), Event::Adopt(adoption.into()))?;
                     }
                     orders -= 1;
                     if rng.flip() {
@@ -174,6 +174,9 @@ impl Disaster {
                 is_whole: status.star.can_vote,
                 doubt: status.doubt.as_ref().map(|it| it.doubt.committed_end),
                 leads: status.role == Role::Leader,
+                commits: status.role == Role::Leader,
+                target: status.roster.map(|it| it.target().clone()),
+                blocked_at: None,
             };
             let standing = &world.nodes[node].standing;
             Ok(Participant {
@@ -181,6 +184,7 @@ impl Disaster {
                 disk: standing.disk,
                 cluster: standing.membership.cluster,
                 is_listed: !standing.membership.is_none(),
+                is_replaced: false,
                 logs: [(ShardId(0), copy)].into(),
             })
         };

@@ -6,6 +6,7 @@
 use super::node::node_id;
 use super::world::World;
 use crate::checks::verdict::{Checked, Verdict};
+use millrace::membership::runs_without;
 use millrace::types::NodeId;
 use millrace::wire::body::Channel;
 use millrace::wire::disks::{ListedDisk, Membership, Outcome, Proof, Standing};
@@ -72,8 +73,24 @@ impl World {
         for _ in 0..ROUNDS {
             let [first, second] = [one, two].map(|node| self.nodes[node].standing.clone());
             let outcomes = [
-                (one, first.meet(second.node, &second.says(), &nodes, true)),
-                (two, second.meet(first.node, &first.says(), &nodes, true)),
+                (
+                    one,
+                    first.meet(
+                        second.node,
+                        &second.says(),
+                        &nodes,
+                        self.takes_blank(one, two),
+                    ),
+                ),
+                (
+                    two,
+                    second.meet(
+                        first.node,
+                        &first.says(),
+                        &nodes,
+                        self.takes_blank(two, one),
+                    ),
+                ),
             ];
             if outcomes
                 .iter()
@@ -107,6 +124,34 @@ impl World {
             }
         }
         panic!("nodes {one} and {two} never agree on their disks");
+    }
+
+    /// Whether `node` would let a blank disk replace that of `peer`.
+    fn takes_blank(&self, node: usize, peer: usize) -> bool {
+        let at = &self.nodes[node];
+        !self.is_disaster
+            || at.process.as_ref().is_some_and(|process| {
+                let nodes = Vec::from_iter(self.nodes.iter().map(|it| it.id));
+                let log = process.shard.status(at.time(self.now_us));
+                runs_without(
+                    node_id(peer),
+                    at.id,
+                    &nodes,
+                    &self.reached_by(node),
+                    true,
+                    &log,
+                )
+            })
+    }
+
+    /// A node, and those with which it is connected.
+    pub fn reached_by(&self, node: usize) -> Vec<NodeId> {
+        let connections = self.nodes[node]
+            .process
+            .iter()
+            .flat_map(|it| &it.connections);
+        let peers = connections.filter_map(|it| Some(self.net.end(*it)?.1));
+        peers.chain([node]).map(node_id).collect()
     }
 
     pub fn store_standing(&mut self, node: usize, standing: Standing) -> Checked {

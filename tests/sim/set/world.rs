@@ -66,6 +66,9 @@ pub struct World {
     /// Whether nodes compare their disks before they talk. Off only in scenarios that test what
     /// happens without the check.
     pub compares_disks: bool,
+    /// Whether more disks may fail than the guarantees cover. `disasters` then judges the run, and
+    /// no operator stands by to accept each blank disk.
+    pub is_disaster: bool,
     /// Unanswered requests of live connections.
     pub open_requests: BTreeMap<(ConnectionId, u64), (usize, Waiting)>,
     /// The answers to such sessions, with their payloads.
@@ -207,6 +210,7 @@ impl World {
             clients,
             tenants: super::tenants::Tenants::new(&options),
             compares_disks: true,
+            is_disaster: false,
             open_requests: BTreeMap::new(),
             guest_replies: Vec::new(),
             clients_active: true,

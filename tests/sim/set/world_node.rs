@@ -228,7 +228,7 @@ impl World {
 
     /// Checks a replica's reported position against its disk.
     fn check_said(&mut self, node: usize, body: &Body) -> Checked {
-        if self.nodes[node].is_stranger {
+        if self.nodes[node].is_stranger || self.is_disaster {
             return Ok(());
         }
         let said = match body {
@@ -310,7 +310,9 @@ impl World {
         process.operations.insert(op.ticket().0, op);
         let (run, ticket) = (at.run, op.ticket());
         let (cluster, bytes) = (self.sites[at.site].cluster, at.disk.bytes_in_flight(ticket));
-        self.checker.written(at.shard, cluster, bytes)?;
+        if !self.is_disaster {
+            self.checker.written(at.shard, cluster, bytes)?;
+        }
         let hang_us = at.hangs_until_us.saturating_sub(self.now_us);
         self.after(hang_us + latency, Task::DiskDone { node, run, ticket });
         Ok(())
@@ -393,7 +395,7 @@ impl World {
     }
 
     fn written(&mut self, node: usize, found: Vec<Written>) -> Checked {
-        if self.nodes[node].is_stranger {
+        if self.nodes[node].is_stranger || self.is_disaster {
             return Ok(());
         }
         let is_replaced = self.nodes[node].blank && !found.is_empty();
@@ -449,6 +451,7 @@ impl World {
         })?;
         match status.role {
             _ if excuses::FOREIGN_DISK.covers(self.nodes[node].is_stranger) => return Ok(status),
+            _ if self.is_disaster => return Ok(status),
             Role::Recovering => return Ok(status),
             Role::Failed => {
                 // A closed log acknowledges nothing, so its status is not checked.

@@ -5,6 +5,7 @@
 use super::{LogView, Promise, State, fresh_epoch};
 use millrace_wire::body::ReplicaHistory;
 use millrace_wire::message::Message;
+use millrace_wire::roster::{Group, Roster, RosterStamp, Step};
 use millrace_wire::types::Epoch;
 
 /// Lets a voter without history vote again, in epochs far above `after` and all that it knows.
@@ -22,6 +23,28 @@ pub(super) fn vote(after: Epoch, state: &mut State, log: &dyn LogView) {
         leader: None,
         history: ReplicaHistory::Whole,
     });
+}
+
+/// Replaces the roster without a majority. The log then moves from the `voters` to its `target`.
+pub(super) fn enlist(after: Epoch, voters: Group, target: Group, state: &mut State) {
+    let known = state.promise().epoch.max(state.rosters().stamp().epoch);
+    let roster = Roster {
+        stamp: RosterStamp {
+            epoch: fresh_epoch(known.max(after), state.now()),
+            count: 0,
+        },
+        step: if voters == target {
+            Step::Stable
+        } else {
+            Step::Copying(target)
+        },
+        voters,
+    };
+    if roster.is_sound() && state.rosters().is_resized() {
+        let text = format!("the roster is now {roster}, as ordered");
+        state.notice(Message::RosterChanged, text);
+        state.save_roster(roster);
+    }
 }
 
 pub(super) fn drop_doubt(state: &mut State, log: &dyn LogView) {

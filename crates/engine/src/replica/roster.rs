@@ -294,7 +294,13 @@ fn must_delete(state: &State, log: &dyn LogView) -> bool {
     // After a lost checkpoint, a sleeper's old roster could otherwise delete the only copy.
     let is_outdated = log.last_epoch() > roster.stamp.epoch && !active(Fault::DeleteByOldRoster);
     let has_copy = log.log_end() > BlockNo(0) || state.is_whole();
-    !is_named && !is_outdated && !roster.stamp.is_first() && has_copy
+    // The new holders may have lost their disks while this node was down.
+    let may_be_last = state.membership().is_some()
+        && state.watched().is_none()
+        && !active(Fault::DeleteWithoutLeader)
+        && !is_early
+        && !active(Fault::DeleteByOldRoster);
+    !is_named && !may_be_last && !is_outdated && !roster.stamp.is_first() && has_copy
 }
 
 /// Carries out `--new-member=SHARDS`, once every connected peer has sent its roster.

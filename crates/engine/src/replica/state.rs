@@ -1,7 +1,7 @@
 //! What all parts of a replica share: settings, time, promise, roster, high watermark and outputs.
 //!
 //! A promise or a roster counts only once it is on disk, and one save runs at a time. The time
-//! never moves back, nor does the high watermark of a copy.
+//! never moves back. The high watermark does so only in `lose_copy` and `forget_commits`.
 
 use super::election::doubts::TailReport;
 use super::election::{Election, Heard};
@@ -279,12 +279,18 @@ impl State {
         self.save(self.promise);
     }
 
-    /// Deletes the log's blocks. Only then does the high watermark go back.
+    /// Deletes the log's blocks.
     pub fn lose_copy(&mut self) {
         self.lose_history();
         (self.high_watermark, self.tail) = (BlockNo(0), TailReport::default());
         self.end_doubt_of_reboot();
         self.push(Output::Delete);
+    }
+
+    /// An operator has given up the blocks from `from` on.
+    pub fn forget_commits(&mut self, from: BlockNo) {
+        assert!(!self.is_whole(), "a voter keeps what it has acknowledged");
+        self.high_watermark = self.high_watermark.min(from);
     }
 
     /// Saves that the history is whole.

@@ -240,7 +240,7 @@ pub enum Event {
     /// An operator wants the log on these nodes. Only the leader of an open epoch acts on it.
     Move(Group),
     /// An order of `millrace recover`. A log that is busy, or has a leader, ignores it.
-    Adopt(crate::recover::Adoption),
+    Adopt(Box<crate::recover::Adoption>),
     /// Sets this log's share of the node's catch-up rate.
     CatchUp {
         /// Bytes per second; 0 for no limit.

@@ -17,6 +17,8 @@ use millrace_wire::code::Code;
 use millrace_wire::message::Message;
 use millrace_wire::types::{BlockNo, BufferId, ConnectionId, Offset, Time};
 
+const UNREPAIRABLE: &str = "they are damaged, and no other member can replace them";
+
 /// The receiving side of one log.
 #[derive(Debug, Default)]
 pub(super) struct Receiving {
@@ -88,8 +90,23 @@ impl Receiving {
         cx.release(buffer);
     }
 
+    /// Truncates the log at a damaged block that is not known to be committed.
+    pub fn drop_damaged(&mut self, cx: &mut Context, from: BlockNo) {
+        let was_truncating = cx.log.is_truncating();
+        self.truncate(cx, from, UNREPAIRABLE.to_owned());
+        if !was_truncating && !faults::active(Fault::DropUnkept) {
+            keep_if_marked(cx, from);
+        }
+    }
+
+    /// Moves a damaged block and all later ones to `salvaged/`, as an operator has ordered.
+    pub fn cut(&mut self, cx: &mut Context, from: BlockNo) {
+        self.truncation_reason = UNREPAIRABLE.to_owned();
+        cx.log.cut(from);
+    }
+
     /// Starts a truncation, unless one is under way.
-    pub fn truncate(&mut self, cx: &mut Context, from: BlockNo, reason: String) {
+    fn truncate(&mut self, cx: &mut Context, from: BlockNo, reason: String) {
         if !cx.log.is_truncating() {
             self.truncation_reason = reason;
             cx.log.truncate(from);

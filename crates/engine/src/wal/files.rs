@@ -468,9 +468,9 @@ impl Files {
         self.steps.push(Work::Truncate, steps);
     }
 
-    /// Blocks no longer count as committed, because all are about to be deleted.
-    pub(crate) fn forget_commits(&mut self) {
-        (self.committed, self.reuse_save) = (BlockNo(0), None);
+    /// The blocks from `from` on no longer count as committed, because they are about to go.
+    pub(crate) fn forget_commits(&mut self, from: BlockNo) {
+        (self.committed, self.reuse_save) = (self.committed.min(from), None);
     }
 
     fn faulty(&self) -> Vec<(BlockNo, BlockNo)> {

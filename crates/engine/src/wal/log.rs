@@ -1020,6 +1020,18 @@ impl Log {
         self.job = Job::Truncate(Box::new(Truncation::new(from, None, &mut self.files)));
     }
 
+    /// Whether the scrub has found `from` damaged, and the log can end there now.
+    pub fn can_cut(&self, from: BlockNo) -> bool {
+        self.files.damage.site(from).is_some() && self.can_truncate(from)
+    }
+
+    /// As [`Log::truncate`], even for committed blocks. They go to `salvaged/` first.
+    pub fn cut(&mut self, from: BlockNo) {
+        assert!(self.can_cut(from), "only damage costs committed blocks");
+        self.discard_open();
+        self.job = Job::Truncate(Box::new(Truncation::cut(from, &mut self.files)));
+    }
+
     /// As follower: removes all blocks and restarts the log at `start`; `Truncated` follows.
     pub fn reset(&mut self, start: LogStart) {
         if !self.is_ready() {

@@ -13,9 +13,11 @@ use axum::response::Response;
 use millrace_engine::recover::Adoption;
 use millrace_wire::limits::{FORMER_NUMBERS, MAX_NODES};
 use millrace_wire::recoveries::Recoveries;
-use millrace_wire::types::{Epoch, ShardId};
+use millrace_wire::roster::Group;
+use millrace_wire::types::{BlockNo, Epoch, NodeId, ShardId};
 use serde::Deserialize;
 use serde_json::json;
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 #[derive(Deserialize)]
@@ -32,6 +34,54 @@ struct Adopt {
     cluster: u64,
     /// Each with the epoch after which it votes, or with none to drop its doubt.
     shards: Vec<(u16, Option<u32>)>,
+    #[serde(default)]
+    abstains: Vec<u16>,
+    /// Each with its damaged block.
+    #[serde(default)]
+    cuts: Vec<(u16, u64)>,
+    /// Each with an epoch, its voters and its target.
+    #[serde(default)]
+    rosters: Vec<(u16, u32, [Nodes; 2])>,
+}
+
+/// A preferred leader, and all nodes of its group.
+type Nodes = (u32, Vec<u32>);
+
+impl Adopt {
+    /// None if an epoch is impossible.
+    fn orders(self) -> Option<BTreeMap<ShardId, Adoption>> {
+        let epoch = |after: u32| (after <= i32::MAX as u32).then_some(Epoch(after));
+        let mut orders = BTreeMap::new();
+        let mut add = |shard, order| orders.insert(ShardId(shard), order);
+        for (shard, after) in self.shards {
+            match after {
+                Some(after) => add(shard, Adoption::Vote(epoch(after)?)),
+                None => add(shard, Adoption::DropDoubt),
+            };
+        }
+        for shard in self.abstains {
+            add(shard, Adoption::Abstain);
+        }
+        for (shard, block) in self.cuts {
+            add(shard, Adoption::Cut(BlockNo(block)));
+        }
+        for (shard, after, groups) in self.rosters {
+            let [voters, target] = groups.map(|(leader, nodes)| Group {
+                nodes: nodes.into_iter().map(NodeId).collect(),
+                leader: NodeId(leader),
+            });
+            let after = epoch(after)?;
+            add(
+                shard,
+                Adoption::Enlist {
+                    after,
+                    voters,
+                    target,
+                },
+            );
+        }
+        Some(orders)
+    }
 }
 
 fn answer(outcome: Result<(), String>) -> Response {
@@ -67,22 +117,16 @@ pub(super) async fn renumber(State(desk): State<Desk>, body: Body) -> Response {
 }
 
 pub(super) async fn adopt(State(desk): State<Desk>, body: Body) -> Response {
-    let Adopt { cluster, shards } = match read(&desk, body).await {
+    let order: Adopt = match read(&desk, body).await {
         Ok(order) => order,
         Err((status, text)) => return refuse(status, text),
     };
     let status = desk.board.snapshot().status;
-    let is_epoch = |(_, after): &(u16, Option<u32>)| *after <= Some(i32::MAX as u32);
-    if status.number() != cluster || status.is_shut_out() || !shards.iter().all(is_epoch) {
+    let is_current = status.number() == order.cluster && !status.is_shut_out();
+    let Some(orders) = order.orders().filter(|_| is_current) else {
         let text = "the order belongs to another recovery; fix: repeat `millrace recover`";
         return answer(Err(text.to_owned()));
-    }
-    let order = |(shard, after): (u16, Option<u32>)| {
-        (
-            ShardId(shard),
-            after.map(Epoch).map_or(Adoption::DropDoubt, Adoption::Vote),
-        )
     };
-    let wish = Wish::Adopt(Arc::new(shards.into_iter().map(order).collect()));
+    let wish = Wish::Adopt(Arc::new(orders));
     answer(give(&desk, wish).await.map(drop).map_err(str::to_owned))
 }

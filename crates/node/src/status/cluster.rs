@@ -4,7 +4,8 @@
 //! votes, and how each follower is doing. `problems/cluster.rs` judges the result.
 
 use super::problems::NewMachine;
-use crate::status_json::{self, Cursor, Link, Log, Role, Status, StreamShard};
+use crate::status_json::{self, Cursor, Link, LinkState, Log, Role, Status, StreamShard};
+use millrace_wire::limits::REPAIR_WAIT_S;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
@@ -104,6 +105,12 @@ impl Cluster {
         self.answering()
             .filter_map(|(_, it)| it.member(node))
             .max_by_key(|it| it.replaced)
+    }
+
+    /// Whether the cluster accepts another disk for this node.
+    pub fn lists_other_disk(&self, status: &Status) -> bool {
+        let listed = self.listed(status.node).map_or(0, |it| it.disk_number());
+        listed != 0 && ![0, listed].contains(&status.disk())
     }
 
     /// Every log that an answering node has.
@@ -221,4 +228,40 @@ pub(super) fn log_name(is_set: bool, log: LogKey) -> String {
 /// Whether a follower lacks records that it should have by now.
 pub fn is_behind(link: &Link) -> bool {
     link.lag.exceeds(BEHIND_S)
+}
+
+/// Whether this node leads the log, and a majority holds all that is committed.
+pub fn commits(status: &Status, log: &Log) -> bool {
+    let has_all = |node: &&u32| {
+        **node == status.node
+            || status.links.iter().any(|link| {
+                let is_up = link.status != LinkState::Disconnected && link.diverged_at.is_none();
+                (link.log(), link.peer) == (log.id(), **node)
+                    && is_up
+                    && link.matched >= log.high_watermark
+            })
+    };
+    let all = Vec::from_iter(status.members.iter().map(|it| it.node));
+    let groups = log.roster.as_ref().map_or(vec![&all[..]], |it| it.voters());
+    let is_enough = |voters: &&[u32]| 2 * voters.iter().filter(has_all).count() > voters.len();
+    log.role == Role::Leader && groups.iter().all(is_enough)
+}
+
+/// The lasting damage that keeps an elected node from committing: its first block.
+pub fn blocked_at(status: &Status, log: &Log) -> Option<u64> {
+    let first = log.damage.faulty.first()?;
+    let lasts = first.from < log.log_end && first.since_us >= REPAIR_WAIT_S * 1_000_000;
+    let mut links = status.links.iter().filter(|it| it.log() == log.id());
+    let is_blocked = match log.role {
+        Role::Leader => {
+            let waits =
+                |it: &Link| it.status != LinkState::Disconnected && it.matched <= first.from;
+            links.clone().any(waits) && !commits(status, log)
+        }
+        Role::Opening => {
+            log.waits_for.is_empty() && first.from >= log.high_watermark && links.next().is_some()
+        }
+        _ => false,
+    };
+    (lasts && is_blocked).then_some(first.from)
 }

@@ -90,8 +90,8 @@ problems! {
             text("core {core} has not reported for {seconds:.1} s");
         CoreStopping { core: usize } => Unready,
             text("core {core} is stopping");
-        Starved { node: u32, stall_ms: u64 } => Warning,
-            text("node {node} keeps stalling, last for {stall_ms} ms, so appends and elections \
+        Starved { stall_ms: u64 } => Warning,
+            text("the node keeps stalling, last for {stall_ms} ms, so appends and elections \
                   are slow"),
             fix("give it more CPU: look for a CPU quota, swapping, or other programs on its cores");
         DataGone {} => Unhealthy,
@@ -328,6 +328,21 @@ problems! {
                  for a known one, start the others, or run `millrace node replace {node} \
                  {address}`; if all disks are lost, stop it, empty its data directory, and run \
                  `millrace restore --new-cluster --from BACKUP`");
+        NodeEmpty { node: u32, address: String } => Unhealthy,
+            text("node {node} has started with an empty data directory, and is not accepted yet"),
+            fix("if its volume is not mounted, stop it and mount that; if its disk is lost and this \
+                 lasts, run `millrace node replace {node} {address}`");
+        NeededNodeEmpty { node: u32 } => Unhealthy,
+            text("node {node} has started with an empty data directory, and shards need its disk"),
+            fix("if its volume is not mounted, stop it and mount that; start the nodes that are \
+                 down; if too many disks are lost, see `millrace recover`");
+        NodeReplaced { node: u32 } => Unhealthy,
+            text("node {node} runs from a disk that another one has replaced"),
+            fix("stop it, move its data directory aside, and start it with an empty one");
+        NeededNodeReplaced { node: u32 } => Unhealthy,
+            text("node {node} runs from a disk that another one has replaced, and may hold the \
+                  best copy of a stopped shard"),
+            fix("do not empty it; start the nodes that are down, or see `millrace recover`");
         NodeRefuses { node: u32, why: String } => Unhealthy,
             text("node {node} runs, but cannot be asked: {why}");
         NodeUnreachable { node: u32, why: String } => Unhealthy,
@@ -391,6 +406,10 @@ problems! {
         TooFewReplicate { log: LogId, voters: Tally } => Unhealthy about log,
             text("nothing can be committed, so appends wait: {voters} nodes take its records, {} \
                   are needed", voters.needed());
+        DamageStopsAppends { log: LogId, node: u32, block: u64 } => Unhealthy about log,
+            text("appends wait, because block {block} is damaged on node {node}, and the others \
+                  cannot catch up past it"),
+            fix("start the nodes that are down; if none has the block, see `millrace recover`");
         LinkDiverged { log: LogId, from: u32, to: u32, leader: NodeFlag, follower: NodeFlag }
             => Unhealthy about log,
             text("nodes {from} and {to} hold different records: `millrace diverge \
@@ -424,7 +443,8 @@ problems! {
             fix("see `millrace recover`; records that only the empty ones had are lost");
         LeaderlessAfterResize { log: LogId } => Unhealthy about log,
             text("no leader, so appends fail; if this persists, read the nodes' log lines: all \
-                  nodes of a new cluster must run, with the same cluster.copies");
+                  nodes of a new cluster must run, with the same cluster.copies; after lost disks, \
+                  see `millrace recover`");
         LeaderlessWhileStarved { log: LogId } => Unhealthy about log,
             text("no leader yet, because nodes keep stalling"),
             fix("give them more CPU; the election goes on, and no record is at risk");

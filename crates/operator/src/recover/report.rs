@@ -3,7 +3,7 @@
 use super::survivors::Survivors;
 use crate::text::cell;
 use crate::{Failure, Line, Order, Reply, World, tokens};
-use millrace_engine::recover::{Need, best_holder};
+use millrace_engine::recover::{Adoption, Need, best_holder};
 use millrace_wire::types::{NodeId, ShardId};
 use std::collections::BTreeMap;
 
@@ -47,7 +47,8 @@ pub(super) fn before(
         world.say(Line::Table(lines))?;
         say!(
             world,
-            "later records are lost, even if they were acknowledged"
+            "later records are lost, even if they were acknowledged\n\
+             a block that is damaged in every copy ends its shard sooner; salvaged/ keeps the rest"
         )?;
     }
     let mut lists = Vec::new();
@@ -69,6 +70,24 @@ pub(super) fn before(
     Ok(say!(world, "")?)
 }
 
+/// What these orders do.
+pub(super) fn adoptions(survivors: &Survivors, orders: &[(NodeId, ShardId, Adoption)]) -> String {
+    let cuts = Vec::from_iter(orders.iter().filter_map(|(node, shard, order)| {
+        let Adoption::Cut(block) = order else {
+            return None;
+        };
+        let name = survivors.node(*node).status.shard(shard.0)?.name();
+        Some(format!(
+            "shard {name}: no copy can repair block {block}, so node {node} moves the rest of the \
+             log to salvaged/, where `millrace status` shows it"
+        ))
+    }));
+    if cuts.is_empty() {
+        return "the best copies become the whole logs".to_owned();
+    }
+    cuts.join("\n")
+}
+
 pub(super) fn after(
     world: &mut dyn World,
     survivors: &Survivors,
@@ -78,15 +97,21 @@ pub(super) fn after(
         let (id, new) = (member.id, survivors.cluster.new_machine(member.id));
         say!(
             world,
-            "node {id} is shut out: start it with an empty data directory, or {new}, and run \
-             `millrace node replace {id} HOST:PORT`"
+            "node {id} is shut out: move its data directory aside, if that is left, and start it \
+             with an empty one; or {new}, and run `millrace node replace {id} HOST:PORT`"
         )?;
+    }
+    for node in &survivors.nodes {
+        let problems = node.status.problems.iter().flatten();
+        for kept in problems.filter(|it| it.kind == "records_kept") {
+            say!(world, "node {}: {kept}", node.status.node)?;
+        }
     }
     if survivors.secondary().is_some() {
         say!(
             world,
             "start each secondary that `millrace star show` calls diverged with \
-             empty data directories"
+             empty data directories, and keep the old ones"
         )?;
     }
     if !lost.is_empty() {

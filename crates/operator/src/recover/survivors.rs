@@ -4,10 +4,11 @@ use crate::replace::same_id::{check_fits, listing, lists};
 use crate::{Failure, Order, Orders, Running, Stop, Survey, newest};
 use millrace_engine::membership::needed_to_replace;
 use millrace_engine::recover::{LogCopy, Participant};
-use millrace_node::status::cluster::{AskedNode, Cluster};
+use millrace_node::status::cluster::{AskedNode, Cluster, blocked_at, commits};
 use millrace_node::status::problems::cluster::other_tokens;
 use millrace_node::status_json::{Log, Role, Status, number_of};
 use millrace_wire::capability::Capability;
+use millrace_wire::roster::Group;
 use millrace_wire::types::{BlockNo, Epoch, NodeId, ShardId};
 
 pub(super) struct Survivors {
@@ -35,10 +36,9 @@ impl Survivors {
         }
         let (mut nodes, mut named) = (Vec::new(), Vec::new());
         for (member, status) in cluster.answering() {
-            let listed = cluster.listed(member.id).map_or(0, |it| it.disk_number());
-            let is_replaced =
-                status.number() != 0 && listed != 0 && ![0, listed].contains(&status.disk());
-            if !is_replaced {
+            // A mirror could not give up the votes that its replaced disk has missed.
+            let mirrors = status.shards.iter().any(|it| it.role == Role::Mirror);
+            if !(mirrors && status.number() != 0 && cluster.lists_other_disk(status)) {
                 nodes.push(Running::of((member, status)));
             }
         }
@@ -153,7 +153,31 @@ impl Survivors {
 
     pub(super) fn list(&self, node: NodeId) -> Orders {
         let new = self.node(node);
-        self.peers(new).map(|it| listing(it, new, false)).collect()
+        self.not_listing(new)
+            .map(|it| listing(it, new, false))
+            .collect()
+    }
+
+    /// The nodes whose lists have another disk for `node`, or another address for a new machine.
+    fn not_listing(&self, node: &Running) -> impl Iterator<Item = &Running> {
+        let (id, disk) = (node.status.node, node.status.disk());
+        self.nodes.iter().filter(move |Running { status, .. }| {
+            let has_other_disk = status.member(id).is_some_and(|it| it.disk_number() != disk);
+            let is_elsewhere =
+                self.named.contains(&id) && status.node != id && !lists(status, node);
+            status.number() != 0 && (has_other_disk || is_elsewhere)
+        })
+    }
+
+    /// Whether a member's disk is not accepted, and only a recovery can change that.
+    pub(super) fn has_refused_disk(&self, do_all_run: bool) -> bool {
+        let cluster = &self.cluster;
+        let accepted = cluster
+            .answering()
+            .filter(|(_, it)| !cluster.lists_other_disk(it))
+            .count();
+        accepted < cluster.answering().count()
+            && (!do_all_run || accepted < needed_to_replace(cluster.members.len()))
     }
 
     /// The members that neither answer nor have a new machine.
@@ -215,20 +239,24 @@ impl Survivors {
         let participant = |node: &Running| {
             let status = &node.status;
             let logs = status.shards.iter().filter(elects);
+            let is_listed = self.not_listing(node).next().is_none();
             Participant {
                 node: NodeId(status.node),
                 disk: status.disk(),
                 cluster: status.number(),
-                // The others accept a blank disk at a known address by themselves.
-                is_listed: !self.named.contains(&status.node)
-                    || self.peers(node).all(|it| lists(&it.status, node)),
-                logs: logs.map(|it| (ShardId(it.shard), self.copy(it))).collect(),
+                is_listed,
+                is_replaced: !is_listed
+                    && status.number() != 0
+                    && self.cluster.lists_other_disk(status),
+                logs: logs
+                    .map(|it| (ShardId(it.shard), self.copy(status, it)))
+                    .collect(),
             }
         };
         self.nodes.iter().map(participant).collect()
     }
 
-    fn copy(&self, log: &Log) -> LogCopy {
+    fn copy(&self, status: &Status, log: &Log) -> LogCopy {
         let ids = |group: &[u32]| group.iter().copied().map(NodeId).collect();
         LogCopy {
             voters: match &log.roster {
@@ -247,6 +275,12 @@ impl Survivors {
             is_whole: log.whole_history == Some(true),
             doubt: log.doubt.as_ref().map(|it| BlockNo(it.committed_end)),
             leads: log.role == Role::Leader,
+            commits: commits(status, log),
+            blocked_at: blocked_at(status, log).map(BlockNo),
+            target: log.roster.as_ref().map(|it| Group {
+                nodes: ids(&it.to),
+                leader: NodeId(it.preferred),
+            }),
         }
     }
 }

@@ -55,6 +55,8 @@ pub(crate) enum Keeping {
     Nothing,
     /// The erased suffix, if there is room.
     Suffix,
+    /// The erased suffix, in any case.
+    LastCopy,
     /// The whole log. Without room, nothing changes.
     All,
 }
@@ -130,8 +132,17 @@ impl Truncation {
 
     /// Removes the copy of a node that no longer holds the log.
     pub(crate) fn deletion(files: &mut Files) -> Self {
-        files.forget_commits();
+        files.forget_commits(BlockNo(0));
         Truncation::new(BlockNo(0), Some(LogStart::default()), files)
+    }
+
+    /// Moves committed blocks to `salvaged/`.
+    pub(crate) fn cut(from: BlockNo, files: &mut Files) -> Self {
+        files.forget_commits(from);
+        Truncation {
+            keeping: Keeping::LastCopy,
+            ..Truncation::new(from, None, files)
+        }
     }
 
     fn is_deletion(&self) -> bool {
@@ -243,7 +254,7 @@ impl Truncation {
             return Some(Stage::Search(self.search(files)));
         };
         if kept.from < kept.end {
-            let is_forced = false;
+            let is_forced = self.keeping == Keeping::LastCopy;
             files
                 .steps
                 .push(Work::Keep, [Step::Keep { kept, is_forced }]);
@@ -254,7 +265,7 @@ impl Truncation {
     fn records_to_keep(&self, files: &Files) -> Option<Kept> {
         let first = match self.keeping {
             Keeping::Nothing => return None,
-            Keeping::Suffix => self.from,
+            Keeping::Suffix | Keeping::LastCopy => self.from,
             Keeping::All => files.index.start().block,
         };
         let segment = files.segments.of(first)?.header;

@@ -123,6 +123,12 @@ fn document(
     }
 }
 
+/// A log of `default` and its links as the status shows them, without the figures of its core.
+pub fn describe(status: &LogStatus) -> (json::Log, Vec<json::Link>) {
+    let links = status.links.iter().map(|view| link(status, view, None));
+    (log(status, LogKind::Default, None), links.collect())
+}
+
 fn stage_times(cores: &[Arc<CoreReport>]) -> BTreeMap<String, json::Durations> {
     let mut all = BTreeMap::<String, json::Durations>::new();
     for (name, buckets) in cores.iter().flat_map(|it| &it.stages) {

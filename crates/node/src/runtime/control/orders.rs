@@ -44,7 +44,7 @@ fn apply(core: &Core, index: usize, wish: &Wish) -> Option<bool> {
             core.deliver(index, Event::Move(to.clone()));
             return Some(true);
         }
-        Wish::Adopt(ref orders) => (true, Event::Adopt(*orders.get(&log.shard)?)),
+        Wish::Adopt(ref orders) => (true, Event::Adopt(orders.get(&log.shard)?.clone().into())),
         Wish::HandOver(ref successors) => {
             let to = *successors.get(&log.shard)?;
             (core.logs.get(index).can_promote(to)?, Event::Promote { to })

@@ -83,7 +83,8 @@ pub(super) fn carry_out(node: &Node, order: &Replacement) -> Result<(), String> 
     let (config, members, id) = (&node.config, &node.members, NodeId(order.node));
     let known = members.standing().membership.clone();
     check_number(node, order.cluster)?;
-    let is_sound = id != config.node.id
+    // A replaced disk may be the only one that still has a list.
+    let is_sound = (id != config.node.id || order.disk == members.standing().disk)
         && order.disk != 0
         && !order.address.is_empty()
         && is_address(&order.address);

@@ -7,7 +7,7 @@
 //! handshake.
 
 use super::trust::{self, HandshakeError};
-use crate::config::NodeList;
+use crate::config::{Kind, NodeList};
 use crate::datadir::identity;
 use crate::reactor::names;
 use crate::reactor::timer::sleep;
@@ -15,10 +15,12 @@ use crate::runtime::cluster::node::Node;
 use crate::runtime::logs::driver::Core;
 use crate::runtime::net::connection::{Agreed, Connection};
 use crate::runtime::net::reader::{ReadError, Reader};
+use crate::status::Slot;
+use millrace_engine::membership;
 use millrace_wire::body::{Body, Disks};
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
-use millrace_wire::disks::{ListedDisk, Membership, Outcome, Proof, Purpose, Standing};
+use millrace_wire::disks::{ListedDisk, Membership, NEW_MEMBER, Outcome, Proof, Purpose, Standing};
 use millrace_wire::types::NodeId;
 use std::io;
 use std::rc::Rc;
@@ -63,9 +65,10 @@ pub(super) async fn agree(
             }
             let known = standing.membership.clone();
             let nodes = NodeList::new(&core.node.config, &known);
-            let mut outcome = standing.meet(peer, &said, nodes.ids(), dialed);
+            let mut outcome = standing.meet(peer, &said, nodes.ids(), false);
             if matches!(outcome, Outcome::Refuse(Code::NotReplaced, _))
-                && is_at_home(core, connection, peer, said.disk).await
+                && (said.is_new == NEW_MEMBER || runs_without(&core.node, peer, nodes.ids()))
+                && (dialed || is_at_home(core, connection, peer, said.disk).await)
             {
                 outcome = standing.meet(peer, &said, nodes.ids(), true);
             }
@@ -129,6 +132,9 @@ pub(super) async fn exchange(
     can: Capabilities,
 ) -> Result<Disks, HandshakeError> {
     let mut own = standing.says();
+    if standing.is_new && core.node.options.new_member {
+        own.is_new = NEW_MEMBER;
+    }
     own.resized.finalized = core.node.members.finalized().bits();
     if can.has(Capability::SharedFacts) {
         own.resized.facts = Some(core.node.members.own_facts(&core.node.config).into());
@@ -161,6 +167,18 @@ async fn adopt_finalized(core: &Rc<Core>, finalized: u64) -> io::Result<()> {
 /// Records durably that this node's disk is no longer blank.
 pub(super) async fn clear_new_mark(core: &Rc<Core>) -> io::Result<()> {
     write(core, |node| node.members.clear_new_mark(&node.config)).await
+}
+
+/// Whether every log runs without the disk of `peer`. A mesh waits for no majority.
+fn runs_without(node: &Node, peer: NodeId, nodes: &[NodeId]) -> bool {
+    let (own, cluster) = (node.config.node.id, &node.config.cluster);
+    let is_up = |it: &NodeId| *it == own || node.members.is_connected(*it);
+    let up = Vec::from_iter(nodes.iter().copied().filter(is_up));
+    let published = Vec::from_iter(node.published.iter().map(Slot::read));
+    let logs = published.iter().flat_map(|it| it.iter());
+    let running =
+        logs.filter(|log| membership::runs_without(peer, own, nodes, &up, !cluster.is_fixed, log));
+    cluster.kind == Kind::Mesh || running.count() == usize::from(cluster.log_count())
 }
 
 /// Whether the blank `disk` that has dialed this node runs at the address on record for `peer`.

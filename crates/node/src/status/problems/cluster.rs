@@ -4,7 +4,7 @@
 //! every release reports, and use a newer key only where it is present.
 
 use super::{NodeFlag, Problem, Remedy, StarNode, Tally, redundancy};
-use crate::status::cluster::{AskedNode, Cluster, LogKey, is_behind};
+use crate::status::cluster::{AskedNode, Cluster, LogKey, blocked_at, commits, is_behind};
 use crate::status_json::{CauseCode, LinkState, Log, MirrorState, Role, Severity, Status, Subject};
 use millrace_engine::membership::needed_to_replace;
 use millrace_wire::limits::NEAR_LIMIT_PERCENT;
@@ -264,7 +264,9 @@ fn whole_node(found: &mut Vec<Problem>, cluster: &Cluster, member: &AskedNode) {
             return;
         }
     };
-    if status.waits_to_join() {
+    if cluster.is_set && cluster.lists_other_disk(status) {
+        found.push(other_disk(cluster, member, status));
+    } else if status.waits_to_join() {
         let address = member.address.clone();
         found.push(Problem::NodeWaitsToJoin { node, address });
     }
@@ -277,6 +279,48 @@ fn whole_node(found: &mut Vec<Problem>, cluster: &Cluster, member: &AskedNode) {
     }
     if status.counters.disk_nearly_full {
         found.push(Problem::NodeNearlyFull { node });
+    }
+}
+
+/// The problem of a member whose disk the cluster does not accept.
+fn other_disk(cluster: &Cluster, member: &AskedNode, status: &Status) -> Problem {
+    let (node, address) = (member.id, member.address.clone());
+    let accepted = || {
+        cluster
+            .answering()
+            .filter(|(_, it)| !cluster.lists_other_disk(it))
+    };
+    let mut logs = cluster
+        .logs()
+        .into_iter()
+        .filter(|it| !cluster.is_unfounded(*it));
+    if status.number() != 0 {
+        let runs = |key| {
+            accepted().any(|(_, status)| {
+                status
+                    .log(key)
+                    .is_some_and(|it| it.role == Role::Mirror || commits(status, it))
+            })
+        };
+        return if logs.all(runs) {
+            Problem::NodeReplaced { node }
+        } else {
+            Problem::NeededNodeReplaced { node }
+        };
+    }
+    let has_votes = |key| {
+        let votes = |member: &AskedNode| {
+            let copy = cluster.replica(member, key);
+            accepted().any(|(it, _)| it.id == member.id)
+                && copy.is_some_and(|it| it.whole_history != Some(false))
+        };
+        let Tally { able, all } = tally(cluster, key, votes);
+        able >= needed_to_replace(all).max(1)
+    };
+    if accepted().count() >= needed_to_replace(cluster.members.len()) && logs.all(has_votes) {
+        Problem::NodeEmpty { node, address }
+    } else {
+        Problem::NeededNodeEmpty { node }
     }
 }
 
@@ -353,7 +397,10 @@ fn replica(found: &mut Vec<Problem>, member: &AskedNode, replica: &Log) {
     }
     let ranges = replica.damage.faulty.iter();
     let blocks: u64 = ranges.map(|range| range.end - range.from).sum();
-    if blocks > 0 {
+    let status = member.status.as_ref().ok().filter(|it| it.is_set());
+    if let Some(block) = status.and_then(|it| blocked_at(it, replica)) {
+        found.push(Problem::DamageStopsAppends { log, node, block });
+    } else if blocks > 0 {
         found.push(Problem::ReplicaDamaged {
             log,
             node,

@@ -109,7 +109,7 @@ fn pressure(found: &mut Vec<Problem>, snapshot: &Snapshot) {
     let (node, logs) = (snapshot.status.node, || snapshot.shards.iter());
     if let Some(stall_us) = logs().filter_map(|it| it.starved_us).max() {
         let stall_ms = stall_us / 1000;
-        found.push(Problem::Starved { node, stall_ms });
+        found.push(Problem::Starved { stall_ms });
     }
     let overdue = logs()
         .filter_map(|it| it.damage.running)

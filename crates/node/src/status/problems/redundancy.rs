@@ -75,7 +75,12 @@ pub(super) fn crowded_racks(status: &Status) -> Vec<Problem> {
 pub(super) fn stuck_moves(status: &Status) -> Vec<Problem> {
     let to_node = |node: u32| {
         let (mut shards, mut why) = (Vec::new(), None);
-        for link in status.links.iter().filter(|it| it.peer == node) {
+        // A diverged node may hold the last copy of its records, so it must not be removed.
+        for link in status
+            .links
+            .iter()
+            .filter(|it| it.peer == node && it.diverged_at.is_none())
+        {
             let is_stopped = matches!(link.status, LinkState::Disconnected | LinkState::Paused)
                 || link.code() == CauseCode::PeerFull;
             let moves = |log: &Log| log.roster.as_ref().is_some_and(|it| it.is_learner(node));
