@@ -5,6 +5,7 @@
 //! | `swarm` | sets, meshes and stars with random features and faults; start here |
 //! | `scenarios` | directed runs of sets and meshes, for histories that the swarm rarely reaches |
 //! | `star` | the operator who switches, promotes and restores, and directed runs of stars |
+//! | `disasters` | most disks fail, and an operator follows `status` with the real commands |
 //! | `crash` | every state that a crash can leave on the disk of one log |
 //! | `membership` | founding, joining and plans: the node lists alone, without logs |
 //! | `catalog` | the commands that create, delete and repair streams |
@@ -31,6 +32,8 @@ mod checks;
 #[cfg(feature = "node")]
 mod corpora;
 mod crash;
+#[cfg(feature = "node")]
+mod disasters;
 mod grants;
 mod membership;
 mod mutants;

@@ -73,6 +73,8 @@ fn seed_with_flags(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     for flag in flags().split_whitespace() {
         match flag {
             "--workers" => return crate::workers::run(seed, trace),
+            #[cfg(feature = "node")]
+            "--disasters" => return crate::disasters::run(seed, trace),
             "--star" => wanted.shape = Some(Shape::Star),
             "--resize" => wanted.is_resized = Some(true),
             "--old" => wanted.is_old = Some(true),
