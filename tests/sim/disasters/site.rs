@@ -45,6 +45,8 @@ impl Site {
         (options.electing, options.election_seed) = (true, seed);
         (options.clients, options.producers) = (0, 0);
         options.packs_from_us = rng.flip().then_some(0);
+        // Damage stays hidden until something reads it.
+        options.scrub_interval_us = 86_400_000_000;
         let producer = Client::new(0, rng.fork(), &options);
         let mut world = world(seed, options, trace)?;
         world.is_disaster = true;

@@ -194,6 +194,7 @@ impl Report {
                 &OF_STARS,
                 &OF_READERS,
                 &FEATURES,
+                &["recoveries"],
                 &AFTERMATH
             ]
             .iter()
