@@ -140,8 +140,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     if stopped.has_peers() {
         say(format_args!(
             "other nodes hold this log too. Start this node, and it repairs damaged blocks from \
-             them. If it reports a missing or wrong file, move the log's directory away while \
-             all other nodes are up. Use this command only if the other nodes cannot help"
+             them. Use this command only if the log stays closed, or if they cannot help"
         ))?;
     }
     if !arguments.despite_secondaries {

@@ -1,10 +1,8 @@
 //! Damages the newest segment or the checkpoint of a crashed node, as a failing disk would.
 //!
-//! A set must heal this damage without an operator, whichever nodes return first. So two kinds are
-//! left out: damage that may close the log ("Rebuild one node's copy of a log" in
-//! `docs/operating/operations.md`), and damage to the header of the last block, which may leave no
-//! trace of that write ("What no node can decide" in `docs/concepts/guarantees.md`).
-//! `tests/slow/crash_damage.rs` tries those too.
+//! A set must heal this damage without an operator, whichever nodes return first. So it
+//! leaves out the header of the last block, whose damage may leave no trace of that write ("What no
+//! node can decide" in `docs/concepts/guarantees.md`).
 
 use std::fs::{self, File};
 use std::io;

@@ -278,9 +278,11 @@ impl Files {
         for one in segments.iter().filter(|one| one.base() >= first.base()) {
             // The unused end of a sealed file holds no block.
             let last = index.held(segments.end_of(one.base()).previous()?);
-            bytes += last.map_or(one.end, |held| held.position + held.padded_len() as u64) - header;
+            let end = last.map_or(one.end, |held| held.position + held.padded_len() as u64);
+            // A file may have been cut short anywhere.
+            bytes += end.saturating_sub(header);
         }
-        Some((bytes - position, tick))
+        Some((bytes.saturating_sub(position), tick))
     }
 
     /// Whether the checkpoint's *hints*, `scan_from` and `high_watermark`, are out of date.
