@@ -6,6 +6,7 @@
 
 use crate::faults::{Fault, active};
 use crate::shard::{LogStatus, Role};
+use crate::star::Seat;
 use millrace_wire::disks::{Membership, Standing};
 use millrace_wire::node_facts::TrimLimits;
 use millrace_wire::node_list::Change;
@@ -44,13 +45,13 @@ pub fn needed_to_replace(nodes: usize) -> usize {
     (nodes / 2 + 1).min(nodes - 1)
 }
 
-/// Whether the log runs without the disk of `peer`, as far as the node `own` sees. Only if all logs
+/// Whether the log runs without the disk of `peer`, as far as this node sees. Only if all logs
 /// do may a blank disk replace it without an operator: its volume may just not be mounted.
 ///
-/// `up` has the `nodes` that are connected, and `own`. Without `elections`, no leader is needed.
+/// `up` has the `nodes` that are connected, and this one. Without `elections`, no leader is needed.
 pub fn runs_without(
     peer: NodeId,
-    own: NodeId,
+    standing: &Standing,
     nodes: &[NodeId],
     up: &[NodeId],
     elections: bool,
@@ -59,20 +60,28 @@ pub fn runs_without(
     if active(Fault::TakeAnyBlankDisk) {
         return true;
     }
+    let own = standing.node;
+    // To a blank replacement every log looks new.
+    let is_replacement = standing
+        .membership
+        .of(own)
+        .is_some_and(|it| it.generation > 0);
     let holds_all = |node: &&NodeId| match log.links.iter().find(|it| it.peer == **node) {
         _ if **node == own => log.star.can_vote,
         Some(link) if log.role == Role::Leader => link.matched >= log.high_watermark,
         _ => true,
     };
-    let is_new = log.epoch.0 == 0
+    let is_new = !(is_replacement && standing.is_new)
+        && log.epoch.0 == 0
         && log.log_end.0 == 0
         && log.roster.as_ref().is_none_or(|it| it.stamp.is_first());
     let is_led = log.open_epoch.is_some() && log.leader.is_some_and(|it| it != peer);
+    let is_mirror = log.role == Role::Mirror || log.star.seat == Some(Seat::Mirror);
     let spares = |voters: &[NodeId]| {
         let others = voters.iter().filter(|it| **it != peer && up.contains(it));
         let others = others.filter(|it| is_new || holds_all(it)).count();
         // Either node of a pair was part of every majority.
-        let needs_leader = elections && voters.len() > 2 && !is_new && log.role != Role::Mirror;
+        let needs_leader = elections && voters.len() > 2 && !is_new && !is_mirror;
         !voters.contains(&peer)
             || others >= needed_to_replace(voters.len()).max(1) && (is_led || !needs_leader)
     };

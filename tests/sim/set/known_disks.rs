@@ -69,6 +69,14 @@ impl World {
         if channel == Channel::Star {
             return Ok(!self.nodes[one].is_stranger && !self.nodes[two].is_stranger);
         }
+        // The nodes of `init` found no second cluster. `membership.rs` tests that rule.
+        if self.is_disaster
+            && [one, two]
+                .iter()
+                .all(|it| self.nodes[*it].standing.membership.is_none())
+        {
+            return Ok(false);
+        }
         let nodes: Vec<NodeId> = (0..self.sites[site].machines.len()).map(node_id).collect();
         for _ in 0..ROUNDS {
             let [first, second] = [one, two].map(|node| self.nodes[node].standing.clone());
@@ -135,7 +143,7 @@ impl World {
                 let log = process.shard.status(at.time(self.now_us));
                 runs_without(
                     node_id(peer),
-                    at.id,
+                    &at.standing,
                     &nodes,
                     &self.reached_by(node),
                     true,

@@ -126,7 +126,7 @@ fn not_met() -> Refusal {
     let rule = "this disk has not heard from the cluster which nodes hold the shard";
     (
         rule.to_owned(),
-        "start the node, wait until `millrace status` shows it, and stop it",
+        "start the node, run `millrace recover --yes`, and stop the node",
     )
 }
 

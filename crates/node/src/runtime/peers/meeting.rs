@@ -174,10 +174,12 @@ fn runs_without(node: &Node, peer: NodeId, nodes: &[NodeId]) -> bool {
     let (own, cluster) = (node.config.node.id, &node.config.cluster);
     let is_up = |it: &NodeId| *it == own || node.members.is_connected(*it);
     let up = Vec::from_iter(nodes.iter().copied().filter(is_up));
+    let standing = node.members.standing();
     let published = Vec::from_iter(node.published.iter().map(Slot::read));
     let logs = published.iter().flat_map(|it| it.iter());
-    let running =
-        logs.filter(|log| membership::runs_without(peer, own, nodes, &up, !cluster.is_fixed, log));
+    let running = logs.filter(|log| {
+        membership::runs_without(peer, &standing, nodes, &up, !cluster.is_fixed, log)
+    });
     cluster.kind == Kind::Mesh || running.count() == usize::from(cluster.log_count())
 }
 

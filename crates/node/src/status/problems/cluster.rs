@@ -517,8 +517,12 @@ fn no_leader(cluster: &Cluster, key: LogKey) -> Option<Problem> {
     };
     let mut logs = cluster.answering().flat_map(|(_, status)| &status.shards);
     let is_empty = |member: &AskedNode| {
+        let is_refused = member
+            .status
+            .as_ref()
+            .is_ok_and(|it| cluster.lists_other_disk(it));
         let replica = cluster.replica(member, key);
-        replica.is_some_and(|it| it.roster.is_some() && it.log_end == 0)
+        replica.is_some_and(|it| it.log_end == 0 && (it.roster.is_some() || is_refused))
     };
     Some(if !voters.is_majority() {
         Problem::TooFewAnswer { log, voters }
