@@ -95,6 +95,8 @@ pub enum Need {
     Adoptions(Vec<(NodeId, Adoption)>),
     /// New machines for some of these voters, because too few answer.
     Machines(Vec<NodeId>),
+    /// All nodes, because none that answers knows its voters.
+    Roster,
     /// No node that answers holds a block.
     Backup,
 }
@@ -198,7 +200,7 @@ impl Recovery {
                     orders.extend(all.into_iter().map(|(node, it)| (node, shard, it)));
                 }
                 Need::Backup => lost.push(shard),
-                Need::Time | Need::Machines(_) => awaited = Some(shard),
+                Need::Time | Need::Machines(_) | Need::Roster => awaited = Some(shard),
             }
         }
         match awaited {

@@ -884,8 +884,10 @@ impl Replica {
                 self.repairs = Repairs::default();
                 return Some(from);
             }
-            _ if is_led => return None,
+            // The only copy of a log leads even on a disk that was replaced.
+            _ if is_led && state.config().voters != [state.config().node] => return None,
             Adoption::Abstain if state.is_whole() => self.abstain(),
+            _ if is_led => return None,
             Adoption::Abstain => {}
             Adoption::Enlist {
                 after,

@@ -47,7 +47,11 @@ pub fn run(world: &mut dyn World, request: &Request) -> Result<(), Failure> {
     let needs = recovery.needs(&survivors.participants());
     let has_refused_disk =
         survivors.has_refused_disk(needs.values().all(|it| *it == Need::Nothing));
-    if needs.values().any(Need::is_stuck) || survivors.are_too_few() || has_refused_disk {
+    if needs.values().any(Need::is_stuck)
+        || survivors.are_too_few()
+        || has_refused_disk
+        || survivors.is_catching_up()
+    {
         report::before(world, &survivors, &needs)?;
         check(&survivors, &needs, request)?;
     } else if survivors.may_be_repeated() {
@@ -102,7 +106,8 @@ fn check(
             absent.extend(nodes.iter().map(|it| it.0));
         }
     }
-    if request.new.is_empty() && survivors.are_too_few() {
+    let lacks_roster = needs.values().any(|it| *it == Need::Roster);
+    if lacks_roster || request.new.is_empty() && survivors.are_too_few() {
         absent.extend(survivors.silent().map(|it| it.id));
     }
     if absent.is_empty() {

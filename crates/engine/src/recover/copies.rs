@@ -29,7 +29,9 @@ impl Copies {
     pub(super) fn of(nodes: &[Participant], shard: ShardId) -> Copies {
         let mut all = Vec::from_iter(nodes.iter().filter_map(|it| {
             let mut copy = it.logs.get(&shard)?.clone();
-            copy.is_whole &= !it.is_replaced;
+            if it.is_replaced {
+                (copy.is_whole, copy.leads, copy.commits) = (false, false, false);
+            }
             Some((it.node, copy))
         }));
         all.sort_by_key(|(node, it)| (Reverse(it.position), !it.is_whole, *node));
@@ -65,6 +67,9 @@ impl Copies {
     }
 
     pub(super) fn need(&self, accepts_empty: bool) -> Need {
+        if self.groups.is_empty() {
+            return Need::Roster;
+        }
         let answering = self.those(|_| true);
         if self.elect(&answering)
             && let Some(need) = self.need_with_leader()

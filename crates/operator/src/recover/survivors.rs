@@ -202,6 +202,12 @@ impl Survivors {
                 .any(|(it, _)| self.named.contains(&it.id))
     }
 
+    /// Whether the leader of a recovered cluster still waits for its majority.
+    pub(super) fn is_catching_up(&self) -> bool {
+        let waits = |node: &Participant| node.logs.values().any(|it| it.leads && !it.commits);
+        !self.formers().is_empty() && self.participants().iter().any(waits)
+    }
+
     pub(super) fn formers(&self) -> Vec<u64> {
         let all = self
             .nodes
