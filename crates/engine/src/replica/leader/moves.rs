@@ -36,6 +36,8 @@ pub enum Obstacle {
     Copying(NodeId),
     /// Most of the new voters do not answer.
     NewMajority,
+    /// This node has records that the log lacks, and the move would delete them.
+    Diverged(NodeId),
     /// A new voter must take over.
     Handover,
 }
@@ -150,6 +152,12 @@ impl Moves {
         self.wanted.take_if(|wanted| wanted == roster.target());
         if !self.is_settled(scene) {
             return Err(Obstacle::Majority);
+        }
+        let differs =
+            |it: &&Member| it.stage() == Stage::Promised && it.link().diverged_at().is_some();
+        let stays = |it: &&Member| self.wanted.as_ref().unwrap_or(roster.target()).has(it.id());
+        if let Some(member) = scene.members.iter().find(|it| differs(it) && !stays(it)) {
+            return Err(Obstacle::Diverged(member.id()));
         }
         let (voters, wanted) = (roster.voters.clone(), self.wanted.clone());
         let may_lead = |group: &Group| group.may_lead(state.config().node);

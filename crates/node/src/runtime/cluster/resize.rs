@@ -148,6 +148,7 @@ pub(super) fn roster(log: &LogStatus) -> Option<json::Roster> {
         Some(Obstacle::Silent(node)) => format!("node {node} does not answer"),
         Some(Obstacle::Copying(node)) => format!("copying to node {node}"),
         Some(Obstacle::NewMajority) => "most of the new voters are not ready".to_owned(),
+        Some(Obstacle::Diverged(node)) => format!("node {node} holds other records"),
         Some(Obstacle::Handover) => "handing over to a new voter".to_owned(),
     };
     let from = match &roster.step {
