@@ -139,7 +139,7 @@ fn print_restored(backup: &Backup, logs: &[RestoredLog]) -> Result<(), Failure> 
     for stream in on_hold {
         say(format_args!(
             "stream {stream} trims nothing until you have checked its limits, and run `millrace \
-             cursor delete {HOLD} --stream {stream} --all`"
+             cursor delete {HOLD} --stream {stream} --all`, which needs node.admin_control"
         ))?;
     }
     Ok(())

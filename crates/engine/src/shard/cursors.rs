@@ -95,6 +95,7 @@ pub(super) fn carry_out(
         None | Some(Ok(())) => {}
         Some(Err(AppendRefusal::Full)) => return Outcome::Waits,
         Some(Err(AppendRefusal::NoSpace)) => {
+            cx.held.is_hold_lifted |= name == super::restored::hold_name() && change == Some(None);
             return Outcome::Refused(Refusal::Plain(Code::NoSpace));
         }
         Some(Err(_)) => return Outcome::Refused(Refusal::Plain(Code::LogFailed)),

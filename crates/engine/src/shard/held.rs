@@ -33,6 +33,8 @@ pub(super) struct Held {
     /// What the last answer allows to trim, while space is short.
     answered: Option<Mark>,
     has_warned: bool,
+    /// The delete of a restore's hold has found no space, which only trims can make.
+    pub is_hold_lifted: bool,
 }
 
 /// What the marked cursors allowed when a request was decided. It counts once that is answered.

@@ -78,6 +78,7 @@ pub(super) fn point_ahead_of(order: &TagOrder, cx: &mut Context, now: Time) -> O
 fn is_on_hold(cx: &Context) -> bool {
     let cursors = cx.log.cursors();
     cursors.mark().is_some()
+        && !cx.held.is_hold_lifted
         && cursors.get(hold_name()).and_then(|it| it.trim_after_s) == Some(HOLD_MARK_S)
 }
 
