@@ -591,7 +591,7 @@ impl Backup {
         log: LogId,
         whole: bool,
     ) -> io::Result<Result<Scan, Damage>> {
-        let (known, segments) = if is_unused(directory, log)? {
+        let (known, segments) = if directory == self.folder(log) && is_unused(directory, log)? {
             Default::default()
         } else {
             match read_checkpoint(directory, log)? {

@@ -49,6 +49,20 @@ impl Selection {
     }
 }
 
+/// A backup skips a log whose end is damaged, and so does not see what that has lost.
+fn check_removals_known(backup: &Backup, selection: &Selection) -> io::Result<()> {
+    for log in backup.logs()? {
+        let owner = backup.last_owner(log)?;
+        if selection.takes(&owner) == Some(true) && backup.scan(log, false)?.is_err() {
+            return Err(io::Error::other(format!(
+                "{owner} is damaged, so its removals are unknown; fix: dump each shard with \
+                 --shard, this one without --removed-within"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// Visits the selected blocks of a backup, log by log, each with its tag.
 pub fn read_backup(
     backup: &Backup,
@@ -56,6 +70,9 @@ pub fn read_backup(
     mut visit: impl FnMut(&BlockHeader, &[u8], &Tag) -> io::Result<()>,
 ) -> io::Result<Findings> {
     let (mut found, removals) = (Findings::default(), backup.removals());
+    if selection.removed_after_s.is_some() {
+        check_removals_known(backup, selection)?;
+    }
     for log in backup.logs()? {
         if backup.kind(log) == LogKind::Catalog {
             continue;
