@@ -235,7 +235,7 @@ impl<'a> Run<'a> {
     /// differs, no log may get a block, or the backup would mix two histories.
     fn ask(&mut self, client: &mut Client, address: &str) -> Result<(), Failure> {
         let mut patience = PATIENCE;
-        let mut pace = Pace::new(self.bytes_per_s, self.logs.len());
+        let mut pace = Pace::new(self.bytes_per_s, self.busy_logs());
         let logs = self.logs.values_mut();
         let mut results: Vec<_> = logs.map(|one| one.compare(client, &mut patience)).collect();
         if !self.differs() {
@@ -261,6 +261,13 @@ impl<'a> Run<'a> {
             }
         }
         Ok(())
+    }
+
+    /// How many logs may take appends. The free logs of the pool take none.
+    fn busy_logs(&self) -> usize {
+        let logs = self.status.iter().flat_map(|it| &it.shards);
+        let free = logs.filter(|it| it.is_light() && it.tag.is_some());
+        self.logs.len().saturating_sub(free.count()).max(1)
     }
 
     fn differs(&self) -> bool {
