@@ -10,7 +10,10 @@ pub fn invite(
     address: &str,
     purpose: Purpose,
 ) -> Result<(Invitation, Running), Failure> {
-    let cluster = stage::patiently(world, |it| it.whole_cluster(&[address.to_owned()]))?;
+    let cluster = stage::patiently(world, |it| {
+        it.node(address)?;
+        it.whole_cluster(&[address.to_owned()])
+    })?;
     let members = cluster.answering().filter(|(_, it)| !it.waits_to_join());
     let member = members.min_by_key(|(_, it)| it.number() == 0);
     let member = Running::of(member.expect("the cluster has a list"));

@@ -70,7 +70,9 @@ fn next(request: &Request, new: &[Running], survey: &Survey) -> Next<Decision> {
         if keeps_id(id, new, &cluster) {
             return Ok(Step::Done(Decision::KeepId));
         }
-        check_other_id(id, &new.address, &new.status, &cluster)?;
+        if !waits {
+            check_other_id(id, &new.address, &new.status, &cluster)?;
+        }
         let is_stuck = cluster
             .logs()
             .iter()
