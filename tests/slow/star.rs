@@ -307,7 +307,10 @@ fn no_mirror_skips_to_a_primary_that_was_founded_again() {
 #[test]
 fn redpanda_30785_each_cluster_keeps_its_own_retention_over_a_switch() {
     let short = Cluster::of_star(1, 1, 1).with(TWO_SEGMENTS).founded();
-    let long = short.secondary(2, 1).started();
+    let long = short
+        .secondary(2, 1)
+        .with("log.retention_bytes = 1073741824")
+        .started();
     short.apply(&[&long]);
     // Small steps, so that retention cannot overtake the mirror.
     for from in (0..4000).step_by(500) {

@@ -34,11 +34,21 @@ pub struct Cluster {
     pub from: &'static str,
     /// The folder with the secrets of `init`. A secondary has that of its primary.
     pub secrets: Option<Home>,
-    is_by_hand: bool,
+    made: Made,
     members: Vec<TestNode>,
     running: BTreeMap<usize, Node>,
     // After `running`, so that the nodes end before their files go.
     directory: tempfile::TempDir,
+}
+
+/// Where the nodes' configurations come from.
+#[derive(Clone, Copy, PartialEq)]
+enum Made {
+    ByHand,
+    /// `init`, `init --join` and `node add`.
+    ByInit,
+    /// `init --mirror-of`.
+    AsMirror,
 }
 
 struct TestNode {
@@ -55,16 +65,18 @@ impl Cluster {
     /// A set with a shard for each node. It does not run yet: its first start founds it.
     pub fn new(nodes: usize) -> Cluster {
         let mut cluster = Cluster::by_hand(nodes).pool(SMALL_POOL);
-        cluster.is_by_hand = false;
+        cluster.made = Made::ByInit;
         cluster.secrets = Some(cluster.home(1));
         cluster
     }
 
     /// A set on hand-written files, without secrets or a pool. It is only for what `init` cannot
-    /// make (a mesh, a secondary, fixed leaders, a proxy between two nodes), and for what only such
-    /// files do (released data, founding by agreement, `finalize`, no TLS).
+    /// make (a mesh, fixed leaders, a proxy between two nodes), and for what only such files do
+    /// (released data, founding by agreement, `finalize`, no TLS).
     pub fn by_hand(nodes: usize) -> Cluster {
-        let ports: Vec<u16> = (0..nodes).map(|_| ports::reserve(PORTS)).collect();
+        let mut ports: Vec<u16> = (0..nodes).map(|_| ports::reserve(PORTS)).collect();
+        // `init --mirror-of` numbers the nodes in the order of their addresses.
+        ports.sort_unstable();
         let member = |port: &u16| TestNode {
             port: *port,
             routes: ports.iter().copied().map(loopback).collect(),
@@ -77,11 +89,22 @@ impl Cluster {
             join: Vec::new(),
             from: "start",
             secrets: None,
-            is_by_hand: true,
+            made: Made::ByHand,
             members: ports.iter().map(member).collect(),
             running: BTreeMap::new(),
             directory: tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory"),
         }
+    }
+
+    /// A cluster that can mirror this one. It does not run yet. Its first start runs
+    /// `init --mirror-of`, so it inherits the retention, and node 1 of this cluster must run then.
+    /// A hand-written cluster has no `join.token`, and gets a hand-written secondary.
+    pub fn secondary(&self, id: u32, nodes: usize) -> Cluster {
+        let mut secondary = self.secondary_by_hand(id, nodes);
+        if self.made != Made::ByHand {
+            secondary.made = Made::AsMirror;
+        }
+        secondary
     }
 
     /// Starts a set, and waits until every shard has a leader.
@@ -125,7 +148,10 @@ impl Cluster {
 
     /// Makes node `from` dial node `to` at another address, such as a proxy's.
     pub fn route(&mut self, from: usize, to: usize, address: &str) {
-        assert!(self.is_by_hand, "`node add` stores one address for a node");
+        assert!(
+            self.made == Made::ByHand,
+            "`node add` stores one address for a node"
+        );
         self.members[from - 1].routes[to - 1] = address.to_owned();
     }
 
@@ -133,7 +159,7 @@ impl Cluster {
     pub fn move_node(&mut self, node: usize) {
         self.members[node - 1].port = ports::reserve(PORTS);
         let address = self.address(node);
-        if self.is_by_hand {
+        if self.made == Made::ByHand {
             return self.route(node, node, &address);
         }
         let nodes = node_list((1..).zip(self.addresses()));
@@ -169,7 +195,7 @@ impl Cluster {
 
     /// The nodes, as this node dials them.
     pub fn node_list(&self, node: usize) -> toml::Value {
-        if self.is_by_hand {
+        if self.made == Made::ByHand {
             return node_list((1..).zip(self.members[node - 1].routes.clone()));
         }
         node_list((1..).zip(self.addresses()))
@@ -189,7 +215,7 @@ impl Cluster {
             settings.join_star(self.join.clone());
         }
         settings.merge(&member.settings);
-        let (mut config, path) = if self.is_by_hand {
+        let (mut config, path) = if self.made == Made::ByHand {
             let path = self.file(&format!("node-{node}.toml"));
             (self.written_by_hand(node), path)
         } else {
@@ -212,6 +238,10 @@ impl Cluster {
 
     #[track_caller]
     fn init(&self, node: usize, settings: &Config) -> Config {
+        if self.made == Made::AsMirror {
+            let primary = self.secrets.as_ref().expect("`init` made the primary");
+            return founding::mirror(&self.home(node), primary, &self.addresses(), settings);
+        }
         let Some(member) = self.running().first().map(|it| self.address(*it)) else {
             assert_eq!(node, 1, "a node can only join a running cluster");
             return founding::init(&self.home(1), None, settings);
@@ -337,7 +367,7 @@ impl Cluster {
         let new = self.ids().skip(1).filter(is_new);
         let mut words = Vec::from_iter(new.map(|node| self.address(node)));
         self.ids().for_each(|node| self.start_node(node));
-        if !self.is_by_hand && !words.is_empty() {
+        if self.made == Made::ByInit && !words.is_empty() {
             words.push(format!("--copies={}", self.members.len()));
             let added = self.home(1).add(millrace(), &words);
             added.unwrap_or_else(|why| panic!("`node add` fails: {why}"));
@@ -400,7 +430,7 @@ impl Cluster {
 
     /// Restarts all nodes as an upgrade leaves them: with nothing finalized.
     pub fn unfinalized(mut self) -> Cluster {
-        assert!(self.is_by_hand, "`init` finalizes everything");
+        assert!(self.made == Made::ByHand, "`init` finalizes everything");
         let is_finalized = |node| self.status(node)["finalized"][0].is_string();
         wait_until("the cluster is founded", || self.ids().all(is_finalized));
         self.stop_all();
@@ -421,7 +451,7 @@ impl Cluster {
         self.kill_all();
         self.ids().for_each(|node| self.erase(node));
         let words = format!("restore --from {}", self.file("backup").display());
-        if !self.is_by_hand {
+        if self.made == Made::ByInit {
             super::succeeds(self.command_on(1, &format!("{words} --new-cluster")));
             self.start_all();
             if let [_, others @ ..] = &self.addresses()[..]

@@ -26,18 +26,30 @@ const KEYS_OF_INIT: [&str; 7] = [
 /// Runs `init`, with `--join` if there is a founder. Returns the configuration that it wrote.
 #[track_caller]
 pub fn init(home: &Home, founder: Option<&Home>, settings: &Config) -> Config {
-    let flag = |key: &&str| {
-        let value = settings.get(key)?;
-        let text = value.as_str().map_or(value.to_string(), str::to_owned);
-        Some(format!("{key}={text}"))
-    };
-    let flags = Vec::from_iter(KEYS_OF_INIT.iter().filter_map(flag));
+    let flags = flags(settings);
     let done = match founder {
         None => home.found(millrace(), &flags),
         Some(founder) => home.join(millrace(), founder, &flags),
     };
     done.unwrap_or_else(|why| panic!("init fails: {why}"));
     Config::read(&home.config_file()).expect("init wrote it")
+}
+
+/// Runs `init --mirror-of` for a node of `site`. Returns the configuration that it wrote.
+#[track_caller]
+pub fn mirror(home: &Home, primary: &Home, site: &[String], settings: &Config) -> Config {
+    let done = home.mirror(millrace(), primary, site, &flags(settings));
+    done.unwrap_or_else(|why| panic!("init fails: {why}"));
+    Config::read(&home.config_file()).expect("init wrote it")
+}
+
+fn flags(settings: &Config) -> Vec<String> {
+    let flag = |key: &&str| {
+        let value = settings.get(key)?;
+        let text = value.as_str().map_or(value.to_string(), str::to_owned);
+        Some(format!("{key}={text}"))
+    };
+    KEYS_OF_INIT.iter().filter_map(flag).collect()
 }
 
 /// Replaces a configuration in one step, because a command of another thread may be reading it.

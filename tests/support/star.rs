@@ -39,8 +39,8 @@ impl Cluster {
         )
     }
 
-    /// A cluster that can join this one, with its secrets and its pool. It does not run yet.
-    pub fn secondary(&self, id: u32, nodes: usize) -> Cluster {
+    /// [`Cluster::secondary`] on hand-written files, with this cluster's secrets and pool.
+    pub fn secondary_by_hand(&self, id: u32, nodes: usize) -> Cluster {
         let mut secondary = Cluster::by_hand(nodes).for_star(id, self.shards);
         secondary.join = self.addresses();
         secondary.secrets = self.secrets.clone();

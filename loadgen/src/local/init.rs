@@ -93,14 +93,18 @@ impl Home {
         founder.admit(init.args(["--node-id", &id.to_string()]), "--join")
     }
 
-    /// Prepares this node as the only node of a secondary of the running `founder`.
+    /// Prepares this node for a secondary of the running `founder`. `site` has the addresses of all
+    /// its nodes, whose order as texts gives their ids. If it is empty, this node is alone.
     pub fn mirror(
         &self,
         mut millrace: Command,
         founder: &Home,
+        site: &[String],
         settings: &[String],
     ) -> Result<(), Failure> {
-        founder.admit(self.init(&mut millrace, settings), "--mirror-of")
+        let init = self.init(&mut millrace, settings);
+        init.args(site.iter().flat_map(|it| ["--site", it]));
+        founder.admit(init, "--mirror-of")
     }
 
     /// Founds a cluster of this one node with the records of a backup.

@@ -124,7 +124,8 @@ impl Setup {
         if self.is_star { 2 } else { 1 }
     }
 
-    /// Why `init` cannot make these nodes; none if it can. It never makes a star's secondary.
+    /// Why `init` cannot make these nodes; none if it can. A star's secondary is always
+    /// hand-written here, as the example of `docs/operating/by-hand.md`.
     pub fn why_hand_written(&self, program: &Path) -> Option<String> {
         let is_refused = |setting: &&String| NOT_WITH_INIT.iter().any(|it| setting.starts_with(it));
         if let Some(setting) = self.settings.iter().find(is_refused) {

@@ -49,7 +49,7 @@ fn a_removed_cluster_stays_readable_and_can_be_promoted() {
 #[test]
 fn unequal_shard_counts_are_refused() {
     let a = Cluster::of_star(1, 1, 2).founded();
-    let mut b = a.secondary(2, 1);
+    let mut b = a.secondary_by_hand(2, 1);
     b.shards = 3;
     b.start_all();
     fails(a.apply_command(&[&b]), &["shard"]);

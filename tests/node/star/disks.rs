@@ -220,7 +220,9 @@ fn settings_that_would_hide_records_are_refused_at_start() {
 
 #[test]
 fn a_founder_may_gain_star_settings_and_a_secondary_may_not_lose_them() {
-    let [mut a, mut b] = star(1);
+    let [mut a] = star(1);
+    let mut b = a.secondary_by_hand(2, 1).started();
+    a.apply(&[&b]);
     a.stop_all();
     a.join = b.addresses();
     a.start_all();

@@ -109,7 +109,7 @@ impl Machines {
             addresses.push(home.address);
         }
         founder.add(self.millrace(), &addresses)?;
-        mirror.mirror(self.millrace(), &founder, &settings(MIRROR)?)?;
+        mirror.mirror(self.millrace(), &founder, &[], &settings(MIRROR)?)?;
         self.start(MIRROR)?;
         operator.run("star add", &[&mirror.address, "--yes"])?;
         operator.wait_until_mirrored()

@@ -1,6 +1,6 @@
 //! The nodes of a chaos run: real processes, each in its namespace, on a small disk of its own.
 //!
-//! `init` and `node add` make the set, or the first primary of a star. A secondary is hand-written.
+//! `init` and `node add` make the first cluster, and `init --mirror-of` the second one of a star.
 //! Dropping the fleet kills the nodes; if this process is killed, the kernel does. The file systems
 //! are mounted in this process's mount namespace (from `ip netns exec`) and vanish with it.
 //! `faults.rs` chooses the faults.
@@ -24,7 +24,7 @@ use crate::lab::child;
 use crate::lab::star::{self, Star, disaster::Processes};
 use crate::lab::{Paths, go_on};
 use crate::local::config::{Config, node_list, star_file};
-use crate::local::init::{CLUSTER_KEYS, Home};
+use crate::local::init::Home;
 use crate::local::process::{Process, STOP, die_with_us, last_lines, log_to, serve};
 use crate::net::credentials;
 use crate::net::nodes::NodeStatus;
@@ -86,21 +86,35 @@ impl Fleet {
     pub fn found(&mut self) -> Result<(), Failure> {
         let (founder, first_cluster) = (self.home(1), self.cluster_of(1));
         let mut words = vec![format!("--copies={}", first_cluster.len())];
-        for node in self.ids() {
-            let (home, config) = (self.home(node), self.file(node, "toml"));
+        for node in first_cluster {
+            let home = self.home(node);
             if node == 1 {
                 home.found(self.millrace_on(node), &self.settings(node))?;
-                home.move_config(&config)?;
-            } else if first_cluster.contains(&node) {
-                home.join(self.millrace_on(node), &founder, &self.settings(node))?;
-                home.move_config(&config)?;
-                words.push(home.address);
             } else {
-                self.secondary(node)?.write(&config)?;
+                home.join(self.millrace_on(node), &founder, &self.settings(node))?;
+                words.push(home.address.clone());
             }
+            home.move_config(&self.file(node, "toml"))?;
             self.start(node, None)?;
         }
-        founder.add(self.millrace_on(1), &words)
+        founder.add(self.millrace_on(1), &words)?;
+        if self.is_star {
+            self.start_secondary(&founder)?;
+        }
+        Ok(())
+    }
+
+    fn start_secondary(&mut self, founder: &Home) -> Result<(), Failure> {
+        let site = Vec::from_iter(star::nodes_of(2).map(Net::address));
+        for node in star::nodes_of(2) {
+            let home = self.home(node);
+            home.mirror(self.millrace_on(node), founder, &site, &self.settings(node))?;
+            home.move_config(&self.file(node, "toml"))?;
+            // `init` wrote the primary's own addresses, which would bypass the long line.
+            self.edit_config(node, |config| config.join_star(far_addresses(1)))?;
+            self.start(node, None)?;
+        }
+        Ok(())
     }
 
     fn home(&self, node: u16) -> Home {
@@ -198,7 +212,7 @@ impl Fleet {
         star::output(backup?)?;
         nodes.clone().try_for_each(|node| self.erase(node))?;
         for node in nodes.clone() {
-            // These nodes found a secondary, which only a hand-written configuration can do.
+            // These nodes found a secondary, also if `init --join` once made them.
             self.list_present_nodes(node)?;
             self.edit_config(node, |config| config.set("cluster.join", false))?;
         }
@@ -342,19 +356,6 @@ impl Fleet {
         ]
     }
 
-    /// The configuration of a node of cluster 2, as `docs/operating/by-hand.md` describes it.
-    fn secondary(&self, node: u16) -> Result<Config, Failure> {
-        let id = node + 1 - self.cluster_of(node).start();
-        let mut config = Config::new(2, id.into(), &self.disk(node).join("data"));
-        config.copy(&Config::read(&self.file(1, "toml"))?, &CLUSTER_KEYS);
-        config.set("tls.clients", "off");
-        config.set("cluster.nodes", self.present_nodes(node));
-        config.take_orders_at(&format!("{}:{ADMIN}", Net::host(node)));
-        config.join_star(far_addresses(1));
-        config.apply(&self.settings(node));
-        Ok(config)
-    }
-
     /// Starts a stopped node and returns at once. `clock_ms` is its clock skew, which only the
     /// program with fault switches supports.
     pub fn start(&mut self, node: u16, clock_ms: Option<i64>) -> Result<(), Failure> {
@@ -489,8 +490,8 @@ impl Drop for Fleet {
     }
 }
 
-/// `millrace` with the operator's token. In a star it has no TLS, because the secondary has no
-/// certificates.
+/// `millrace` with the operator's token. In a star it has no TLS, because no certificate names the
+/// proxy.
 pub fn operator(paths: &Paths, is_star: bool) -> Command {
     let mut command = Command::new(paths.bin.join("millrace"));
     credentials::withhold(&mut command);
