@@ -55,7 +55,12 @@ fn attack_port(nodes: &Cluster, node: usize, core: u16, shard: u16) -> (Tally, u
         acked: 0,
         unknown: 0,
     };
-    attack.run();
+    // All ports parse frames with the same code, so only one gets all cases.
+    if nodes.ids().count() == 1 && core == 0 {
+        attack.all_frames();
+    } else {
+        attack.frames_for_a_log();
+    }
     attack.requests();
     attack.lengths();
     if led {
@@ -92,7 +97,7 @@ fn clients_of_a_single_node() {
     nodes::stop(nodes);
 }
 
-/// Every frame of every type on every port of the nodes of a set: leaders and others.
+/// Every frame of every type on both ports of a leader and of a follower.
 #[test]
 fn clients_of_a_set() {
     let start = std::time::Instant::now();
@@ -102,7 +107,7 @@ fn clients_of_a_set() {
         nodes::wait_until_open(&nodes, shard);
     }
     let held: Vec<Held> = (1..=3).map(|node| Held::of(&nodes.data(node))).collect();
-    for node in 1..=3 {
+    for node in 1..=2 {
         for core in 0..nodes::CORES {
             // Node 2 leads shard 1: so there is a leader and a follower, and a wrong port.
             let (before, known) = (nodes::end_offset(&nodes, 1), nodes::retries(&nodes, 1));
@@ -144,8 +149,11 @@ fn a_member_that_dials() {
         let before = unknown();
         let sent = dialing.unknown();
         assert_eq!(unknown(), before.map(|before| before + sent));
-        dialing.frames();
-        dialing.leads();
+        // Both nodes follow the member's shard. Node 1 also leads a shard on the same core.
+        if node == 1 {
+            dialing.frames();
+            dialing.leads();
+        }
         tally.add(dialing.tally);
     }
     held.iter().for_each(Held::assert_kept);

@@ -27,16 +27,31 @@ pub struct Attack<'a> {
 }
 
 impl Attack<'_> {
-    /// Everything a client may send, sound and not.
-    pub fn run(&mut self) {
+    /// Every frame, cut at every byte and with every bit flipped.
+    pub fn all_frames(&mut self) {
         for sample in frames::samples_for(&self.address, self.log) {
             self.whole(&sample);
-            self.cut_off(&sample);
-            self.flipped(&sample);
-            self.witness.works();
-            self.lying(&sample);
-            self.witness.works();
+            self.spoilt(&sample, 0..8 * sample.head);
         }
+    }
+
+    /// Every sound frame, and every spoilt request. A connection refuses other frames before it
+    /// looks at a log, so neither the core nor the node's role changes their answers.
+    pub fn frames_for_a_log(&mut self) {
+        for sample in frames::samples_for(&self.address, self.log) {
+            self.whole(&sample);
+            if owed(&fate(&sample.bytes), true) != Some(Owed::End(Code::WrongDirection)) {
+                self.spoilt(&sample, sample.bit_of_each_byte());
+            }
+        }
+    }
+
+    fn spoilt(&mut self, sample: &Sample, bits: impl Iterator<Item = usize>) {
+        self.cut_off(sample);
+        self.flipped(sample, bits);
+        self.witness.works();
+        self.lying(sample);
+        self.witness.works();
     }
 
     /// Sends bytes on a new connection, half-closes it, and returns the answers.
@@ -130,11 +145,11 @@ impl Attack<'_> {
         }
     }
 
-    /// Flips each bit of the header and typed body, which the frame's CRC must detect. A payload
+    /// Flips these bits of the header and typed body, which the frame's CRC must detect. A payload
     /// has its own CRC.
-    fn flipped(&mut self, sample: &Sample) {
+    fn flipped(&mut self, sample: &Sample, bits: impl Iterator<Item = usize>) {
         let mut bytes = sample.bytes.clone();
-        for bit in 0..8 * sample.head {
+        for bit in bits {
             bytes[bit / 8] ^= 1 << (bit % 8);
             let what = owed(&fate(&bytes), true);
             let answers = self.alone(&bytes);

@@ -55,14 +55,21 @@ impl Listening {
     /// Everything that a follower may answer, and what it may not.
     pub fn run(&self, witness: &mut Witness, tally: &mut Tally) {
         for sample in frames::samples(log(FOLLOWED)) {
-            for at in 0..sample.bytes.len() {
+            // Each case waits for the leader to dial again. A broken header hides the frame's type,
+            // so one type stands for all.
+            let first = if sample.name == "Position" {
+                0
+            } else {
+                FRAME_HEADER
+            };
+            for at in first..sample.bytes.len() {
                 let mut wire = self.asked();
                 wire.send(&sample.bytes[..at]);
                 wire.end();
                 let answers = wire.until_closed();
                 tally.count(sample.name, "dialed: cut off", &outcome(&answers, false));
             }
-            for at in 0..sample.head {
+            for at in first..sample.head {
                 let mut bytes = sample.bytes.clone();
                 bytes[at] ^= 1 << (at % 8);
                 let mut wire = self.asked();

@@ -28,6 +28,14 @@ pub struct Sample {
     pub head: usize,
 }
 
+impl Sample {
+    /// The bits to flip under an unchanged CRC: one of each byte of the head. The CRC treats all
+    /// bits alike, and `clients_of_a_single_node` flips every one.
+    pub fn bit_of_each_byte(&self) -> impl Iterator<Item = usize> {
+        (0..self.head).map(|byte| 8 * byte + byte % 8)
+    }
+}
+
 fn unhex(text: &str) -> Vec<u8> {
     let digits = text.trim_start_matches('-');
     let byte = |at: usize| u8::from_str_radix(&digits[at..at + 2], 16).expect("hex");

@@ -303,7 +303,7 @@ impl Dialing<'_> {
     fn flipped(&mut self, channel: Channel, sample: &Sample) {
         let attack = format!("{channel:?}: bit flipped");
         let mut bytes = sample.bytes.clone();
-        for bit in 0..8 * sample.head {
+        for bit in sample.bit_of_each_byte() {
             bytes[bit / 8] ^= 1 << (bit % 8);
             let answers = self.alone(channel, &bytes);
             let refusals: Vec<Code> = answers
