@@ -54,7 +54,7 @@ fn all_there(mut cluster: Cluster, load: Load) -> Run {
 /// the first one is given the shard back once it has caught up.
 #[test]
 fn another_node_leads_while_the_leader_is_dead() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start(3).restarted();
     let load = started(&cluster);
     let at_ms = now_ms();
     cluster.kill(1);

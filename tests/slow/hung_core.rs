@@ -78,7 +78,8 @@ fn two_cores_each() -> Cluster {
     let cluster = Cluster::new(3)
         .shards(SHARDS as u16)
         .with(&settings)
-        .started();
+        .started()
+        .restarted();
     wait_until("each node leads its shards", || {
         (0..SHARDS).all(|shard| cluster.leads(shard % 3 + 1, shard))
     });

@@ -170,8 +170,9 @@ fn sleeper_learns_new_nodes() {
     rig.resize(&[1, 2, 3, 4, 5], 5);
     rig.resize(&[2, 3, 4, 5], 4);
     rig.cluster.start_node(3);
+    // Its majority of the four nodes needs a new node's vote.
     wait_until("the sleeper leads again", || {
-        rig.cluster.roles(3).contains(&"leader".to_owned())
+        finish(rig.command("promote 0 3")).status.success() && rig.cluster.leads(3, 0)
     });
     load.finish(&rig);
     rig.assert_identical();

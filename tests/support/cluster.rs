@@ -428,6 +428,15 @@ impl Cluster {
         });
     }
 
+    /// Restarts a new set, so that its nodes forget the leader changes of its founding. Each has
+    /// doubled the wait before a preferred leader gets its shard back.
+    pub fn restarted(mut self) -> Cluster {
+        self.stop_all();
+        self.start_all();
+        self.lead_in_turn();
+        self
+    }
+
     /// Restarts all nodes as an upgrade leaves them: with nothing finalized.
     pub fn unfinalized(mut self) -> Cluster {
         assert!(self.made == Made::ByHand, "`init` finalizes everything");

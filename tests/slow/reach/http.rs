@@ -43,11 +43,11 @@ fn four_languages_read_back_what_they_appended() {
 }
 
 /// Loads a gateway with stalled readers, a gzip bomb, and eight bodies that get this status.
-fn assert_memory_is_bounded(retention: &str, status: u16) {
+fn assert_memory_is_bounded(retention: &str, timeout_ms: u32, status: u16) {
     let set = set_of_three(&format!(
         "log = {{ retention = '{retention}', retention_bytes = 33554432 }}"
     ));
-    let Gateway { process, http } = Gateway::with(&set, "--timeout-ms 60000");
+    let Gateway { process, http } = Gateway::with(&set, &format!("--timeout-ms {timeout_ms}"));
     let lines = format!("{}\n", "x".repeat(100)).repeat(1000);
     (0..100).for_each(|_| drop(http.post(SHARD, &lines).ok()));
     let stall = |number| {
@@ -89,7 +89,8 @@ fn assert_memory_is_bounded(retention: &str, status: u16) {
 
 #[test]
 fn the_gateway_stays_below_256_mib_until_the_log_is_full() {
-    assert_memory_is_bounded("hard", 503);
+    // The bodies take turns, and each waits this long for the full log.
+    assert_memory_is_bounded("hard", 10_000, 503);
 }
 
 mod counted {
@@ -98,6 +99,6 @@ mod counted {
     #[test]
     #[ignore = "scripts/check long runs it"]
     fn the_gateway_stays_below_256_mib_while_all_bodies_are_appended() {
-        assert_memory_is_bounded("fifo", 200);
+        assert_memory_is_bounded("fifo", 60_000, 200);
     }
 }
