@@ -108,6 +108,7 @@ fn a_restore_of_a_padded_backup_removes_no_record() {
     });
     fs::write(&rules, open).unwrap();
     cluster.restore();
+    succeeds(cluster.command("cursor delete restore-hold"));
     append_awaited(&cluster, 4000..4010);
     wait_until_packed(&cluster);
     assert_holds(&cluster, 4010);
@@ -163,4 +164,29 @@ fn smaller_blocks_drop_no_cursor() {
     cluster.wait("all cursors", |log| {
         log["cursors"].as_array().map(Vec::len) == Some(20)
     });
+}
+
+mod chaos {
+    use crate::chaos::chaos;
+
+    /// A hundredth of `--age` passes no product limit, but has each check of the full run.
+    #[test]
+    fn an_aged_cluster_returns_every_record_everywhere() {
+        let said = chaos(&["--age", "--percent", "1"]);
+        let holds = |text: &str| {
+            assert!(
+                said.contains(&format!("\nholds       {text}")),
+                "no `{text}`"
+            )
+        };
+        holds("leader changes of the catalog: 30 of 30 ");
+        holds("nodes replaced, and others restarted: 2 of 2 ");
+        holds("memory in MiB: ");
+        holds("descriptors without segments: ");
+        for place in ["primary", "mirror", "restored"] {
+            for reader in ["reader", "cursor", "group"] {
+                holds(&format!("{place}, a {reader}: all "));
+            }
+        }
+    }
 }

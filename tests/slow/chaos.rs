@@ -14,14 +14,15 @@ use std::sync::{Mutex, PoisonError};
 const LIMIT_S: &str = "400";
 
 /// Tests share their machine with others; what a leader's death costs is measured elsewhere.
-const GAP_MS: &str = "20000";
+pub const GAP_MS: &str = "20000";
 
-/// One at a time: two sets of nodes on a small machine slow one another.
+/// One at a time: two sets of nodes on a small machine slow one another. Tests start in the order
+/// of their names, so the other runs are in `age.rs` and `load.rs`, where they rarely wait here.
 static ONE: Mutex<()> = Mutex::new(());
 
 /// Runs the script and returns its output. It must pass every check but those of rates: they
 /// measure the machine, which this test shares with others. `scripts/check long` demands them too.
-fn chaos(flags: &[&str]) -> String {
+pub fn chaos(flags: &[&str]) -> String {
     let _one = ONE.lock().unwrap_or_else(PoisonError::into_inner);
     let below = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a folder");
     let programs = tempfile::tempdir().expect("a folder");
@@ -71,39 +72,4 @@ fn what_clients_were_told_survives_everything() {
         assert!(said.contains(line), "no `{}`", line.trim());
     }
     assert!(said.contains("\nkill all, damage       1 "), "no blackout");
-}
-
-/// Leaders change one after the other under load, and no account of credit is wrong.
-#[test]
-fn leaders_change_under_load() {
-    let said = chaos(&[
-        "--leader-changes",
-        "10",
-        "--rate",
-        "1200",
-        "--gap-ms",
-        GAP_MS,
-    ]);
-    assert!(said.contains("exact") && !said.contains("DIFFER"));
-}
-
-/// A hundredth of `--age` passes no limit of the product, but has each check of the full run.
-#[test]
-fn an_aged_cluster_returns_every_record_everywhere() {
-    let said = chaos(&["--age", "--percent", "1"]);
-    let holds = |text: &str| {
-        assert!(
-            said.contains(&format!("\nholds       {text}")),
-            "no `{text}`"
-        )
-    };
-    holds("leader changes of the catalog: 30 of 30 ");
-    holds("nodes replaced, and others restarted: 2 of 2 ");
-    holds("memory in MiB: ");
-    holds("descriptors without segments: ");
-    for place in ["primary", "mirror", "restored"] {
-        for reader in ["reader", "cursor", "group"] {
-            holds(&format!("{place}, a {reader}: all "));
-        }
-    }
 }

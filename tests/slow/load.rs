@@ -142,3 +142,21 @@ fn a_blank_disk_is_refilled() {
     verify(&cluster, &run);
     verify(&cluster, &more);
 }
+
+mod chaos {
+    use crate::chaos::{GAP_MS, chaos};
+
+    /// Leaders change one after the other under load, and no account of credit is wrong.
+    #[test]
+    fn leaders_change_under_load() {
+        let said = chaos(&[
+            "--leader-changes",
+            "10",
+            "--rate",
+            "1200",
+            "--gap-ms",
+            GAP_MS,
+        ]);
+        assert!(said.contains("exact") && !said.contains("DIFFER"));
+    }
+}
