@@ -21,7 +21,7 @@ mod timed;
 mod way;
 
 use crate::support::wait_until;
-use edge::{Edge, assert_has, task};
+use edge::{Edge, VIDEO, assert_has, task};
 use kit::proxy::Proxy;
 use kit::store::Store;
 use millrace::client::driver::ProducerConfig;
@@ -367,45 +367,45 @@ fn what_retention_takes_is_counted_exactly() {
     let mut store = store();
     let log = "retention = \"fifo\"\nretention_bytes = 8388608";
     let edge = Edge::start(log, &task("copy", &store.url(), &store, ""));
-    edge.append("camera-1", 1..=1000);
-    edge.wait_until_sent("copy", 1000);
+    edge.append(VIDEO, 1..=100);
+    edge.wait_until_sent("copy", 100);
     store.stop();
     // There is a warning before anything is lost.
-    edge.append("camera-1", 1001..=2000);
+    edge.append(VIDEO, 101..=200);
     wait_until("it is known how long they stay", || {
         edge.task("copy")["trimmed_in_s"].as_f64() > Some(0.0)
     });
     assert_eq!(edge.task("copy")["lost"]["trimmed"], 0);
-    // 12,000 records of 1.5 KB in files of 4 MiB: most of them go.
+    // 1,200 records of 15 KB in files of 4 MiB: most of them go.
     for round in 2..12 {
-        edge.append("camera-1", round * 1000 + 1..=round * 1000 + 1000);
+        edge.append(VIDEO, round * 100 + 1..=round * 100 + 100);
         wait_until("all are queued", || {
-            edge.task("copy")["counts"]["queued"] == (round + 1) * 1000
+            edge.task("copy")["counts"]["queued"] == (round + 1) * 100
         });
     }
     store.restart();
     edge.run(&["forward", "resume", "copy"]);
-    let task = edge.wait_until_sent("copy", 12_000);
-    let stored = store.records("central", "camera-1").len() as u64;
+    let task = edge.wait_until_sent("copy", 1200);
+    let stored = store.records("central", VIDEO).len() as u64;
     let trimmed = task["lost"]["trimmed"].as_u64().unwrap();
-    assert!(trimmed > 1000 && stored > 1000, "{trimmed} {stored}");
-    assert_eq!(stored + trimmed, 12_000);
+    assert!(trimmed > 100 && stored > 100, "{trimmed} {stored}");
+    assert_eq!(stored + trimmed, 1200);
     assert_eq!(task["counts"]["delivered"], stored);
     // What the source forgets stays at the target.
-    let first = edge.run(&["read", "--entry", "camera-1", "--to-time", "1000us"]);
+    let first = edge.run(&["read", "--entry", VIDEO, "--to-time", "100us"]);
     assert_eq!(first, "");
-    assert_eq!(store.records("central", "camera-1")[0].time, 1);
+    assert_eq!(store.records("central", VIDEO)[0].time, 1);
 }
 
-/// The queue holds the newest 2,000 records. Retention removes only records that have overflowed.
+/// The queue holds the newest 200 records. Retention removes only records that have overflowed.
 #[test]
 fn records_that_overflow_and_are_then_trimmed_are_counted() {
     let store = store();
     let log = "retention = \"fifo\"\nretention_bytes = 8388608";
-    let more = "capacity = 2000\nmode = \"paused\"";
+    let more = "capacity = 200\nmode = \"paused\"";
     let edge = Edge::start(log, &task("copy", &store.url(), &store, more));
-    for end in [2000, 4000, 6000] {
-        edge.append("camera-1", end - 1999..=end);
+    for end in [200, 400, 600] {
+        edge.append(VIDEO, end - 199..=end);
         wait_until("all are queued", || {
             edge.task("copy")["counts"]["queued"] == end
         });
@@ -413,12 +413,12 @@ fn records_that_overflow_and_are_then_trimmed_are_counted() {
     edge.run(&["forward", "resume", "copy"]);
     let mut trimmed = 0;
     wait_until("all are delivered or counted", || {
-        let task = edge.wait_until_sent("copy", 6000);
+        let task = edge.wait_until_sent("copy", 600);
         trimmed = task["lost"]["trimmed"].as_u64().unwrap();
-        task["counts"]["delivered"] == 6000 - trimmed
+        task["counts"]["delivered"] == 600 - trimmed
     });
-    assert!(trimmed > 1000, "{trimmed}");
-    assert_has(&store, "camera-1", trimmed + 1..=6000);
+    assert!(trimmed > 100, "{trimmed}");
+    assert_has(&store, VIDEO, trimmed + 1..=600);
 }
 
 /// `salvage` cuts the log below the offset that the index has reached, as `star rejoin` does.
@@ -595,7 +595,7 @@ fn only_what_was_acknowledged_is_queued() {
     let edge = Edge::start(log, &task("copy", &store.url(), &store, ""));
     let config = ProducerConfig::new().timeout(Duration::from_secs(10));
     let producer = Producer::connect([edge.place.address()], &config).unwrap();
-    let records = (1..=8000).map(|time| edge::record("camera-1", time));
+    let records = (1..=800).map(|time| edge::record(VIDEO, time));
     let sent: Vec<_> = records.map(|record| producer.send(record)).collect();
     let acked = sent
         .into_iter()
@@ -603,9 +603,9 @@ fn only_what_was_acknowledged_is_queued() {
         .filter_map(|sent| sent.wait().ok());
     let acked = acked.count() as u64;
     let task = edge.wait_until_sent("copy", acked);
-    let all = edge.run(&["read", "--entry", "camera-1", "--format", "json"]);
+    let all = edge.run(&["read", "--entry", VIDEO, "--format", "json"]);
     let held = all.lines().count() as u64;
-    assert!((1000..8000).contains(&held), "{held} of 8000 were taken");
+    assert!((100..800).contains(&held), "{held} of 800 were taken");
     assert_eq!(task["counts"]["queued"], held);
 }
 

@@ -1,4 +1,4 @@
-//! Streams under load and kills, with a pool of 32. `--nocapture` shows the measured times.
+//! Streams under load and kills. `--nocapture` shows the measured times.
 
 mod procedures;
 mod room;
@@ -15,11 +15,9 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
-const POOL: &str = "cluster.stream_shards = 32";
-
 /// Three nodes with 5,000 appends a second on `default`.
-fn loaded() -> (Rig, Load) {
-    let rig = Rig::start(3, 3, POOL);
+fn loaded(pool: u16) -> (Rig, Load) {
+    let rig = Rig::start(3, 3, &format!("cluster.stream_shards = {pool}"));
     rig.cluster.wait_until_equal();
     let load = Load::start(&rig, 5_000);
     (rig, load)
@@ -104,7 +102,7 @@ fn a_lower_limit_ends_full_disks() {
 
 fn end_full_disks(nodes: usize, command: &str, kept_bytes: u64) {
     let (mount, set) = (
-        Mount::ext4(384 << 20),
+        Mount::ext4((64 + 64 * nodes as u64) << 20),
         Cluster::new(nodes).shards(1).pool(2),
     );
     for node in set.ids() {
@@ -175,7 +173,7 @@ mod counted {
 
     #[test]
     fn creates_fail_no_append() {
-        let (mut rig, load) = loaded();
+        let (mut rig, load) = loaded(32);
         for nodes in [3, 2] {
             if nodes == 2 {
                 rig.cluster.kill(3);
@@ -199,7 +197,7 @@ mod counted {
 
     #[test]
     fn table_and_tags_agree_after_killed_commands() {
-        let (mut rig, load) = loaded();
+        let (mut rig, load) = loaded(32);
         let (nodes, mut kills) = (&rig.cluster.addresses().join(","), 0);
         let home = &rig.cluster.home(1);
         let visits: usize = thread::scope(|scope| {

@@ -11,6 +11,10 @@ use std::path::PathBuf;
 use std::process::Output;
 use std::time::Duration;
 
+/// An entry with records of 15 KB on average, instead of 1.5 KB. The store's time depends on the
+/// number of records, so this entry fills a log sooner.
+pub const VIDEO: &str = "video";
+
 /// One node with its configuration.
 pub struct Edge {
     pub place: Place,
@@ -156,7 +160,8 @@ pub fn record(entry: &str, time: u64) -> NewRecord {
 }
 
 pub fn value(entry: &str, time: u64) -> Vec<u8> {
-    let size = 10 + time as usize * 37 % 3000;
+    let scale = if entry == VIDEO { 10 } else { 1 };
+    let size = scale * (10 + time as usize * 37 % 3000);
     let text = format!("{entry} {time} ");
     text.bytes().cycle().take(size).collect()
 }

@@ -1,6 +1,6 @@
 //! Streams in the manual's procedures: a larger pool, stars, resizing, replacing and backups.
 
-use super::{POOL, loaded, timed};
+use super::{loaded, timed};
 use crate::resize::rig::{Load, Rig};
 use crate::support::star::mirror;
 use crate::support::streams::{rest_of, values};
@@ -15,6 +15,11 @@ use std::collections::BTreeSet;
 use std::io::Write;
 use std::process::{Child, Stdio};
 use std::time::Duration;
+
+/// The tests use up to 15 logs at once. Each further log would slow every start and move.
+const POOL: &str = "cluster.stream_shards = 16";
+/// With the catalog and the three shards of `default`.
+const LOGS: usize = 20;
 
 /// Waits until every log of a secondary, also of its pool, is in this state.
 #[track_caller]
@@ -68,7 +73,7 @@ fn released_data_gets_a_pool_under_load() {
     let mut rig = Rig::of(set.started());
     let load = Load::start(&rig, 5_000);
     (1..=3).for_each(|node| raise(&mut rig.cluster, node));
-    use_stream(&rig.cluster, &rig.cluster.create("orders", 32), 0);
+    use_stream(&rig.cluster, &rig.cluster.create("orders", 16), 0);
     load.finish(&rig);
 }
 
@@ -86,7 +91,7 @@ fn a_switch_names_the_other_pool_of_a_cluster_that_answers_late() {
 
 #[test]
 fn streams_survive_replace_resize_backup_and_restore() {
-    let (mut rig, load) = loaded();
+    let (mut rig, load) = loaded(8);
     rig.cluster.fill(&rig.cluster.create("gone", 4), 0..100);
     rig.cluster.back_up();
     rig.cluster.streams().delete("gone").unwrap();
@@ -107,8 +112,8 @@ fn streams_survive_replace_resize_backup_and_restore() {
 
     let restore = format!("restore --from {}", rig.cluster.file("backup").display());
     let node = Cluster::by_hand(1).shards(3);
-    fails(node.command_on(1, &restore), &["at least 32"]);
-    let node = node.pool(40);
+    fails(node.command_on(1, &restore), &["at least 8"]);
+    let node = node.pool(10);
     assert!(succeeds(node.command_on(1, &restore)).contains("stream repair"));
     let node = node.started();
     assert!(!succeeds(node.command("stream repair")).contains("gone"));
@@ -117,15 +122,18 @@ fn streams_survive_replace_resize_backup_and_restore() {
 
 #[test]
 fn a_delete_frees_nodes_and_secondaries_that_return_later() {
-    let [primary, mut secondary] =
-        star_of([3, 1], &format!("{POOL}\nlog.segment_bytes = 16777216"));
+    let [primary, mut secondary] = star_of(
+        [3, 1],
+        "cluster.stream_shards = 4\nlog.segment_bytes = 4194304",
+    );
     let mut rig = Rig::of(primary);
     let load = Load::start(&rig, 5_000);
     let primary = &mut rig.cluster;
     primary.create("large", 4);
-    primary.fill_mib("large", 512);
+    // Eight segments in each shard.
+    primary.fill_mib("large", 128);
     wait_until("all have it", || {
-        primary.pool_bytes(3).min(secondary.pool_bytes(1)) > 512 << 20
+        primary.pool_bytes(3).min(secondary.pool_bytes(1)) > 128 << 20
     });
     primary.kill(3);
     secondary.kill(1);
@@ -374,7 +382,7 @@ fn promote_by_force(nodes: usize, rounds: u64) {
             secondary.start_node(node);
             wait_until("it is no primary", || {
                 let logs = secondary.logs(node);
-                logs.iter().filter(|it| it["role"] == "mirror").count() == 36
+                logs.iter().filter(|it| it["role"] == "mirror").count() == LOGS
             });
             secondary.stop(node);
             rejoin(&secondary, node, &primary);
@@ -392,7 +400,7 @@ fn promote_by_force(nodes: usize, rounds: u64) {
                 logs.iter()
                     .filter(|it| mirror(it)["state"] == "replicating")
                     .count()
-                    == 36
+                    == LOGS
             })
         });
         wait_for_mirrors(&secondary, "replicating");

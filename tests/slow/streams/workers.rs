@@ -24,7 +24,7 @@ fn work(workers: &mut [Reader], found: &mut Vec<String>) {
 
 #[test]
 fn workers_share_a_million_records_and_outlive_a_dead_one() {
-    let (rig, load) = loaded();
+    let (rig, load) = loaded(8);
     let (set, orders) = (&rig.cluster, rig.cluster.create("orders", 8));
     (0..100).for_each(|it| set.fill(&orders, it * 10_000..(it + 1) * 10_000));
     let join = || {
