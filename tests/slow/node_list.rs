@@ -33,19 +33,6 @@ fn replace_needs_a_majority_of_the_listed_nodes() {
 }
 
 #[test]
-fn the_founder_moves_with_its_disk() {
-    let [mut a, b, _c] = cluster();
-    a.stop();
-    let (path, address) = (a.file("millrace.toml"), Machine::new().address.clone());
-    let moved = fs::read_to_string(&path).unwrap();
-    fs::write(&path, moved.replace(&a.address, &address)).unwrap();
-    a.address = address;
-    a.start();
-    assert!(succeeds(a.command("replace 1")).contains("2 nodes accept"));
-    assert!(succeeds(b.command("status --wait 20")).contains(&a.address));
-}
-
-#[test]
 fn the_founder_keeps_the_blocks_of_a_node_that_was_added() {
     let [mut a, _b, _c] = cluster();
     succeeds(a.command("status --wait 20"));

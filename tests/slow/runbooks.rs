@@ -3,6 +3,9 @@
 //! A [`Runbook`] is one section of `docs/operating`. It refuses a command that the section does not
 //! print, and fails its test if a printed `millrace` command was left out. So the manual and these
 //! tests change together. `procedures.rs` has the same procedures in other kinds of clusters.
+//!
+//! Each runbook has one run. `guide.rs` types those for several machines, in network namespaces.
+//! The modules that use `kit.rs` type the fixes that the program prints.
 
 mod backup;
 mod disasters;
@@ -62,7 +65,7 @@ impl Runbook {
         let is_listed = self.text.contains(&format!("{printed} ")) || self.text.ends_with(printed);
         assert!(is_inline || is_listed, "the manual lacks `{printed}`");
         self.left
-            .retain(|it| !printed.split(" | ").any(|part| part == it));
+            .retain(|it| it != printed && !printed.split(" | ").any(|part| part == it));
         // The test owns the node's process and its log.
         let line = self.filled(printed.trim_end_matches(" 2>log &"));
         machine.shell(&format!("exec {line}"))

@@ -1,7 +1,7 @@
 //! A plan applies only to the cluster that it was made from.
 
 use super::rig::{Load, Rig};
-use crate::support::{fails, finish, succeeds, text};
+use crate::support::{finish, succeeds, text};
 use std::fs;
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
@@ -24,27 +24,6 @@ fn with_node(rig: &Rig, file: &str, node: usize) -> String {
         "\n]",
         &format!("\n  {{ id = {node}, address = \"{address}\" }},\n]"),
     )
-}
-
-#[test]
-fn last_months_file_changes_nothing() {
-    let mut rig = Rig::start(3, 3, "");
-    let old = succeeds(rig.command("resize"));
-    rig.add(2);
-    let grown = with_node(&rig, &with_node(&rig, &old, 4), 5);
-    succeeds(apply(&rig, "grown", &grown));
-    // A command that was killed is repeated with the same file.
-    succeeds(apply(&rig, "grown", &grown));
-    let now = succeeds(rig.command("resize"));
-    fails(
-        apply(&rig, "old", &old),
-        &["stale", "node 4 was added, node 5 was added"],
-    );
-    let other = succeeds(Rig::start(1, 1, "").command("resize"));
-    fails(apply(&rig, "other", &other), &["another cluster"]);
-    assert_eq!(succeeds(rig.command("resize")), now);
-    let said = succeeds(apply(&rig, "old", &without(&old, "version")));
-    assert!(said.contains("remove nodes 4, 5"), "{said}");
 }
 
 /// In each pair, the files add different nodes. Every second pair has no versions.

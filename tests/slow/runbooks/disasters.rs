@@ -270,7 +270,8 @@ fn a_moved_node_serves_clients_that_keep_their_ca() {
     refused(a.command("replace 1"), "init --renew", &[&b, &c]);
     succeeds(a.shell(printed(&checked, "millrace init")));
     a.start();
-    succeeds(a.command("replace 1"));
+    assert!(succeeds(a.command("replace 1")).contains("2 nodes accept"));
+    assert!(succeeds(b.command("status --wait 20")).contains(&a.address));
     assert_eq!(
         succeeds(b.command(&format!(
             "read --ca-file ca.pem --token-file operator.token --node {}",
@@ -330,15 +331,6 @@ fn the_printed_fixes_correct_a_mistyped_replacement() {
     let refusal = refused(wrong_address, "already", &[&a, &b, &d, &f]);
     succeeds(a.shell(printed(&refusal, "millrace node")));
     assert_works(&f, "one\n");
-}
-
-#[test]
-fn a_node_that_was_just_added_replaces_a_dead_one() {
-    let [a, _b, mut c, d] = cluster();
-    c.kill();
-    status_with(&a, "millrace node replace 3");
-    succeeds(a.command(&format!("node replace 3 {}", d.address)));
-    assert_works(&d, "one\n");
 }
 
 #[test]

@@ -212,11 +212,16 @@ fn three_machines_take_nine_commands_and_each_change_three() {
     assert_eq!(room.enter("a", "millrace stream list"), streams);
     let loads = Vec::from_iter((1..12).map(|shard| room.load(shard)));
 
-    assert_eq!(room.follow("operating/resize.md", "## Grow").len(), 3);
+    let said = room.follow("operating/resize.md", "## Grow");
+    assert!(
+        said.len() == 3 && said[2].starts_with("add node 4; move"),
+        "{said:?}"
+    );
     assert_eq!(room.follow("operating/resize.md", "## Shrink").len(), 1);
     wait_until("node 4 ends", || {
         room.nodes.get_mut("d").unwrap().ended().is_some()
     });
+    assert!(!room.enter("a", "millrace node list").contains("10.0.0.4"));
     room.nodes["c"].signal(libc::SIGKILL);
     assert_eq!(room.follow("operating/replace.md", "## Runbook").len(), 3);
 
