@@ -7,7 +7,7 @@
 //! `TRIALS=n` sets the number of random trials, and `SEED=n` the first of them.
 
 pub mod damage;
-mod trial;
+pub mod trial;
 
 use crate::support::{Cluster, finish, text, wait_until};
 use damage::{Damage, File, Harm, Spot};
@@ -203,6 +203,9 @@ fn status_names_the_node_that_a_majority_waits_for_and_a_new_disk_ends_the_wait(
     });
     set.erase(3);
     set.start_node(3);
+    let fix = format!("node replace 3 {}", set.address(3));
+    set.wait_until_status_says(&fix);
+    crate::support::succeeds(set.command(&fix));
     set.append(10..20);
     set.assert_holds(0..20);
 }

@@ -66,6 +66,7 @@ mod star;
 mod star_status;
 mod starts;
 mod streams;
+mod survivors;
 mod versions;
 mod zero_copy;
 

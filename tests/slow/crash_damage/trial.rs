@@ -3,7 +3,7 @@
 //! The trial keeps its own account of the acks, the damage and the times. It asks the nodes only
 //! for their records, and whether an operator must act.
 
-use super::damage::{Damage, Harm, is_in_reused_file, reboot, stamp};
+use super::damage::{Damage, is_in_reused_file, reboot, stamp};
 use crate::support::{Cluster, PATIENCE, finish, text, wait_until, wait_up_to};
 use millrace::blocking::{Producer, Reader};
 use millrace::limits::GATHER_MS;
@@ -61,7 +61,6 @@ pub struct Plan {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Healed,
-    Rebuilt,
     Kept,
     Diverged,
 }
@@ -70,7 +69,6 @@ impl Outcome {
     pub fn words(self) -> &'static str {
         match self {
             Outcome::Healed => "all records on all nodes",
-            Outcome::Rebuilt => "all records on all nodes, after a closed log was rebuilt",
             Outcome::Kept => "writes left no trace, and the late holder has them in salvaged/",
             Outcome::Diverged => "writes left no trace, and the late holder shows as diverged",
         }
@@ -153,11 +151,7 @@ pub fn run(plan: &Plan) -> Outcome {
 
 impl Trial<'_> {
     fn append(&mut self, records: usize) {
-        // A closed log cannot vote, so after a loss of power the others wait as for an absent node.
-        let may_close = matches!(self.plan.damage.harm, Harm::Missing | Harm::Shortened(_));
-        let waits = may_close && self.plan.power == Power::Fails;
-        let patience = PATIENCE + Duration::from_secs(if waits { 120 } else { 0 });
-        let config = ProducerConfig::new().level(Level::Quorum).timeout(patience);
+        let config = ProducerConfig::new().level(Level::Quorum).timeout(PATIENCE);
         let running = self.set.running().into_iter();
         let addresses: Vec<String> = running.map(|node| self.set.address(node)).collect();
         let producer = Producer::connect(addresses, &config).expect("a node answers");
@@ -271,32 +265,12 @@ impl Trial<'_> {
 
     /// Waits until every node serves every record.
     fn heal(&mut self) -> Outcome {
-        let Plan {
-            damaged, damage, ..
-        } = *self.plan;
-        wait_until("the damaged node has recovered", || {
-            self.set.roles(damaged).iter().any(|it| it != "recovering")
-        });
-        // docs/concepts/guarantees.md: a log whose file "is missing or too short may close".
-        let may_close = matches!(damage.harm, Harm::Shortened(_) | Harm::Missing);
-        let is_closed = self.set.roles(damaged) == ["failed"];
-        if is_closed {
-            assert!(may_close, "{}: the log is closed", self.plan.name);
-            self.set.stop(damaged);
-            let log = self.set.data(damaged).join("7-0");
-            std::fs::rename(log, self.set.file("damaged")).expect("the folder is ours");
-            self.set.start_node(damaged);
-        }
         for node in self.set.ids() {
             let what = format!("{}: node {node} serves all records", self.plan.name);
             let config = ReaderConfig::new(0).at_node(node as u32);
             wait_up_to(PATIENCE, &what, || self.lost(&config).is_empty());
         }
-        if is_closed {
-            Outcome::Rebuilt
-        } else {
-            Outcome::Healed
-        }
+        Outcome::Healed
     }
 }
 

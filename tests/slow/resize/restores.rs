@@ -48,8 +48,8 @@ fn the_only_copy_is_restored_where_the_cluster_has_moved_it() {
         &["running cluster", "--shard"],
     );
     refuses(restore(&rig.cluster, 3, " --shard 1"), &["start the node"]);
-    start(&mut rig.cluster, 3);
-    rig.status_says("millrace restore --");
+    rig.cluster.start_node(3);
+    fails(rig.command("recover --yes"), &["millrace restore --"]);
     rig.cluster.stop(3);
     refuses(restore(&rig.cluster, 3, " --shard 0"), &["has a leader"]);
     succeeds(restore(&rig.cluster, 3, " --shard 1"));

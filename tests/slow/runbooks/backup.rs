@@ -55,8 +55,12 @@ fn lost_shards_are_restored_while_the_others_live_on() {
     wait_until("status names the fix", || {
         text(&finish(other.command("status")).stdout).contains("--shard")
     });
-    lost.stop();
     let mut book = Runbook::of("backup.md", "One shard");
+    crate::support::fails(
+        book.typed(&other, "millrace recover --yes"),
+        &["no copy is left"],
+    );
+    lost.stop();
     book.set("/backup/millrace", folder);
     for shard in shards {
         let stream = if shard < 2 { " --stream default" } else { "" };

@@ -66,16 +66,8 @@ fn a_running_cluster_takes_every_order() {
 }
 
 #[test]
-fn the_founder_rebuilds_a_log_and_gives_up_diverged_blocks() {
+fn the_founder_gives_up_diverged_blocks() {
     let [mut a, b, c] = cluster();
-    a.stop();
-    let mut book = Runbook::of("operations.md", "Rebuild one node's copy of a log");
-    book.set("/var/lib/millrace/ORIGIN-SHARD", "data/1-0");
-    book.set("/somewhere/else/", "./");
-    succeeds(book.typed(&a, "mv /var/lib/millrace/ORIGIN-SHARD /somewhere/else/"));
-    a.start();
-    succeeds(a.command("status --wait 20"));
-
     let mut book = Runbook::of("operations.md", "Resolve diverged logs");
     let all = [&a, &b, &c].map(|it| it.address.as_str()).join(",");
     book.set("HOST:PORT,HOST:PORT,HOST:PORT", all);

@@ -1,0 +1,163 @@
+//! What has survived on a disk comes back. `tests/sim/disasters` draws the variants.
+
+use crate::packing::{SMALL, append_awaited, assert_holds};
+use crate::resize::rig::Rig;
+use crate::support::{Cluster, copies, finish, millrace, succeeds, text, wait_until};
+use loadgen::local::process::Process;
+use std::fs;
+use std::os::unix::fs::FileExt;
+use std::path::PathBuf;
+
+/// Each record has a block of its own, and a file holds about 250.
+fn filled(records: usize) -> Cluster {
+    let cluster = Cluster::new(3).shards(1).with(SMALL).started();
+    append_awaited(&cluster, 0..records);
+    crate::crash_damage::trial::wait_until_all_vote(&cluster);
+    cluster
+}
+
+fn segments(cluster: &Cluster, node: usize) -> Vec<PathBuf> {
+    let log = cluster.data(node).join("7-0");
+    copies::segments(&log)
+        .into_keys()
+        .map(|it| log.join(it))
+        .collect()
+}
+
+fn end(cluster: &Cluster, node: usize) -> usize {
+    cluster.logs(node)[0]["durable_offset"].as_u64().unwrap() as usize
+}
+
+fn lose_disks(cluster: &mut Cluster, nodes: [usize; 2]) {
+    nodes.into_iter().for_each(|node| cluster.kill(node));
+    for node in nodes {
+        cluster.erase(node);
+        cluster.start_node(node);
+    }
+}
+
+#[test]
+fn a_start_without_the_volumes_expels_no_disk() {
+    let mut cluster = filled(50);
+    let volumes = [2, 3].map(|node| (node, cluster.file(&format!("volume-{node}"))));
+    for (node, volume) in &volumes {
+        cluster.stop(*node);
+        fs::rename(cluster.data(*node), volume).unwrap();
+    }
+    for node in [2, 3] {
+        cluster.start_node(node);
+        wait_until("it is refused", || {
+            cluster.log(node).contains("NotReplaced")
+        });
+    }
+    cluster.wait_until_status_says("if its volume is not mounted");
+    for (node, _) in &volumes {
+        cluster.stop(*node);
+    }
+    for (node, volume) in &volumes {
+        fs::remove_dir_all(cluster.data(*node)).unwrap();
+        fs::rename(volume, cluster.data(*node)).unwrap();
+        cluster.start_node(*node);
+    }
+    append_awaited(&cluster, 50..60);
+    cluster.wait_until_status_says("all is well");
+    assert_holds(&cluster, 60);
+}
+
+#[test]
+fn a_recovery_keeps_the_records_of_a_node_that_was_still_copying() {
+    let mut rig = Rig::start(3, 1, "");
+    rig.add(1);
+    let cluster = &mut rig.cluster;
+    cluster.stop(4);
+    cluster.set_node(
+        4,
+        "link.catch_up_bytes_per_s = 1048576\nlink.initial_credit_bytes = 1048576",
+    );
+    cluster.start_node(4);
+    cluster.stop(3);
+    cluster.fill_mib("default", 24);
+    let mut replace = cluster.command(&format!("node replace 3 {}", cluster.address(4)));
+    let replace = Process::start(&mut replace).unwrap();
+    wait_until("node 4 copies", || end(cluster, 4) > 0);
+    drop(replace);
+    lose_disks(cluster, [1, 2]);
+    cluster.start_node(3);
+    let copied = end(cluster, 4);
+    assert_eq!(cluster.logs(4)[0]["roster"]["step"], "copying");
+    succeeds(cluster.command("recover --yes"));
+    wait_until("the move has ended with those records", || {
+        cluster.roles(3) == ["idle"] && [1, 2, 4].iter().all(|it| end(cluster, *it) >= copied)
+    });
+}
+
+#[test]
+fn a_bad_bit_in_the_last_copy_costs_one_record() {
+    for is_in_newest in [false, true] {
+        let mut cluster = filled(600);
+        cluster.stop_all();
+        let files = segments(&cluster, 1);
+        let path = &files[if is_in_newest { files.len() - 1 } else { 0 }];
+        let bytes = fs::read(path).unwrap();
+        let mut headers = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"MRBK"));
+        let at = headers.nth(20).unwrap() + 200;
+        let file = fs::File::options().write(true).open(path).unwrap();
+        file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
+        [2, 3].into_iter().for_each(|node| cluster.erase(node));
+        cluster.start_all();
+        succeeds(cluster.command("recover --yes"));
+        let kept = end(&cluster, 1);
+        append_awaited(&cluster, kept..kept + 1);
+        cluster.wait_until_status_says(&format!("offsets {kept} up to 600 have left"));
+        let mut folders = fs::read_dir(cluster.data(1).join("salvaged")).unwrap();
+        let mut dump = millrace();
+        dump.arg("dump")
+            .arg(folders.next().unwrap().unwrap().path());
+        assert_eq!(kept + text(&finish(dump).stdout).lines().count(), 599);
+        cluster.wait_until_equal();
+        assert_holds(&cluster, kept + 1);
+    }
+}
+
+#[test]
+fn missing_and_short_files_come_back_from_the_other_nodes() {
+    let mut cluster = filled(1100);
+    cluster.stop_all();
+    fs::remove_file(&segments(&cluster, 1)[0]).unwrap();
+    fs::remove_file(&segments(&cluster, 2)[1]).unwrap();
+    let short = fs::File::options()
+        .write(true)
+        .open(&segments(&cluster, 3)[2]);
+    short.unwrap().set_len(10_000).unwrap();
+    cluster.start_all();
+    cluster.wait("the repairs", |log| {
+        log["counters"]["blocks_repaired"].as_u64() > Some(0)
+            && log["damage"]["faulty"][0].is_null()
+    });
+    cluster.wait_until_status_says("all is well");
+    assert_holds(&cluster, 1100);
+}
+
+#[test]
+fn a_node_from_a_snapshot_catches_up_before_it_votes() {
+    let mut cluster = filled(10);
+    let node = if cluster.leader(0) == 3 { 2 } else { 3 };
+    cluster.stop(node);
+    let mut copy = std::process::Command::new("cp");
+    copy.arg("-a")
+        .arg(cluster.data(node))
+        .arg(cluster.file("snapshot"));
+    succeeds(copy);
+    cluster.start_node(node);
+    append_awaited(&cluster, 10..60);
+    cluster.wait_until_equal();
+    cluster.stop(node);
+    fs::remove_dir_all(cluster.data(node)).unwrap();
+    fs::rename(cluster.file("snapshot"), cluster.data(node)).unwrap();
+    cluster.start_node(node);
+    wait_until("it gives up its vote", || {
+        cluster.log(node).contains("as in an old copy")
+    });
+    crate::crash_damage::trial::wait_until_all_vote(&cluster);
+    assert_holds(&cluster, 60);
+}
