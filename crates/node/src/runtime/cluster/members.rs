@@ -52,6 +52,8 @@ pub(crate) struct Members {
     started_blank: bool,
     /// A copy of that field of the standing, because every append asks for it.
     is_shut_out: AtomicBool,
+    /// Whether a peer has shown this blank node a list with another disk for it.
+    is_awaited: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -145,6 +147,7 @@ impl Members {
             finalized: AtomicU64::new(finalized.bits()),
             required: AtomicU64::new(finalized.bits()),
             started_blank: standing.is_new,
+            is_awaited: AtomicBool::new(false),
             is_shut_out: AtomicBool::new(standing.is_shut_out),
             standing: Mutex::new(Arc::new(standing)),
             writing: Mutex::new(()),
@@ -190,6 +193,22 @@ impl Members {
 
     pub(crate) fn is_connected(&self, node: NodeId) -> bool {
         self.other(node).connections.load(Ordering::SeqCst) > 0
+    }
+
+    /// Whether this node must not found a cluster with the peer that has `said` this, because its
+    /// own cluster has shown itself. That cluster may not accept the blank disk for a long time.
+    pub(crate) fn would_found_again(&self, said: &Disks) -> bool {
+        let own = self.standing();
+        if !own.is_new || !own.membership.is_none() {
+            return false;
+        }
+        let has_other_disk = |it: &ListedDisk| it.node == own.node && it.disk != own.disk;
+        if said.members.iter().any(has_other_disk) && !self.is_awaited.swap(true, Ordering::SeqCst)
+        {
+            // This closes the connections with other blank nodes.
+            self.changes.fetch_add(1, Ordering::SeqCst);
+        }
+        said.cluster == 0 && self.is_awaited.load(Ordering::SeqCst)
     }
 
     /// The fingerprint for a Hello. One that has a list leaves the node ids to that list.
@@ -407,7 +426,8 @@ impl Members {
         let standing = self.standing();
         let nodes = NodeList::new(config, &standing.membership).ids().to_vec();
         let (_, others) = nodes.split_first()?;
-        if !membership::may_found(&standing, &nodes, config.cluster.join) || others.is_empty() {
+        let joins = config.cluster.join || self.is_awaited.load(Ordering::SeqCst);
+        if !membership::may_found(&standing, &nodes, joins) || others.is_empty() {
             return None;
         }
         let entry = |node, disk| ListedDisk {

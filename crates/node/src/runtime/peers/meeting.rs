@@ -153,6 +153,9 @@ pub(super) async fn exchange(
     if cluster.needs_list() && !is_resized && !may_found {
         return Err(Code::NotJoined.into());
     }
+    if core.node.members.would_found_again(&said) {
+        return Err(Code::DisksUnknown.into());
+    }
     Ok(said)
 }
 
