@@ -11,6 +11,10 @@ use millrace_wire::capability::Capability;
 use millrace_wire::roster::Group;
 use millrace_wire::types::{BlockNo, Epoch, NodeId, ShardId};
 
+/// Within so many seconds of its start, each node that runs has dialed a survivor. Only then does
+/// its list have the nodes that were added while it was down.
+const MET_ALL_S: f64 = 4.0;
+
 pub(super) struct Survivors {
     /// As it was at the start.
     pub(super) cluster: Cluster,
@@ -68,6 +72,14 @@ impl Survivors {
             .try_for_each(|it| check_ready(&it.status))
             .map_err(Failure::unchanged)?;
         survivors.check_silence()?;
+        let is_young = |it: &&Running| it.status.number() != 0 && it.status.uptime_s < MET_ALL_S;
+        if let Some(young) = survivors.nodes.iter().find(is_young) {
+            let why = format!(
+                "node {} has only just started; fix: repeat this",
+                young.status.node
+            );
+            return Err(Failure::temporary(why).unchanged().into());
+        }
         Ok(survivors)
     }
 

@@ -195,6 +195,16 @@ impl Members {
         self.other(node).connections.load(Ordering::SeqCst) > 0
     }
 
+    /// Whether this node of a resized cluster reaches no majority of its list. Then nobody else may
+    /// be left to tell it of a node that was added while it was down.
+    pub(crate) fn may_miss_nodes(&self, config: &Config) -> bool {
+        let nodes = self.nodes(config);
+        let up = nodes
+            .iter()
+            .filter(|it| **it == config.node.id || self.is_connected(**it));
+        self.standing().membership.is_resized() && 2 * up.count() <= nodes.len()
+    }
+
     /// Whether this node must not found a cluster with the peer that has `said` this, because its
     /// own cluster has shown itself. That cluster may not accept the blank disk for a long time.
     pub(crate) fn would_found_again(&self, said: &Disks) -> bool {

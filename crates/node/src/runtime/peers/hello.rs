@@ -107,7 +107,9 @@ fn check_member(core: &Core, hello: &Hello) -> Result<(), (Code, [u64; 2])> {
     let known =
         core.node.address(hello.node).is_some() || core.node.members.has_removed(hello.node);
     let leaves_ids = !config.cluster.is_fixed && hello.fingerprint == config.star_fingerprint();
-    let is_heard = known || leaves_ids && hears_unknown_peers(&core.node.members.standing());
+    let members = &core.node.members;
+    let hears_all = || hears_unknown_peers(&members.standing()) || members.may_miss_nodes(config);
+    let is_heard = known || leaves_ids && hears_all();
     if !is_heard && hello.target == config.node.id && !config.cluster.is_fixed {
         return Err((Code::NotJoined, [0; 2]));
     }
