@@ -5,7 +5,7 @@
 //! them.
 
 use crate::faults::{Fault, active};
-use crate::shard::{LogStatus, Role};
+use crate::shard::{LinkStatus, LogStatus, Role};
 use crate::star::Seat;
 use millrace_wire::disks::{Membership, Standing};
 use millrace_wire::node_facts::TrimLimits;
@@ -68,7 +68,9 @@ pub fn runs_without(
         .is_some_and(|it| it.generation > 0);
     let holds_all = |node: &&NodeId| match log.links.iter().find(|it| it.peer == **node) {
         _ if **node == own => log.star.can_vote,
-        Some(link) if log.role == Role::Leader => link.matched >= log.high_watermark,
+        Some(link) if log.role == Role::Leader => {
+            link.status != LinkStatus::Disconnected && link.matched >= log.high_watermark
+        }
         _ => true,
     };
     let is_new = !(is_replacement && standing.is_new)
