@@ -6,7 +6,7 @@
 mod requests;
 mod storage;
 
-use crate::support::star::{record, star};
+use crate::support::star::{plain_star, record};
 use crate::support::{Cluster, fails, finish, millrace, succeeds, text, wait_until};
 use millrace::blocking::{Cursors, Reader};
 use millrace::{CursorSetting, CursorsConfig, ErrorKind, ReaderConfig};
@@ -265,7 +265,7 @@ fn a_cursor_of_a_mesh_lives_at_the_origin_of_its_log() {
 
 #[test]
 fn a_cursor_follows_a_switch_and_is_valid_after_a_forced_promotion() {
-    let [mut one, two] = star(1);
+    let [mut one, two] = plain_star(1);
     let mut two = two.unfinalized();
     one.append(0..10);
     // A reader on a secondary commits in the primary.

@@ -330,8 +330,8 @@ problems! {
                  `millrace restore --new-cluster --from BACKUP`");
         NodeEmpty { node: u32, address: String } => Unhealthy,
             text("node {node} has started with an empty data directory, and is not accepted yet"),
-            fix("if its volume is not mounted, stop it and mount that; if its disk is lost and this \
-                 lasts, run `millrace node replace {node} {address}`");
+            fix("if its volume is not mounted, stop it and mount that; if its disk is lost and \
+                 this lasts, run `millrace node replace {node} {address}`");
         NeededNodeEmpty { node: u32 } => Unhealthy,
             text("node {node} has started with an empty data directory, and shards need its disk"),
             fix("if its volume is not mounted, stop it and mount that; start the nodes that are \

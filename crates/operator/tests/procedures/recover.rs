@@ -30,10 +30,20 @@ fn emptied(size: u32, nodes: &[u32]) -> Scene {
     scene
 }
 
+/// Node 1 leads both shards, and node 2 has caught up.
+fn elect(scene: &mut Scene) -> &mut Scene {
+    let primary = include_str!("../../../../tests/data/status/7a0d4cd-primary.json");
+    let link = serde_json::from_str::<serde_json::Value>(primary).unwrap()["links"][0].take();
+    scene
+        .set(11, "shards.*.role", "leader")
+        .set(11, "links", json!([link, link]))
+        .set(11, "links.1.shard", 1)
+}
+
 fn obey(scene: &mut Scene, at: u32, order: &Order) -> Outcome {
     match order {
         Order::Renumber(..) => scene.set(at, "resize.cluster_number", "d"),
-        Order::Adopt(..) => scene.set(11, "shards.*.role", "leader"),
+        Order::Adopt(..) => elect(scene),
         _ => scene,
     };
     Ok(Reply::Done)
@@ -47,6 +57,9 @@ fn a_recovery_that_could_lose_more_than_it_must_is_refused() {
         ("node 2 runs, but cannot be asked", |it| it.hide(12)),
         ("after 0 s .. node 2 is too old", |it| {
             it.set(12, "capabilities", json!([]))
+        }),
+        ("node 1 has only just started", |it| {
+            it.set(11, "uptime_s", 1)
         }),
         ("earlier recovery", |it| it.set(11, "resize.shut_out", true)),
         ("after 10 s .. still reading", |it| {
@@ -81,6 +94,7 @@ fn the_preview_names_the_best_copy() {
     does(&emptied(5, &[13, 14, 15]), recover(&[], false), rows);
     let rows: &[Row] = &[("offset], [1, node 4, 100]]", |it| {
         it.set(1, "shards.1.roster", roster(&[4, 5, 6], &[4, 5, 6]))
+            .set(14, "shards.1.log_end", 7)
     })];
     does(&emptied(6, &[15, 16]), recover(&[], false), rows);
 }

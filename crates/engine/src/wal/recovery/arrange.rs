@@ -17,7 +17,7 @@ use millrace_wire::types::{BlockNo, Epoch, FileId};
 
 /// The fix for a file that a replicated log cannot repair by itself.
 pub const DAMAGE_FIX: &str = "restore the file from a copy; or stop the node and see `millrace \
-    salvage --config FILE --log ORIGIN-SHARD`, after which the node copies the rest from the others";
+    salvage --config FILE --log ORIGIN-SHARD`, after which the others send the rest";
 
 /// The fix for damage in a log that no other node holds.
 pub const ALONE_FIX: &str = "restore the file from a copy; or stop the node and see what \
