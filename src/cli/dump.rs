@@ -15,6 +15,7 @@ use millrace::wire::block::{self, BlockHeader};
 use millrace::wire::record;
 use millrace::wire::streams::{DEFAULT_ID, Tag};
 use std::io::{self, BufWriter, ErrorKind, Write};
+use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -33,13 +34,20 @@ pub(super) struct Arguments {
     /// backup` first found removed within this time, such as 1d.
     #[arg(long, value_name = "AGE", value_parser = super::times::age)]
     removed_within: Option<Duration>,
+    /// Only the records from this offset on, in each shard.
+    #[arg(long, value_name = "OFFSET", value_parser = whole(0, u64::MAX))]
+    from: Option<u64>,
+    /// Only the records before this offset, in each shard.
+    #[arg(long, value_name = "OFFSET", value_parser = whole(0, u64::MAX))]
+    before: Option<u64>,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (mut out, mut is_whole) = (BufWriter::new(io::stdout().lock()), true);
+    let wanted = arguments.from.unwrap_or(0)..arguments.before.unwrap_or(u64::MAX);
     let found = read(arguments, |header, bytes, tag| {
         for (bytes, prefix) in block::walk(bytes, header) {
-            if !write_batch(bytes, &prefix, tag, &mut out)? {
+            if !write_batch(bytes, &prefix, tag, &wanted, &mut out)? {
                 eprintln!("millrace: {}", undecodable(&prefix));
                 is_whole = false;
             }
@@ -67,7 +75,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     if !is_whole || !found.losses.is_empty() || !found.unnamed.is_empty() {
         let text = "the records named above were left out; fix: look for them in another copy of \
-                    the backup, or in the same log's folder on another node";
+                    the backup or on another node, if there is one";
         return Err(Failure::Failed(text.to_owned()));
     }
     check_selection(arguments, &found)
@@ -143,7 +151,7 @@ pub(super) fn write_block(
     out: &mut dyn Write,
 ) -> io::Result<()> {
     for (bytes, prefix) in block::walk(bytes, header) {
-        if !write_batch(bytes, &prefix, tag, out)? {
+        if !write_batch(bytes, &prefix, tag, &(0..u64::MAX), out)? {
             return Err(io::Error::other(format!(
                 "{}; salvaged/ keeps its bytes; fix: for `star rejoin`, leave out --dump",
                 undecodable(&prefix)
@@ -158,6 +166,7 @@ fn write_batch(
     bytes: &[u8],
     prefix: &BatchPrefix,
     tag: &Tag,
+    wanted: &Range<u64>,
     out: &mut dyn Write,
 ) -> io::Result<bool> {
     if prefix.record_count == 0 {
@@ -173,6 +182,9 @@ fn write_batch(
         let Ok(record) = record else {
             return Ok(false);
         };
+        if !wanted.contains(&offset) {
+            continue;
+        }
         let mut line = Shown::new(&record, offset, half.flags & batch::FLAG_UPDATE != 0).json();
         line["shard"] = prefix.log.shard.0.into();
         // The log may belong to another stream by now.

@@ -118,6 +118,16 @@ fn print_restored(backup: &Backup, logs: &[RestoredLog]) -> Result<(), Failure> 
         if let Some(damage) = damage {
             eprintln!("millrace: warning: {owner}: {}", damaged(damage));
             print_losses(backup, held.log)?;
+            if owner.shard().is_some() {
+                let folder = backup.directory().join(held.log.to_string());
+                let [start, end] =
+                    [held.start, held.end].map(|it| owner.tag.start.shown_offset(it.offset));
+                say(format_args!(
+                    "{owner}: `millrace dump {} --before {start} | millrace append --format json` \
+                     appends its earlier records, and the same with --from {end} any later ones",
+                    ShellWord(folder.display().to_string())
+                ))?;
+            }
         }
         match hold {
             Hold::Needless => {}
@@ -128,13 +138,6 @@ fn print_restored(backup: &Backup, logs: &[RestoredLog]) -> Result<(), Failure> 
                  trimmed records"
             ),
         }
-    }
-    if logs.iter().any(|it| it.damage.is_some()) {
-        say(format_args!(
-            "a damaged shard has only the offsets that are listed as restored; `millrace dump {}` \
-             prints all intact records",
-            ShellWord(backup.directory().display().to_string())
-        ))?;
     }
     for stream in on_hold {
         say(format_args!(
