@@ -110,10 +110,14 @@ fn a_bad_bit_in_the_last_copy_costs_one_record() {
         append_awaited(&cluster, kept..kept + 1);
         cluster.wait_until_status_says(&format!("offsets {kept} up to 600 have left"));
         let mut folders = fs::read_dir(cluster.data(1).join("salvaged")).unwrap();
-        let mut dump = millrace();
-        dump.arg("dump")
-            .arg(folders.next().unwrap().unwrap().path());
-        assert_eq!(kept + text(&finish(dump).stdout).lines().count(), 599);
+        let folder = folders.next().unwrap().unwrap().path();
+        let dumped = |flags: &[&str]| {
+            let mut dump = millrace();
+            dump.arg("dump").arg(&folder).args(flags);
+            text(&finish(dump).stdout).lines().count()
+        };
+        assert_eq!(kept + dumped(&[]), 599);
+        assert_eq!(dumped(&["--from", "590", "--before", "595"]), 5);
         cluster.wait_until_equal();
         assert_holds(&cluster, kept + 1);
     }

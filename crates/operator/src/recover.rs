@@ -16,6 +16,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 use survivors::Survivors;
 
+/// A node looks into `salvaged/` every five seconds.
+const FOLDER_SHOWS: Duration = Duration::from_secs(6);
+
 /// What the operator has asked for.
 #[derive(Clone, Debug, Default)]
 pub struct Request {
@@ -78,6 +81,7 @@ pub fn run(world: &mut dyn World, request: &Request) -> Result<(), Failure> {
         patience: request.wait,
         steps: Vec::new(),
         advanced_at: Duration::ZERO,
+        named_at: Duration::ZERO,
         copied: BTreeMap::new(),
         blocked: BTreeMap::new(),
     };
@@ -133,6 +137,8 @@ struct Run {
     /// The steps so far, each with its line. A new step is progress.
     steps: Vec<(recover::Step, String)>,
     advanced_at: Duration,
+    /// When the status names the folder of the last cut.
+    named_at: Duration,
     /// The ends of the copies that catch up.
     copied: BTreeMap<NodeId, BlockNo>,
     /// Since when damage stops each leader.
@@ -150,6 +156,7 @@ impl Run {
             self.note_catch_up(&nodes, shard, survey.elapsed);
         }
         let (line, orders) = match &step {
+            Done(_) if survey.elapsed < self.named_at => return Ok(Step::wait(PAUSE)),
             Done(lost) => return Ok(Step::Done(lost.clone())),
             Renumber(node) => (
                 format!("node {node} takes a new cluster number"),
@@ -207,6 +214,7 @@ impl Run {
             let key = (*node, *shard, *block);
             let since = before.get(&key).copied().unwrap_or(now);
             self.blocked.insert(key, since);
+            self.named_at = now + FOLDER_SHOWS;
             (now - since).as_secs() >= REPAIR_WAIT_S
         });
         waits

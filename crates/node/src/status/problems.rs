@@ -237,7 +237,8 @@ problems! {
             Warning about log,
             text("offsets {from} up to {end} have left log {log}, and may be on no other node; \
                   {folder} keeps them ({megabytes} MB)"),
-            fix("on that machine, `millrace dump {folder}` prints them; then remove the folder");
+            fix("on that machine, `millrace dump {folder}` prints them, and `millrace append \
+                 --format json` takes those lines; remove the folder once you have what you need");
 
         // The bucket.
         BucketUnready { why: String } => Unready,
