@@ -129,7 +129,7 @@ impl Survey {
         let named = self.statuses(seeds)?;
         let answers = named.iter().flatten();
         let Some(first) = answers
-            .min_by_key(|it| (it.is_shut_out(), it.waits_to_join()))
+            .min_by_key(|it| (it.is_shut_out(), it.waits_to_join(), it.number() == 0))
             .cloned()
         else {
             return Ok(Err(no_answer(named)));

@@ -55,8 +55,11 @@ fn blank_founders_that_their_cluster_dials_do_not_found() {
         rig.cluster.erase(node);
     }
     (1..=3).for_each(|node| rig.cluster.start_node(node));
-    rig.status_says("node 1 has started with an empty data directory, and shards need its disk");
-    succeeds(rig.command("recover --yes"));
+    let at_survivor = |words| rig.complete(crate::support::millrace(), 4, words);
+    wait_until("the blank nodes are named", || {
+        crate::support::text(&finish(at_survivor("status")).stdout).contains("shards need its disk")
+    });
+    succeeds(at_survivor("recover --yes"));
     let resize = rig.cluster.status(4)["resize"].clone();
     assert_eq!(resize["former_numbers"], serde_json::json!([number]));
     let number = resize["cluster_number"].clone();

@@ -118,7 +118,7 @@ impl Rig {
         self.complete(millrace(), node, words)
     }
 
-    fn complete(&self, mut command: Command, node: usize, words: &str) -> Command {
+    pub fn complete(&self, mut command: Command, node: usize, words: &str) -> Command {
         command.args(words.split(' '));
         command.args(["--node", &self.cluster.address(node)]);
         self.cluster.lend_credentials(&mut command);
