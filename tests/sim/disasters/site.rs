@@ -8,6 +8,7 @@ use crate::parts::disk::Disk;
 use crate::parts::rng::Rng;
 use crate::scenarios::{Traced, small_blocks, world};
 use crate::set::client::{Client, ClientRequest};
+use crate::set::image::newest_checkpoint;
 use crate::set::known_disks;
 use crate::set::node::Arrival;
 use crate::set::resizing::group;
@@ -194,6 +195,8 @@ impl Site {
     /// The acknowledged batches that are intact on a node's disk, or on one of the `others`.
     pub fn surviving<'a>(&'a self, others: impl Iterator<Item = &'a Disk>) -> BTreeSet<BatchId> {
         let disks = self.world.nodes.iter().map(|it| &it.disk).chain(others);
+        // A copy that a finished move had begun to delete was gone before the disaster.
+        let disks = disks.filter(|it| newest_checkpoint(it).is_none_or(|it| !it.deleting));
         disks
             .flat_map(records::intact)
             .filter(|it| self.acked.contains(it))
