@@ -173,6 +173,8 @@ pub struct Node {
     /// The blocks from which members of its own set have sent their logs. It may restart its log
     /// there, and finish that as a mirror.
     pub offered_starts: BTreeSet<u64>,
+    /// The epoch and the end of its last ack as a member, which was checked against its disk.
+    pub last_ack: (u32, u64),
     /// When its disk last refused space, or wrote only a part.
     pub lacked_space_us: Option<u64>,
     /// Whether it has deleted its copy after a move. Its leader may not know yet.
@@ -243,6 +245,7 @@ impl Node {
             harm: Harm::default(),
             salvaged: BTreeSet::new(),
             offered_starts: BTreeSet::new(),
+            last_ack: (0, 0),
             lacked_space_us: None,
             has_deleted: false,
             process: None,

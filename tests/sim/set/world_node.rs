@@ -237,6 +237,7 @@ impl World {
             Body::ReplicateOk(ok) => {
                 self.disk_checker(node).epoch_said(node, ok.epoch.0)?;
                 self.check_acked(node, ok)?;
+                self.nodes[node].last_ack = (ok.epoch.0, ok.durable_end.0);
                 ok.durable_end
             }
             Body::Pong(pong) => pong.durable_end,
@@ -422,13 +423,21 @@ impl World {
         let set = self.set_of(node);
         let holding = set
             .iter()
-            .filter(|it| self.nodes[**it].holds(facts))
+            .filter(|it| self.nodes[**it].holds(facts) || self.has_left_ack(**it, node, facts))
             .count();
         if self.is_star() {
             self.nodes.len() * usize::from(2 * holding > set.len())
         } else {
             holding
         }
+    }
+
+    /// Whether `peer` acknowledged this block, and then followed a forced promotion that its
+    /// paused `leader` has yet to hear of.
+    fn has_left_ack(&self, peer: usize, leader: usize, facts: &BlockFacts) -> bool {
+        let (epoch, end) = self.nodes[peer].last_ack;
+        let has_left = self.nodes[peer].branch > self.nodes[leader].branch;
+        excuses::FORCED_PROMOTION.covers(has_left && epoch == facts.epoch && facts.block < end)
     }
 
     /// Passes a node's status to the checkers.
@@ -534,7 +543,9 @@ impl World {
                 continue;
             };
             let peer = self.peer_of(node, link.peer);
-            let holds = self.nodes[peer].holds(last) || self.nodes[peer].has_deleted;
+            let holds = self.nodes[peer].holds(last)
+                || self.nodes[peer].has_deleted
+                || self.has_left_ack(peer, node, last);
             self.checker.matched(peer, last, holds)?;
         }
         Ok(())
