@@ -167,9 +167,9 @@ fn drawn_disasters_lose_nothing_that_has_survived() {
 #[test]
 fn seeds_that_have_found_a_bug_pass() {
     // An empty file under a link's lag; no roster on any node; a move away from a diverged copy;
-    // the old acks of a node that has just become blank.
-    const SEEDS: [u64; 4] = [147, 235, 288, 10270];
-    runs_exactly(|at, trace| run(SEEDS[at as usize], trace), "found", 4);
+    // the old acks of a node that has just become blank; a kill after the first new number.
+    const SEEDS: [u64; 5] = [147, 235, 288, 10270, 40231];
+    runs_exactly(|at, trace| run(SEEDS[at as usize], trace), "found", 5);
 }
 
 #[test]

@@ -46,6 +46,9 @@ impl Survivors {
                 nodes.push(Running::of((member, status)));
             }
         }
+        // The first node to take the new number must be one that the others believe, in case the
+        // command dies right then.
+        nodes.sort_by_key(|it| it.status.number() != 0 && cluster.lists_other_disk(&it.status));
         for address in new {
             let machine = survey.node(address)?;
             let (id, disk) = (machine.status.node, machine.status.disk());
