@@ -61,7 +61,7 @@ pub fn runs_without(
         return true;
     }
     let own = standing.node;
-    // To a blank replacement every log looks new.
+    // To a replacement every log looks new, until it has heard of it.
     let is_replacement = standing
         .membership
         .of(own)
@@ -73,7 +73,7 @@ pub fn runs_without(
         }
         _ => true,
     };
-    let is_new = !(is_replacement && standing.is_new)
+    let is_new = !is_replacement
         && log.epoch.0 == 0
         && log.log_end.0 == 0
         && log.roster.as_ref().is_none_or(|it| it.stamp.is_first());
