@@ -1,14 +1,10 @@
-//! `millrace link pause|resume PEER`: stops and restarts replication between two nodes.
-//!
-//! It finds the HTTP port in each given node's status and sends an *order* (an admin request)
-//! there. A pause covers all links between the two nodes, in both directions, until `resume` or a
-//! restart. The command fails if a node that runs did not carry out the order.
+//! The arguments of `millrace link`. `operator/src/link.rs` has the procedure.
 
-use super::http::{port_of, text};
-use super::nodes::{Nodes, ask};
-use super::{Failure, say};
+use super::Failure;
+use super::nodes::Nodes;
+use super::sockets::Sockets;
 use clap::{Args, Subcommand};
-use millrace::operator::Recipient;
+use millrace::operator::{Order, link};
 use millrace::types::whole;
 use std::process::ExitCode;
 
@@ -49,41 +45,11 @@ struct Target {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    let (path, nodes, peer) = match &arguments.action {
-        Action::Pause(Target { peer, nodes }) => (format!("/links/{peer}/pause"), nodes, *peer),
-        Action::Resume(Target { peer, nodes }) => (format!("/links/{peer}/resume"), nodes, *peer),
-        Action::CatchUp(Pace { bytes_per_s, nodes }) => {
-            (format!("/catch-up/{bytes_per_s}"), nodes, 0)
-        }
+    let (order, nodes) = match &arguments.action {
+        Action::Pause(it) => (Order::PauseLink(it.peer), &it.nodes),
+        Action::Resume(it) => (Order::ResumeLink(it.peer), &it.nodes),
+        Action::CatchUp(it) => (Order::CatchUp(it.bytes_per_s), &it.nodes),
     };
-    let (mut refusals, mut silent, mut is_done) = (Vec::new(), Vec::new(), false);
-    for node in &nodes.addresses {
-        match ask(node) {
-            // A node has no link to itself, so skip the peer if several nodes are given.
-            Ok(status) if nodes.addresses.len() > 1 && status.node == peer => {}
-            Ok(status) => {
-                match port_of(&Recipient::new(node, &status)).and_then(|it| text(&it, &path)) {
-                    Ok(line) => {
-                        say(format_args!("{line}"))?;
-                        is_done = true;
-                    }
-                    Err(why) => refusals.push(why.text),
-                }
-            }
-            Err(error) if error.is_refusal => refusals.push(error.why),
-            // A node that is down needs no order: none outlasts a restart.
-            Err(error) => silent.push(error.why),
-        }
-    }
-    if is_done && refusals.is_empty() {
-        silent.iter().for_each(|why| eprintln!("millrace: {why}"));
-        return Ok(ExitCode::SUCCESS);
-    }
-    refusals.extend(silent);
-    if refusals.is_empty() {
-        refusals.push(format!(
-            "every address leads to node {peer}; fix: name another node"
-        ));
-    }
-    Err(Failure::Failed(refusals.join("; ")))
+    link::run(&mut Sockets::new(), &nodes.addresses, &order)?;
+    Ok(ExitCode::SUCCESS)
 }

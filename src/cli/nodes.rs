@@ -37,29 +37,6 @@ impl Nodes {
     pub(super) fn first(&self) -> Result<Running, Failure> {
         Ok(stage::first(&mut Sockets::new(), &self.addresses)?)
     }
-
-    /// Runs an action on each node and reports failures on standard error. Fails only if all nodes
-    /// fail.
-    pub(super) fn each(
-        &self,
-        mut act: impl FnMut(&str) -> Result<(), Failure>,
-    ) -> Result<(), Failure> {
-        let mut errors = Vec::new();
-        for address in &self.addresses {
-            match act(address) {
-                Ok(()) => {}
-                Err(Failure::Failed(why)) => errors.push(why),
-                Err(bad_input) => return Err(bad_input),
-            }
-        }
-        if errors.len() == self.addresses.len() {
-            return Err(Failure::Failed(errors.join("; ")));
-        }
-        for why in errors {
-            eprintln!("millrace: {why}");
-        }
-        Ok(())
-    }
 }
 
 /// The status of a node as it sends it.

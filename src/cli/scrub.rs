@@ -1,8 +1,8 @@
 //! The arguments of `millrace scrub`. `operator/src/scrub.rs` has the procedure.
 
+use super::Failure;
 use super::nodes::Nodes;
 use super::sockets::Sockets;
-use super::{Failure, say};
 use clap::Args;
 use millrace::operator::scrub;
 use std::process::ExitCode;
@@ -28,17 +28,7 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    let nodes = &arguments.nodes;
-    let mut sound = 0;
-    nodes.each(|node| {
-        if nodes.addresses.len() > 1 {
-            say(format_args!("{node}:"))?;
-        }
-        let is_sound = scrub::run(&mut Sockets::new(), node, arguments.now, arguments.repair)?;
-        sound += usize::from(is_sound);
-        Ok(())
-    })?;
-    let only_shows = !arguments.now && !arguments.repair;
-    let is_done = only_shows || sound == nodes.addresses.len();
+    let (world, nodes) = (&mut Sockets::new(), &arguments.nodes.addresses);
+    let is_done = scrub::run(world, nodes, arguments.now, arguments.repair)?;
     Ok(ExitCode::from(u8::from(!is_done)))
 }

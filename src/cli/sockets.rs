@@ -164,6 +164,9 @@ fn send(to: &Recipient, order: &Order, own: Option<&OwnNode>) -> Outcome {
         Order::Finalize { .. } => text("/finalize"),
         Order::Scrub => text("/scrub/now"),
         Order::Repair => text("/scrub/repair"),
+        Order::PauseLink(peer) => text(&format!("/links/{peer}/pause")),
+        Order::ResumeLink(peer) => text(&format!("/links/{peer}/resume")),
+        Order::CatchUp(bytes_per_s) => text(&format!("/catch-up/{bytes_per_s}")),
         Order::Tokens(entries) => token::sites::ask(&to.address, entries).map(Reply::Tokens),
     }
 }

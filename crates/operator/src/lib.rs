@@ -23,6 +23,7 @@ mod failure;
 pub mod finalize;
 pub mod health;
 pub mod join;
+pub mod link;
 pub mod node;
 mod order;
 pub mod promote;

@@ -55,6 +55,12 @@ pub enum Order {
     Scrub,
     /// Retries the repair of damaged blocks.
     Repair,
+    /// Pauses replication with this peer.
+    PauseLink(u32),
+    /// Resumes it.
+    ResumeLink(u32),
+    /// Sets the rate of catching up, in bytes a second.
+    CatchUp(u64),
     /// Stores these entries, if any. The reply is [`Reply::Tokens`].
     Tokens(Vec<Grant>),
 }

@@ -13,9 +13,34 @@ const PROGRESS: Duration = Duration::from_secs(2);
 /// How long to wait for repairs after a finished pass or a repair request.
 const REPAIR: Duration = Duration::from_secs(30);
 
+/// Handles one node at a time, and fails only if all of them fail. Returns false if a scrub or a
+/// repair was ordered, and a node is not known to be sound.
+pub fn run(
+    world: &mut dyn World,
+    addresses: &[String],
+    now: bool,
+    repair: bool,
+) -> Result<bool, Failure> {
+    let (mut sound, mut errors) = (0, Vec::new());
+    for address in addresses {
+        if addresses.len() > 1 {
+            say!(world, "{address}:")?;
+        }
+        match Ended::sift(at_node(world, address, now, repair))? {
+            Ok(is_sound) => sound += usize::from(is_sound),
+            Err(why) => errors.push(why.text),
+        }
+    }
+    if errors.len() == addresses.len() {
+        return Err(Failure::new(errors.join("; ")));
+    }
+    stage::note_all(world, errors)?;
+    Ok(!(now || repair) || sound == addresses.len())
+}
+
 /// Shows the damage of the node at `address`, after a pass if `now`, and after a `repair`. Returns
 /// false if damage remains, or a log could not be checked.
-pub fn run(world: &mut dyn World, address: &str, now: bool, repair: bool) -> Result<bool, Failure> {
+fn at_node(world: &mut dyn World, address: &str, now: bool, repair: bool) -> Result<bool, Failure> {
     let node = stage::once(world, |it| it.node(address))?;
     let (to, mut logs) = (node.recipient(), node.status.shards);
     if now {

@@ -5,7 +5,7 @@
 //! needs before it changes its own state. After each pause the survey begins empty.
 
 use crate::survey::no_answer;
-use crate::{Ask, Failure, Line, Order, Orders, Recipient, Reply, Running, Survey, World};
+use crate::{Ask, Ended, Failure, Line, Order, Orders, Recipient, Reply, Running, Survey, World};
 use std::time::Duration;
 
 /// The usual time between two surveys. Cores publish their status twice as often.
@@ -182,6 +182,13 @@ pub(crate) fn order_aloud(
         world.say(Line::Text(text))?;
     }
     Ok(())
+}
+
+/// Makes each of these remarks.
+pub(crate) fn note_all(world: &mut dyn World, notes: Vec<String>) -> Result<(), Ended> {
+    notes
+        .into_iter()
+        .try_for_each(|it| world.say(Line::Note(it)))
 }
 
 /// Ends a command that lacks `--yes`.

@@ -1,4 +1,4 @@
-//! `millrace finalize`, `promote` and `scrub`, and the spread of tokens.
+//! `millrace finalize`, `promote`, `link` and `scrub`, and the spread of tokens.
 
 use crate::resize::obey;
 use crate::scene::{Scene, address, addresses};
@@ -6,7 +6,9 @@ use crate::star::star;
 use crate::table::{Row, does, ends_when_killed, refuses};
 use millrace_node::security::grants;
 use millrace_operator::tokens::{self, Sites};
-use millrace_operator::{Failure, Order, Outcome, Reply, World, finalize, promote, scrub, stage};
+use millrace_operator::{
+    Failure, Order, Outcome, Reply, World, finalize, link, promote, scrub, stage,
+};
 use millrace_wire::grants::Grant;
 use serde_json::json;
 
@@ -19,7 +21,7 @@ fn promote(world: &mut dyn World) -> Result<(), Failure> {
 }
 
 fn scrub(world: &mut dyn World) -> Result<(), Failure> {
-    let is_sound = scrub::run(world, &address(11), true, false)?;
+    let is_sound = scrub::run(world, &addresses(&[11, 12]), true, false)?;
     is_sound
         .then_some(())
         .ok_or(Failure::new("unsound".to_owned()))
@@ -91,6 +93,9 @@ fn promote_goes_to_the_leader_and_waits_for_the_next() {
 fn a_scrub_is_sound_only_if_every_log_was_read_and_is_whole() {
     let rows: &[Row] = &[
         ("11 <- Scrub .. done", |it| it),
+        ("12 <- Scrub .. Note(n11:1: no status) .. unsound", |it| {
+            it.kill(11)
+        }),
         ("closed: EIO .. unsound", |it| {
             it.set(11, "shards.0.failed", "EIO")
         }),
@@ -127,4 +132,21 @@ fn a_change_of_tokens_must_reach_every_site() {
         }),
     ];
     refuses(&star(), revoke, rows);
+}
+
+#[test]
+fn a_pause_must_reach_every_named_node_that_runs() {
+    let pause =
+        |world: &mut dyn World| link::run(world, &addresses(&[11, 12, 13]), &Order::PauseLink(2));
+    let rows: &[Row] = &[
+        ("11 <- PauseLink(2)\n13 <- PauseLink(2)\ndone", |it| it),
+        ("Note(n13:1: no status) .. done", |it| it.kill(13)),
+        ("Final .. n13:1: no status", |it| it.refuse(13)),
+        ("Final .. n11:1: no status; n13:1", |it| {
+            it.kill(11).kill(13)
+        }),
+        ("every address leads to node 2", |it| it.set(1, "node", 2)),
+    ];
+    does(&Scene::of(3), pause, rows);
+    ends_when_killed(&Scene::of(3), pause);
 }
