@@ -1,16 +1,16 @@
-//! `millrace salvage`: reports damage in a log of a stopped node, and with `--yes` truncates there.
-//!
-//! It is for logs that no peer can repair. The removed part is kept in `data_dir/salvaged/`.
-//! Only an operator drops committed records, on a stopped node: the loss is then a deliberate
-//! choice, and the bytes can still be inspected.
+//! The arguments of `millrace salvage`, and the files behind `operator/src/salvage.rs`.
 
-use super::{ConfigArguments, Failure, say};
+use super::sockets::Sockets;
+use super::{ConfigArguments, Failure};
 use clap::Args;
 use millrace::config::Config;
 use millrace::datadir::identity;
 use millrace::offline::salvage::tails::Tails;
 use millrace::offline::salvage::{self, GivenUp, Survey};
+use millrace::operator;
+use millrace::operator::salvage::{Facts, StoppedLog};
 use millrace::types::{BlockNo, LogId, Offset, OriginId, ShardId};
+use millrace::wire::topology::Topology;
 use std::fs::File;
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -34,9 +34,9 @@ pub(super) struct Arguments {
 
 /// A log of a stopped node.
 pub(super) struct Stopped {
-    pub(super) config: Config,
-    pub(super) log: LogId,
-    pub(super) directory: PathBuf,
+    config: Config,
+    log: LogId,
+    directory: PathBuf,
     _lock: File,
 }
 
@@ -68,31 +68,40 @@ impl Stopped {
         })
     }
 
-    /// Looks at every block.
-    pub(super) fn survey(&self) -> Result<Survey, Failure> {
-        let members = identity::node_list(&self.config).ids().to_vec();
-        salvage::survey(&self.directory, self.log, members).map_err(|error| self.failed(&error))
+    fn failed(&self, error: &std::io::Error) -> operator::Failure {
+        operator::Failure::new(format!("{}: {error}", self.directory.display()))
+    }
+}
+
+impl StoppedLog for Stopped {
+    fn facts(&self) -> Facts {
+        Facts {
+            cluster: self.config.cluster.id,
+            node: self.config.node.id,
+            nodes: identity::node_list(&self.config).ids().to_vec(),
+            log: self.log,
+            has_peers: salvage::has_peers(&self.config, &self.directory),
+            salvaged: self.config.node.data_dir.join("salvaged"),
+        }
     }
 
-    /// The first block to drop when truncating at `offset`.
-    pub(super) fn block_at(&self, offset: Offset) -> Result<BlockNo, Failure> {
-        let found = salvage::block_at(&self.directory, self.log, offset);
-        found.map_err(|error| self.failed(&error))
+    fn survey(&self) -> Result<Survey, operator::Failure> {
+        salvage::survey(&self.directory, self.log, self.facts().nodes)
+            .map_err(|it| self.failed(&it))
     }
 
-    /// Truncates the log at `from`.
-    pub(super) fn give_up(&self, from: BlockNo, lost: bool) -> Result<GivenUp, Failure> {
-        let done = salvage::give_up(&self.directory, self.log, from, lost);
-        done.map_err(|error| self.failed(&error))
+    fn topology(&self) -> Result<Topology, operator::Failure> {
+        Tails::open(&self.config)
+            .and_then(|it| it.topology())
+            .map_err(|it| operator::Failure::new(it.to_string()))
     }
 
-    /// Whether other nodes hold the log too.
-    pub(super) fn has_peers(&self) -> bool {
-        salvage::has_peers(&self.config, &self.directory)
+    fn block_at(&self, offset: Offset) -> Result<BlockNo, operator::Failure> {
+        salvage::block_at(&self.directory, self.log, offset).map_err(|it| self.failed(&it))
     }
 
-    fn failed(&self, error: &std::io::Error) -> Failure {
-        Failure::Failed(format!("{}: {error}", self.directory.display()))
+    fn give_up(&mut self, from: BlockNo, abstains: bool) -> Result<GivenUp, operator::Failure> {
+        salvage::give_up(&self.directory, self.log, from, abstains).map_err(|it| self.failed(&it))
     }
 }
 
@@ -109,76 +118,13 @@ pub(super) fn log_id(text: &str) -> Result<LogId, String> {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    let stopped = Stopped::open(&arguments.config, arguments.log)?;
-    let survey = stopped.survey()?;
-    let Survey {
-        log_start,
-        sound_end,
-        sound_offset,
-        behind,
+    let mut stopped = Stopped::open(&arguments.config, arguments.log)?;
+    let Arguments {
+        yes,
+        despite_secondaries,
         ..
-    } = &survey;
-    say(format_args!(
-        "log {}: blocks {log_start} to {sound_end} are sound; offsets end at {sound_offset}",
-        stopped.log
-    ))?;
-    let Some(damage) = &survey.damage else {
-        say(format_args!("no damage in this log"))?;
-        return Ok(ExitCode::SUCCESS);
-    };
-    say(format_args!(
-        "damage at block {}: {} at {}: {}",
-        damage.block,
-        damage.file.display(),
-        damage.position,
-        damage.rule
-    ))?;
-    say(format_args!(
-        "after the damage: {} sound blocks with {} records, the last below block {}",
-        behind.blocks, behind.records, behind.end
-    ))?;
-    if stopped.has_peers() {
-        say(format_args!(
-            "other nodes hold this log too. Start this node, and it repairs damaged blocks from \
-             them. Use this command only if the log stays closed, or if they cannot help"
-        ))?;
-    }
-    if !arguments.despite_secondaries {
-        refuse_if_mirrored(&stopped)?;
-    }
-    if !arguments.yes {
-        say(format_args!(
-            "nothing was changed; with --yes the log ends at block {} and the rest is kept in {}",
-            damage.block,
-            stopped.config.node.data_dir.join("salvaged").display()
-        ))?;
-        return Ok(ExitCode::from(1));
-    }
-    let done = stopped.give_up(damage.block, stopped.has_peers())?;
-    say(format_args!(
-        "log {} ends at block {}, offset {sound_offset}; the removed part is in {}",
-        stopped.log,
-        done.end,
-        done.aside.display()
-    ))?;
-    Ok(ExitCode::SUCCESS)
-}
-
-/// A primary of one node would write new records where its secondaries hold the acknowledged ones.
-fn refuse_if_mirrored(stopped: &Stopped) -> Result<(), Failure> {
-    let own = stopped.config.cluster.id;
-    let topology = Tails::open(&stopped.config)?.topology()?;
-    let is_alone = topology.primary == own && !stopped.has_peers();
-    let mut clusters = topology.clusters.iter();
-    match clusters.find(|it| it.id != own && !it.removed) {
-        Some(secondary) if is_alone => Err(Failure::Failed(format!(
-            "nothing was changed: this cluster is the primary of a star, and cluster {} may hold \
-             the damaged records; fix: run `millrace star promote --force` there, then move this \
-             node's data directory aside, set star.origin and star.join, remove cluster.join if \
-             it is set, and start it. If no secondary has the records, pass \
-             --despite-secondaries",
-            secondary.id
-        ))),
-        _ => Ok(()),
-    }
+    } = *arguments;
+    let is_sound =
+        operator::salvage::run(&mut Sockets::new(), &mut stopped, despite_secondaries, yes)?;
+    Ok(ExitCode::from(u8::from(!is_sound)))
 }

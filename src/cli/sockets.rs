@@ -2,7 +2,7 @@
 //!
 //! It turns each typed order into its request, and decides nothing. Read `operator/src/world.rs`.
 
-use super::{http, nodes, say, stream, table, token};
+use super::{diverge, http, nodes, say, stream, table, token};
 use millrace::config::{Config, NodeList};
 use millrace::init::Purpose;
 use millrace::operator::{Answer, Ended, Failure, Line, Order, Outcome, Recipient, Reply, World};
@@ -167,6 +167,7 @@ fn send(to: &Recipient, order: &Order, own: Option<&OwnNode>) -> Outcome {
         Order::PauseLink(peer) => text(&format!("/links/{peer}/pause")),
         Order::ResumeLink(peer) => text(&format!("/links/{peer}/resume")),
         Order::CatchUp(bytes_per_s) => text(&format!("/catch-up/{bytes_per_s}")),
+        Order::FindBatch(log, offset) => Ok(diverge::find_batch(&to.address, *log, *offset)?),
         Order::Tokens(entries) => token::sites::ask(&to.address, entries).map(Reply::Tokens),
     }
 }

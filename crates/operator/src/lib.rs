@@ -19,6 +19,7 @@ macro_rules! say {
     };
 }
 
+pub mod diverge;
 mod failure;
 pub mod finalize;
 pub mod health;
@@ -30,6 +31,7 @@ pub mod promote;
 pub mod recover;
 pub mod replace;
 pub mod resize;
+pub mod salvage;
 pub mod scrub;
 pub mod stage;
 pub mod star;

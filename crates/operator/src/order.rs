@@ -13,7 +13,7 @@ use millrace_wire::grants::Grant;
 use millrace_wire::node_list::{Change, ListVersion};
 use millrace_wire::recoveries::Recoveries;
 use millrace_wire::roster::Group;
-use millrace_wire::types::{NodeId, ShardId};
+use millrace_wire::types::{Epoch, NodeId, Offset, ShardId, Tick};
 
 /// A request to one node.
 #[derive(Clone, Debug)]
@@ -61,6 +61,8 @@ pub enum Order {
     ResumeLink(u32),
     /// Sets the rate of catching up, in bytes a second.
     CatchUp(u64),
+    /// Asks for the batch at an offset of a log. The reply is [`Reply::Batch`].
+    FindBatch((u32, u16), Offset),
     /// Stores these entries, if any. The reply is [`Reply::Tokens`].
     Tokens(Vec<Grant>),
 }
@@ -76,6 +78,8 @@ pub enum Reply {
     Invitation(Invitation),
     /// The node's list after the order.
     List(Membership),
+    /// The epoch, tick and end of a batch, which no other batch shares.
+    Batch(Option<(Epoch, Tick, Offset)>),
     /// The node's tokens after the order.
     Tokens(TokenList),
 }

@@ -3,6 +3,7 @@
 //! A row changes the status documents of a sound cluster, runs a command, and names words that must
 //! follow. `scene.rs` has the documents, and `table.rs` the world in which the command runs.
 
+mod diverge;
 mod nodes;
 mod others;
 mod recover;

@@ -72,7 +72,7 @@ impl World for Stage {
     fn order(&mut self, to: &Recipient, order: &Order) -> Result<Outcome, Ended> {
         self.call()?;
         self.has_changed |= match order {
-            Order::Trial | Order::FindPort | Order::Greet(..) => false,
+            Order::Trial | Order::FindPort | Order::Greet(..) | Order::FindBatch(..) => false,
             Order::Replace(it) => !it.checks_only,
             Order::Tokens(entries) => !entries.is_empty(),
             _ => true,
