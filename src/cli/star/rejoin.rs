@@ -1,20 +1,16 @@
-//! `millrace star rejoin`: moves aside the blocks of a stopped node that the primary does not have.
+//! The arguments of `millrace star rejoin`, and the files behind `operator/src/star/rejoin.rs`.
 //!
-//! Those blocks are a log's *tail*. This file asks the primary for its block CRCs, and writes the
-//! tails' records to the `--dump` file. The dump is durable before any log is changed.
 //! `offline/salvage/tails.rs` finds and moves the tails, and makes an interrupted run repeatable.
 
-use super::end_preview;
 use crate::cli::credentials::credentials;
 use crate::cli::sockets::Sockets;
-use crate::cli::{ConfigArguments, Failure, backup, dump, say};
+use crate::cli::{ConfigArguments, Failure, backup, dump};
 use clap::Args;
 use millrace::client::driver::blocking::Client;
 use millrace::config::Config;
 use millrace::datadir::identity;
 use millrace::offline::salvage::tails::{self, Chain, Tail, Tails};
-use millrace::operator::star::Watch;
-use millrace::operator::star::rejoin::find_primary;
+use millrace::operator::star::rejoin::{self, Request, StoppedNode};
 use millrace::operator::{self, Step, stage};
 use millrace::types::{BlockNo, LogId};
 use millrace::wire::block;
@@ -56,101 +52,76 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     let _lock = identity::lock(data)?;
     identity::check(&config, false)?;
-    let mut tails = Tails::open(&config).map_err(at(data))?;
+    let tails = Tails::open(&config).map_err(at(data))?;
     let known = tails.topology().map_err(at(data))?;
-    let watch = find_primary(&mut Sockets::new(), &arguments.primary, &config, &known)?;
-    let unled = find_tails(&mut tails, &config, &watch)?;
-    // An interrupted run may have begun to cut a log that has no leader now.
-    if let Some(shard) = unled.first()
-        && (tails.is_empty() || tails.was_interrupted())
-    {
-        return Err(watch.no_leader(*shard).into());
-    }
-    if !arguments.yes {
-        return if tails.is_empty() {
-            Ok(())
-        } else {
-            end_preview()
-        };
-    }
-    // If the command is repeated after it succeeded, it finds no tails. Keep the first run's dump.
-    if let Some(path) = &arguments.dump
-        && !(tails.is_empty() && path.exists())
-    {
-        // The tables in the catalog are no records of an application.
-        let has_records = |log| config.cluster.kind_of(log) != LogKind::Catalog;
-        let fill = |out: &mut dyn Write| {
-            tails.read(|header, bytes, tag| {
-                if has_records(header.log) {
-                    dump::write_block(header, bytes, tag, out)
-                } else {
-                    Ok(())
-                }
-            })
-        };
-        tails::write_once(path, fill).map_err(at(path))?;
-        say(format_args!("the records are in {}", path.display()))?;
-        if identity::is_resized(&config) {
-            say(format_args!(
-                "that file has only this node's shards: keep the dump of every node"
-            ))?;
-        }
-    }
-    for aside in tails.move_aside().map_err(at(data))? {
-        say(format_args!(
-            "the removed blocks are in {}",
-            aside.display()
-        ))?;
-    }
-    if let Some(shard) = unled.first() {
-        say(format_args!(
-            "repeat this command once the other logs have a leader, with a new file for --dump"
-        ))?;
-        return Err(watch.no_leader(*shard).into());
-    }
-    Ok(say(format_args!(
-        "start the node, and it will follow cluster {}",
-        watch.primary()
-    ))?)
+    let world = &mut Sockets::new();
+    let watch = rejoin::find_primary(world, &arguments.primary, &config, &known)?;
+    let request = Request {
+        logs: config
+            .cluster
+            .logs()
+            .map(|it| (it, config.cluster.kind_of(it)))
+            .collect(),
+        is_resized: identity::is_resized(&config),
+        dump: arguments.dump.clone(),
+        has_dump: arguments.dump.as_ref().is_some_and(|it| it.exists()),
+        yes: arguments.yes,
+    };
+    let config = &config;
+    Ok(rejoin::run(
+        world,
+        &mut Files { config, tails },
+        &watch,
+        &request,
+    )?)
 }
 
-/// Compares each log with the primary's, and says what was not mirrored. Returns the logs that have
-/// no leader to compare with.
-fn find_tails(tails: &mut Tails, config: &Config, watch: &Watch) -> Result<Vec<u16>, Failure> {
-    let mut unled = Vec::new();
-    let data = &config.node.data_dir;
-    let mut in_pool = BTreeMap::new();
-    for log in config.cluster.logs() {
-        let shard = log.shard.0;
-        let Some(leader) = watch.current_leader(shard) else {
-            say(format_args!(
-                "log {log}: left as it is, because it has no leader"
-            ))?;
-            unled.push(shard);
-            continue;
+struct Files<'a> {
+    config: &'a Config,
+    tails: Tails<'a>,
+}
+
+impl StoppedNode for Files<'_> {
+    fn find_tail(&mut self, log: LogId, leader: &str) -> Result<Option<Tail>, operator::Failure> {
+        let mut client = Client::connect_with(leader, &credentials()).map_err(Failure::from)?;
+        client.use_stored_logs().map_err(Failure::from)?;
+        let tail = self.tails.find(log, |end| chain(&mut client, log, end));
+        tail.map_err(at(&self.config.node.data_dir.join(log.to_string())))
+    }
+
+    fn has_tails(&self) -> bool {
+        !self.tails.is_empty()
+    }
+
+    fn was_interrupted(&self) -> bool {
+        self.tails.was_interrupted()
+    }
+
+    fn by_stream(
+        &self,
+        logs: &BTreeMap<LogId, Tail>,
+    ) -> Result<Vec<(Label, Tail)>, operator::Failure> {
+        by_stream(&self.tails, logs).map_err(at(&self.config.node.data_dir))
+    }
+
+    fn dump(&mut self, path: &Path) -> Result<(), operator::Failure> {
+        let fill = |out: &mut dyn Write| {
+            self.tails.read(
+                |header, bytes, tag| match self.config.cluster.kind_of(header.log) {
+                    // Its tables are no records of an application.
+                    LogKind::Catalog => Ok(()),
+                    _ => dump::write_block(header, bytes, tag, out),
+                },
+            )
         };
-        let mut client = Client::connect_with(&leader.address, &credentials())?;
-        client.use_stored_logs()?;
-        let tail = tails.find(log, |end| chain(&mut client, log, end));
-        let tail = tail.map_err(at(&data.join(log.to_string())))?;
-        let with_records = tail.clone().filter(|it| !it.records.is_empty());
-        match (config.cluster.kind_of(log), with_records) {
-            (LogKind::Default, _) => say(format_args!("shard {shard}: {}", describe(tail)))?,
-            (LogKind::Catalog, Some(_)) => say(format_args!(
-                "a change of the list of streams was not mirrored"
-            ))?,
-            (LogKind::Pool, Some(tail)) => _ = in_pool.insert(log, tail),
-            (_, None) => {}
-        }
+        tails::write_once(path, fill).map_err(at(path))
     }
-    for (label, tail) in by_stream(tails, &in_pool).map_err(at(data))? {
-        let (shard, name) = (label.shard, label.name);
-        say(format_args!(
-            "shard {shard} of {name}: {}",
-            describe(Some(tail))
-        ))?;
+
+    fn move_aside(&mut self) -> Result<Vec<PathBuf>, operator::Failure> {
+        self.tails
+            .move_aside()
+            .map_err(at(&self.config.node.data_dir))
     }
-    Ok(unled)
 }
 
 /// Splits the tails of these logs by stream, and counts offsets as each stream does.
@@ -175,30 +146,8 @@ fn by_stream(tails: &Tails, logs: &BTreeMap<LogId, Tail>) -> io::Result<Vec<(Lab
     Ok(parts.into_values().collect())
 }
 
-fn describe(tail: Option<Tail>) -> String {
-    match tail {
-        None => "nothing to do".to_owned(),
-        Some(Tail {
-            is_whole_log: true,
-            records,
-            ..
-        }) => format!(
-            "a delete or retention has left no block in common with the primary, so the whole log \
-             is moved aside; offsets {} up to {} may not have been mirrored",
-            records.start, records.end
-        ),
-        Some(tail) if tail.records.is_empty() => "only empty blocks differ".to_owned(),
-        Some(Tail { records, .. }) => {
-            format!(
-                "records {} up to {} were not mirrored",
-                records.start, records.end
-            )
-        }
-    }
-}
-
-fn at(path: &Path) -> impl Fn(io::Error) -> Failure {
-    move |error| Failure::Failed(format!("{}: {error}", path.display()))
+fn at(path: &Path) -> impl Fn(io::Error) -> operator::Failure {
+    move |error| operator::Failure::new(format!("{}: {error}", path.display()))
 }
 
 /// Asks a leader for the CRC of the committed block before `end`.

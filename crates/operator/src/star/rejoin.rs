@@ -1,10 +1,152 @@
-//! Finds the primary with which `millrace star rejoin` compares the logs of a stopped node.
+//! `millrace star rejoin`: moves aside the blocks of a stopped node that the primary does not have.
+//!
+//! Those blocks are a log's *tail*. The command finds the primary, and compares each log with its
+//! leader there. The `--dump` file with the tails' records is durable before any log is changed.
 
 use super::watch::{GRACE, PATIENCE, Watch};
-use crate::{Failure, World};
+use crate::{Failure, World, stage};
 use millrace_node::config::Config;
+use millrace_node::offline::salvage::tails::Tail;
 use millrace_wire::code::Code;
+use millrace_wire::streams::{Label, LogKind};
 use millrace_wire::topology::{Cluster, Topology};
+use millrace_wire::types::LogId;
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+/// The command's arguments, and what the node's configuration says.
+#[derive(Debug)]
+pub struct Request {
+    /// The logs of the node's cluster.
+    pub logs: Vec<(LogId, LogKind)>,
+    /// Whether the node may hold only some of them.
+    pub is_resized: bool,
+    /// `--dump`.
+    pub dump: Option<PathBuf>,
+    /// Whether that file exists.
+    pub has_dump: bool,
+    /// `--yes`.
+    pub yes: bool,
+}
+
+/// The files of a stopped node.
+pub trait StoppedNode {
+    /// Compares a log with its leader at this address, and remembers the tail.
+    fn find_tail(&mut self, log: LogId, leader: &str) -> Result<Option<Tail>, Failure>;
+    /// Whether any tail was found.
+    fn has_tails(&self) -> bool;
+    /// Whether an earlier run has ended while it moved tails.
+    fn was_interrupted(&self) -> bool;
+    /// Splits these tails by stream.
+    fn by_stream(&self, logs: &BTreeMap<LogId, Tail>) -> Result<Vec<(Label, Tail)>, Failure>;
+    /// Writes the records of all tails to a durable file.
+    fn dump(&mut self, path: &Path) -> Result<(), Failure>;
+    /// Moves all tails out of their logs, and returns where they are.
+    fn move_aside(&mut self) -> Result<Vec<PathBuf>, Failure>;
+}
+
+/// Runs the command against the primary that [`find_primary`] has returned.
+pub fn run(
+    world: &mut dyn World,
+    node: &mut dyn StoppedNode,
+    watch: &Watch,
+    request: &Request,
+) -> Result<(), Failure> {
+    let unled = find_tails(world, node, watch, &request.logs)?;
+    // An interrupted run may have begun to cut a log that has no leader now.
+    if let Some(shard) = unled
+        && (!node.has_tails() || node.was_interrupted())
+    {
+        return Err(watch.no_leader(shard));
+    }
+    if !request.yes {
+        if node.has_tails() {
+            stage::end_preview(world)?;
+        }
+        return Ok(());
+    }
+    // If the command is repeated after it succeeded, it finds no tails. Keep the first run's dump.
+    if let Some(path) = &request.dump
+        && (node.has_tails() || !request.has_dump)
+    {
+        node.dump(path)?;
+        say!(world, "the records are in {}", path.display())?;
+        if request.is_resized {
+            say!(
+                world,
+                "that file has only this node's shards: keep the dump of every node"
+            )?;
+        }
+    }
+    for aside in node.move_aside()? {
+        say!(world, "the removed blocks are in {}", aside.display())?;
+    }
+    if let Some(shard) = unled {
+        say!(
+            world,
+            "repeat this command once the other logs have a leader, with a new file for --dump"
+        )?;
+        return Err(watch.no_leader(shard));
+    }
+    Ok(say!(
+        world,
+        "start the node, and it will follow cluster {}",
+        watch.primary()
+    )?)
+}
+
+/// Says what was not mirrored. Returns the first log that has no leader to compare with.
+fn find_tails(
+    world: &mut dyn World,
+    node: &mut dyn StoppedNode,
+    watch: &Watch,
+    logs: &[(LogId, LogKind)],
+) -> Result<Option<u16>, Failure> {
+    let (mut unled, mut in_pool) = (None, BTreeMap::new());
+    for &(log, kind) in logs {
+        let shard = log.shard.0;
+        let Some(leader) = watch.current_leader(shard) else {
+            say!(world, "log {log}: left as it is, because it has no leader")?;
+            unled.get_or_insert(shard);
+            continue;
+        };
+        let tail = node.find_tail(log, &leader.address)?;
+        match (kind, tail.clone().filter(|it| !it.records.is_empty())) {
+            (LogKind::Default, _) => say!(world, "shard {shard}: {}", describe(tail))?,
+            (LogKind::Catalog, Some(_)) => {
+                say!(world, "a change of the list of streams was not mirrored")?
+            }
+            (LogKind::Pool, Some(tail)) => _ = in_pool.insert(log, tail),
+            (_, None) => {}
+        }
+    }
+    for (Label { shard, name, .. }, tail) in node.by_stream(&in_pool)? {
+        say!(world, "shard {shard} of {name}: {}", describe(Some(tail)))?;
+    }
+    Ok(unled)
+}
+
+fn describe(tail: Option<Tail>) -> String {
+    match tail {
+        None => "nothing to do".to_owned(),
+        Some(Tail {
+            is_whole_log: true,
+            records,
+            ..
+        }) => format!(
+            "a delete or retention has left no block in common with the primary, so the whole log \
+             is moved aside; offsets {} up to {} may not have been mirrored",
+            records.start, records.end
+        ),
+        Some(tail) if tail.records.is_empty() => "only empty blocks differ".to_owned(),
+        Some(Tail { records, .. }) => {
+            format!(
+                "records {} up to {} were not mirrored",
+                records.start, records.end
+            )
+        }
+    }
+}
 
 /// Checks that the addresses belong to the current primary of this node's star.
 pub fn find_primary(

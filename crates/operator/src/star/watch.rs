@@ -398,7 +398,7 @@ impl Watch {
     }
 
     /// The same as a failure.
-    pub fn no_leader(&self, shard: u16) -> Failure {
+    pub(crate) fn no_leader(&self, shard: u16) -> Failure {
         Failure::new(self.leaderless(shard).to_string())
     }
 }
