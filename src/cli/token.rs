@@ -11,9 +11,10 @@ use super::{ConfigArguments, Failure, say, table};
 use clap::{Args, Subcommand};
 use millrace::client::driver::Credentials;
 use millrace::init::Owner;
-use millrace::limits::{GRANT_BYTES, MAX_SHARDS};
+use millrace::limits::MAX_SHARDS;
 use millrace::operator::tokens::Sites;
-use millrace::security::grants::{fix_of_full_table, now_s, percent_full};
+use millrace::operator::tokens::change::{self, Revocation, SHOWN_DIGITS, shown};
+use millrace::security::grants::{fix_of_full_table, now_s};
 use millrace::security::rules::{HASH_PREFIX, hash, hex};
 use millrace::transport::TOKEN_PREFIX;
 use millrace::transport::pem::Unusable;
@@ -27,9 +28,6 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 use toml_edit::{DocumentMut, Value};
-
-/// How much of a hash `token list` shows.
-const SHOWN_DIGITS: usize = 8;
 
 /// Arguments of `token`.
 #[derive(Args, Debug)]
@@ -143,16 +141,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         Action::List(Place {
             file: Some(path), ..
         }) => file::list(path)?,
-        Action::List(place) => {
-            let sites = place.sites()?;
-            print(&sites.tokens())?;
-            if let silent @ [_, ..] = &sites.silent()[..] {
-                return Err(Failure::Failed(format!(
-                    "the list may lack the changes of\n{}",
-                    silent.join("\n")
-                )));
-            }
-        }
+        Action::List(place) => change::list(&mut Sockets::new(), &place.sites()?)?,
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -167,17 +156,6 @@ impl Place {
 
     fn sites(&self) -> Result<Sites, Failure> {
         sites::find(&self.arguments())
-    }
-}
-
-impl Revoke {
-    /// Refuses to leave the operator without a token, if `left` tokens of the name would stay.
-    fn check_rest(&self, left: usize) -> Result<(), Unusable> {
-        if self.name == "operator" && left == 0 && !self.last {
-            let why = "nothing was revoked: this is the operator's last token";
-            return Err(Unusable::new(why, "make another one first, or pass --last"));
-        }
-        Ok(())
     }
 }
 
@@ -236,43 +214,16 @@ fn grant(new: &New, token: &str) -> Result<(), Failure> {
         rights: file::add_to(&mut DocumentMut::new(), new, token).map_err(refused)?,
         expires_at_s: new.expires.map(|it| now_s() + it.as_secs()),
     };
-    let refuse = |why: &str, fix| {
-        Err(refused(Unusable::new(
-            format!("nothing was changed: {why}"),
-            fix,
-        )))
-    };
-    if !grant.is_sound() {
-        return refuse(
-            &format!("the rights take more than {GRANT_BYTES} bytes"),
-            "list fewer",
-        );
-    }
-    let mut sites = new.place.sites()?;
-    let known = sites.tokens();
-    if known.of(&grant.hash).is_some_and(|it| *it != grant) {
-        return refuse(
-            "this token is known or revoked, and never changes",
-            "make a new one",
-        );
-    }
-    if percent_full(&sites.stored()) >= 100 {
-        let access_file = new.place.arguments().load()?.access_file;
-        return Err(Failure::Input(format!(
-            "nothing was changed: the token table is full (about 10,000 tokens, revoked and \
-             expired ones included); fix: {}",
-            fix_of_full_table(&access_file.unwrap_or_default())
-        )));
-    }
-    let nodes = sites.store(&mut Sockets::new(), std::slice::from_ref(&grant))?;
-    eprintln!(
-        "millrace: a token of {} ({}) is stored on {nodes} node(s)",
-        grant.name, grant.rights
-    );
-    for line in sites.silent() {
-        eprintln!("millrace: warning: this node gets it when it is back: {line}");
-    }
-    Ok(())
+    change::check_size(&grant)?;
+    let sites = new.place.sites()?;
+    let access_file = new.place.arguments().load()?.access_file;
+    let when_full = fix_of_full_table(&access_file.unwrap_or_default());
+    Ok(change::grant(
+        &mut Sockets::new(),
+        sites,
+        &grant,
+        &when_full,
+    )?)
 }
 
 fn remove(revoke: &Revoke) -> Result<(), Failure> {
@@ -280,44 +231,14 @@ fn remove(revoke: &Revoke) -> Result<(), Failure> {
         Some(path) => hash(token_in(path)?.as_bytes()),
         None => revoke.hash.clone().unwrap_or_default(),
     };
-    if let Some(path) = &revoke.place.file {
-        return file::remove(path, revoke, &start);
-    }
-    let mut sites = revoke.place.sites()?;
-    let known = sites.tokens();
-    // Revoked tokens count too, so that a repeated command finishes the first one.
-    let (chosen, rest): (Vec<_>, Vec<_>) = known
-        .iter()
-        .filter(|it| it.name == revoke.name)
-        .partition(|it| it.hash.starts_with(&start));
-    if chosen.is_empty() {
-        // The name is not repeated, because it may be a pasted token.
-        let fix = "`millrace token list` shows the names and their tokens";
-        return Err(refused(Unusable::new(
-            "nothing was revoked: this name has no such token",
-            fix,
-        )));
-    }
-    revoke
-        .check_rest(rest.iter().filter(|it| it.is_valid(now_s())).count())
-        .map_err(refused)?;
-    let nodes = sites.store(
-        &mut Sockets::new(),
-        &Vec::from_iter(chosen.iter().map(|it| it.revoked())),
-    )?;
-    eprintln!(
-        "millrace: {} token(s) of {} are revoked on {nodes} node(s)",
-        chosen.len(),
-        revoke.name
-    );
-    sites::warn_of_files(&sites, &revoke.name);
-    match &sites.silent()[..] {
-        [] => Ok(()),
-        silent => Err(Failure::Failed(format!(
-            "these nodes accept them until they meet another node; fix: start or replace them, and \
-             repeat this command\n{}",
-            silent.join("\n")
-        ))),
+    let revocation = Revocation {
+        name: revoke.name.clone(),
+        hash_start: start,
+        last: revoke.last,
+    };
+    match &revoke.place.file {
+        Some(path) => file::remove(path, &revocation),
+        None => Ok(revocation.run(&mut Sockets::new(), revoke.place.sites()?, now_s())?),
     }
 }
 
@@ -325,12 +246,6 @@ pub(super) fn token_in(path: &Path) -> Result<String, Failure> {
     let read = Credentials::default().token_file(path);
     let read = read.map_err(|error| Failure::Input(error.to_string()))?;
     Ok(read.bearer().unwrap_or_default().to_owned())
-}
-
-fn shown(hash: &str) -> String {
-    hash.chars()
-        .take(HASH_PREFIX.len() + SHOWN_DIGITS)
-        .collect()
 }
 
 /// Prints the valid tokens.

@@ -3,6 +3,8 @@
 //! The command gives a change only to the nodes of its own cluster. Other sites fetch it themselves
 //! (`node/src/runtime/peers/grants.rs`), and the command watches until they have stored it.
 
+pub mod change;
+
 use crate::stage::{self, SHORT_PAUSE};
 use crate::{Failure, Line, Next, Order, Outcome, Recipient, Reply, Step, Stop, Survey, World};
 use millrace_node::security::grants::TokenList;
@@ -106,19 +108,19 @@ impl Sites {
     }
 
     /// The same without the tokens of the access files.
-    pub fn stored(&self) -> Grants {
+    fn stored(&self) -> Grants {
         let rows = self.lists().flat_map(|it| &it.stored);
         rows.map(|it| it.0.clone()).collect()
     }
 
     /// The tokens of the access files alone.
-    pub fn of_files(&self) -> Grants {
+    fn of_files(&self) -> Grants {
         let rows = self.lists().flat_map(|it| &it.of_file);
         rows.map(|it| it.0.clone()).collect()
     }
 
     /// One line for each node that does not answer.
-    pub fn silent(&self) -> Vec<String> {
+    fn silent(&self) -> Vec<String> {
         let line = |it: &Holder| Some(format!("{}: {}", it.name(), it.list.as_ref().err()?));
         self.holders.iter().filter_map(line).collect()
     }
@@ -141,7 +143,7 @@ impl Sites {
     }
 
     /// Waits until all nodes that answer have stored the entries, and returns how many they are.
-    pub fn store(&mut self, world: &mut dyn World, entries: &[Grant]) -> Result<usize, Failure> {
+    fn store(&mut self, world: &mut dyn World, entries: &[Grant]) -> Result<usize, Failure> {
         self.check()?;
         stage::run(world, |survey| self.next(survey, entries))
     }

@@ -3,7 +3,7 @@
 //! The file is replaced in one step, and keeps its comments, mode and owner. A running node notices
 //! the change by itself.
 
-use super::{New, Revoke, shown};
+use super::{New, Revocation, shown};
 use crate::cli::{ConfigArguments, Failure, table};
 use millrace::atomic_file;
 use millrace::limits::SECURITY_FILE_BYTES;
@@ -58,10 +58,10 @@ pub(super) fn add(path: &Path, new: &New, token: &str) -> Result<(), Failure> {
     Ok(())
 }
 
-pub(super) fn remove(path: &Path, revoke: &Revoke, start: &str) -> Result<(), Failure> {
+pub(super) fn remove(path: &Path, revoke: &Revocation) -> Result<(), Failure> {
     // Only `token new` starts a file.
     pem::read(path).map_err(|why| unusable(path, &why))?;
-    let name = &revoke.name;
+    let (name, start) = (&revoke.name, &revoke.hash_start);
     let (removed, left) = edit(path, |document| {
         let (removed, left) = remove_from(document, name, start)?;
         revoke.check_rest(left)?;

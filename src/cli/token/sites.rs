@@ -8,7 +8,7 @@ use millrace::client::driver::blocking::Client;
 use millrace::datadir::identity;
 use millrace::operator::tokens::{self, Sites};
 use millrace::operator::{self, stage};
-use millrace::security::grants::{TokenList, now_s};
+use millrace::security::grants::TokenList;
 use millrace::wire::code::Code;
 use millrace::wire::grants::{Grant, Grants};
 
@@ -39,20 +39,6 @@ pub(in crate::cli) fn ask(
 }
 
 const TOO_OLD: &str = "its version has no shared tokens; fix: upgrade it, or pass --file";
-
-/// Warns if an access file lists revoked tokens of this name. A restore would bring them back.
-pub(super) fn warn_of_files(sites: &Sites, revoked: &str) {
-    let all = sites.tokens();
-    for Grant { name, hash, .. } in sites.of_files().iter() {
-        if name == revoked && all.of(hash).is_some_and(|it| !it.is_valid(now_s())) {
-            eprintln!(
-                "millrace: warning: the access file still lists the revoked token {} of \
-                 {name}; nothing is needed now, but revoke it again after `millrace restore`",
-                super::shown(hash)
-            );
-        }
-    }
-}
 
 /// Asks the sites of this machine's node.
 pub(super) fn find(arguments: &ConfigArguments) -> Result<Sites, Failure> {

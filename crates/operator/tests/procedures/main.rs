@@ -11,3 +11,4 @@ mod resize;
 mod scene;
 mod star;
 mod table;
+mod tokens;

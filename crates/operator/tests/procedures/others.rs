@@ -1,15 +1,10 @@
-//! `millrace finalize`, `promote`, `link` and `scrub`, and the spread of tokens.
+//! `millrace finalize`, `promote`, `link` and `scrub`.
 
 use crate::resize::obey;
-use crate::scene::{Scene, address, addresses};
+use crate::scene::{Scene, addresses};
 use crate::star::star;
 use crate::table::{Row, does, ends_when_killed, refuses};
-use millrace_node::security::grants;
-use millrace_operator::tokens::{self, Sites};
-use millrace_operator::{
-    Failure, Order, Outcome, Reply, World, finalize, link, promote, scrub, stage,
-};
-use millrace_wire::grants::Grant;
+use millrace_operator::{Failure, Order, Outcome, Reply, World, finalize, link, promote, scrub};
 use serde_json::json;
 
 fn finalize(world: &mut dyn World) -> Result<(), Failure> {
@@ -25,29 +20,6 @@ fn scrub(world: &mut dyn World) -> Result<(), Failure> {
     is_sound
         .then_some(())
         .ok_or(Failure::new("unsound".to_owned()))
-}
-
-fn revoke(world: &mut dyn World) -> Result<(), Failure> {
-    let (own, peers) = (address(11), addresses(&[12]));
-    let status = stage::once(world, |it| tokens::member(it, &own, &peers, (1, 0xc)))?;
-    let entry = Grant {
-        hash: "ab".to_owned(),
-        is_revoked: true,
-        name: "shop".to_owned(),
-        rights: String::new(),
-        expires_at_s: None,
-    };
-    Sites::ask(world, &status)?.store(world, &[entry]).map(drop)
-}
-
-/// A node that has only the entries that it is given.
-fn store(_: &mut Scene, at: u32, order: &Order) -> Outcome {
-    let list = json!({ "ids": [at / 10, at % 10], "stored": [], "of_file": [] });
-    let mut list: grants::TokenList = serde_json::from_value(list).unwrap();
-    if let Order::Tokens(entries) = order {
-        list.stored = entries.iter().cloned().map(grants::Row).collect();
-    }
-    Ok(Reply::Tokens(list))
 }
 
 fn hand_over(scene: &mut Scene, _: u32, _: &Order) -> Outcome {
@@ -111,27 +83,6 @@ fn a_scrub_is_sound_only_if_every_log_was_read_and_is_whole() {
         }),
     ];
     does(Scene::of(3).on_order(obey), scrub, rows);
-}
-
-#[test]
-fn a_change_of_tokens_must_reach_every_site() {
-    let rows: &[Row] = &[
-        ("after 15 s .. cluster 2 .. has not stored", |it| it),
-        ("has its own tokens .. done", |it| {
-            it.set(1, "security.own_grants", true)
-        }),
-        ("12 <- Tokens([Grant .. done", |it| {
-            it.kill(11).set(1, "star", ())
-        }),
-    ];
-    does(star().on_order(store), revoke, rows);
-    let rows: &[Row] = &[
-        ("Input .. is no member", |it| it.blank(11, 1)),
-        ("nothing was changed .. too old", |it| {
-            it.on_order(|_, _, _| Err(Failure::new("too old".to_owned())))
-        }),
-    ];
-    refuses(&star(), revoke, rows);
 }
 
 #[test]
