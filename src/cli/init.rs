@@ -1,10 +1,9 @@
 //! `millrace init`: writes the configuration and the secrets of a new node.
 //!
 //! It founds a cluster, empty or from a backup. With `--join` or `--mirror-of`, it asks a running
-//! cluster for the settings. After an error nothing is left of it. `init/places.rs` finds where the
-//! node belongs, and `node/src/init.rs` makes the files.
+//! cluster for the settings. After an error nothing is left of it. `operator/src/join/places.rs`
+//! finds where the node belongs, and `node/src/init.rs` makes the files.
 
-mod places;
 mod renew;
 mod units;
 
@@ -16,6 +15,7 @@ use millrace::config::{Config, Overrides, load};
 use millrace::init::{self, Files, Invitation, JoinToken, Owner, Purpose, Readers, Settings};
 use millrace::local::{CA, CONFIG, OPERATOR_TOKEN, SYSTEM_CONFIG};
 use millrace::offline::backup::Backup;
+use millrace::operator::join::places::{self, BackedUp};
 use millrace::operator::{Running, join};
 use millrace::runtime::{preflight, secret};
 use millrace::security::rules::{Need, Rules};
@@ -110,31 +110,29 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
     let backup = open_backup(arguments)?;
     let path = absolute(&arguments.config)?;
     let mut files = begin(arguments, &path, &mut settings)?;
+    let (world, own) = (&mut Sockets::new(), arguments.address());
     let ((mut id, mut nodes), invitation) = match arguments.asked() {
         None => {
             make_secrets(arguments, backup.as_ref(), &mut files, &mut settings)?;
-            backup
-                .iter()
-                .try_for_each(|it| places::of_backup(arguments, it, &mut settings))?;
+            if let Some(backup) = &backup {
+                places::of_backup(world, own, &backed_up(backup)?, &mut settings)?;
+            }
             ((1, BTreeMap::new()), None)
         }
         Some(address) => {
             credentials::set(take_secrets(flags, &mut files, &mut settings)?);
             let is_added = arguments.join.is_some() && arguments.node_id.is_none();
-            let (invitation, member) = ask_cluster(
-                address,
-                if is_added {
-                    Purpose::Preview
-                } else {
-                    Purpose::Settings
-                },
-            )?;
+            let purpose = if is_added {
+                Purpose::Preview
+            } else {
+                Purpose::Settings
+            };
+            let (invitation, Running { status, .. }) = ask_cluster(address, purpose)?;
+            let id = arguments.node_id;
             accept(&invitation, &chosen, &mut files, &mut settings)?;
             let place = match arguments.join {
-                Some(_) => {
-                    places::in_cluster(arguments, &invitation, &member.status, &mut settings)?
-                }
-                None => places::in_new_site(arguments, &member.status, &mut settings)?,
+                Some(_) => places::in_cluster(world, id, &invitation, &status, &mut settings)?,
+                None => places::in_new_site(own, &arguments.site, &status, &mut settings)?,
             };
             (place, Some(invitation))
         }
@@ -180,6 +178,19 @@ fn open_backup(arguments: &Arguments) -> Result<Option<Backup>, Failure> {
         return Ok(None);
     };
     Ok(Some(restore::open(path, arguments.incomplete)?.0))
+}
+
+fn backed_up(backup: &Backup) -> Result<BackedUp, Failure> {
+    let (logs, mut has_star) = (backup.logs()?, false);
+    for log in &logs {
+        has_star = has_star || backup.topology(*log)?.is_some();
+    }
+    Ok(BackedUp {
+        logs,
+        shards: backup.shards(),
+        settings: backup.noted_settings()?.map(|it| it.shared),
+        has_star,
+    })
 }
 
 fn fill_data(

@@ -1,6 +1,7 @@
 //! Why a procedure or an order has failed, and whether another attempt can help.
 
 use millrace_engine::star::change::OrderError;
+use millrace_node::config::ConfigError;
 use std::fmt;
 
 /// A failure. Code decides by its kind; the text is for people.
@@ -102,5 +103,11 @@ impl From<Ended> for Failure {
 impl From<OrderError> for Failure {
     fn from(refusal: OrderError) -> Failure {
         Failure::new(refusal.to_string())
+    }
+}
+
+impl From<ConfigError> for Failure {
+    fn from(error: ConfigError) -> Failure {
+        Failure::input(error.to_string())
     }
 }

@@ -1,5 +1,7 @@
 //! Asks a running cluster for what `millrace init` needs to make a further node.
 
+pub mod places;
+
 use crate::{Failure, Order, Reply, Running, World, stage};
 use millrace_node::init::{Invitation, Purpose};
 use millrace_wire::capability::Capability;

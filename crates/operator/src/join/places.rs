@@ -1,22 +1,18 @@
 //! Where a new node belongs: its id, the nodes that its file lists, and the settings of its
 //! cluster.
 
-use super::Arguments;
-use crate::cli::Failure;
-use millrace::init::{Invitation, Settings};
-use millrace::offline::backup::Backup;
-use millrace::status_json::Status;
+use crate::{Failure, Line, World};
+use millrace_node::init::{Invitation, Settings};
+use millrace_node::status_json::Status;
+use millrace_wire::types::LogId;
 use std::collections::{BTreeMap, BTreeSet};
 
 /// The node's id, and the nodes that it knows at its first start.
-pub(super) type Place = (u32, BTreeMap<u32, String>);
+pub type Place = (u32, BTreeMap<u32, String>);
 
 fn join_star(settings: &mut Settings, origin: u32, addresses: Vec<String>) -> Result<(), Failure> {
     settings.set("star.origin", &origin.to_string())?;
-    Ok(settings.set(
-        "star.join",
-        &toml_edit::Array::from_iter(addresses).to_string(),
-    )?)
+    Ok(settings.set("star.join", &serde_json::Value::from(addresses).to_string())?)
 }
 
 /// Lets the node find the primary of the star of `member`, or that cluster if it has no star.
@@ -37,28 +33,29 @@ fn follow_primary(settings: &mut Settings, member: &Status) -> Result<(), Failur
 }
 
 /// A node that joins the cluster of `member`.
-pub(super) fn in_cluster(
-    arguments: &Arguments,
+pub fn in_cluster(
+    world: &mut dyn World,
+    wanted_id: Option<u32>,
     invitation: &Invitation,
     member: &Status,
     settings: &mut Settings,
 ) -> Result<Place, Failure> {
-    let id = arguments.node_id.unwrap_or(invitation.id);
+    let id = wanted_id.unwrap_or(invitation.id);
     if member
         .resize
         .as_ref()
         .is_some_and(|it| it.removed.contains(&id))
     {
-        return Err(Failure::Input(format!(
+        return Err(Failure::input(format!(
             "nothing was written: node {id} was removed, and an id is never used again; fix: see \
              `millrace node list`, or leave --node-id out"
         )));
     }
     if invitation.nodes.contains_key(&id) {
         if member.is_connected_to(id) {
-            eprintln!(
-                "millrace: warning: node {id} runs, and cannot be replaced until it has stopped"
-            );
+            world.say(Line::Note(format!(
+                "warning: node {id} runs, and cannot be replaced until it has stopped"
+            )))?;
         }
         // A cluster that was never resized knows its nodes from their configurations.
         if member.list_version().0 == 0 && invitation.nodes.len() > 1 {
@@ -76,17 +73,17 @@ pub(super) fn in_cluster(
 }
 
 /// A node of a secondary. Each machine of the site comes to the same ids, in any order of `--site`.
-pub(super) fn in_new_site(
-    arguments: &Arguments,
+pub fn in_new_site(
+    own: &str,
+    site: &[String],
     member: &Status,
     settings: &mut Settings,
 ) -> Result<Place, Failure> {
-    let own = arguments.address();
-    let mut site = BTreeSet::from_iter(arguments.site.iter().map(String::as_str));
+    let mut site = BTreeSet::from_iter(site.iter().map(String::as_str));
     if site.is_empty() {
         site.insert(own);
     }
-    let refuse = |why: String| Err(Failure::Input(format!("nothing was written: {why}")));
+    let refuse = |why: String| Err(Failure::input(format!("nothing was written: {why}")));
     if !site.contains(own) {
         return refuse(format!(
             "--site lacks {own}; fix: list every machine of the new site, this one too"
@@ -131,47 +128,53 @@ pub(super) fn in_new_site(
     Ok((id.expect("the site has this machine"), nodes))
 }
 
+/// What a backup says about its cluster.
+#[derive(Debug)]
+pub struct BackedUp {
+    /// Its logs, in order.
+    pub logs: Vec<LogId>,
+    /// The shards of the stream `default`.
+    pub shards: u16,
+    /// The shared settings. An old backup has none.
+    pub settings: Option<BTreeMap<String, String>>,
+    /// Whether a log has the topology of a star.
+    pub has_star: bool,
+}
+
 /// The first node of a cluster with the logs of a backup. It takes appends, outside any star.
-pub(super) fn of_backup(
-    arguments: &Arguments,
-    backup: &Backup,
+pub fn of_backup(
+    world: &mut dyn World,
+    own: &str,
+    backup: &BackedUp,
     settings: &mut Settings,
 ) -> Result<(), Failure> {
-    let logs = backup.logs()?;
+    let logs = &backup.logs;
     let (Some(first), Some(last)) = (logs.first(), logs.last()) else {
-        return Err(Failure::Input(
+        return Err(Failure::input(
             "the backup has no log; fix: name another one".to_owned(),
         ));
     };
     if first.origin != last.origin {
-        return Err(Failure::Input(
+        return Err(Failure::input(
             "this is the backup of a mesh; fix: use `millrace restore`".to_owned(),
         ));
     }
-    match backup.noted_settings()? {
-        Some(noted) => noted
-            .shared
-            .iter()
-            .try_for_each(|(key, value)| settings.set(key, value))?,
-        None => eprintln!(
-            "millrace: warning: the backup does not have its cluster's settings; pass those that \
-             you had changed, as in --set log.max_block_bytes=N, and --secure-clients"
-        ),
+    for (key, value) in backup.settings.iter().flatten() {
+        settings.set(key, value)?;
+    }
+    if backup.settings.is_none() {
+        let text = "warning: the backup does not have its cluster's settings; pass those that you \
+                    had changed, as in --set log.max_block_bytes=N, and --secure-clients";
+        world.say(Line::Note(text.to_owned()))?;
     }
     settings.set("cluster.id", &first.origin.to_string())?;
-    settings.set("cluster.shards", &backup.shards().to_string())?;
+    settings.set("cluster.shards", &backup.shards.to_string())?;
     settings.set(
         "cluster.stream_shards",
-        &last.shard.0.saturating_sub(backup.shards()).to_string(),
+        &last.shard.0.saturating_sub(backup.shards).to_string(),
     )?;
-    for log in &logs {
-        if backup.topology(*log)?.is_some() {
-            return join_star(
-                settings,
-                first.origin.0,
-                vec![arguments.address().to_owned()],
-            );
-        }
+    if backup.has_star {
+        join_star(settings, first.origin.0, vec![own.to_owned()])?;
     }
     Ok(())
 }
