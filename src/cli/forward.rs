@@ -3,7 +3,7 @@
 //! The subcommands read the tasks' state from the node's status, and send changes to its HTTP port.
 //! The exception is `ring`: it reads a task's queue file, so it also works on a stopped node.
 
-use super::http::{admin_port, get, order, post};
+use super::http::{admin_port, order};
 use super::nodes::Nodes;
 use super::sockets::Sockets;
 use super::table::{Column, age, cell, table};
@@ -11,17 +11,12 @@ use super::times::time_us;
 use super::{Failure, encoded, say};
 use clap::{Args, Subcommand};
 use millrace::forward::ring::{HEADER, Ring};
-use millrace::operator::{Step, Stop, stage};
-use millrace::status::BackfillProgress;
+use millrace::operator::backfill;
 use millrace::status_json::{self, Subject};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
-use std::time::Duration;
-
-/// Poll interval for a backfill's progress.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Arguments of `forward`.
 #[derive(Args, Debug)]
@@ -199,36 +194,12 @@ fn losses(task: &status_json::Task) -> Result<(), Failure> {
 }
 
 fn backfill(wanted: &Backfill) -> Result<ExitCode, Failure> {
-    let port = admin_port(&wanted.task.nodes.first()?.address)?;
-    let path = format!("/forward/{}/backfill", encoded(&wanted.task.task));
-    let (from, to) = (wanted.from_time, wanted.to_time);
-    let range = format!("from={}&to={}", from.unwrap_or(0), to.unwrap_or(u64::MAX));
-    let entries = encoded(wanted.entries.as_deref().unwrap_or(""));
-    post(&port, &format!("{path}?{range}&entries={entries}"), "")?;
-    let (name, mut said) = (&wanted.task.task, String::new());
-    let progress = stage::run(&mut Sockets::new(), |_| {
-        let progress: BackfillProgress = get(&port, &path)?;
-        if progress.done {
-            return Ok(Step::Done(progress));
-        }
-        if progress.paused {
-            return Err(Stop::from(format!(
-                "{name} is paused: the records are queued, but not sent; fix: `millrace forward \
-                 resume {name}`"
-            )));
-        }
-        if progress.waits != said && !progress.waits.is_empty() {
-            eprintln!("millrace: waiting for {name}, which is {}", progress.waits);
-            said = progress.waits;
-        }
-        Ok(Step::wait(POLL_INTERVAL))
-    })?;
-    let (queued, seen, lost) = (progress.queued, progress.seen, progress.lost);
-    let outcome = match lost {
-        0 => "the target has them, 0 were lost meanwhile".to_owned(),
-        _ => format!("{lost} were lost meanwhile, see `millrace forward list`"),
+    let request = backfill::Request {
+        task: wanted.task.task.clone(),
+        times_us: wanted.from_time.unwrap_or(0)..=wanted.to_time.unwrap_or(u64::MAX),
+        entries: wanted.entries.clone().unwrap_or_default(),
     };
-    say(format_args!("queued {queued} of {seen} records; {outcome}"))?;
+    let lost = backfill::run(&mut Sockets::new(), &wanted.task.nodes.addresses, &request)?;
     Ok(ExitCode::from(u8::from(lost > 0)))
 }
 

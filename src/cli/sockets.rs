@@ -2,7 +2,7 @@
 //!
 //! It turns each typed order into its request, and decides nothing. Read `operator/src/world.rs`.
 
-use super::{diverge, http, nodes, say, stream, table, token};
+use super::{diverge, encoded, http, nodes, say, stream, table, token};
 use millrace::config::{Config, NodeList};
 use millrace::init::Purpose;
 use millrace::operator::{Answer, Ended, Failure, Line, Order, Outcome, Recipient, Reply, World};
@@ -168,6 +168,19 @@ fn send(to: &Recipient, order: &Order, own: Option<&OwnNode>) -> Outcome {
         Order::ResumeLink(peer) => text(&format!("/links/{peer}/resume")),
         Order::CatchUp(bytes_per_s) => text(&format!("/catch-up/{bytes_per_s}")),
         Order::FindBatch(log, offset) => Ok(diverge::find_batch(&to.address, *log, *offset)?),
+        Order::Backfill(it) => {
+            let (task, entries) = (encoded(&it.task), encoded(&it.entries));
+            let times = format!("from={}&to={}", it.times_us.start(), it.times_us.end());
+            self::post(
+                to,
+                &format!("/forward/{task}/backfill?{times}&entries={entries}"),
+                "",
+            )
+        }
+        Order::BackfillProgress(task) => {
+            let path = format!("/forward/{}/backfill", encoded(task));
+            http::get(&http::port_of(to)?, &path).map(Reply::Backfill)
+        }
         Order::Tokens(entries) => token::sites::ask(&to.address, entries).map(Reply::Tokens),
     }
 }

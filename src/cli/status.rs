@@ -7,10 +7,9 @@
 
 mod details;
 mod lines;
-mod old_cluster;
 mod overview;
 
-use super::nodes::{Nodes, status, status_text};
+use super::nodes::{Nodes, all_at_once, ask, status, status_text};
 use super::sockets::Sockets;
 use super::stream::in_force;
 use super::times::seconds;
@@ -19,10 +18,11 @@ use clap::Args;
 use lines::lines;
 use millrace::operator::health::{self, is_grave};
 use millrace::operator::star::problems::of_other_clusters;
-use millrace::operator::{self, Step, stage};
-use millrace::status::cluster::Cluster;
+use millrace::operator::{self, Answer, Step, stage};
+use millrace::status::cluster::{Cluster, NoStatus};
 use millrace::status::problems::Problem;
 use millrace::status::problems::cluster::{problems, warnings};
+use millrace::transport::connect;
 use std::io::IsTerminal;
 use std::process::ExitCode;
 use std::time::Duration;
@@ -89,9 +89,18 @@ fn refresh(cluster: Result<Cluster, operator::Failure>) -> Result<(), Failure> {
 fn asked_further(cluster: &Cluster) -> Vec<Problem> {
     [
         in_force::of_cluster(cluster),
-        old_cluster::problems(cluster),
+        health::after_restore(cluster, ask_old_nodes),
     ]
     .concat()
+}
+
+/// The old machines are usually gone, and must not delay every `status` for long.
+fn ask_old_nodes(addresses: &[String]) -> Vec<Answer> {
+    all_at_once(addresses, |address| {
+        connect(address, Duration::from_millis(500))
+            .map_err(|it| NoStatus::absent(it.to_string()))?;
+        ask(address)
+    })
 }
 
 /// Prints the cluster and its problems. Returns true if there are none.

@@ -1,9 +1,9 @@
-//! Waits until a cluster has no problems, for `millrace status --wait`.
+//! What `millrace status` decides: when a cluster is healthy, and what a restore has left to do.
 
-use crate::{Failure, Step, World, stage};
+use crate::{Answer, Failure, Step, World, stage};
 use millrace_node::status::cluster::Cluster;
-use millrace_node::status::problems::Problem;
 use millrace_node::status::problems::cluster::problems;
+use millrace_node::status::problems::{Problem, ShellWord, holds};
 use std::time::Duration;
 
 /// The time between two surveys of `status`.
@@ -34,4 +34,33 @@ pub fn wait(
         }
         Ok(Step::wait(PAUSE.min(left)))
     })
+}
+
+/// Finds holds on retention, and nodes of the old cluster that still answer to `ask`.
+pub fn after_restore(cluster: &Cluster, ask: impl Fn(&[String]) -> Vec<Answer>) -> Vec<Problem> {
+    let mut found = holds::warnings(cluster);
+    for (member, status) in cluster.answering() {
+        let Some(old) = status
+            .resize
+            .as_ref()
+            .and_then(|it| it.restored_from.as_ref())
+        else {
+            continue;
+        };
+        let mut addresses = old.addresses.clone();
+        addresses.retain(|old| status.members.iter().all(|it| it.address != *old));
+        for (answer, address) in ask(&addresses).into_iter().zip(addresses) {
+            let is_old = match answer {
+                Ok(other) => ![0, status.number()].contains(&other.number()),
+                // With other secrets, a refusal is all that the old cluster says.
+                Err(error) => error.is_refusal,
+            };
+            found.extend(is_old.then(|| Problem::OldClusterAnswers {
+                address,
+                node: member.id,
+                file: ShellWord(old.file.clone()),
+            }));
+        }
+    }
+    found
 }

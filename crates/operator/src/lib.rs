@@ -19,6 +19,7 @@ macro_rules! say {
     };
 }
 
+pub mod backfill;
 pub mod diverge;
 mod failure;
 pub mod finalize;

@@ -1,12 +1,12 @@
 //! The orders that procedures give to nodes, and the replies. `cli/sockets.rs` sends them.
 
-use crate::Failure;
+use crate::{Failure, backfill};
 use millrace_engine::recover::Adoption;
 use millrace_engine::star::change;
 use millrace_node::init::{Invitation, Purpose};
 use millrace_node::security::grants::TokenList;
-use millrace_node::status::Replacement;
 use millrace_node::status::cluster::AskedNode;
+use millrace_node::status::{BackfillProgress, Replacement};
 use millrace_node::status_json::Status;
 use millrace_wire::disks::Membership;
 use millrace_wire::grants::Grant;
@@ -63,6 +63,10 @@ pub enum Order {
     CatchUp(u64),
     /// Asks for the batch at an offset of a log. The reply is [`Reply::Batch`].
     FindBatch((u32, u16), Offset),
+    /// Queues records for a task of forwarding.
+    Backfill(backfill::Request),
+    /// Asks how far this task's backfill is. The reply is [`Reply::Backfill`].
+    BackfillProgress(String),
     /// Stores these entries, if any. The reply is [`Reply::Tokens`].
     Tokens(Vec<Grant>),
 }
@@ -80,6 +84,8 @@ pub enum Reply {
     List(Membership),
     /// The epoch, tick and end of a batch, which no other batch shares.
     Batch(Option<(Epoch, Tick, Offset)>),
+    /// How far a backfill is.
+    Backfill(BackfillProgress),
     /// The node's tokens after the order.
     Tokens(TokenList),
 }
