@@ -1,25 +1,22 @@
-//! `millrace backup`: copies and verifies the committed blocks of every log of a running cluster.
-//!
-//! This file has the flags and `--verify`. `backup/run.rs` finds the nodes and judges the result,
-//! and `backup/copying.rs` copies one log. Read `offline/backup.rs` for the files.
+//! The arguments of `millrace backup`, and the connections for `operator/src/backup.rs`.
 
-mod copying;
-mod run;
-
-use super::{Failure, node_address, say};
+use super::credentials::credentials;
+use super::sockets::Sockets;
+use super::{Failure, node_address};
+use bytes::Bytes;
 use clap::Args;
-pub(super) use copying::is_later;
-use millrace::offline::backup::{Backup, Held, LastRun};
-use millrace::offline::salvage::Damage;
-use millrace::types::{LogId, whole};
-use run::Run;
-use std::path::{Path, PathBuf};
+use millrace::Error;
+use millrace::client::driver::blocking::Client;
+use millrace::operator::backup::{self, Request, Source};
+use millrace::security::grants::now_s;
+use millrace::types::{BlockNo, LogId, whole};
+use millrace::wire::body::{BlocksOk, MetadataOk};
+use millrace::wire::topology::Topology;
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
-
-/// What to do about a damaged log, while its cluster lives.
-const DAMAGE_FIX: &str = "take another copy of this backup, or begin a new one in an empty \
-                          directory; `millrace dump` still prints the intact records";
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 /// Arguments of `backup`.
 #[derive(Args, Debug)]
@@ -51,106 +48,53 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    match (&arguments.verify, &arguments.to) {
-        (Some(directory), _) => verify(directory),
-        (None, Some(directory)) => Run::new(arguments, directory).copy(),
-        (None, None) => Err(Failure::Input("--to DIR is missing".to_owned())),
-    }
+    let world = &mut Sockets::new();
+    let is_whole = match (&arguments.verify, &arguments.to) {
+        (Some(directory), _) => backup::verify(world, directory)?,
+        (None, Some(directory)) => {
+            let began = OffsetDateTime::now_utc().truncate_to_second();
+            let request = Request {
+                seeds: &arguments.node,
+                directory,
+                bytes_per_s: arguments.bytes_per_s,
+                keep: arguments.keep,
+                began: began.format(&Rfc3339).unwrap_or_default(),
+                now_s,
+                connect,
+            };
+            backup::copy(world, &request)?
+        }
+        (None, None) => return Err(Failure::Input("--to DIR is missing".to_owned())),
+    };
+    Ok(ExitCode::from(u8::from(!is_whole)))
 }
 
-/// Reads all of a backup; exit code 1 if anything in it is damaged or missing.
-fn verify(directory: &Path) -> Result<ExitCode, Failure> {
-    let backup = Backup::open(directory)?;
-    let mut is_sound = true;
-    for log in backup.logs()? {
-        let fault = match backup.verify(log)? {
-            Err(damage) => {
-                print_losses(&backup, log)?;
-                format!("{}; fix: {DAMAGE_FIX}", damaged(&damage))
-            }
-            Ok(held) => {
-                let Some(why) = backup.shortfall(&held) else {
-                    print(&backup, &held, "sound")?;
-                    continue;
-                };
-                format!("{why}; fix: take another copy of this backup, or run `millrace backup`")
-            }
-        };
-        is_sound = false;
-        eprintln!("millrace: {}: {fault}", backup.last_owner(log)?);
-    }
-    for list in backup.damaged_lists() {
-        is_sound = false;
-        eprintln!(
-            "millrace: {} is damaged or missing, which costs no record; fix: run `millrace backup`",
-            list.display()
-        );
-    }
-    if backup.last_run() == LastRun::NoneComplete {
-        let text = "the backup is incomplete: every run was interrupted or failed; fix: run \
-                    `millrace backup` until it exits with 0";
-        return Err(Failure::Failed(text.to_owned()));
-    }
-    if is_sound {
-        print_age(&backup)?;
-    }
-    Ok(ExitCode::from(u8::from(!is_sound)))
+struct Connection(Client);
+
+fn connect(address: &str) -> Result<(u16, Box<dyn Source>), Error> {
+    let mut client = Client::connect_with(address, &credentials())?;
+    Ok((client.use_stored_logs()?, Box::new(Connection(client))))
 }
 
-/// Prints up to which time a backup without shortfalls is complete.
-pub(super) fn print_age(backup: &Backup) -> std::io::Result<()> {
-    match backup.last_run() {
-        LastRun::Complete(time) => say(format_args!("the last complete run began at {time}")),
-        LastRun::NoneComplete => Ok(()),
-        _ => say(format_args!(
-            "an older version wrote this backup, and did not record whether a run was complete; \
-             the next `millrace backup` records that"
-        )),
+impl Source for Connection {
+    fn cluster(&self) -> &MetadataOk {
+        self.0.cluster()
     }
-}
 
-/// Where a backup is damaged.
-pub(super) fn damaged(damage: &Damage) -> String {
-    format!(
-        "{} is damaged at {}, block {}: {}",
-        damage.file.display(),
-        damage.position,
-        damage.block,
-        damage.rule
-    )
-}
+    fn topology(&mut self) -> Result<Option<Topology>, Error> {
+        self.0.topology()
+    }
 
-/// Prints which offsets a damaged log lacks.
-pub(super) fn print_losses(backup: &Backup, log: LogId) -> std::io::Result<()> {
-    for loss in backup.losses(log)? {
-        eprintln!("millrace: {loss}");
+    fn is_confirmed_leader(&mut self, log: LogId) -> Result<bool, Error> {
+        self.0.is_confirmed_leader(log)
     }
-    Ok(())
-}
 
-/// Prints what a log holds, and which offsets it lacks.
-pub(super) fn print(backup: &Backup, held: &Held, what: &str) -> std::io::Result<()> {
-    let (log, owner) = (held.log, backup.owner(held)?);
-    let (start, end) = (held.start.offset.0, held.end.offset.0);
-    // The free logs of a pool would hide the others.
-    if owner.shard().is_none() && start == end && held.before.is_empty() {
-        return Ok(());
+    fn blocks(
+        &mut self,
+        log: LogId,
+        first: BlockNo,
+        max_bytes: u32,
+    ) -> Result<(BlocksOk, Bytes), Error> {
+        self.0.blocks(log, first, max_bytes)
     }
-    say(format_args!(
-        "{owner}: {}, {what}",
-        owner.offsets(start, end)
-    ))?;
-    for &(from, to) in &held.before {
-        let range = owner.offsets(from, to);
-        say(format_args!(
-            "{owner}: {range} are kept separately in {log}.offsets-{from}-{to}, for `millrace dump`"
-        ))?;
-    }
-    for (from, to) in held.missing() {
-        let range = owner.offsets(from, to);
-        say(format_args!(
-            "{owner}: {range} are missing: the cluster trimmed them before they were copied"
-        ))?;
-    }
-    Ok(())
 }

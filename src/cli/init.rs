@@ -8,7 +8,7 @@ mod renew;
 mod units;
 
 use super::sockets::Sockets;
-use super::{ConfigArguments, Failure, credentials, node_address, restore, say};
+use super::{ConfigArguments, Failure, credentials, node_address, say};
 use clap::Args;
 use millrace::client::driver::blocking::Client;
 use millrace::config::{Config, Overrides, load};
@@ -16,7 +16,7 @@ use millrace::init::{self, Files, Invitation, JoinToken, Owner, Purpose, Readers
 use millrace::local::{CA, CONFIG, OPERATOR_TOKEN, SYSTEM_CONFIG};
 use millrace::offline::backup::Backup;
 use millrace::operator::join::places::{self, BackedUp};
-use millrace::operator::{Running, join};
+use millrace::operator::{Running, backup, join, restore};
 use millrace::runtime::{preflight, secret};
 use millrace::security::rules::{Need, Rules};
 use millrace::security::{Security, grants, member};
@@ -168,7 +168,7 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
         next_steps(arguments, &config, invitation)
     ))?;
     if backup.is_some() {
-        restore::print_repair(&config)?;
+        restore::print_repair(world, &config)?;
     }
     Ok(ExitCode::SUCCESS)
 }
@@ -177,7 +177,9 @@ fn open_backup(arguments: &Arguments) -> Result<Option<Backup>, Failure> {
     let Some(path) = &arguments.from_backup else {
         return Ok(None);
     };
-    Ok(Some(restore::open(path, arguments.incomplete)?.0))
+    Ok(Some(
+        restore::open(&mut Sockets::new(), path, arguments.incomplete)?.0,
+    ))
 }
 
 fn backed_up(backup: &Backup) -> Result<BackedUp, Failure> {
@@ -206,8 +208,9 @@ fn fill_data(
             files.write(config.node.data_dir.join(grants::FILE), text, Readers::Node)?;
         }
     } else if let Some(backup) = backup {
-        restore::restore_all(backup, config, arguments.incomplete)?;
-        super::backup::print_age(backup)?;
+        let world = &mut Sockets::new();
+        restore::restore_all(world, backup, config, arguments.incomplete)?;
+        backup::print_age(world, backup)?;
         if backup
             .noted_settings()?
             .is_some_and(|it| it.compact_records)

@@ -1,7 +1,7 @@
 //! Renders text tables.
 
 use super::say;
-pub(super) use millrace::operator::text::{age, cell};
+pub(super) use millrace::operator::text::{age, bytes, cell};
 use std::io;
 
 /// Shortens a cause to its leading code, if it has one.
@@ -12,15 +12,6 @@ pub(super) fn short(cause: &str) -> &str {
     match code.find(": ") {
         Some(end) if is_code => &cause[..cause.len() - code.len() + end],
         _ => cause,
-    }
-}
-
-/// Formats bytes in the largest unit of which there is one.
-pub(super) fn bytes(count: u64) -> String {
-    let units = [("TiB", 40), ("GiB", 30), ("MiB", 20)];
-    match units.into_iter().find(|(_, shift)| count >> shift > 0) {
-        Some((unit, shift)) => format!("{:.1} {unit}", count as f64 / (1_u64 << shift) as f64),
-        None => format!("{} KiB", count.div_ceil(1024)),
     }
 }
 

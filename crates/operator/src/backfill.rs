@@ -1,6 +1,6 @@
 //! `millrace forward backfill`: queues records of the log again, and waits until they are sent.
 
-use crate::{Failure, Line, Next, Order, Recipient, Reply, Step, Survey, World, stage};
+use crate::{Failure, Next, Order, Recipient, Reply, Step, Survey, World, stage};
 use millrace_node::status::BackfillProgress;
 use std::ops::RangeInclusive;
 use std::time::Duration;
@@ -26,7 +26,7 @@ pub fn run(world: &mut dyn World, seeds: &[String], request: &Request) -> Result
     let mut progress = stage::run(world, |it| next(it, &to, name, ""))?;
     while !progress.done {
         let waits = progress.waits;
-        world.say(Line::Note(format!("waiting for {name}, which is {waits}")))?;
+        note!(world, "waiting for {name}, which is {waits}")?;
         progress = stage::run(world, |it| next(it, &to, name, &waits))?;
     }
     let BackfillProgress {

@@ -111,3 +111,9 @@ impl From<ConfigError> for Failure {
         Failure::input(error.to_string())
     }
 }
+
+impl From<std::io::Error> for Failure {
+    fn from(error: std::io::Error) -> Failure {
+        Failure::new(error.to_string())
+    }
+}

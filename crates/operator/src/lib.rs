@@ -3,7 +3,8 @@
 //! A procedure is a short sequence of *stages*. A stage is a pure function from a [`Survey`] of the
 //! nodes to the next [`Step`]. One loop, in [`stage`], takes the surveys and carries the steps out
 //! in a [`World`]. The command's world has sockets, and a test's world has none: this crate has no
-//! I/O, clock or thread. Read `stage.rs` first, then `recover.rs`.
+//! socket, clock or thread. Only `backup` and `restore` reach files, through `node/src/offline`.
+//! Read `stage.rs` first, then `recover.rs`.
 
 #![deny(
     clippy::disallowed_macros,
@@ -19,7 +20,15 @@ macro_rules! say {
     };
 }
 
+/// Makes a formatted remark.
+macro_rules! note {
+    ($world:expr, $($text:tt)*) => {
+        $world.say($crate::Line::Note(format!($($text)*)))
+    };
+}
+
 pub mod backfill;
+pub mod backup;
 pub mod diverge;
 mod failure;
 pub mod finalize;
@@ -32,6 +41,7 @@ pub mod promote;
 pub mod recover;
 pub mod replace;
 pub mod resize;
+pub mod restore;
 pub mod salvage;
 pub mod scrub;
 pub mod stage;

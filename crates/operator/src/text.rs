@@ -88,3 +88,12 @@ pub fn role_in_star(status: &Status) -> Option<String> {
     };
     Some(format!("cluster {id} {role} (topology {})", star.version))
 }
+
+/// Formats bytes in the largest unit of which there is one.
+pub fn bytes(count: u64) -> String {
+    let units = [("TiB", 40), ("GiB", 30), ("MiB", 20)];
+    match units.into_iter().find(|(_, shift)| count >> shift > 0) {
+        Some((unit, shift)) => format!("{:.1} {unit}", count as f64 / (1_u64 << shift) as f64),
+        None => format!("{} KiB", count.div_ceil(1024)),
+    }
+}

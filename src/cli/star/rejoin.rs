@@ -4,14 +4,14 @@
 
 use crate::cli::credentials::credentials;
 use crate::cli::sockets::Sockets;
-use crate::cli::{ConfigArguments, Failure, backup, dump};
+use crate::cli::{ConfigArguments, Failure, dump};
 use clap::Args;
 use millrace::client::driver::blocking::Client;
 use millrace::config::Config;
 use millrace::datadir::identity;
 use millrace::offline::salvage::tails::{self, Chain, Tail, Tails};
 use millrace::operator::star::rejoin::{self, Request, StoppedNode};
-use millrace::operator::{self, Step, stage};
+use millrace::operator::{self, Step, backup, stage};
 use millrace::types::{BlockNo, LogId};
 use millrace::wire::block;
 use millrace::wire::streams::{Label, LogKind};

@@ -13,7 +13,8 @@
 //! cluster packs its segments, so does the backup, once a later block is saved. Each block is
 //! checked before it is written. If a run is killed, the next run keeps the complete blocks and
 //! truncates the rest. If the node trimmed blocks before they were copied, the backup moves its
-//! older part aside and continues after the gap. Read `cli/backup.rs` and `restore.rs` next.
+//! older part aside and continues after the gap. Read `operator/src/backup.rs` and
+//! `restore.rs` next.
 
 mod lists;
 mod manifest;

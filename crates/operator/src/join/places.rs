@@ -53,9 +53,10 @@ pub fn in_cluster(
     }
     if invitation.nodes.contains_key(&id) {
         if member.is_connected_to(id) {
-            world.say(Line::Note(format!(
+            note!(
+                world,
                 "warning: node {id} runs, and cannot be replaced until it has stopped"
-            )))?;
+            )?;
         }
         // A cluster that was never resized knows its nodes from their configurations.
         if member.list_version().0 == 0 && invitation.nodes.len() > 1 {

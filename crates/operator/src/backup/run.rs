@@ -4,37 +4,50 @@
 //! primary's nodes, which have the leaders. The run is complete, and exits with 0, only if a leader
 //! has confirmed the end of every log. During an election it asks all nodes again.
 
-use super::copying::{OneLog, Outcome, PAUSE, Pace, Stopped};
-use super::{Arguments, DAMAGE_FIX, damaged, print};
-use crate::cli::credentials::credentials;
-use crate::cli::table::bytes;
-use crate::cli::{Failure, nodes, say};
-use millrace::client::driver::blocking::Client;
-use millrace::limits::STAR_START_MS;
-use millrace::offline::backup::{Backup, Size};
-use millrace::security::grants::now_s;
-use millrace::types::{LogId, NodeId, Offset, OriginId, ReadLevel, ShardId};
-use millrace::wire::body::MetadataOk;
-use millrace::wire::code::Code;
-use millrace::wire::topology::Topology;
+use super::copying::{OneLog, Outcome};
+use super::source::{Connect, Source, Stopped, Visit};
+use super::{DAMAGE_FIX, damaged, print};
+use crate::stage::PAUSE;
+use crate::text::bytes;
+use crate::{Ended, Failure, World};
+use millrace_node::offline::backup::{Backup, Size};
+use millrace_wire::body::MetadataOk;
+use millrace_wire::limits::STAR_START_MS;
+use millrace_wire::topology::Topology;
+use millrace_wire::types::{LogId, NodeId, Offset, OriginId, ReadLevel, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
-use std::process::ExitCode;
-use std::time::{Duration, Instant};
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use std::time::Duration;
 
-/// Total time spent retrying one node's temporary errors.
-const PATIENCE: Duration = Duration::from_secs(10);
 /// How long to wait for leaders after all nodes were asked. An election takes less.
 /// A primary that has just started also confirms nothing until it has asked the other clusters.
 const LEADER_PATIENCE: Duration = Duration::from_millis(STAR_START_MS + 1000);
 
-pub(super) struct Run<'a> {
-    directory: &'a Path,
+/// The command's arguments and surroundings.
+#[derive(Debug)]
+pub struct Request<'a> {
+    /// The nodes to ask first.
+    pub seeds: &'a [String],
+    /// `--to`.
+    pub directory: &'a Path,
+    /// `--bytes-per-s`.
+    pub bytes_per_s: Option<u64>,
+    /// `--keep`.
+    pub keep: Option<Duration>,
+    /// When the command began, as RFC 3339.
+    pub began: String,
+    /// The seconds since 1970.
+    pub now_s: fn() -> u64,
+    /// How to reach a node.
+    pub connect: Connect,
+}
+
+struct Run<'a> {
+    world: &'a mut dyn World,
+    request: &'a Request<'a>,
     backup: Option<Backup>,
     /// The status of the first node that answered, if the caller may see it.
-    status: Option<millrace::status_json::Status>,
+    status: Option<millrace_node::status_json::Status>,
     /// The nodes, in the order in which they are asked.
     addresses: Vec<String>,
     logs: BTreeMap<LogId, OneLog>,
@@ -46,35 +59,33 @@ pub(super) struct Run<'a> {
     warned: BTreeSet<String>,
     /// Logs that cannot be extended. They hold up no other log.
     damaged: BTreeSet<LogId>,
-    bytes_per_s: Option<u64>,
-    keep: Option<Duration>,
 }
 
-impl<'a> Run<'a> {
-    pub(super) fn new(arguments: &Arguments, directory: &'a Path) -> Run<'a> {
-        Run {
-            directory,
-            backup: None,
-            status: None,
-            addresses: arguments.node.clone(),
-            logs: BTreeMap::new(),
-            lost: BTreeMap::new(),
-            removed: None,
-            warned: BTreeSet::new(),
-            damaged: BTreeSet::new(),
-            bytes_per_s: arguments.bytes_per_s,
-            keep: arguments.keep,
-        }
-    }
+/// Extends the backup. Returns whether it has all that was committed when the command began.
+pub fn copy(world: &mut dyn World, request: &Request<'_>) -> Result<bool, Failure> {
+    let run = Run {
+        world,
+        request,
+        backup: None,
+        status: None,
+        addresses: request.seeds.to_vec(),
+        logs: BTreeMap::new(),
+        lost: BTreeMap::new(),
+        removed: None,
+        warned: BTreeSet::new(),
+        damaged: BTreeSet::new(),
+    };
+    run.copy()
+}
 
-    pub(super) fn copy(mut self) -> Result<ExitCode, Failure> {
-        let began = OffsetDateTime::now_utc().truncate_to_second();
+impl Run<'_> {
+    fn copy(mut self) -> Result<bool, Failure> {
         let mut until = None;
         loop {
             self.ask_all()?;
-            if self.differs() {
+            if self.logs.values().any(differs) {
                 let text = "the cluster's logs do not continue this backup; fix: see above";
-                return Err(Failure::Failed(text.to_owned()));
+                return Err(Failure::new(text.to_owned()));
             }
             self.confirm_removed()?;
             let mut skipped = false;
@@ -84,19 +95,20 @@ impl<'a> Run<'a> {
             if skipped {
                 continue;
             }
-            let until = *until.get_or_insert_with(|| Instant::now() + LEADER_PATIENCE);
-            if !self.logs.values().any(waits_for_leader) || Instant::now() > until {
-                return self.end(began.format(&Rfc3339).unwrap_or_default());
+            let until = *until.get_or_insert_with(|| self.world.now() + LEADER_PATIENCE);
+            if !self.logs.values().any(waits_for_leader) || self.world.now() > until {
+                return self.end();
             }
-            std::thread::sleep(2 * PAUSE);
+            self.world.pause(PAUSE)?;
         }
     }
 
-    fn warn(&mut self, text: String) {
+    fn warn(&mut self, text: String) -> Result<(), Ended> {
         if !self.warned.contains(&text) {
-            eprintln!("millrace: {text}");
+            note!(self.world, "{text}")?;
             self.warned.insert(text);
         }
+        Ok(())
     }
 
     fn ask_all(&mut self) -> Result<(), Failure> {
@@ -104,15 +116,13 @@ impl<'a> Run<'a> {
         let mut next = 0;
         while let Some(address) = self.addresses.get(next).cloned() {
             next += 1;
-            let client = Client::connect_with(&address, &credentials());
-            let (shards, mut client) =
-                match client.and_then(|mut it| Ok((it.use_stored_logs()?, it))) {
-                    Ok(connected) => connected,
-                    Err(error) => {
-                        self.warn(error.to_string());
-                        continue;
-                    }
-                };
+            let (shards, mut client) = match (self.request.connect)(&address) {
+                Ok(connected) => connected,
+                Err(error) => {
+                    self.warn(error.to_string())?;
+                    continue;
+                }
+            };
             let cluster = client.cluster().clone();
             if !asked.insert((cluster.cluster, cluster.node)) {
                 continue;
@@ -124,9 +134,9 @@ impl<'a> Run<'a> {
             match client.topology() {
                 Ok(Some(topology)) => self.follow(&topology, cluster.cluster),
                 Ok(None) => {}
-                Err(error) => self.warn(format!("{address}: {error}")),
+                Err(error) => self.warn(format!("{address}: {error}"))?,
             }
-            self.ask(&mut client, &address)?;
+            self.ask(&mut *client, &address)?;
         }
         Ok(())
     }
@@ -179,8 +189,12 @@ impl<'a> Run<'a> {
         let backup = match self.backup.take() {
             Some(backup) => backup.of(id, shards)?,
             None => {
-                let mut backup = Backup::create(self.directory, id, shards)?;
-                let status = nodes::status(address);
+                let mut backup = Backup::create(self.request.directory, id, shards)?;
+                let status = self
+                    .world
+                    .statuses(&[address.to_owned()])?
+                    .remove(0)
+                    .map_err(|it| it.why);
                 self.status = status.clone().ok();
                 if !backup.is_packed() {
                     match status {
@@ -188,7 +202,7 @@ impl<'a> Run<'a> {
                         Ok(_) => {}
                         Err(why) => self.warn(format!(
                             "the backup keeps its padding, for lack of the node's status: {why}"
-                        )),
+                        ))?,
                     }
                 }
                 backup
@@ -212,7 +226,7 @@ impl<'a> Run<'a> {
             Ok(copy) => copy,
             Err(damage) => {
                 let (owner, why) = (backup.last_owner(log)?, damaged(&damage));
-                self.warn(format!("{owner} is not copied: {why}; fix: {DAMAGE_FIX}"));
+                self.warn(format!("{owner} is not copied: {why}; fix: {DAMAGE_FIX}"))?;
                 self.damaged.insert(log);
                 return Ok(());
             }
@@ -223,7 +237,7 @@ impl<'a> Run<'a> {
             self.warn(format!(
                 "{}: {why}; it is copied again",
                 backup.last_owner(log)?
-            ));
+            ))?;
             self.lost.insert(log, start);
         }
         self.logs
@@ -233,15 +247,14 @@ impl<'a> Run<'a> {
 
     /// Copies from a node the blocks that the backup lacks. All logs are compared first: once one
     /// differs, no log may get a block, or the backup would mix two histories.
-    fn ask(&mut self, client: &mut Client, address: &str) -> Result<(), Failure> {
-        let mut patience = PATIENCE;
-        let mut pace = Pace::new(self.bytes_per_s, self.busy_logs());
-        let logs = self.logs.values_mut();
-        let mut results: Vec<_> = logs.map(|one| one.compare(client, &mut patience)).collect();
-        if !self.differs() {
+    fn ask(&mut self, source: &mut dyn Source, address: &str) -> Result<(), Failure> {
+        let busy_logs = self.busy_logs();
+        let mut visit = Visit::new(self.world, source, self.request.bytes_per_s, busy_logs);
+        let mut results = Vec::from_iter(self.logs.values_mut().map(|one| one.compare(&mut visit)));
+        if !self.logs.values().any(differs) {
             for (one, result) in self.logs.values_mut().zip(&mut results) {
                 if let Ok(has_all) = *result
-                    && let Err(why) = one.take(client, has_all, &mut pace, &mut patience)
+                    && let Err(why) = one.take(&mut visit, has_all)
                 {
                     *result = Err(why);
                 }
@@ -250,13 +263,12 @@ impl<'a> Run<'a> {
         let logs: Vec<LogId> = self.logs.keys().copied().collect();
         for (log, result) in logs.into_iter().zip(results) {
             match result {
-                Ok(_) => {}
-                // In a resized cluster, other nodes hold that log.
-                Err(Stopped::Node(text)) if text.contains(Code::NotLeader.text()) => {}
-                Err(Stopped::Node(text)) => self.warn(format!("{address}: log {log}: {text}")),
+                Ok(_) | Err(Stopped::NotHeld) => {}
+                Err(Stopped::Ended(ended)) => return Err(ended.into()),
+                Err(Stopped::Node(text)) => self.warn(format!("{address}: log {log}: {text}"))?,
                 Err(Stopped::Backup(text)) => {
-                    let text = format!("{}: {text}", self.directory.display());
-                    return Err(Failure::Failed(text));
+                    let text = format!("{}: {text}", self.request.directory.display());
+                    return Err(Failure::new(text));
                 }
             }
         }
@@ -270,57 +282,57 @@ impl<'a> Run<'a> {
         self.logs.len().saturating_sub(free.count()).max(1)
     }
 
-    fn differs(&self) -> bool {
-        self.logs
-            .values()
-            .any(|one| one.outcome() == Outcome::Differs)
-    }
-
-    fn end(mut self, began: String) -> Result<ExitCode, Failure> {
+    fn end(mut self) -> Result<bool, Failure> {
+        let (world, request) = (self.world, self.request);
         let Some(mut backup) = self.backup else {
             let text = "no node answered: nothing was copied; fix: see above, and name a node \
                         that runs";
-            return Err(Failure::Failed(text.to_owned()));
+            return Err(Failure::new(text.to_owned()));
         };
         let mut reaches_ends = self.damaged.is_empty();
         let mut is_whole = reaches_ends;
         for (log, one) in &mut self.logs {
             let new = one.save()?;
             let (held, outcome) = (one.held(), one.outcome());
-            print(&backup, held, &format!("{new} blocks new"))?;
+            print(world, &backup, held, &format!("{new} blocks new"))?;
             if let Some(text) = explain(outcome) {
-                eprintln!("millrace: {}: {text}", backup.owner(held)?);
+                note!(world, "{}: {text}", backup.owner(held)?)?;
             }
             reaches_ends &= matches!(outcome, Outcome::Complete | Outcome::NewGap);
             is_whole &= outcome == Outcome::Complete;
             if let Some(start) = self.lost.get(log).filter(|it| **it < held.start.offset) {
                 let owner = backup.owner(held)?;
-                eprintln!(
-                    "millrace: {owner}: {} were lost from the backup, and the cluster has trimmed \
+                note!(
+                    world,
+                    "{owner}: {} were lost from the backup, and the cluster has trimmed \
                      them; fix: keep any older copy of this backup",
                     owner.offsets(start.0, held.start.offset.0)
-                );
+                )?;
                 is_whole = false;
             }
         }
-        let before = self.keep.map(|_| backup.size()).transpose()?;
+        let before = request.keep.map(|_| backup.size()).transpose()?;
         let confirmed = self.logs.values_mut().filter_map(OneLog::confirmed);
-        backup.expire(confirmed, now_s(), self.keep.map(|it| it.as_secs()))?;
+        backup.expire(
+            confirmed,
+            (request.now_s)(),
+            request.keep.map(|it| it.as_secs()),
+        )?;
         if reaches_ends {
             let logs: Vec<_> = self.logs.values().map(|one| one.held().clone()).collect();
             backup.note_nodes(&self.addresses)?;
             self.status
                 .iter()
                 .try_for_each(|it| backup.note_settings(it))?;
-            backup.complete(began, &logs)?;
+            backup.complete(request.began.clone(), &logs)?;
         }
-        print_size(backup.size()?, before)?;
-        Ok(ExitCode::from(u8::from(!is_whole)))
+        print_size(world, backup.size()?, before)?;
+        Ok(is_whole)
     }
 }
 
 /// `before` is the size before `--keep` was applied, if the run had that flag.
-fn print_size(size: Size, before: Option<Size>) -> std::io::Result<()> {
+fn print_size(world: &mut dyn World, size: Size, before: Option<Size>) -> Result<(), Failure> {
     let keep = match before {
         Some(before) => format!(
             "; --keep dropped {}",
@@ -329,15 +341,20 @@ fn print_size(size: Size, before: Option<Size>) -> std::io::Result<()> {
         None if size.removed > 0 => "; to bound that, pass --keep AGE".to_owned(),
         None => String::new(),
     };
-    say(format_args!(
+    Ok(say!(
+        world,
         "the backup takes {}, of which the cluster has removed {}{keep}",
         bytes(size.all),
         bytes(size.removed)
-    ))
+    )?)
 }
 
 fn is_removed(topology: &Topology, cluster: OriginId) -> bool {
     topology.cluster(cluster).is_some_and(|it| it.removed)
+}
+
+fn differs(one: &OneLog) -> bool {
+    one.outcome() == Outcome::Differs
 }
 
 fn waits_for_leader(one: &OneLog) -> bool {

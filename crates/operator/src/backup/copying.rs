@@ -3,26 +3,17 @@
 //! Any node with newer committed blocks extends the copy. Only a leader knows where the log ends,
 //! and only once it has committed a block of its own epoch.
 
-use bytes::Bytes;
-use millrace::client;
-use millrace::client::driver::ClientError;
-use millrace::client::driver::blocking::Client;
-use millrace::limits::MAX_BLOCK_BYTES;
-use millrace::offline::backup::pace::least_time;
-use millrace::offline::backup::removals::{Start, Starts};
-use millrace::offline::backup::{Copy, Held, Refused};
-use millrace::types::{BlockNo, Epoch, LogId};
-use millrace::wire::block;
-use millrace::wire::body::{BlocksOk, MetadataOk};
-use millrace::wire::checkpoint::LogStart;
-use millrace::wire::code::{Code, Retry};
-use millrace::wire::streams::Tag;
+use super::source::{Stopped, Visit};
+use millrace_node::offline::backup::removals::{Start, Starts};
+use millrace_node::offline::backup::{Copy, Held, Refused};
+use millrace_wire::block;
+use millrace_wire::body::{BlocksOk, MetadataOk};
+use millrace_wire::checkpoint::LogStart;
+use millrace_wire::limits::MAX_BLOCK_BYTES;
+use millrace_wire::streams::Tag;
+use millrace_wire::types::{BlockNo, Epoch, LogId};
 use std::io;
-use std::thread;
-use std::time::{Duration, Instant};
-
-/// Pause before a retry.
-pub(super) const PAUSE: Duration = Duration::from_millis(100);
+use std::time::Duration;
 
 /// The progress of copying one log.
 pub(super) struct OneLog {
@@ -47,14 +38,6 @@ pub(super) struct OneLog {
     lowest_start: Option<Start>,
     /// A node's blocks differ from the backup's.
     differs: bool,
-}
-
-/// Why copying a log from a node stopped.
-pub(super) enum Stopped {
-    /// The node failed; another node may still supply the blocks.
-    Node(String),
-    /// The backup's own files or their contents are at fault.
-    Backup(String),
 }
 
 /// How the copy of a log stands.
@@ -139,11 +122,7 @@ impl OneLog {
 
     /// Checks that the node's log is the one that was copied so far. Returns whether the node has
     /// committed all of the copy. Changes no file.
-    pub(super) fn compare(
-        &mut self,
-        client: &mut Client,
-        patience: &mut Duration,
-    ) -> Result<bool, Stopped> {
+    pub(super) fn compare(&mut self, visit: &mut Visit<'_>) -> Result<bool, Stopped> {
         let Held { log, end, .. } = *self.held();
         if self.copy.is_empty() {
             return Ok(true);
@@ -151,10 +130,10 @@ impl OneLog {
         let Some(last) = end.block.previous() else {
             return Ok(true);
         };
-        let (ok, mut run) = fetch(client, log, last, 1, patience)?;
+        let (ok, mut run) = visit.fetch(log, last, 1)?;
         let has_all = ok.committed_end >= end.block;
         if !has_all && let Some(newest) = ok.committed_end.previous() {
-            run = fetch(client, log, newest, 1, patience)?.1;
+            run = visit.fetch(log, newest, 1)?.1;
         }
         let differs = match block::read_header(&run) {
             Ok(header) if header.block == last => header.header_crc != end.prev_crc,
@@ -170,25 +149,18 @@ impl OneLog {
 
     /// Copies up to the high watermark in the node's first answer. The target is fixed because a
     /// live log keeps growing. `has_all` is the result of [`OneLog::compare`].
-    pub(super) fn take(
-        &mut self,
-        client: &mut Client,
-        has_all: bool,
-        pace: &mut Pace,
-        patience: &mut Duration,
-    ) -> Result<(), Stopped> {
+    pub(super) fn take(&mut self, visit: &mut Visit<'_>, has_all: bool) -> Result<(), Stopped> {
         let log = self.held().log;
-        let mut leads = leads(client.cluster(), log);
+        let mut leads = leads(visit.source.cluster(), log);
         // A deposed leader may not know that it is, and its high watermark would be stale.
-        let node_failed = |error| Stopped::Node(explain(&error));
-        if leads.is_some() && !client.is_confirmed_leader(log).map_err(node_failed)? {
+        if leads.is_some() && !visit.source.is_confirmed_leader(log)? {
             leads = None;
         }
         // After a gap the target stays: retention may be faster than this copy, without end.
         let mut target = if self.has_new_gap { self.target } else { None };
         loop {
             let first = self.held().end.block;
-            let (ok, run) = fetch(client, log, first, MAX_BLOCK_BYTES as u32, patience)?;
+            let (ok, run) = visit.fetch(log, first, MAX_BLOCK_BYTES as u32)?;
             let start = Start::from(log_start(&ok));
             self.lowest_start = Some(self.lowest_start.map_or(start, |it| it.min(start)));
             if leads.is_some() {
@@ -204,7 +176,7 @@ impl OneLog {
             }
             let target = *target.get_or_insert(ok.committed_end);
             if run.is_empty() && first < ok.log_start {
-                if self.follows_new_stream(client, log_start(&ok), patience)?
+                if self.follows_new_stream(visit, log_start(&ok))?
                     || self.may_continue_at(log_start(&ok))?
                 {
                     continue;
@@ -215,7 +187,7 @@ impl OneLog {
             self.add(&run)?;
             let ticks = before.zip(self.copy.tick());
             let written_us = ticks.map_or(0, |(before, after)| after.0.saturating_sub(before.0));
-            pace.wait(run.len(), Duration::from_micros(written_us));
+            visit.pace(run.len(), Duration::from_micros(written_us))?;
             if run.is_empty() || self.held().end.block >= target {
                 return Ok(());
             }
@@ -226,14 +198,13 @@ impl OneLog {
     /// backup, the copy of a new stream begins where that stream's log does.
     fn follows_new_stream(
         &mut self,
-        client: &mut Client,
+        visit: &mut Visit<'_>,
         start: LogStart,
-        patience: &mut Duration,
     ) -> Result<bool, Stopped> {
         if !self.is_in_pool {
             return Ok(false);
         }
-        let (ok, bytes) = fetch(client, self.held().log, start.block, 1, patience)?;
+        let (ok, bytes) = visit.fetch(self.held().log, start.block, 1)?;
         let tag = block::read_header(&bytes)
             .ok()
             .filter(|it| it.padded_len() <= bytes.len() && block::check_batches(&bytes, it).is_ok())
@@ -303,25 +274,6 @@ impl OneLog {
     }
 }
 
-/// Requests blocks, and retries temporary errors while `patience` lasts.
-fn fetch(
-    client: &mut Client,
-    log: LogId,
-    first: BlockNo,
-    max_bytes: u32,
-    patience: &mut Duration,
-) -> Result<(BlocksOk, Bytes), Stopped> {
-    loop {
-        match client.blocks(log, first, max_bytes) {
-            Err(error) if is_later(&error) && !patience.is_zero() => {
-                thread::sleep(PAUSE);
-                *patience = patience.saturating_sub(PAUSE);
-            }
-            answer => return answer.map_err(|error| Stopped::Node(explain(&error))),
-        }
-    }
-}
-
 /// The open epoch in which the answering node leads this log.
 fn leads(cluster: &MetadataOk, log: LogId) -> Option<Epoch> {
     let shard = usize::from(log.shard.0);
@@ -336,50 +288,5 @@ fn log_start(ok: &BlocksOk) -> LogStart {
         offset: ok.start_offset,
         prev_epoch: ok.prev_epoch,
         prev_crc: ok.prev_crc,
-    }
-}
-
-/// Whether a retry may succeed soon.
-pub(in crate::cli) fn is_later(error: &ClientError) -> bool {
-    code_of(error).is_some_and(|code| code.retry() == Retry::Later)
-}
-
-fn code_of(error: &ClientError) -> Option<Code> {
-    match error {
-        ClientError::Failed(client::Failure::Refused { code, .. }) => *code,
-        _ => None,
-    }
-}
-
-fn explain(error: &ClientError) -> String {
-    match code_of(error) {
-        Some(Code::Unsupported) => "this node runs an older version of millrace, which cannot \
-                                    serve backups; fix: upgrade it, or name a newer node"
-            .to_owned(),
-        _ => error.to_string(),
-    }
-}
-
-/// Limits the copy rate, to leave disk and network bandwidth for the cluster's clients.
-pub(super) struct Pace {
-    bytes_per_s: Option<u64>,
-    logs: u32,
-    /// When the bytes so far may have been copied.
-    due: Instant,
-}
-
-impl Pace {
-    pub(super) fn new(bytes_per_s: Option<u64>, logs: usize) -> Pace {
-        Pace {
-            bytes_per_s,
-            logs: logs as u32,
-            due: Instant::now(),
-        }
-    }
-
-    /// Counts received bytes, which the cluster wrote within `written_in`, and sleeps if needed.
-    fn wait(&mut self, bytes: usize, written_in: Duration) {
-        self.due += least_time(bytes as u64, written_in, self.logs, self.bytes_per_s);
-        thread::sleep(self.due.saturating_duration_since(Instant::now()));
     }
 }
