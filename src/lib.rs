@@ -136,7 +136,7 @@ pub use millrace_client::transport;
 #[cfg(feature = "engine")]
 #[doc(hidden)]
 pub use millrace_engine::{
-    buffers, faults, link, membership, placement, recover, replica, shard, star, wal,
+    buffers, faults, link, membership, placement, recover, replica, shard, star, trouble, wal,
 };
 #[cfg(feature = "node")]
 #[doc(hidden)]

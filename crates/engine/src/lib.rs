@@ -19,6 +19,7 @@ pub mod recover;
 pub mod replica;
 pub mod shard;
 pub mod star;
+pub mod trouble;
 pub mod wal;
 
 pub use millrace_wire::faults;

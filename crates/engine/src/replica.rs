@@ -44,6 +44,7 @@ pub use view::LogView;
 use crate::faults::{Fault, active};
 use crate::link::Cause;
 use crate::recover::Adoption;
+use crate::trouble::EpochWait;
 use admit::Run;
 use election::opening::Phase;
 use follower::Follower;
@@ -1057,11 +1058,11 @@ impl Replica {
         self.follower.pace().bytes_per_s()
     }
 
-    /// Why this node cannot open its epoch yet; empty if it does not wait.
-    pub fn waits_for(&self) -> &str {
+    /// Why this node cannot open its epoch yet.
+    pub fn waits_for(&self) -> Option<&EpochWait> {
         match self.role() {
             Role::Opening => self.leader.waits_for(),
-            _ => "",
+            _ => None,
         }
     }
 

@@ -42,6 +42,7 @@ use crate::recover::Adoption;
 pub use crate::replica::Pulses;
 use crate::replica::{self, LogView, Promise};
 use crate::star::{self, change};
+use crate::trouble::Trouble;
 pub use crate::wal::config::Config as WalConfig;
 pub use crate::wal::least_remembered;
 pub use crate::wal::op::{
@@ -297,7 +298,7 @@ impl ReplicatedLog {
             recovered_end: self.recovered_end,
             is_full: log.is_full(),
             disk_waits_us: log.owed_since().map(|at| now.since_us(at)),
-            waits_for: replica.waits_for().to_owned(),
+            waits_for: replica.waits_for().cloned(),
             doubt: replica.doubt(now),
             verified_end: replica.verified_end(),
             following: replica.following(now),
@@ -591,7 +592,11 @@ impl ReplicatedLog {
                 cx.notice(Message::EpochLost, text);
             }
             Output::Suspect { block } => cx.log.forget_recent(block),
-            Output::Notice { message, text } => cx.notice(message, text),
+            Output::Notice {
+                message,
+                text,
+                trouble,
+            } => cx.notice_with(message, text, trouble),
         }
     }
 
@@ -837,8 +842,7 @@ fn report_recovery(cx: &mut Context, now: Time, recovered: &Recovered) {
     if cx.replica.is_member()
         && let Some(doubt) = cx.replica.doubt(now)
     {
-        let (text, end) = (doubt.text(), recovered.log_end);
-        let text = format!("this node {text}; its log now ends at block {end}");
-        cx.notice(Message::DoubtKept, text);
+        let trouble = Trouble::Doubt(doubt.doubt, recovered.log_end);
+        cx.notice_with(Message::DoubtKept, String::new(), Some(Box::new(trouble)));
     }
 }

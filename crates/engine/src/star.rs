@@ -28,9 +28,10 @@ pub use addresses::Neighbour;
 pub use output::{Config, MirrorState, MirrorView, NodeView, Output, Peer, Seat, Status};
 
 use crate::faults::{Fault, active};
-use crate::link::{CauseKind, LinkView, Refused};
+use crate::link::{LinkView, Refused};
 use crate::replica::admit::Place;
 use crate::replica::{self, Damaged, LogView, Replica, Role, Verdict};
+use crate::trouble::{MirrorCause, Trouble};
 use change::{Order, OrderError};
 use choice::Choice;
 use contact::Contact;
@@ -808,15 +809,16 @@ impl Star {
         if let Part::Mirror(mirroring) = &mut self.part
             && mirroring.set_state(state, self.now)
         {
-            let (_, cause) = self.cause(replica, log);
-            let text = format!("mirror is {}: {cause}", state.name());
             let message = match state {
                 MirrorState::Replicating | MirrorState::Removed => Message::MirrorChanged,
                 MirrorState::NoSource | MirrorState::Stalled => Message::MirrorWaits,
                 MirrorState::Gap(..) | MirrorState::Diverged(_) => Message::MirrorStopped,
             };
-            self.out
-                .notice(message, text.trim_end_matches(": ").to_owned());
+            self.out.common(crate::replica::Output::Notice {
+                message,
+                text: format!("mirror is {}", state.name()),
+                trouble: self.cause(replica, log).map(Trouble::Mirror).map(Box::new),
+            });
         }
     }
 
@@ -1164,8 +1166,7 @@ impl Star {
         Some(self.choice(replica, log).leader()?.report)
     }
 
-    /// What the mirror's state means, and its fix.
-    fn cause(&self, replica: &Replica, log: &dyn LogView) -> (CauseKind, String) {
+    fn cause(&self, replica: &Replica, log: &dyn LogView) -> Option<MirrorCause> {
         self.choice(replica, log).cause(self.part.state())
     }
 
@@ -1181,14 +1182,10 @@ impl Star {
         let has_forgotten = self.sources.seen().map(|it| it.report).any(|it| {
             Some(it.cluster) == primary && it.leads.0 > 0 && !it.sound && it.reign.0 == 0
         });
-        let (cause_kind, cause) = match (state, self.sources.refusal()) {
-            (MirrorState::NoSource, _) if has_forgotten => {
-                (CauseKind::Other, OrderError::LostStar.to_string())
-            }
-            (MirrorState::NoSource, Some(refusal)) => refusal,
-            _ if self.standing.known().is_none() => {
-                (CauseKind::Other, OrderError::NoStar.to_string())
-            }
+        let cause = match (state, self.sources.refusal()) {
+            (MirrorState::NoSource, _) if has_forgotten => Some(MirrorCause::LostStar),
+            (MirrorState::NoSource, Some((kind, text))) => Some(MirrorCause::Refused(kind, text)),
+            _ if self.standing.known().is_none() => Some(MirrorCause::NoStar),
             _ => self.cause(replica, log),
         };
         let reached = log
@@ -1203,7 +1200,6 @@ impl Star {
         MirrorView {
             state,
             cause,
-            cause_kind,
             since_us: self.part.mirror().map_or(0, |it| now.since_us(it.since)),
             source: self.mirror.source().map(|it| it.0),
             lag_records: lag.filter(|lag| is_comparable || *lag > 0),

@@ -158,10 +158,9 @@ fn damaged_tail(seed: u64, trace: Traced) -> Ran {
     ensure(!world.elects()?, Name::AckedLost, || {
         "a node leads".to_owned()
     })?;
-    let fix = world.observe(victim)?.doubt.map(|doubt| doubt.fix());
-    let wanted = format!("start node {}", node_id(LEADER + FIRST - victim));
-    let names_it = fix.as_ref().is_some_and(|fix| fix.contains(&wanted));
-    ensure(names_it, Name::Stuck, || format!("the fix is {fix:?}"))?;
+    let absent = world.observe(victim)?.doubt.map(|doubt| doubt.absent);
+    let names_it = absent == Some(vec![node_id(LEADER + FIRST - victim)]);
+    ensure(names_it, Name::Stuck, || format!("it waits for {absent:?}"))?;
     world.rests()
 }
 

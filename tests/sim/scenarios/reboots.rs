@@ -108,15 +108,9 @@ fn row_of_waits(seed: u64, trace: Traced) -> Ran {
         format!("it must wait: {waits}")
     })?;
     if waits {
-        let fix = world
-            .observe(ends[0])?
-            .doubt
-            .expect("it has rebooted")
-            .fix();
-        assert!(
-            fix.contains("start node 3") && fix.contains("stops waiting in 3 s"),
-            "{fix}"
-        );
+        let doubt = world.observe(ends[0])?.doubt.expect("it has rebooted");
+        assert_eq!(Vec::from_iter(doubt.absent.iter().map(|it| it.0)), [3]);
+        assert_eq!(doubt.left_s, Some(3));
         world.must_elect()?;
     }
     world.run_for(500_000)?;

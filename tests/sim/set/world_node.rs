@@ -141,6 +141,9 @@ impl World {
             }
             Action::Log(notice) => {
                 self.note(format_args!("n{node} logs: {}", notice.text));
+                if let Some(trouble) = &notice.trouble {
+                    self.note(format_args!("n{node} logs: {trouble:?}"));
+                }
                 self.report
                     .count("lost_state", (notice.message == Message::StateLost).into());
                 if notice.message == Message::BlocksCut {

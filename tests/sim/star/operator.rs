@@ -14,6 +14,7 @@ use crate::set::world::World;
 use millrace::shard::{LogStatus, Role};
 use millrace::star::MirrorState;
 use millrace::star::change::{Order, Plan, Planned};
+use millrace::trouble::MirrorCause;
 use millrace::wire::topology::Version;
 
 /// Time between two looks at the star.
@@ -409,7 +410,12 @@ impl Operator {
             }
         }
         let mirror = at.live().and_then(|it| it.star.mirror.as_ref());
-        let names_rejoin = mirror.is_some_and(|it| it.cause.contains("star rejoin"));
+        let names_rejoin = mirror.is_some_and(|it| {
+            matches!(
+                it.cause,
+                Some(MirrorCause::Gap(..) | MirrorCause::Diverged(_))
+            )
+        });
         ensure(names_rejoin, Name::Stuck, || {
             format!("log {log} does not point to `star rejoin`: {mirror:?}")
         })?;

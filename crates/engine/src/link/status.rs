@@ -58,8 +58,6 @@ pub enum CauseKind {
     WrongSecret,
     /// The mirror waits for `millrace star rejoin`.
     NeedsRejoin,
-    /// The mirror makes no progress, and does not know why.
-    UnknownStall,
     /// Any other cause, or none.
     #[default]
     Other,

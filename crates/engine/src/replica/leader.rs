@@ -23,6 +23,7 @@ use super::election::turn;
 use super::{Config, LogView, Output, State, Verdict, repair};
 use crate::faults::{Fault, active};
 use crate::link::{Cause, Link, Mode, NackAction, Pulses};
+use crate::trouble::EpochWait;
 use confirming::{Confirmation, Confirming, Ticket};
 use handover::{Handover, can_replace_leader};
 use member::{Member, Stage, has};
@@ -632,7 +633,7 @@ impl Leader {
         self.opening.epoch()
     }
 
-    pub fn waits_for(&self) -> &str {
+    pub fn waits_for(&self) -> Option<&EpochWait> {
         self.opening.waits_for()
     }
 

@@ -4,6 +4,7 @@
 //! keeps that order on each connection.
 
 use crate::link::{CauseKind, LinkStatus, SendRun};
+use crate::trouble::Trouble;
 use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{Body, FetchOk, ReplicaHistory, Replicate};
 use millrace_wire::checkpoint::LogStart;
@@ -103,6 +104,8 @@ pub enum Output {
         message: Message,
         /// What changed, with names and numbers.
         text: String,
+        /// The cause that follows the text.
+        trouble: Option<Box<Trouble>>,
     },
 }
 

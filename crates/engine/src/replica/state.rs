@@ -7,6 +7,7 @@ use super::election::doubts::TailReport;
 use super::election::{Election, Heard};
 use super::roster::Rosters;
 use super::{Config, Output, Promise, SaveToken, StarTerms};
+use crate::trouble::{EpochWait, Trouble};
 use millrace_wire::body::{Body, CreditLimits, Nack, ReplicaHistory};
 use millrace_wire::code::Code;
 use millrace_wire::doubt::Doubt;
@@ -381,7 +382,19 @@ impl State {
 
     pub fn notice(&mut self, message: Message, text: impl Into<String>) {
         let text = text.into();
-        self.push(Output::Notice { message, text });
+        self.push(Output::Notice {
+            message,
+            text,
+            trouble: None,
+        });
+    }
+
+    pub fn notice_wait(&mut self, wait: EpochWait) {
+        self.push(Output::Notice {
+            message: wait.message(),
+            text: String::new(),
+            trouble: Some(Box::new(Trouble::Epoch(wait))),
+        });
     }
 
     /// A refusal without hints or credit.

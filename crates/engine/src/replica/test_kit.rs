@@ -462,7 +462,9 @@ impl Net {
             }
             Output::Fenced { epoch } => it.fenced.push(epoch),
             Output::Suspect { block } => it.suspects.push(block),
-            Output::Notice { text, .. } => it.notices.push(text),
+            Output::Notice { text, trouble, .. } => it
+                .notices
+                .push(trouble.map_or(text, |it| format!("{it:?}"))),
         }
     }
 

@@ -13,6 +13,7 @@ use super::users::Users;
 use super::{Action, Counters, LogSettings, Notice, Part, Request, Role, View};
 use crate::replica::{self, Replica};
 use crate::star::Star;
+use crate::trouble::Trouble;
 use crate::wal::op::FileEntry;
 use crate::wal::{Log, State};
 use millrace_wire::block::BlockHeader;
@@ -151,10 +152,19 @@ impl Context {
 
     /// Emits a log line. Strips a leading log id from `text`, because the line has a field for it.
     pub fn notice(&mut self, message: Message, text: String) {
+        self.notice_with(message, text, None);
+    }
+
+    pub fn notice_with(&mut self, message: Message, text: String, trouble: Option<Box<Trouble>>) {
         let log = self.config.wal.log;
         let stripped = text.strip_prefix(&format!("{log}: ")).map(str::to_owned);
         let text = stripped.unwrap_or(text);
-        let notice = Notice { message, log, text };
+        let notice = Notice {
+            message,
+            log,
+            text,
+            trouble,
+        };
         self.actions.push_back(Action::Log(notice));
     }
 

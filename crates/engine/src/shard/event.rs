@@ -6,6 +6,7 @@
 
 use crate::replica::Refused;
 use crate::star::{NodeView, Peer};
+use crate::trouble::Trouble;
 use crate::wal::op::{DiskOp, DiskResult};
 use millrace_wire::body::{Body, Channel, Tag};
 use millrace_wire::capability::Capabilities;
@@ -343,4 +344,6 @@ pub struct Notice {
     pub log: LogId,
     /// What changed, with names and numbers.
     pub text: String,
+    /// The cause that follows the text.
+    pub trouble: Option<Box<Trouble>>,
 }

@@ -71,8 +71,8 @@ pub struct LogStatus {
     pub following: Option<Following>,
     /// Time from arrival to answer, over all acknowledged appends.
     pub append_latency: Buckets,
-    /// What this node waits for before it can lead; empty if it is not waiting.
-    pub waits_for: String,
+    /// What this node waits for before it can lead.
+    pub waits_for: Option<crate::trouble::EpochWait>,
     /// What this node may have acknowledged and no longer holds.
     pub doubt: Option<crate::replica::DoubtView>,
     /// Why the log is closed and how to fix it; empty while it is not.

@@ -15,8 +15,8 @@ use super::skip::Skip;
 use super::sources::{Seen, Sources};
 use super::standing::Standing;
 use crate::faults::{Fault, active};
-use crate::link::CauseKind;
 use crate::replica::{LogView, Replica};
+use crate::trouble::MirrorCause;
 use millrace_wire::limits::SOURCE_RETRY_MS;
 use millrace_wire::types::{BlockNo, NodeId, OriginId, Time};
 
@@ -138,46 +138,39 @@ impl<'a> Choice<'a> {
         }
     }
 
-    /// What the mirror's `state` means, and its fix.
-    pub fn cause(&self, state: MirrorState) -> (CauseKind, String) {
-        let text = match state {
-            MirrorState::Stalled if let Some(stall) = self.stall() => stall.to_owned(),
-            MirrorState::Stalled
-                if let Some(Seen {
+    /// Why the mirror has this `state`, unless it replicates.
+    pub fn cause(&self, state: MirrorState) -> Option<MirrorCause> {
+        Some(match state {
+            MirrorState::Replicating => return None,
+            MirrorState::NoSource => MirrorCause::NoSource,
+            MirrorState::Stalled if let Some(stall) = self.stall() => stall,
+            MirrorState::Stalled => match self.damaged_source() {
+                Some(Seen {
                     peer,
                     damage: Some((block, _)),
                     ..
-                }) = self.damaged_source() =>
-            {
-                format!(
-                    "block {block} is damaged on {peer}, and no other reachable node has it; fix: \
-                     start the nodes that are down, or see `millrace status` in that cluster"
-                )
+                }) => MirrorCause::SourceDamaged(peer, block),
+                _ => MirrorCause::UnknownStall,
+            },
+            MirrorState::Gap(from, to) if self.lacks_room() => {
+                MirrorCause::GapWithoutRoom(from, to)
             }
-            MirrorState::Gap(from, to) if self.lacks_room() => format!(
-                "records {from} up to {to} are trimmed on every reachable node, and this disk \
-                 lacks the room to keep the older ones in salvaged/; fix: free space, or stop \
-                 this node and move the log's directory to another disk"
-            ),
-            MirrorState::Gap(..) | MirrorState::Diverged(_) => {
-                return (CauseKind::NeedsRejoin, state.cause());
-            }
-            MirrorState::Stalled => return (CauseKind::UnknownStall, state.cause()),
-            _ => state.cause(),
-        };
-        (CauseKind::Other, text)
+            MirrorState::Gap(from, to) => MirrorCause::Gap(from, to),
+            MirrorState::Diverged(at) => MirrorCause::Diverged(at),
+            MirrorState::Removed => MirrorCause::Removed,
+        })
     }
 
-    /// Why this node's disk takes no blocks, with the fix.
-    fn stall(&self) -> Option<&'static str> {
+    /// Why this node's disk takes no blocks.
+    fn stall(&self) -> Option<MirrorCause> {
         if self.log.is_full() {
-            Some("this node's disk is full; fix: free space, or use a larger disk")
+            Some(MirrorCause::DiskFull)
         } else if self.log.damaged_from().is_some() {
-            Some("blocks on this node's disk are damaged; fix: if it lasts, see `millrace scrub`")
-        } else if self.replica.is_disk_hung() {
-            Some("this node's disk hangs; fix: see the kernel's log (dmesg), or replace the disk")
+            Some(MirrorCause::DiskDamaged)
         } else {
-            None
+            self.replica
+                .is_disk_hung()
+                .then_some(MirrorCause::DiskHangs)
         }
     }
 

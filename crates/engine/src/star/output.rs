@@ -1,8 +1,9 @@
 //! The settings, inputs, outputs and status of a log's part in a star, as plain data.
 
 use super::Neighbour;
-use crate::link::{CauseKind, LinkView};
+use crate::link::LinkView;
 use crate::replica;
+use crate::trouble::MirrorCause;
 use core::fmt;
 use millrace_wire::body::Body;
 use millrace_wire::code::Code;
@@ -121,7 +122,11 @@ impl Outputs {
     }
 
     pub fn notice(&mut self, message: Message, text: String) {
-        self.common(replica::Output::Notice { message, text });
+        self.common(replica::Output::Notice {
+            message,
+            text,
+            trouble: None,
+        });
     }
 }
 
@@ -179,31 +184,6 @@ impl MirrorState {
             MirrorState::Removed => "removed",
         }
     }
-
-    /// What the state means, and its fix; empty if nothing is wrong.
-    pub fn cause(self) -> String {
-        match self {
-            MirrorState::Replicating => String::new(),
-            MirrorState::NoSource => "no leader of the primary is reachable; fix: if it lasts, \
-                 check the primary with `millrace status`, and the line to it"
-                .to_owned(),
-            MirrorState::Stalled => "this node's disk is full or damaged, or hangs".to_owned(),
-            MirrorState::Gap(from, to) => format!(
-                "records {from} up to {to} are trimmed on every reachable node, and this log may \
-                 hold records that were never mirrored; fix: if it lasts, stop this node and run \
-                 `millrace star rejoin`"
-            ),
-            MirrorState::Diverged(at) => format!(
-                "this log differs from the primary's at block {at}; fix: stop this node and run \
-                 `millrace star rejoin`"
-            ),
-            MirrorState::Removed => {
-                "this cluster was removed from the star; fix: add it again with \
-                 `millrace star apply`, or make it writable with `millrace star promote --force`"
-                    .to_owned()
-            }
-        }
-    }
 }
 
 /// A mirror, for operators.
@@ -211,10 +191,8 @@ impl MirrorState {
 pub struct MirrorView {
     /// Whether the mirror gets blocks, and if not, why.
     pub state: MirrorState,
-    /// Why it does not replicate; empty if it does.
-    pub cause: String,
-    /// The same for programs.
-    pub cause_kind: CauseKind,
+    /// Why it does not replicate.
+    pub cause: Option<MirrorCause>,
     /// Age of the state.
     pub since_us: u64,
     /// The node that feeds it.

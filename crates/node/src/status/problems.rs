@@ -13,6 +13,7 @@
 //! | `problems/holds.rs` | the retention of restored streams | `millrace status` |
 //! | `problems/star.rs` | the status of all nodes of a star | `millrace star show` |
 
+pub(crate) mod advice;
 mod budgets;
 pub mod cluster;
 mod facts;

@@ -62,7 +62,7 @@ pub(crate) fn shard(role: Role) -> LogStatus {
         verified_end: BlockNo(1),
         following: None,
         append_latency: Buckets::default(),
-        waits_for: String::new(),
+        waits_for: None,
         doubt: None,
         failed: String::new(),
         recovered_end: None,

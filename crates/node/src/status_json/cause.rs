@@ -38,7 +38,7 @@ impl CauseCode {
             CauseKind::Refused => CauseCode::Refused,
             CauseKind::WrongSecret => CauseCode::WrongSecret,
             CauseKind::NeedsRejoin => CauseCode::NeedsRejoin,
-            CauseKind::UnknownStall | CauseKind::Other => CauseCode::Other,
+            CauseKind::Other => CauseCode::Other,
         })
     }
 

@@ -9,6 +9,7 @@ use crate::set::node::Node;
 use crate::star::operator::Operator;
 use millrace::star::MirrorState;
 use millrace::star::change::Order;
+use millrace::trouble::MirrorCause;
 use millrace::wal::op::DiskOp;
 
 /// A star in which these sites keep only four segments.
@@ -102,7 +103,7 @@ fn a_switch_ends_although_the_nearest_source_is_damaged() {
         it.world.start_machines(1..4)?;
         it.wait("the damaged node's name", |it| {
             let mirror = it.logs(B)[2].live().and_then(|it| it.star.mirror.as_ref());
-            mirror.is_some_and(|it| it.cause.contains("damaged on node 1 of cluster 8"))
+            mirror.is_some_and(|it| matches!(it.cause, Some(MirrorCause::SourceDamaged(peer, _)) if peer.cluster.0 == 8 && peer.node.0 == 1))
         })?;
         it.world.net.heal(it.world.now_us);
         it.await_acks(B)?;
@@ -183,7 +184,7 @@ fn a_mirror_without_room_skips_only_once_it_has_room() {
             .expect("it runs");
         let is_steady = has_gap(&it.logs(B)[0]) && mirror.since_us > 4 * SECOND;
         assert!(
-            is_steady && mirror.cause.contains("fix: free space"),
+            is_steady && matches!(mirror.cause, Some(MirrorCause::GapWithoutRoom(..))),
             "{mirror:?}"
         );
         it.world.nodes[2].disk.options_mut().may_keep = true;

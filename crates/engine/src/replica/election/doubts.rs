@@ -25,7 +25,7 @@ use crate::replica::leader::member::Member;
 use crate::replica::{LogView, State};
 use millrace_wire::body;
 use millrace_wire::doubt::Doubt;
-use millrace_wire::types::{BlockNo, Epoch, NodeId, Time};
+use millrace_wire::types::{Epoch, NodeId, Time};
 
 /// What a replica says about the end of its log, beside its position.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -125,15 +125,6 @@ pub fn objection<'a>(
     highest.map(|(node, doubt)| Objection::Unproven(node, doubt))
 }
 
-impl Objection {
-    /// What the candidate waits for, and the fix. The `absent` voters have not answered.
-    pub fn explain(&self, absent: &[NodeId]) -> String {
-        let (Objection::Proven(node, doubt) | Objection::Unproven(node, doubt)) = self;
-        let (lack, fix) = (lack_of(doubt), fix_for(doubt, absent));
-        format!("cannot open an epoch yet: node {node} {lack}; fix: {fix}")
-    }
-}
-
 /// The log line of a winner that goes on in spite of a node's doubt.
 pub fn explain_drop(node: NodeId, doubt: &Doubt) -> String {
     let Doubt { epoch, end, .. } = doubt;
@@ -175,52 +166,4 @@ impl DoubtView {
             left_s,
         })
     }
-
-    /// What the replica lacks, as the rest of a sentence about it.
-    pub fn text(&self) -> String {
-        lack_of(&self.doubt)
-    }
-
-    /// What to do if no leader is elected.
-    pub fn fix(&self) -> String {
-        let fix = fix_for(&self.doubt, &self.absent);
-        match self.left_s {
-            Some(seconds) => format!("{fix}; this node stops waiting in {seconds} s"),
-            None => fix,
-        }
-    }
-}
-
-fn lack_of(doubt: &Doubt) -> String {
-    match doubt.committed_end {
-        BlockNo(0) if doubt.is_of_whole_epoch() => {
-            "may have lost its last blocks when its machine went down".to_owned()
-        }
-        BlockNo(0) => format!(
-            "may have acknowledged blocks below {} that it lost in a crash",
-            doubt.end
-        ),
-        end => format!("has lost the end of its log, which was committed below block {end}"),
-    }
-}
-
-fn fix_for(doubt: &Doubt, absent: &[NodeId]) -> String {
-    let ids: Vec<String> = absent.iter().map(ToString::to_string).collect();
-    let recover = "see `millrace recover`";
-    let start = match &ids[..] {
-        [] if doubt.committed_end == BlockNo(0) => {
-            return "the log must be open on every node that holds it".to_owned();
-        }
-        [] => return format!("if no node holds those blocks, {recover}"),
-        [id] => format!("start node {id}, which may hold the only copy"),
-        _ => format!(
-            "start each of nodes {}, which may hold the only copy",
-            ids.join(", ")
-        ),
-    };
-    let otherwise = match doubt.committed_end {
-        BlockNo(0) => "replace it",
-        _ => recover,
-    };
-    format!("unless a leader is elected soon, {start}; only if its disk is lost, {otherwise}")
 }

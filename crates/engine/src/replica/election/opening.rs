@@ -26,6 +26,7 @@ use crate::link::Backoff;
 use crate::replica::admit::Run;
 use crate::replica::leader::member::{Member, Stage, has};
 use crate::replica::{LogView, Output, Promise, State, Verdict};
+use crate::trouble::{EpochWait, Lack};
 use core::cmp::Reverse;
 use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{Nack, Position, ReplicaHistory, Where};
@@ -89,7 +90,7 @@ pub struct Opening {
     /// Fetches that each member refused since it last sent blocks. Refusals suggest damage.
     refused_fetches: [u32; MAX_NODES],
     /// What this attempt waits for, once that was logged.
-    waits_for: String,
+    waits_for: Option<EpochWait>,
 }
 
 impl Opening {
@@ -105,8 +106,8 @@ impl Opening {
         self.phase > Phase::Voting
     }
 
-    pub fn waits_for(&self) -> &str {
-        &self.waits_for
+    pub fn waits_for(&self) -> Option<&EpochWait> {
+        self.waits_for.as_ref()
     }
 
     pub fn start(&mut self, invited: bool, state: &mut State) {
@@ -125,7 +126,7 @@ impl Opening {
         self.not_before = now.plus_us(delay_us);
         self.highest = Epoch(0);
         (self.gathering, self.asked_after) = (Gathering::default(), None);
-        self.waits_for.clear();
+        self.waits_for = None;
     }
 
     /// Schedules the next request for positions. They go stale only if another node can lead.
@@ -306,9 +307,9 @@ impl Opening {
         let voters = known.clone().filter(|m| self.would_vote(m, state, log));
         let may_explain = all || self.has_waited(state);
         if !is_enough(voters.clone(), state) {
-            if may_explain && self.waits_for.is_empty() {
-                let (message, text) = explain_wait(members, answered, voters.count(), state);
-                self.log_wait(message, text, state);
+            if may_explain && self.waits_for.is_none() {
+                let wait = explain_wait(members, answered, voters.count(), state);
+                self.log_wait(wait, state);
             }
             return;
         }
@@ -332,11 +333,12 @@ impl Opening {
         let voters = members.iter().filter(|m| state.config().is_voter(m.id()));
         let absent = voters.filter(|m| m.position().is_none()).map(Member::id);
         let absent: Vec<NodeId> = absent.collect();
-        let text = objection.explain(&absent);
         let is_lasting = !absent.is_empty() || matches!(objection, Objection::Proven(..));
-        if is_lasting && text != self.waits_for {
-            self.waits_for.clear();
-            self.log_wait(Message::EpochWaits, text, state);
+        let (Objection::Proven(node, doubt) | Objection::Unproven(node, doubt)) = objection;
+        let wait = EpochWait::Doubt(node, doubt, absent);
+        if is_lasting && self.waits_for() != Some(&wait) {
+            self.waits_for = None;
+            self.log_wait(wait, state);
         }
     }
 
@@ -349,10 +351,10 @@ impl Opening {
         may_vote(member, state) && member.position().is_some_and(agrees)
     }
 
-    fn log_wait(&mut self, message: Message, text: String, state: &mut State) {
-        if self.waits_for.is_empty() {
-            state.notice(message, &text);
-            self.waits_for = text;
+    fn log_wait(&mut self, wait: EpochWait, state: &mut State) {
+        if self.waits_for.is_none() {
+            state.notice_wait(wait.clone());
+            self.waits_for = Some(wait);
         }
     }
 
@@ -378,15 +380,11 @@ impl Opening {
         };
         let membership = state.membership().unwrap_or_default();
         let Some(epoch) = membership.epoch_from(highest.0 + step) else {
-            let fix = match membership.epoch_from(log.last_epoch().0 + step) {
-                Some(_) => "restart that member with an empty data directory",
-                None => "copy the records to a new cluster, because this log has used all epochs",
+            let wait = match membership.epoch_from(log.last_epoch().0 + step) {
+                Some(_) => EpochWait::LastEpochPromised(highest),
+                None => EpochWait::EpochsUsed(highest),
             };
-            let text = format!(
-                "cannot open an epoch: a member promised epoch {highest} and none is above it; \
-                 fix: {fix}"
-            );
-            return self.log_wait(Message::CannotLead, text, state);
+            return self.log_wait(wait, state);
         };
         assert!(
             epoch > state.promise().epoch,
@@ -394,7 +392,7 @@ impl Opening {
         );
         self.epoch = epoch;
         self.phase = Phase::Saving;
-        self.waits_for.clear();
+        self.waits_for = None;
         state.save(Promise {
             epoch: self.epoch,
             leader: Some(state.config().node),
@@ -457,7 +455,7 @@ impl Opening {
         if !self.is_elected(members, state, log) {
             return;
         }
-        self.waits_for.clear();
+        self.waits_for = None;
         let voters = members
             .iter()
             .enumerate()
@@ -703,60 +701,37 @@ fn is_new_log(members: &[Member], state: &State, log: &dyn LogView) -> bool {
         && all.any(|(_, history)| history == ReplicaHistory::Blank)
 }
 
-/// The log line for a candidate with too few voters.
-fn explain_wait(
-    members: &[Member],
-    answered: usize,
-    voters: usize,
-    state: &State,
-) -> (Message, String) {
-    // Another cluster may hold the records that this one lost. `--new-member` would discard them.
+/// Why a candidate has too few voters.
+fn explain_wait(members: &[Member], answered: usize, voters: usize, state: &State) -> EpochWait {
     let is_in_star = state.membership().is_some_and(|it| it.slot.is_some());
-    if state.is_alone_and_lost() && is_in_star {
-        let text = "cannot open an epoch: the disk or the checkpoint is lost, so records may be \
-            missing; fix: run `millrace star promote --force` on a secondary, which still has \
-            them; after `star rejoin`, only wait for the primary; if no other cluster is left, \
-            start this node once with --new-member to accept the records on disk";
-        return (Message::CheckpointLost, text.to_owned());
-    }
-    if state.is_alone_and_lost() && state.rosters().is_resized() {
-        let text = format!(
-            "cannot open an epoch: the only copy has lost its disk or its checkpoint, so records \
-             may be missing; fix: stop this node and run `millrace restore --from BACKUP --shard \
-             {0}`, or see `millrace recover` to give up what is not on its disk",
-            state.config().log.shard
-        );
-        return (Message::CheckpointLost, text);
-    }
     if state.is_alone_and_lost() {
-        let text = "cannot open an epoch: the checkpoint is lost, so records may be missing; \
-            fix: restore the log's directory from a copy, or start this node once with \
-            --new-member to accept the records on disk as the complete log";
-        return (Message::CheckpointLost, text.to_owned());
+        return if is_in_star {
+            EpochWait::LostInStar
+        } else if state.rosters().is_resized() {
+            EpochWait::LostShard(state.config().log.shard)
+        } else {
+            EpochWait::Lost
+        };
     }
     let others = state.config().voters.len() - 1;
     let blank = |at: &Position| at.history == ReplicaHistory::Blank;
-    let detail = if state.config().mesh {
-        "all must answer, because any of them may hold earlier records of this node; if it never \
-         wrote any, start this node with --new-member"
+    let lack = if state.config().mesh {
+        Lack::WholeMesh
     } else if answered < others {
-        "fix: start the other nodes, or repair the network to them"
+        Lack::Answers
     } else if is_in_star && !members.iter().any(Member::is_whole) {
-        "most nodes of this primary have lost their data; fix: stop them all, and run `millrace \
-         star promote --force` on a secondary"
+        Lack::PrimaryLost
     } else if !state.is_whole() {
-        "this node has no complete history, so its own vote does not count; fix: if no other node \
-         leads soon, see `millrace recover`"
+        Lack::OwnHistory
     } else if members.iter().all(|m| m.position().is_some_and(blank)) {
-        // This happens after a backup was restored to one node.
-        "fix: if the other nodes are new, see `millrace recover`, or restart one of them with \
-         --new-member"
+        Lack::OthersBlank
     } else {
-        "a majority is needed; fix: if no other node leads soon, see `millrace recover`"
+        Lack::Majority
     };
-    let text = format!(
-        "cannot open an epoch yet: {answered} of {others} other members answered and {voters} can \
-         vote for this node; {detail}"
-    );
-    (Message::EpochWaits, text)
+    EpochWait::Votes {
+        others,
+        answered,
+        voters,
+        lack,
+    }
 }

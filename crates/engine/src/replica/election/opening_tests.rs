@@ -116,15 +116,17 @@ fn a_member_that_is_alone_and_lost_takes_the_operators_word() {
     net.restart(1);
     net.advance(5_000_000);
     assert_eq!(net.node(1).replica.role(), Role::Opening);
-    let waits_for = net.node(1).replica.waits_for().to_owned();
-    assert!(waits_for.contains("fix: ") && waits_for.contains("--new-member"));
+    assert_eq!(
+        net.node(1).replica.waits_for(),
+        Some(&crate::trouble::EpochWait::Lost)
+    );
     net.kill(1);
     net.node(1).config.new_member = true;
     net.restart(1);
     net.advance(2_000_000);
     let it = net.node(1);
     assert_eq!(it.replica.role(), Role::Leader);
-    assert_eq!(it.replica.waits_for(), "");
+    assert_eq!(it.replica.waits_for(), None);
     assert_eq!(it.promise.history, ReplicaHistory::Whole);
     assert_eq!(it.log.blocks.len(), before + 1, "nothing is gone");
 }

@@ -100,7 +100,7 @@ fn there_is_no_epoch_above_the_last() {
     net.advance(10_000_000);
     assert_eq!(net.node(1).replica.role(), Role::Opening);
     let told = net.node(1).notices.iter();
-    let told = told.filter(|text| text.contains("none is above it") && text.contains("fix"));
+    let told = told.filter(|text| text.contains("LastEpochPromised"));
     assert_eq!(told.count(), 1);
 }
 

@@ -66,7 +66,8 @@ fn a_mesh_is_founded_by_all_or_by_the_operator() {
     net.start(2, 0);
     net.advance(5_000_000);
     assert_eq!(net.node(1).replica.role(), Role::Opening);
-    let told = |text: &String| text.contains("1 of 2 other members") && text.contains("new-member");
+    let told =
+        |text: &String| text.contains("others: 2, answered: 1") && text.contains("WholeMesh");
     assert!(net.node(1).notices.iter().any(told));
     net.start(3, 0);
     net.advance(2_000_000);

@@ -7,9 +7,11 @@ use super::node::Node;
 use crate::datadir::identity;
 use crate::machine::threads;
 use crate::runtime::process::resources;
+use crate::status::problems::advice;
 use crate::status::problems::node::blocks_behind;
 use crate::status::{CoreReport, Resources, ShardUsage, Slot, Snapshot};
 use crate::status_json::{self as json, Status};
+use millrace_engine::replica::DoubtView;
 use millrace_engine::shard::LogStatus;
 use millrace_engine::shard::status::{Account, DamageView, LinkView, Role, ScrubView};
 use millrace_engine::star::{self, MirrorState, MirrorView, NodeView};
@@ -222,14 +224,12 @@ fn log(status: &LogStatus, kind: LogKind, usage: Option<&ShardUsage>) -> json::L
         leader_silence_us: status.following.as_ref().and_then(|link| link.silence_us),
         star: star_of_log(&status.star),
         failed: status.failed.clone(),
-        waits_for: status.waits_for.clone(),
-        doubt: status.doubt.as_ref().map(|view| json::Doubt {
-            epoch: view.doubt.epoch.0,
-            end: view.doubt.end.0,
-            committed_end: view.doubt.committed_end.0,
-            text: view.text(),
-            fix: view.fix(),
-        }),
+        waits_for: status
+            .waits_for
+            .as_ref()
+            .map(advice::of_wait)
+            .unwrap_or_default(),
+        doubt: status.doubt.as_ref().map(doubt),
         whole_history: status.recovered_end.map(|_| status.star.can_vote),
         catch_up: json::CatchUp {
             bytes_per_s: status.catch_up_bytes_per_s,
@@ -351,7 +351,21 @@ fn star_of_log(star: &star::Status) -> Option<json::LogStar> {
     })
 }
 
+fn doubt(view: &DoubtView) -> json::Doubt {
+    json::Doubt {
+        epoch: view.doubt.epoch.0,
+        end: view.doubt.end.0,
+        committed_end: view.doubt.committed_end.0,
+        text: advice::lack_of(&view.doubt),
+        fix: advice::fix_of_doubt(view),
+    }
+}
+
 fn mirror(view: &MirrorView) -> json::Mirror {
+    let (cause, kind) = (
+        advice::of_mirror(view),
+        view.cause.as_ref().map(|it| it.kind()),
+    );
     json::Mirror {
         state: match view.state {
             MirrorState::Replicating => json::MirrorState::Replicating,
@@ -361,8 +375,8 @@ fn mirror(view: &MirrorView) -> json::Mirror {
             MirrorState::Diverged(_) => json::MirrorState::Diverged,
             MirrorState::Removed => json::MirrorState::Removed,
         },
-        cause: view.cause.clone(),
-        cause_code: json::CauseCode::beside(&view.cause, view.cause_kind),
+        cause_code: json::CauseCode::beside(&cause, kind.unwrap_or_default()),
+        cause,
         since_ms: view.since_us / 1000,
         source: view.source.map(|it| json::Source {
             cluster: it.cluster.0,

@@ -22,6 +22,7 @@ use crate::runtime::net::Net;
 use crate::runtime::net::connection::{Connection, Recipient, SendObserver};
 use crate::runtime::net::connections::{self};
 use crate::runtime::net::zero_copy::{self};
+use crate::status::problems::advice;
 use millrace_engine::shard::status::Refused;
 use millrace_engine::shard::{Action, Event, Notice, Part, Request};
 use millrace_wire::body::Body;
@@ -345,7 +346,8 @@ impl Drop for Visit<'_> {
 
 /// Writes a line for operators.
 fn log_notice(notice: &Notice) {
-    let Notice { message, log, text } = notice;
+    let Notice { message, log, .. } = notice;
+    let text = advice::of_notice(notice);
     let id = message.name();
     match message.severity() {
         Severity::Info => tracing::info!(id, %log, "{text}"),

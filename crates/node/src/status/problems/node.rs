@@ -6,6 +6,7 @@
 //! does not make it unhealthy. Neither does another node's lag. In a star, a mirror (a secondary
 //! cluster's copy of a log) must replicate and keep up, and a leader must be allowed to append.
 
+use super::advice;
 use super::{Lag, NodeFlag, Problem, Remedy, ShellWord, Tally};
 use crate::status::{
     Behind, BucketReport, LinkStatus, LinkView, LogStatus, Role, Snapshot, TaskReport,
@@ -13,6 +14,7 @@ use crate::status::{
 use crate::status_json::{Security, Status};
 use millrace_engine::shard::status::CauseKind;
 use millrace_engine::star::MirrorState;
+use millrace_engine::trouble::MirrorCause;
 use millrace_wire::roster::Roster;
 use millrace_wire::types::NodeId;
 use std::time::{Duration, Instant};
@@ -203,11 +205,10 @@ fn unready_log(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<P
             Some(Problem::LogClosed { log, why })
         }
         Role::Recovering => Some(Problem::LogRecovering { log }),
-        Role::Opening if shard.waits_for.is_empty() => Some(Problem::EpochOpening { log }),
-        Role::Opening => {
-            let why = shard.waits_for.clone();
-            Some(Problem::EpochWaits { log, why })
-        }
+        Role::Opening => Some(match shard.waits_for.as_ref().map(advice::of_wait) {
+            Some(why) => Problem::EpochWaits { log, why },
+            None => Problem::EpochOpening { log },
+        }),
         // A new holder lags by plan. Its leader reports a move that is stuck.
         Role::Follower if is_learner(&snapshot.status, shard) => None,
         Role::Follower if snapshot.status.is_set() => {
@@ -242,7 +243,7 @@ fn unhealthy_log(found: &mut Vec<Problem>, status: &Status, shard: &LogStatus) {
         && shard.role == Role::Follower
         && shard.open_epoch.is_none()
     {
-        let (doubt, remedy) = (doubt.text(), doubt.fix());
+        let (doubt, remedy) = (advice::lack_of(&doubt.doubt), advice::fix_of_doubt(doubt));
         found.push(Problem::DoubtWithoutLeader { log, doubt, remedy });
     }
     for link in &shard.links {
@@ -381,7 +382,7 @@ fn stale_follower(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Optio
 fn stale_mirror(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<Problem> {
     let (log, mirror) = (shard.log, shard.star.mirror.as_ref()?);
     let here = NodeFlag::here(&snapshot.status);
-    let (seconds, why) = (mirror.since_us / 1_000_000, mirror.cause.clone());
+    let (seconds, why) = (mirror.since_us / 1_000_000, advice::of_mirror(mirror));
     match mirror.state {
         // Every mirror briefly loses its source during an election or a change of the primary.
         MirrorState::NoSource if shard.star.topology.is_some() && mirror.since_us < GONE_US => None,
@@ -391,7 +392,7 @@ fn stale_mirror(snapshot: &Snapshot, shard: &LogStatus, now: Instant) -> Option<
             (age >= BEHIND).then_some(Problem::MirrorBehind { log, seconds, here })
         }
         // Only the general cause of a stall has no fix of its own.
-        MirrorState::Stalled if mirror.cause_kind == CauseKind::UnknownStall => {
+        MirrorState::Stalled if mirror.cause == Some(MirrorCause::UnknownStall) => {
             Some(Problem::MirrorStalled {
                 log,
                 seconds,

@@ -252,7 +252,10 @@ fn a_stopped_mirror_and_a_refusing_leader_are_reported() {
         log.star.mirror = Some(millrace_engine::star::MirrorView {
             hears_leader: false,
             state,
-            cause: state.cause(),
+            cause: match state {
+                MirrorState::Diverged(at) => Some(MirrorCause::Diverged(at)),
+                _ => None,
+            },
             since_us,
             ..Default::default()
         });
