@@ -2,7 +2,8 @@
 //!
 //! The promise: the cluster takes appends again, and each acknowledged batch with an intact block
 //! is in the log, in `salvaged/`, or in a directory that the operator was told to keep. If the
-//! disks that answer are all that is left, and are sound, each such batch is in the log itself.
+//! disks that answer are all that is left, and are sound, each such batch is in the log itself,
+//! unless it lies behind a hole on every disk.
 //! `operator.rs` follows the advice, and `records.rs` reads the disks.
 
 mod operator;
@@ -121,7 +122,8 @@ fn strike(mut site: Site, fates: &[Fate], snapshots: &[Volume]) -> Ran {
         }
     }
     site.tell_all(|| Event::MemoryShort { bytes: usize::MAX })?;
-    let surviving = site.surviving(unmounted.iter().map(|(_, (disk, _))| disk));
+    let [surviving, unbroken] = [records::intact, records::before_hole]
+        .map(|find| site.surviving(unmounted.iter().map(|(_, (disk, _))| disk), find));
     for node in (0..fates.len()).filter(|it| !matches!(fates[*it], Lost | Late)) {
         site.world.start_node(node)?;
     }
@@ -140,7 +142,8 @@ fn strike(mut site: Site, fates: &[Fate], snapshots: &[Volume]) -> Ran {
     let may_leave = fates
         .iter()
         .any(|it| matches!(it, Late | Outdated | BadBit(_) | LostFile));
-    site.check_kept(&surviving, may_leave)?;
+    site.check_kept(&surviving, true)?;
+    site.check_kept(&unbroken, may_leave)?;
     Ok(site.world.finish())
 }
 

@@ -32,6 +32,15 @@ pub fn intact(disk: &Disk) -> BTreeSet<BatchId> {
     batches(in_segments(disk))
 }
 
+/// The batches before the first block that a disk lacks. A power loss can leave such a hole.
+pub fn before_hole(disk: &Disk) -> BTreeSet<BatchId> {
+    let numbers = BTreeSet::from_iter(in_segments(disk).map(|it| it.block));
+    let hole = (0..)
+        .find(|it| !numbers.contains(it))
+        .expect("numbers do not end");
+    batches(in_segments(disk).filter(|it| it.block < hole))
+}
+
 /// The batches of the log on these disks. Leftovers of earlier histories do not count.
 pub fn in_log<'a>(disks: impl Iterator<Item = &'a Disk>) -> BTreeSet<BatchId> {
     let mut blocks = Vec::from_iter(disks.flat_map(in_segments));

@@ -192,13 +192,17 @@ impl Site {
             .overwrite(FileName::Checkpoint, 0, &garbage);
     }
 
-    /// The acknowledged batches that are intact on a node's disk, or on one of the `others`.
-    pub fn surviving<'a>(&'a self, others: impl Iterator<Item = &'a Disk>) -> BTreeSet<BatchId> {
+    /// The acknowledged batches that `find` sees on a node's disk, or on one of the `others`.
+    pub fn surviving<'a>(
+        &'a self,
+        others: impl Iterator<Item = &'a Disk>,
+        find: fn(&Disk) -> BTreeSet<BatchId>,
+    ) -> BTreeSet<BatchId> {
         let disks = self.world.nodes.iter().map(|it| &it.disk).chain(others);
         // A copy that a finished move had begun to delete was gone before the disaster.
         let disks = disks.filter(|it| newest_checkpoint(it).is_none_or(|it| !it.deleting));
         disks
-            .flat_map(records::intact)
+            .flat_map(find)
             .filter(|it| self.acked.contains(it))
             .collect()
     }
