@@ -26,6 +26,7 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::DropUnkept,
     Fault::DeleteWithoutLeader,
     Fault::TrustOldCopy,
+    Fault::DeleteLastCopy,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {

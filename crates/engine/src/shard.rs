@@ -563,7 +563,7 @@ impl ReplicatedLog {
             Output::SaveRoster(roster) => self.saves.set_roster(roster),
             Output::EndDoubt => cx.log.end_doubt(),
             Output::AcceptBoot => cx.log.accept_boot(),
-            Output::Delete => self.delete(),
+            Output::Delete { keeps } => self.delete(keeps),
             Output::AppendEpoch { epoch } => {
                 self.opening = Some(epoch);
                 (cx.held, cx.stamps) = Default::default();
@@ -629,11 +629,11 @@ impl ReplicatedLog {
     }
 
     /// Deletes this node's copy.
-    fn delete(&mut self) {
+    fn delete(&mut self, keeps: bool) {
         let cx = &mut self.cx;
         let text = Message::CopyDeleted.meaning().to_owned();
         cx.notice_emptying(Message::CopyDeleted, text);
-        cx.log.delete();
+        cx.log.delete(keeps);
         cx.committed_offset = Offset(0);
         self.appends.committed(BlockNo(0));
     }

@@ -341,6 +341,8 @@ pub enum Fault {
     TakeAnyBlankDisk,
     /// A former holder deletes its copy although the log has no leader.
     DeleteWithoutLeader,
+    /// A former holder keeps nothing in `salvaged/`, although the leader may lack its records.
+    DeleteLastCopy,
     /// A recovery ends once each log has a leader, even one that cannot commit.
     RecoverIgnoresDamage,
     /// A recovery ignores the copies of a move's learners.
@@ -549,6 +551,7 @@ impl Fault {
         (Fault::CountUnpacked, "count_unpacked"),
         (Fault::CountFiles, "count_files"),
         (Fault::TakeAnyBlankDisk, "take_any_blank_disk"),
+        (Fault::DeleteLastCopy, "delete_last_copy"),
         (Fault::DeleteWithoutLeader, "delete_without_leader"),
         (Fault::RecoverIgnoresDamage, "recover_ignores_damage"),
         (Fault::OnlyVotersCount, "only_voters_count"),

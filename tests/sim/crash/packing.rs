@@ -416,7 +416,7 @@ fn a_log_that_begins_anew_takes_no_file_with_its_later_blocks() {
     rig.log
         .save(|saved| saved.roster = listed(3, 3).first_roster(LOG.shard));
     rig.model.durable_end = 0;
-    rig.log.delete();
+    rig.log.delete(false);
     rig.pump();
     rig.drain();
     assert!(rig.open_epoch(epoch));

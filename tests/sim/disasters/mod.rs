@@ -251,3 +251,8 @@ fn a_node_from_a_snapshot_does_not_vote_once_its_leader_has_met_it() {
     };
     runs_exactly(script, "snapshot", 2);
 }
+
+#[test]
+fn a_former_holder_keeps_what_a_leader_from_a_snapshot_lacks() {
+    runs_exactly(|_, trace| run(40024, trace), "last_copy", 1);
+}

@@ -57,7 +57,10 @@ pub enum Output {
     /// Save that the wait after a reboot is over. Nothing waits for the save.
     AcceptBoot,
     /// Delete all blocks and start again at block 0, then call `deleted`.
-    Delete,
+    Delete {
+        /// Whether they go to `salvaged/` first.
+        keeps: bool,
+    },
     /// Append the empty block that opens `epoch` before any other block, then call `sealed` as
     /// usual. All blocks sealed from now on carry this epoch.
     AppendEpoch {

@@ -50,6 +50,10 @@ pub struct Rosters {
     peers: BTreeMap<NodeId, Peer>,
     /// The leader that an idle log has heard, with its open epoch and the time.
     watched: Option<(NodeId, Epoch, Time)>,
+    /// Where that leader's log ends, if it has said so since this log became idle.
+    leader_end: Option<BlockNo>,
+    /// The log has had blocks but no roster, because its checkpoint was lost.
+    has_forgotten: bool,
     is_deleting: bool,
     /// From when `--new-member` may declare the log whole.
     adopt_at: Option<Time>,
@@ -212,6 +216,7 @@ impl Rosters {
         let known = self.watched.map_or(self.stamp().epoch, |it| it.1);
         if ping.epoch >= known.max(Epoch(1)) {
             self.watched = Some((peer, ping.epoch, now));
+            self.leader_end = Some(ping.log_end);
         }
     }
 
@@ -227,7 +232,7 @@ impl Rosters {
     }
 
     pub fn deleted(&mut self) {
-        self.is_deleting = false;
+        (self.is_deleting, self.has_forgotten) = (false, false);
     }
 
     pub fn adopt_from(&mut self, at: Time) {
@@ -261,7 +266,13 @@ pub fn advance(phase: Phase, state: &mut State, log: &dyn LogView) -> Change {
         return Change::None;
     }
     let shard = state.config().log.shard;
+    let is_whole = state.is_whole();
     let rosters = state.rosters_mut();
+    if !rosters.is_idle(node) {
+        rosters.leader_end = None;
+    }
+    rosters.has_forgotten |= rosters.current.is_none() && log.log_end() > BlockNo(0);
+    rosters.has_forgotten &= !is_whole;
     let mut next = rosters.seen.take().filter(|it| rosters.is_newer(it));
     if rosters.current.is_none() && rosters.all_report(node, |_, it| it.stamp.is_none()) {
         next = next.or_else(|| rosters.cluster_nodes.as_ref()?.first_roster(shard));
@@ -274,7 +285,7 @@ pub fn advance(phase: Phase, state: &mut State, log: &dyn LogView) -> Change {
         Some(roster) => state.save_roster(roster),
         None if must_delete(state, log) && !log.is_truncating() => {
             state.rosters_mut().is_deleting = true;
-            state.lose_copy();
+            state.lose_copy(may_be_last_copy(state));
             return Change::Deletion;
         }
         None if phase <= Phase::Gathering => adopt(state, log),
@@ -301,6 +312,18 @@ fn must_delete(state: &State, log: &dyn LogView) -> bool {
         && !is_early
         && !active(Fault::DeleteByOldRoster);
     !is_named && !may_be_last && !is_outdated && !roster.stamp.is_first() && has_copy
+}
+
+/// Whether the leader may lack records of this copy. Nodes that start from old copies of their disks
+/// can elect one of themselves, and bring back a roster from before this node was a holder.
+fn may_be_last_copy(state: &State) -> bool {
+    let rosters = state.rosters();
+    let is_ahead = rosters
+        .leader_end
+        .is_some_and(|end| end < state.high_watermark());
+    (is_ahead || rosters.has_forgotten)
+        && state.membership().is_some()
+        && !active(Fault::DeleteLastCopy)
 }
 
 /// Carries out `--new-member=SHARDS`, once every connected peer has sent its roster.

@@ -280,12 +280,12 @@ impl State {
         self.save(self.promise);
     }
 
-    /// Deletes the log's blocks.
-    pub fn lose_copy(&mut self) {
+    /// Deletes the log's blocks. If it `keeps` them, they go to `salvaged/`.
+    pub fn lose_copy(&mut self, keeps: bool) {
         self.lose_history();
         (self.high_watermark, self.tail) = (BlockNo(0), TailReport::default());
         self.end_doubt_of_reboot();
-        self.push(Output::Delete);
+        self.push(Output::Delete { keeps });
     }
 
     /// An operator has given up the blocks from `from` on.

@@ -402,7 +402,10 @@ impl Net {
         let now = self.now;
         let it = self.nodes.get_mut(&id).expect("a node");
         match output {
-            Output::SaveRoster(_) | Output::Delete | Output::EndDoubt | Output::AcceptBoot => {
+            Output::SaveRoster(_)
+            | Output::Delete { .. }
+            | Output::EndDoubt
+            | Output::AcceptBoot => {
                 unreachable!("the simulator has rosters and doubts")
             }
             Output::Send { connection, body } => self.send(id, connection, body, Vec::new()),

@@ -1092,10 +1092,11 @@ impl Log {
     }
 
     /// Removes all blocks and files, and restarts the log at block 0; `Truncated` follows.
-    pub fn delete(&mut self) {
+    /// If it `keeps` the records, they go to `salvaged/` first.
+    pub fn delete(&mut self, keeps: bool) {
         if self.is_ready() {
             self.discard_open();
-            self.job = Job::Truncate(Box::new(Truncation::deletion(&mut self.files)));
+            self.job = Job::Truncate(Box::new(Truncation::deletion(keeps, &mut self.files)));
         }
     }
 

@@ -131,9 +131,16 @@ impl Truncation {
     }
 
     /// Removes the copy of a node that no longer holds the log.
-    pub(crate) fn deletion(files: &mut Files) -> Self {
+    pub(crate) fn deletion(keeps: bool, files: &mut Files) -> Self {
         files.forget_commits(BlockNo(0));
-        Truncation::new(BlockNo(0), Some(LogStart::default()), files)
+        Truncation {
+            keeping: if keeps {
+                Keeping::LastCopy
+            } else {
+                Keeping::Nothing
+            },
+            ..Truncation::new(BlockNo(0), Some(LogStart::default()), files)
+        }
     }
 
     /// Moves committed blocks to `salvaged/`.
@@ -201,7 +208,12 @@ impl Truncation {
                     {
                         return Some(Err(Obstacle::NoRoom));
                     }
-                    Stage::Search(self.search(files))
+                    if self.is_deletion() {
+                        self.keeping = Keeping::Nothing;
+                        Stage::Drain
+                    } else {
+                        Stage::Search(self.search(files))
+                    }
                 }
                 Stage::Search(search) => {
                     search.run(&mut files.reader, buffers)?;
@@ -246,11 +258,12 @@ impl Truncation {
         if lacks_file || !files.is_quiet() {
             return None;
         }
-        if self.is_deletion() {
+        let kept = self.records_to_keep(files);
+        if self.is_deletion() && kept.is_none() {
             files.delete();
             return Some(Stage::Erase);
         }
-        let Some(kept) = self.records_to_keep(files) else {
+        let Some(kept) = kept else {
             return Some(Stage::Search(self.search(files)));
         };
         if kept.from < kept.end {
@@ -265,7 +278,7 @@ impl Truncation {
     fn records_to_keep(&self, files: &Files) -> Option<Kept> {
         let first = match self.keeping {
             Keeping::Nothing => return None,
-            Keeping::Suffix | Keeping::LastCopy => self.from,
+            Keeping::Suffix | Keeping::LastCopy => self.from.max(files.index.start().block),
             Keeping::All => files.index.start().block,
         };
         let segment = files.segments.of(first)?.header;
