@@ -165,3 +165,24 @@ fn a_node_from_a_snapshot_catches_up_before_it_votes() {
     crate::crash_damage::trial::wait_until_all_vote(&cluster);
     assert_holds(&cluster, 60);
 }
+
+#[test]
+fn a_file_that_is_removed_under_a_running_node_closes_no_log() {
+    let mut cluster = filled(300);
+    crate::packing::wait_until_packed(&cluster);
+    // The newest file comes back when it is packed. The other one is trimmed below.
+    segments(&cluster, 1)
+        .iter()
+        .for_each(|it| fs::remove_file(it).unwrap());
+    append_awaited(&cluster, 300..600);
+    wait_until("the packed copy is there", || {
+        crate::packing::packed_files(&cluster.data(1)) == 1
+    });
+    succeeds(cluster.command("stream set default --retention-bytes 4MiB --yes"));
+    cluster.fill_mib("default", 8);
+    cluster.wait("the trim", |log| {
+        log["log_start_offset"].as_u64() > Some(600)
+    });
+    cluster.wait_until_status_says("all is well");
+    cluster.stop_all();
+}

@@ -198,6 +198,10 @@ impl LogDirectory {
     /// Reclaims a file. A foreign file that is only named like a segment is renamed and kept.
     fn free(&self, name: FileName, is_reusable: bool, spares: &Spares) -> io::Result<()> {
         let path = self.path(name);
+        // An operator may have removed the file. If the whole directory is gone, the sync fails.
+        if !path.try_exists()? {
+            return sync_directory(&self.directory);
+        }
         if begins_as_segment(&path)? {
             return spares.reclaim(&path, is_reusable);
         }

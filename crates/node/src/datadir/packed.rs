@@ -151,7 +151,8 @@ fn exchange(copy: &Path, path: &Path) -> io::Result<bool> {
     let directory = |path: &Path| File::open(path.parent().expect("a file lies in a directory"));
     let directories = [directory(path)?, directory(copy)?];
     let is_exchanged = match renameat_with(CWD, copy, CWD, path, RenameFlags::EXCHANGE) {
-        Err(Errno::INVAL) => fs::rename(copy, path).map(|()| false)?,
+        // If an operator has removed the old file, the copy brings it back.
+        Err(Errno::INVAL | Errno::NOENT) => fs::rename(copy, path).map(|()| false)?,
         exchanged => exchanged.map(|()| true)?,
     };
     // Without its errno, no error can pass for a mere lack of space.
