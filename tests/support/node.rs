@@ -5,6 +5,7 @@ use super::{PATIENCE, millrace, ports, succeeds, wait_until};
 use loadgen::local::config::Config;
 use loadgen::local::init::Home;
 use loadgen::local::process::{Process, serve};
+use rustix::thread::{Pid, sched_getaffinity, sched_setaffinity};
 use std::fs;
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
@@ -135,7 +136,31 @@ impl Node {
             assert!(ended.is_none(), "the node ended: {ended:?}");
             TcpStream::connect(address).is_ok()
         });
+        node.share_cpus();
         node
+    }
+
+    /// Lets the only core of a node run on any CPU. Several tests run at once, and the first node
+    /// of each would pin itself to the same one.
+    fn share_cpus(&self) {
+        let all = sched_getaffinity(None).expect("this thread has CPUs");
+        let threads = fs::read_dir(format!("/proc/{}/task", self.pid()));
+        let ids = threads
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter_map(|it| Pid::from_raw(it.file_name().to_str()?.parse().ok()?));
+        let pinned = ids.filter_map(|id| Some((id, sched_getaffinity(Some(id)).ok()?)));
+        let pinned = Vec::from_iter(pinned.filter(|(_, cpus)| *cpus != all));
+        // A test with several cores, or one that has confined the whole process, means it.
+        let is_meant =
+            |(id, cpus): &(Pid, _)| id.as_raw_pid() == self.pid() || *cpus != pinned[0].1;
+        if !pinned.iter().any(is_meant) {
+            // A thread may have ended meanwhile.
+            pinned
+                .iter()
+                .for_each(|(id, _)| _ = sched_setaffinity(Some(*id), &all));
+        }
     }
 
     pub fn pid(&self) -> i32 {
