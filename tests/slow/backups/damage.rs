@@ -2,6 +2,7 @@
 //! intact if none of its bytes has changed.
 
 use super::{LARGE, Shard, append, name_of, offsets, small};
+use crate::support::machine::Machine;
 use crate::support::{Cluster, copies, finish, millrace, succeeds, text, wait_until};
 use loadgen::random::Random;
 use std::collections::{BTreeMap, BTreeSet};
@@ -234,4 +235,41 @@ mod counted {
         }
         try_damage(&backup, &files, &backup.join("backup.toml"), None);
     }
+}
+
+#[test]
+fn the_pipeline_that_a_restore_prints_brings_back_the_records_before_the_damage() {
+    let old = small(Cluster::new(1)).started();
+    append(&old, ("default", 0), 0..70, LARGE);
+    old.back_up();
+    let log = old.file("backup").join("7-0");
+    let path = log.join(copies::segments(&log).into_keys().next().unwrap());
+    let mut bytes = fs::read(&path).unwrap();
+    let name = Some(name_of(("default", 0), 10));
+    let block = blocks(&bytes)
+        .into_iter()
+        .find(|it| name_in(&bytes[it.clone()]) == name);
+    bytes[block.unwrap().end - 100] ^= 1;
+    fs::write(path, bytes).unwrap();
+
+    let new = small(Cluster::by_hand(1));
+    let words = format!(
+        "restore --incomplete --from {}",
+        old.file("backup").display()
+    );
+    let said = succeeds(new.command_on(1, &words));
+    let new = new.started();
+    let pipeline = said.split('`').find(|it| it.contains(" | ")).unwrap();
+    let mut shell = Machine::new().shell(pipeline);
+    shell
+        .current_dir(&log)
+        .env("MILLRACE_NODES", new.address(1));
+    succeeds(shell);
+    let read = succeeds(new.command("read --level confirmed"));
+    let mut names = Vec::from_iter(read.lines().map(|it| it.trim_end_matches('.')));
+    names.sort_unstable();
+    let intact = (0..70)
+        .filter(|it| *it != 10)
+        .map(|it| name_of(("default", 0), it));
+    assert_eq!(names, Vec::from_iter(BTreeSet::from_iter(intact)));
 }

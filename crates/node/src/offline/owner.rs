@@ -63,7 +63,11 @@ impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let owner = &self.owner;
         match self.end {
-            Some(end) => write!(f, "{owner}: {} are lost", owner.offsets(self.from, end)),
+            Some(end) => write!(
+                f,
+                "{owner}: {} (exclusive) are lost",
+                owner.offsets(self.from, end)
+            ),
             None => {
                 let from = owner.tag.start.shown_offset(Offset(self.from));
                 write!(f, "{owner}: any offsets from {from} on are lost")
