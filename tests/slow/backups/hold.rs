@@ -1,8 +1,10 @@
 //! A restored log trims nothing until the operator runs the command that `status` prints.
 
 use super::{LARGE, append, offsets, small, start_of};
+use crate::mount::Mount;
 use crate::packing::SMALL;
-use crate::support::{Cluster, finish, succeeds, text, wait_until};
+use crate::support::{Cluster, feed, finish, succeeds, text, wait_until};
+use std::fs;
 
 /// Trimmed by the age in the nodes' files, by a size, and by a marked cursor.
 const STREAMS: [&str; 3] = ["default", "sized", "marked"];
@@ -98,4 +100,26 @@ fn nodes_that_are_restored_separately_agree_on_the_hold() {
     set.start_all();
     release(&set, 1);
     assert_eq!(offsets(&set, ("default", 0)), 0..3);
+}
+
+#[test]
+fn a_hold_that_has_filled_the_disk_can_be_ended() {
+    let old = small(Cluster::new(1)).started();
+    succeeds(old.command("stream set default --retention-bytes 4MiB --yes"));
+    old.back_up();
+    let mount = Mount::ext4(48 << 20);
+    let new = small(Cluster::by_hand(1));
+    fs::create_dir(mount.directory.join("data")).unwrap();
+    std::os::unix::fs::symlink(mount.directory.join("data"), new.data(1)).unwrap();
+    let words = format!("restore --from {}", old.file("backup").display());
+    succeeds(new.command_on(1, &words));
+    let new = new.started();
+    let lines = format!("{}\n", ".".repeat(LARGE)).repeat(100);
+    let append = || feed(new.command("append --timeout-ms 2000"), lines.clone());
+    wait_until("the disk is full", || {
+        text(&append().stderr).contains("NoSpace")
+    });
+    assert_eq!(start_of(&new, "default"), Some(0));
+    release(&new, 1);
+    wait_until("appends go on", || append().status.success());
 }
