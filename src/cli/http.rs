@@ -96,6 +96,15 @@ pub(super) fn admin_port(node: &str) -> Result<String, Failure> {
 /// loopback address is accepted only if the same node answers there: if this command runs on
 /// another machine, that address could reach a different node.
 pub(super) fn port_of(to: &Recipient) -> Result<String, Failure> {
+    let found = unchecked_port_of(to)?;
+    if is_loopback(&found) {
+        check_same_node(&to.address, &found, (to.cluster, to.node))?;
+    }
+    Ok(found)
+}
+
+/// The same for a port that has just taken an order.
+pub(super) fn unchecked_port_of(to: &Recipient) -> Result<String, Failure> {
     let node = &to.address;
     let Some(address) = &to.admin else {
         return Err(Failure::new(format!(
@@ -109,11 +118,7 @@ pub(super) fn port_of(to: &Recipient) -> Result<String, Failure> {
         Some((node_host, _)) if everywhere => node_host,
         _ => host,
     };
-    let found = format!("{host}:{port}");
-    if is_loopback(&found) {
-        check_same_node(node, &found, (to.cluster, to.node))?;
-    }
-    Ok(found)
+    Ok(format!("{host}:{port}"))
 }
 
 /// Fails unless the node with these ids of cluster and node answers at `address`.

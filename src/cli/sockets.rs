@@ -179,7 +179,7 @@ fn send(to: &Recipient, order: &Order, own: Option<&OwnNode>) -> Outcome {
         }
         Order::BackfillProgress(task) => {
             let path = format!("/forward/{}/backfill", encoded(task));
-            http::get(&http::port_of(to)?, &path).map(Reply::Backfill)
+            http::get(&http::unchecked_port_of(to)?, &path).map(Reply::Backfill)
         }
         Order::Tokens(entries) => token::sites::ask(&to.address, entries).map(Reply::Tokens),
     }
