@@ -71,7 +71,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
 
 struct Connection(Client);
 
-fn connect(address: &str) -> Result<(u16, Box<dyn Source>), Error> {
+pub(super) fn connect(address: &str) -> Result<(u16, Box<dyn Source>), Error> {
     let mut client = Client::connect_with(address, &credentials())?;
     Ok((client.use_stored_logs()?, Box::new(Connection(client))))
 }

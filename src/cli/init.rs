@@ -367,20 +367,7 @@ fn accept(
     settings: &mut Settings,
 ) -> Result<(), Failure> {
     let is_chosen = |key: &str| chosen.iter().any(|(name, _)| name == key);
-    let missing = invitation
-        .files
-        .iter()
-        .filter(|key| !settings.has(key) && !is_chosen(key));
-    let flags = String::from_iter(missing.map(|key| format!(" --set {key}=FILE")));
-    if !flags.is_empty() {
-        return Err(Failure::Input(format!(
-            "the cluster's nodes have secrets or certificates that this one lacks; fix: pass its \
-             {JOIN_TOKEN} as --token-file; if it has none, bring them here and add{flags}"
-        )));
-    }
-    for (key, value) in &invitation.settings {
-        settings.set(key, value)?;
-    }
+    join::take_settings(invitation, is_chosen, settings)?;
     match &invitation.rules {
         Some(rules) if !is_chosen("access.file") => write_rules(rules, files, settings),
         _ => Ok(()),

@@ -12,7 +12,8 @@ use millrace_node::offline::backup::{Backup, Held, LastRun};
 use millrace_node::offline::salvage::Damage;
 use millrace_wire::types::LogId;
 pub use run::{Request, copy};
-pub use source::{Connect, Source, is_later};
+pub(crate) use source::is_later;
+pub use source::{Connect, Source};
 use std::path::Path;
 
 /// What to do about a damaged log, while its cluster lives.

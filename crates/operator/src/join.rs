@@ -3,7 +3,7 @@
 pub mod places;
 
 use crate::{Failure, Order, Reply, Running, World, stage};
-use millrace_node::init::{Invitation, Purpose};
+use millrace_node::init::{Invitation, Purpose, Settings};
 use millrace_wire::capability::Capability;
 
 /// Asks the running node with the lowest id, so that machines that join together get different ids.
@@ -33,4 +33,27 @@ pub fn invite(
         Reply::Invitation(invitation) => Ok((invitation, member)),
         _ => unreachable!("the world gives each order its kind of reply"),
     }
+}
+
+/// Takes the cluster's settings. Fails if it needs files that the operator has not chosen.
+pub fn take_settings(
+    invitation: &Invitation,
+    is_chosen: impl Fn(&str) -> bool,
+    settings: &mut Settings,
+) -> Result<(), Failure> {
+    let missing = invitation
+        .files
+        .iter()
+        .filter(|key| !settings.has(key) && !is_chosen(key));
+    let flags = String::from_iter(missing.map(|key| format!(" --set {key}=FILE")));
+    if !flags.is_empty() {
+        return Err(Failure::input(format!(
+            "the cluster's nodes have secrets or certificates that this one lacks; fix: pass its \
+             join.token as --token-file; if it has none, bring them here and add{flags}"
+        )));
+    }
+    for (key, value) in &invitation.settings {
+        settings.set(key, value)?;
+    }
+    Ok(())
 }

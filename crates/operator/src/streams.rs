@@ -7,6 +7,7 @@ use crate::stage::{self, SHORT_PAUSE};
 use crate::{Failure, Next, Step, Survey, World};
 use millrace_client::streams::{Difference, InForce, differences};
 use millrace_node::status::cluster::Cluster;
+use millrace_node::status::problems::Problem;
 use millrace_node::status_json::{Log, Role, Status};
 use millrace_wire::catalog::Table;
 use millrace_wire::node_facts::TrimLimits;
@@ -175,5 +176,34 @@ impl Copies {
             let shard = copy.stream.as_ref().map_or(log, |it| it.shard);
             format!("{}/{shard}", copy.stream_name())
         })
+    }
+}
+
+/// What a lasting difference means for these shards.
+pub fn problem(
+    shards: String,
+    difference: &Difference,
+    limits_text: fn(TrimLimits) -> String,
+) -> Problem {
+    let Some((_, listed)) = difference.listed else {
+        return Problem::StreamUnlisted { shards };
+    };
+    let Some(kept) = difference.kept else {
+        return Problem::StreamHalfDone { shards };
+    };
+    let keeps_more = kept.widest(listed) == kept;
+    let (kept, listed) = (limits_text(kept), limits_text(listed));
+    if keeps_more {
+        Problem::StreamKeepsMore {
+            shards,
+            kept,
+            listed,
+        }
+    } else {
+        Problem::StreamTrimsEarly {
+            shards,
+            kept,
+            listed,
+        }
     }
 }

@@ -2,26 +2,19 @@
 //!
 //! `offline/salvage/tails.rs` finds and moves the tails, and makes an interrupted run repeatable.
 
-use crate::cli::credentials::credentials;
 use crate::cli::sockets::Sockets;
-use crate::cli::{ConfigArguments, Failure, dump};
+use crate::cli::{ConfigArguments, Failure, backup, dump};
 use clap::Args;
-use millrace::client::driver::blocking::Client;
 use millrace::config::Config;
 use millrace::datadir::identity;
-use millrace::offline::salvage::tails::{self, Chain, Tail, Tails};
+use millrace::offline::salvage::tails::{self, Tail, Tails};
+use millrace::operator;
 use millrace::operator::star::rejoin::{self, Request, StoppedNode};
-use millrace::operator::{self, Step, backup, stage};
-use millrace::types::{BlockNo, LogId};
-use millrace::wire::block;
+use millrace::types::LogId;
 use millrace::wire::streams::{Label, LogKind};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
-
-/// How long a new leader may take until it serves its blocks.
-const PATIENCE: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
 pub(super) struct Arguments {
@@ -83,9 +76,9 @@ struct Files<'a> {
 
 impl StoppedNode for Files<'_> {
     fn find_tail(&mut self, log: LogId, leader: &str) -> Result<Option<Tail>, operator::Failure> {
-        let mut client = Client::connect_with(leader, &credentials()).map_err(Failure::from)?;
-        client.use_stored_logs().map_err(Failure::from)?;
-        let tail = self.tails.find(log, |end| chain(&mut client, log, end));
+        let (_, mut source) = backup::connect(leader).map_err(Failure::from)?;
+        let chain = |end| rejoin::chain(&mut Sockets::new(), &mut *source, log, end);
+        let tail = self.tails.find(log, chain);
         tail.map_err(at(&self.config.node.data_dir.join(log.to_string())))
     }
 
@@ -148,29 +141,4 @@ fn by_stream(tails: &Tails, logs: &BTreeMap<LogId, Tail>) -> io::Result<Vec<(Lab
 
 fn at(path: &Path) -> impl Fn(io::Error) -> operator::Failure {
     move |error| operator::Failure::new(format!("{}: {error}", path.display()))
-}
-
-/// Asks a leader for the CRC of the committed block before `end`.
-fn chain(client: &mut Client, log: LogId, end: BlockNo) -> io::Result<Chain> {
-    let last = end.previous().unwrap_or(end);
-    let asked = stage::retrying(&mut Sockets::new(), PATIENCE, |_| {
-        match client.blocks(log, last, 1) {
-            Err(error) if backup::is_later(&error) => {
-                Err(operator::Failure::temporary(error.to_string()).into())
-            }
-            answer => Ok(Step::Done(answer.map_err(|it| it.to_string())?)),
-        }
-    });
-    let (ok, bytes) = asked.map_err(|why| io::Error::other(why.text))?;
-    match block::read_header(&bytes) {
-        _ if end < ok.log_start => Ok(Chain::Trimmed),
-        _ if end == ok.log_start => Ok(Chain::Crc(ok.prev_crc)),
-        _ if end > ok.committed_end => Ok(Chain::NotCommitted),
-        Ok(header) if (header.log, header.block) == (log, last) => {
-            Ok(Chain::Crc(header.header_crc))
-        }
-        _ => Err(io::Error::other(format!(
-            "the primary's block {last} arrived damaged; fix: run the command again"
-        ))),
-    }
 }

@@ -1,12 +1,12 @@
-//! Reads the list of streams for `operator/src/streams.rs`, and words the differences found there.
+//! Reads the list of streams for `operator/src/streams.rs`.
 
 use super::limits_text;
 use crate::cli::credentials::credentials;
 use crate::cli::sockets::Sockets;
 use millrace::StreamsConfig;
 use millrace::blocking::Streams;
-use millrace::client::streams::Difference;
 pub(super) use millrace::operator::streams::Copies;
+use millrace::operator::streams::problem;
 use millrace::status::cluster::Cluster;
 use millrace::status::problems::Problem;
 use std::time::Duration;
@@ -63,33 +63,9 @@ fn compare(
     let table = read()?;
     let lasting = copies.compare(&mut Sockets::new(), &table, || Ok((read()?, ask()?)));
     let lasting = lasting.map_err(|why| why.text)?.into_iter();
-    let mut found = Vec::from_iter(lasting.map(|(shards, it)| problem(shards, &it)));
+    let mut found = Vec::from_iter(lasting.map(|(shards, it)| problem(shards, &it, limits_text)));
     if let Some(names) = copies.unseen(&table) {
         found.extend(not_compared(format!("no copy of {names} answers")));
     }
     Ok(found)
-}
-
-fn problem(shards: String, difference: &Difference) -> Problem {
-    let Some((_, listed)) = difference.listed else {
-        return Problem::StreamUnlisted { shards };
-    };
-    let Some(kept) = difference.kept else {
-        return Problem::StreamHalfDone { shards };
-    };
-    let keeps_more = kept.widest(listed) == kept;
-    let (kept, listed) = (limits_text(kept), limits_text(listed));
-    if keeps_more {
-        Problem::StreamKeepsMore {
-            shards,
-            kept,
-            listed,
-        }
-    } else {
-        Problem::StreamTrimsEarly {
-            shards,
-            kept,
-            listed,
-        }
-    }
 }

@@ -111,7 +111,7 @@ impl<'a> Visit<'a> {
 }
 
 /// Whether a retry may succeed soon.
-pub fn is_later(error: &ClientError) -> bool {
+pub(crate) fn is_later(error: &ClientError) -> bool {
     code_of(error).is_some_and(|code| code.retry() == Retry::Later)
 }
 

@@ -4,15 +4,22 @@
 //! leader there. The `--dump` file with the tails' records is durable before any log is changed.
 
 use super::watch::{GRACE, PATIENCE, Watch};
-use crate::{Failure, World, stage};
+use crate::backup::{self, Source};
+use crate::{Failure, Step, World, stage};
 use millrace_node::config::Config;
-use millrace_node::offline::salvage::tails::Tail;
+use millrace_node::offline::salvage::tails::{Chain, Tail};
+use millrace_wire::block;
 use millrace_wire::code::Code;
 use millrace_wire::streams::{Label, LogKind};
 use millrace_wire::topology::{Cluster, Topology};
-use millrace_wire::types::LogId;
+use millrace_wire::types::{BlockNo, LogId};
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+/// How long a new leader may take until it serves its blocks.
+const SERVING: Duration = Duration::from_secs(5);
 
 /// The command's arguments, and what the node's configuration says.
 #[derive(Debug)]
@@ -191,4 +198,30 @@ pub fn find_primary(
          primary, which `millrace star show` lists",
         named.cluster
     )))
+}
+
+/// Asks a leader for the CRC of the committed block before `end`.
+pub fn chain(
+    world: &mut dyn World,
+    leader: &mut dyn Source,
+    log: LogId,
+    end: BlockNo,
+) -> io::Result<Chain> {
+    let last = end.previous().unwrap_or(end);
+    let asked = stage::retrying(world, SERVING, |_| match leader.blocks(log, last, 1) {
+        Err(error) if backup::is_later(&error) => Err(Failure::temporary(error.to_string()).into()),
+        answer => Ok(Step::Done(answer.map_err(|it| it.to_string())?)),
+    });
+    let (ok, bytes) = asked.map_err(|why| io::Error::other(why.text))?;
+    match block::read_header(&bytes) {
+        _ if end < ok.log_start => Ok(Chain::Trimmed),
+        _ if end == ok.log_start => Ok(Chain::Crc(ok.prev_crc)),
+        _ if end > ok.committed_end => Ok(Chain::NotCommitted),
+        Ok(header) if (header.log, header.block) == (log, last) => {
+            Ok(Chain::Crc(header.header_crc))
+        }
+        _ => Err(io::Error::other(format!(
+            "the primary's block {last} arrived damaged; fix: run the command again"
+        ))),
+    }
 }
