@@ -94,6 +94,8 @@ impl Revocation {
 
     /// Fails unless every node of every site has stored the revocation.
     pub fn run(&self, world: &mut dyn World, mut sites: Sites, now_s: u64) -> Result<(), Failure> {
+        // A node that is too old lists no token, which says nothing about this name.
+        sites.check()?;
         let (known, name) = (sites.tokens(), &self.name);
         // Revoked tokens count too, so that a repeated command finishes the first one.
         let (chosen, rest): (Vec<_>, Vec<_>) = known
