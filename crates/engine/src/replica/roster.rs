@@ -314,8 +314,8 @@ fn must_delete(state: &State, log: &dyn LogView) -> bool {
     !is_named && !may_be_last && !is_outdated && !roster.stamp.is_first() && has_copy
 }
 
-/// Whether the leader may lack records of this copy. Nodes that start from old copies of their disks
-/// can elect one of themselves, and bring back a roster from before this node was a holder.
+/// Whether the leader may lack records of this copy. Nodes that start from old copies of their
+/// disks can elect one of themselves, and bring back a roster from before this node held it.
 fn may_be_last_copy(state: &State) -> bool {
     let rosters = state.rosters();
     let is_ahead = rosters

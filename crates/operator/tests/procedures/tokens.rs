@@ -1,4 +1,4 @@
-//! `millrace token new|revoke|list`. The access files have one token each for `operator` and `shop`.
+//! `millrace token new|revoke|list`. The access files have tokens for `operator` and `shop`.
 
 use crate::scene::{Scene, address, addresses};
 use crate::star::star;

@@ -103,7 +103,12 @@ fn a_switch_ends_although_the_nearest_source_is_damaged() {
         it.world.start_machines(1..4)?;
         it.wait("the damaged node's name", |it| {
             let mirror = it.logs(B)[2].live().and_then(|it| it.star.mirror.as_ref());
-            mirror.is_some_and(|it| matches!(it.cause, Some(MirrorCause::SourceDamaged(peer, _)) if peer.cluster.0 == 8 && peer.node.0 == 1))
+            match mirror.and_then(|it| it.cause.clone()) {
+                Some(MirrorCause::SourceDamaged(peer, _)) => {
+                    peer.cluster.0 == 8 && peer.node.0 == 1
+                }
+                _ => false,
+            }
         })?;
         it.world.net.heal(it.world.now_us);
         it.await_acks(B)?;

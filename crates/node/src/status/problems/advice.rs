@@ -1,4 +1,4 @@
-//! Words the engine's causes (`engine/src/trouble.rs`) with their fixes, for the status and the log.
+//! Words the engine's causes (`engine/src/trouble.rs`) with their fixes, for status and log.
 
 use millrace_engine::replica::DoubtView;
 use millrace_engine::shard::Notice;
