@@ -123,12 +123,11 @@ messages! {
         "start the absent node; if it holds records that no other node has, it keeps them, and \
          `millrace status` says so";
     RecordsKept 96 Warn
-        "records left this replica, and are kept in salvaged/: a mirror skipped a gap, or a leader \
-         was elected without this node after a crash",
+        "records left this replica, and are kept in salvaged/: a mirror skipped a gap, they lay \
+         behind damage, or the leader may lack them",
         "`millrace status` names the folder, and the command that prints its records";
     RecordsNotKept 97 Error
-        "a leader was elected without this node after a crash, and the records that only this \
-         node had found no room in salvaged/",
+        "records that the leader may lack left this replica, and found no room in salvaged/",
         "keep more than a tenth of the disk free, and remove old folders from salvaged/";
     LogClosed 19 Error
         "the log is closed until restart",
