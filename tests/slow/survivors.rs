@@ -178,7 +178,9 @@ fn a_file_that_is_removed_under_a_running_node_closes_no_log() {
     wait_until("the packed copy is there", || {
         crate::packing::packed_files(&cluster.data(1)) == 1
     });
-    succeeds(cluster.command("stream set default --retention-bytes 4MiB --yes"));
+    succeeds(
+        cluster.command("stream set default --retention-bytes 4MiB --retention-age none --yes"),
+    );
     cluster.fill_mib("default", 8);
     cluster.wait("the trim", |log| {
         log["log_start_offset"].as_u64() > Some(600)

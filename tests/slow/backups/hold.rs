@@ -105,7 +105,7 @@ fn nodes_that_are_restored_separately_agree_on_the_hold() {
 #[test]
 fn a_hold_that_has_filled_the_disk_can_be_ended() {
     let old = small(Cluster::new(1)).started();
-    succeeds(old.command("stream set default --retention-bytes 4MiB --yes"));
+    succeeds(old.command("stream set default --retention-bytes 4MiB --retention-age none --yes"));
     old.back_up();
     let mount = Mount::ext4(48 << 20);
     let new = small(Cluster::by_hand(1));
