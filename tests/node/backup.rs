@@ -510,7 +510,7 @@ fn a_log_without_its_oldest_file_blocks_no_other() {
     assert_eq!(new.read(1, 1).len(), 5010);
     let start = 5000 - new.read(1, 0).len();
     assert!(
-        start < 5000 && said.contains(&format!("offsets 0 to {start} are lost")),
+        start < 5000 && said.contains(&format!("offsets 0 to {start} (exclusive) are lost")),
         "{said}"
     );
 }
@@ -531,7 +531,11 @@ fn dump_prints_the_records_after_damage_in_a_salvaged_folder() {
     let said = prints(&["dump", path(&single.data(1).join("salvaged/7-0-1"))], 1);
     let printed = (0..6).filter(|it| said.contains(&format!("record {it}")));
     assert_eq!(Vec::from_iter(printed), [0, 2, 4]);
-    for loss in ["offsets 1 to 2", "offsets 3 to 4", "any offsets from 5 on"] {
+    for loss in [
+        "offsets 1 to 2 (exclusive)",
+        "offsets 3 to 4 (exclusive)",
+        "any offsets from 5 on",
+    ] {
         assert!(
             said.contains(&format!("log 7-0: {loss} are lost")),
             "{said}"
