@@ -30,7 +30,7 @@ fn a_log_is_founded_by_all_members() {
         net.node(1)
             .notices
             .iter()
-            .any(|text| text.contains("1 of 2 other members"))
+            .any(|text| text.contains("others: 2, answered: 1"))
     );
     net.start(3, 0);
     net.advance(2_000_000);
