@@ -47,11 +47,12 @@ const ALL: [&str; 16] = [
     "recovery",
     "grants",
     "short_segments",
+    "copy_checks",
 ];
 /// Those that `finalize` takes without being asked.
 const USUAL: &str = "take_over sealed_bytes disk_numbers stopped_links star resize cursors pulses \
                      doubts shared_facts marked_epochs packed_segments recovery grants \
-                     short_segments";
+                     short_segments copy_checks";
 /// A node that was caught up for ten seconds is given its shard back.
 const NOT_GIVEN_BACK: Duration = Duration::from_secs(14);
 
@@ -183,9 +184,9 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     );
 
     let shown = finalize(&cluster, &[]);
-    let words = "cannot be finalized now: node 3 lacks cursors disk_numbers doubts grants \
-                 marked_epochs packed_segments pulses recovery resize sealed_bytes shared_facts \
-                 short_segments star stopped_links take_over; fix: upgrade";
+    let words = "cannot be finalized now: node 3 lacks copy_checks cursors disk_numbers doubts \
+                 grants marked_epochs packed_segments pulses recovery resize sealed_bytes \
+                 shared_facts short_segments star stopped_links take_over; fix: upgrade";
     assert!(
         shown.status.success() && said(&shown).contains(words),
         "{}",
@@ -194,8 +195,9 @@ fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
     assert_not_finalized(
         &cluster,
         &[
-            "node 3 lacks cursors disk_numbers doubts grants marked_epochs packed_segments pulses \
-             recovery resize sealed_bytes shared_facts short_segments star stopped_links take_over",
+            "node 3 lacks copy_checks cursors disk_numbers doubts grants marked_epochs \
+             packed_segments pulses recovery resize sealed_bytes shared_facts short_segments star \
+             stopped_links take_over",
         ],
         "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star resize cursors \
          pulses doubts",
@@ -288,7 +290,7 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
     });
     let words = "(finalized: take_over sealed_bytes disk_numbers stopped_links star resize \
                  cursors pulses doubts shared_facts marked_epochs packed_segments recovery \
-                 grants short_segments, the refused side has: none); fix: start";
+                 grants short_segments copy_checks, the refused side has: none); fix: start";
     for node in cluster.ids() {
         assert!(log(node).contains(words), "node {node}: {}", log(node));
     }

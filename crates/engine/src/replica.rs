@@ -19,6 +19,7 @@ mod adoption;
 mod config;
 mod election;
 mod follower;
+mod last_copy;
 mod leader;
 mod output;
 mod pending;
@@ -416,6 +417,19 @@ impl Replica {
             self.is_outdated |=
                 state.promise().epoch < stopped.epoch || log.log_end() < stopped.block;
             return self.act_on_outdated();
+        }
+        if let (Body::HasBlock(question), Some(_)) = (body, peer) {
+            if self.leader.is_open() {
+                let question = question.clone();
+                state.push(Output::LookUp {
+                    connection,
+                    question,
+                });
+            }
+            return;
+        }
+        if let (Body::HasBlockOk(answer), Some(_)) = (body, peer) {
+            return state.rosters_mut().copy_check().on_answer(answer);
         }
         if let (Body::Where(request), Some(peer)) = (body, peer) {
             self.leader.defer_to(peer, request, state, log);

@@ -559,6 +559,10 @@ impl ReplicatedLog {
             Output::Send { connection, body } => cx.send(connection, body, Vec::new()),
             Output::SendRun(run) => sending::load_run(cx, now, run, buffers),
             Output::ServeFetch(fetch) => sending::load_fetch(cx, fetch),
+            Output::LookUp {
+                connection,
+                question,
+            } => sending::look_up(cx, connection, question),
             Output::Save { token, promise } => self.saves.save_promise(cx, token, promise),
             Output::SaveRoster(roster) => self.saves.set_roster(roster),
             Output::EndDoubt => cx.log.end_doubt(),
@@ -694,6 +698,9 @@ impl ReplicatedLog {
                 sending::send_run(cx, now, &run, loaded, buffers);
             }
             (Purpose::Fetch(fetch), Ok(loaded)) => sending::send_fetch(cx, &fetch, Some(loaded)),
+            (Purpose::LookUp(connection, question), Ok(loaded)) => {
+                sending::answer_look_up(cx, connection, &question, sending::first_crc(loaded));
+            }
             (Purpose::Find(_), _) => panic!("a search is answered by Found"),
             (purpose, Err(error)) => self.on_load_error(now, purpose, *error),
         }
@@ -722,7 +729,7 @@ impl ReplicatedLog {
             Purpose::Read(read) => cx.refuse(read.request, refusal),
             Purpose::Blocks(wanted) => cx.refuse(wanted.request, refusal),
             Purpose::Find(request) => cx.refuse(request, refusal),
-            Purpose::Ahead(_) => {}
+            Purpose::Ahead(_) | Purpose::LookUp(..) => {}
             Purpose::Run(run) if repairable => {
                 cx.replica.run_damaged(now, run.connection);
                 cx.star.run_damaged(run.connection, run.from);

@@ -46,6 +46,8 @@
 //! | 0x34 | Roster | node <-> node, in a resized cluster | | |
 //! | 0x35 | Doubt | replica -> leader, before a Position | | |
 //! | 0x36 | Marked | leader -> replica, before any block | | |
+//! | 0x37 | HasBlock | former holder -> leader, control connection | HasBlockOk | |
+//! | 0x38 | HasBlockOk | leader -> former holder, control connection | | |
 //! | 0x40 | Watch | dialing node -> node, star connection | Report | |
 //! | 0x41 | Report | node -> dialing node, star connection | | |
 //! | 0x42 | Reign | leader -> replica, before Where | | |
@@ -679,6 +681,22 @@ frames! {
     Marked 0x36 {
         /// The highest epoch that began that way, as far as the leader knows.
         epoch: Epoch,
+    }
+    /// A node asks this before it deletes its copy (capability `copy_checks`).
+    HasBlock 0x37 {
+        /// The newest block of the copy that must not be lost.
+        block: BlockNo,
+        /// That block's header CRC, which also covers all earlier blocks.
+        header_crc: u32,
+    }
+    /// The answer of the leader of an open epoch. Any other node sends none.
+    HasBlockOk 0x38 {
+        /// As in the question.
+        block: BlockNo,
+        /// As in the question.
+        header_crc: u32,
+        /// The leader's log has that block, or has been trimmed past it.
+        is_held: bool,
     }
     /// The heartbeat of a star connection.
     Watch 0x40 {

@@ -76,6 +76,8 @@ capabilities! {
         "the node stores and passes on tokens; once finalized, the cluster can get its first one";
     ShortSegments "short_segments" bit 16 since "0.4.0"
         "the node's retention counts blocks, not files; once finalized, age limits end segments";
+    CopyChecks "copy_checks" bit 17 since "0.4.0"
+        "the node understands HasBlock: a former holder keeps a copy that its leader lacks";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.
@@ -214,9 +216,10 @@ mod tests {
             (14, "recovery", "0.3.0"),
             (15, "grants", "0.3.0"),
             (16, "short_segments", "0.4.0"),
+            (17, "copy_checks", "0.4.0"),
         ];
         assert_eq!(rows, published);
-        assert_eq!(Capabilities::HERE.bits(), 0b1_1111_1111_1111_1110);
+        assert_eq!(Capabilities::HERE.bits(), 0b11_1111_1111_1111_1110);
     }
 
     #[test]
@@ -258,6 +261,7 @@ mod tests {
                 "recovery",
                 "grants",
                 "short_segments",
+                "copy_checks",
                 "resize",
                 "cursors",
                 "star",

@@ -44,6 +44,12 @@ enum Fate {
 
 /// Draws a history, and then a fate for each node.
 pub fn run(seed: u64, trace: Traced) -> Ran {
+    let appends = *Rng::new(seed.reverse_bits()).pick(&[0, 150]);
+    run_with(appends, seed, trace)
+}
+
+/// The application offers this many `appends` before the operator arrives.
+fn run_with(appends: u64, seed: u64, trace: Traced) -> Ran {
     let mut rng = Rng::new(seed);
     let (nodes, copies) = *rng.pick(&[
         (3, None),
@@ -98,6 +104,7 @@ pub fn run(seed: u64, trace: Traced) -> Ran {
     if records_commits || rng.flip() {
         site.settle()?;
     }
+    site.unattended_appends = appends;
     strike(site, &fates, &snapshots)
 }
 
@@ -128,6 +135,9 @@ fn strike(mut site: Site, fates: &[Fate], snapshots: &[Volume]) -> Ran {
         site.world.start_node(node)?;
     }
     site.world.run_for(2_000_000)?;
+    let before = site.acked.clone();
+    site.append(site.unattended_appends)?;
+    let surviving = &surviving | &(&site.acked - &before);
     for (node, volume) in unmounted {
         site.mount(node, volume);
         site.world.start_node(node)?;
@@ -172,7 +182,8 @@ fn seeds_that_have_found_a_bug_pass() {
     // An empty file under a link's lag; no roster on any node; a move away from a diverged copy;
     // the old acks of a node that has just become blank; a kill after the first new number.
     const SEEDS: [u64; 5] = [147, 235, 288, 10270, 40231];
-    runs_exactly(|at, trace| run(SEEDS[at as usize], trace), "found", 5);
+    let script = |at, trace| run_with(0, SEEDS[at as usize], trace);
+    runs_exactly(script, "found", 5);
 }
 
 #[test]
@@ -254,5 +265,35 @@ fn a_node_from_a_snapshot_does_not_vote_once_its_leader_has_met_it() {
 
 #[test]
 fn a_former_holder_keeps_what_a_leader_from_a_snapshot_lacks() {
-    runs_exactly(|_, trace| run(40024, trace), "last_copy", 1);
+    runs_exactly(|_, trace| run_with(0, 40024, trace), "last_copy", 1);
+}
+
+#[test]
+fn a_former_holder_keeps_its_copy_after_a_leader_from_a_snapshot_has_outgrown_it() {
+    let script = |seed, trace| {
+        let mut site = Site::found(6, Some(3), seed, trace)?;
+        site.settle()?;
+        let snapshots = Vec::from_iter((0..6).map(|it| site.snapshot(it)));
+        site.append(20)?;
+        site.begin_move(&[1, 2, 3])?;
+        site.settle()?;
+        site.stop(3);
+        for node in [0, 1, 2, 4, 5] {
+            site.mount(node, snapshots[node].clone());
+        }
+        // Their epoch, their roster and their log each overtake those of the absent node.
+        for _ in 0..5 {
+            (0..3).for_each(|node| site.stop(node));
+            for node in [0, 1, 2, 4, 5] {
+                site.world.start_machines(node..node + 1)?;
+            }
+            site.settle()?;
+            site.settle()?;
+        }
+        site.begin_move(&[0, 1, 4])?;
+        site.settle()?;
+        site.append(100)?;
+        strike(site, &[Sound, Sound, Sound, Late, Sound, Sound], &[])
+    };
+    runs_exactly(script, "outgrown", 2);
 }

@@ -30,6 +30,8 @@ pub struct Site {
     pub acked: BTreeSet<BatchId>,
     /// The directories that the operator was told to keep.
     pub aside: Vec<Disk>,
+    /// How many batches the application offers between the disaster and the operator's arrival.
+    pub unattended_appends: u64,
     producer: Client,
 }
 
@@ -57,6 +59,7 @@ impl Site {
             rng,
             acked: BTreeSet::new(),
             aside: Vec::new(),
+            unattended_appends: 0,
             producer,
         };
         ensure(site.append(5)?, Name::Stuck, || {

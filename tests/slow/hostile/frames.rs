@@ -212,6 +212,8 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
         | Body::Roster(_)
         | Body::Doubt(_)
         | Body::Marked(_)
+        | Body::HasBlock(_)
+        | Body::HasBlockOk(_)
         | Body::CursorOk(_)
         | Body::TagOk(_)
         | Body::ClaimOk(_)

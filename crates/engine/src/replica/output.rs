@@ -6,7 +6,7 @@
 use crate::link::{CauseKind, LinkStatus, SendRun};
 use crate::trouble::Trouble;
 use millrace_wire::block::BlockHeader;
-use millrace_wire::body::{Body, FetchOk, ReplicaHistory, Replicate};
+use millrace_wire::body::{Body, FetchOk, HasBlock, ReplicaHistory, Replicate};
 use millrace_wire::checkpoint::LogStart;
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
@@ -43,6 +43,13 @@ pub enum Output {
     SendRun(SendRun),
     /// Load a run of blocks for an opening leader, or for a member's repair, and send it.
     ServeFetch(ServeFetch),
+    /// Tell a former holder whether the log has this block. If that is not known, say nothing.
+    LookUp {
+        /// On which connection.
+        connection: ConnectionId,
+        /// What the former holder has asked.
+        question: HasBlock,
+    },
     /// Write this promise to both copies of the checkpoint, then call `saved(token)`.
     Save {
         /// Names the save.

@@ -12,6 +12,7 @@
 
 use super::adoption;
 use super::election::opening::Phase;
+use super::last_copy::{self, CopyCheck};
 use super::{LogView, Output, Promise, State};
 use crate::faults::{Fault, active};
 use millrace_wire::body::{self, Ping, ReplicaHistory};
@@ -50,10 +51,7 @@ pub struct Rosters {
     peers: BTreeMap<NodeId, Peer>,
     /// The leader that an idle log has heard, with its open epoch and the time.
     watched: Option<(NodeId, Epoch, Time)>,
-    /// Where that leader's log ends, if it has said so since this log became idle.
-    leader_end: Option<BlockNo>,
-    /// The log has had blocks but no roster, because its checkpoint was lost.
-    has_forgotten: bool,
+    copy_check: CopyCheck,
     is_deleting: bool,
     /// From when `--new-member` may declare the log whole.
     adopt_at: Option<Time>,
@@ -216,7 +214,6 @@ impl Rosters {
         let known = self.watched.map_or(self.stamp().epoch, |it| it.1);
         if ping.epoch >= known.max(Epoch(1)) {
             self.watched = Some((peer, ping.epoch, now));
-            self.leader_end = Some(ping.log_end);
         }
     }
 
@@ -232,7 +229,11 @@ impl Rosters {
     }
 
     pub fn deleted(&mut self) {
-        (self.is_deleting, self.has_forgotten) = (false, false);
+        self.is_deleting = false;
+    }
+
+    pub fn copy_check(&mut self) -> &mut CopyCheck {
+        &mut self.copy_check
     }
 
     pub fn adopt_from(&mut self, at: Time) {
@@ -266,13 +267,7 @@ pub fn advance(phase: Phase, state: &mut State, log: &dyn LogView) -> Change {
         return Change::None;
     }
     let shard = state.config().log.shard;
-    let is_whole = state.is_whole();
     let rosters = state.rosters_mut();
-    if !rosters.is_idle(node) {
-        rosters.leader_end = None;
-    }
-    rosters.has_forgotten |= rosters.current.is_none() && log.log_end() > BlockNo(0);
-    rosters.has_forgotten &= !is_whole;
     let mut next = rosters.seen.take().filter(|it| rosters.is_newer(it));
     if rosters.current.is_none() && rosters.all_report(node, |_, it| it.stamp.is_none()) {
         next = next.or_else(|| rosters.cluster_nodes.as_ref()?.first_roster(shard));
@@ -284,9 +279,11 @@ pub fn advance(phase: Phase, state: &mut State, log: &dyn LogView) -> Change {
         }
         Some(roster) => state.save_roster(roster),
         None if must_delete(state, log) && !log.is_truncating() => {
-            state.rosters_mut().is_deleting = true;
-            state.lose_copy(may_be_last_copy(state));
-            return Change::Deletion;
+            if let Some(keeps) = last_copy::must_keep(state, log) {
+                state.rosters_mut().is_deleting = true;
+                state.lose_copy(keeps);
+                return Change::Deletion;
+            }
         }
         None if phase <= Phase::Gathering => adopt(state, log),
         None => {}
@@ -312,18 +309,6 @@ fn must_delete(state: &State, log: &dyn LogView) -> bool {
         && !is_early
         && !active(Fault::DeleteByOldRoster);
     !is_named && !may_be_last && !is_outdated && !roster.stamp.is_first() && has_copy
-}
-
-/// Whether the leader may lack records of this copy. Nodes that start from old copies of their
-/// disks can elect one of themselves, and bring back a roster from before this node held it.
-fn may_be_last_copy(state: &State) -> bool {
-    let rosters = state.rosters();
-    let is_ahead = rosters
-        .leader_end
-        .is_some_and(|end| end < state.high_watermark());
-    (is_ahead || rosters.has_forgotten)
-        && state.membership().is_some()
-        && !active(Fault::DeleteLastCopy)
 }
 
 /// Carries out `--new-member=SHARDS`, once every connected peer has sent its roster.

@@ -404,6 +404,7 @@ impl Net {
         match output {
             Output::SaveRoster(_)
             | Output::Delete { .. }
+            | Output::LookUp { .. }
             | Output::EndDoubt
             | Output::AcceptBoot => {
                 unreachable!("the simulator has rosters and doubts")

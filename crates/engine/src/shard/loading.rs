@@ -6,6 +6,7 @@
 use super::event::{BlocksWanted, Request};
 use super::reads::Read;
 use crate::replica::{SendRun, ServeFetch};
+use millrace_wire::body::HasBlock;
 use millrace_wire::types::{ConnectionId, Offset};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,6 +19,7 @@ pub(super) enum Purpose {
     Blocks(BlocksWanted),
     Run(SendRun),
     Fetch(ServeFetch),
+    LookUp(ConnectionId, HasBlock),
 }
 
 #[derive(Debug, Default)]
@@ -100,7 +102,7 @@ impl Loading {
             *self.reads_of.entry(connection).or_default() += 1;
         }
         self.finds += usize::from(matches!(purpose, Purpose::Find(_)));
-        self.fetches += usize::from(matches!(purpose, Purpose::Fetch(_)));
+        self.fetches += usize::from(is_for_peer(&purpose));
         self.offsets.extend(offset(&purpose).map(|at| (at, id)));
         let before = self.purposes.insert(id, purpose);
         assert!(before.is_none(), "load {id} begins twice");
@@ -122,7 +124,7 @@ impl Loading {
             self.offsets.remove(&(offset, id));
         }
         self.finds -= usize::from(matches!(purpose, Purpose::Find(_)));
-        self.fetches -= usize::from(matches!(purpose, Purpose::Fetch(_)));
+        self.fetches -= usize::from(is_for_peer(&purpose));
         Some(purpose)
     }
 
@@ -139,8 +141,16 @@ fn reader(purpose: &Purpose) -> Option<ConnectionId> {
     match purpose {
         Purpose::Read(read) => Some(read.request.connection),
         Purpose::Blocks(wanted) => Some(wanted.request.connection),
-        Purpose::Ahead(_) | Purpose::Find(_) | Purpose::Run(_) | Purpose::Fetch(_) => None,
+        Purpose::Ahead(_)
+        | Purpose::Find(_)
+        | Purpose::Run(_)
+        | Purpose::Fetch(_)
+        | Purpose::LookUp(..) => None,
     }
+}
+
+fn is_for_peer(purpose: &Purpose) -> bool {
+    matches!(purpose, Purpose::Fetch(_) | Purpose::LookUp(..))
 }
 
 fn request(purpose: &Purpose) -> Option<Request> {
@@ -148,7 +158,7 @@ fn request(purpose: &Purpose) -> Option<Request> {
         Purpose::Read(read) => Some(read.request),
         Purpose::Blocks(wanted) => Some(wanted.request),
         Purpose::Find(request) => Some(*request),
-        Purpose::Ahead(_) | Purpose::Run(_) | Purpose::Fetch(_) => None,
+        Purpose::Ahead(_) | Purpose::Run(_) | Purpose::Fetch(_) | Purpose::LookUp(..) => None,
     }
 }
 

@@ -11,10 +11,10 @@ use crate::buffers::Buffers;
 use crate::replica::{self, SendRun, ServeFetch};
 use crate::wal::{self, Load, Loaded};
 use millrace_wire::block;
-use millrace_wire::body::{CreditLimits, Nack};
+use millrace_wire::body::{CreditLimits, HasBlock, HasBlockOk, Nack};
 use millrace_wire::code::Code;
 use millrace_wire::limits;
-use millrace_wire::types::{BlockNo, Epoch, Time};
+use millrace_wire::types::{BlockNo, ConnectionId, Epoch, Time};
 
 /// Sends the run that a link asks for: at once from memory, or else after a load.
 pub(super) fn load_run(cx: &mut Context, now: Time, run: SendRun, buffers: &mut dyn Buffers) {
@@ -90,6 +90,43 @@ pub(super) fn refuse_fetch(cx: &mut Context, fetch: &ServeFetch) {
         limits: CreditLimits::default(),
     };
     cx.send(fetch.connection, nack.into(), Vec::new());
+}
+
+/// Answers a former holder (`replica/last_copy.rs`): at once from memory, or else after a load.
+pub(super) fn look_up(cx: &mut Context, connection: ConnectionId, question: HasBlock) {
+    let block = question.block;
+    let crc = cx.log.crc_of(block);
+    if crc.is_some() || !(cx.log.log_start().block..cx.log.log_end()).contains(&block) {
+        return answer_look_up(cx, connection, &question, crc);
+    }
+    if cx.loads.fetches() >= limits::MAX_NODES {
+        return;
+    }
+    let (id, from) = (cx.loads.next_id(), wal::From::Block(block));
+    match cx.log.load(id, from, block.next(), 0) {
+        Load::Now(loaded) => answer_look_up(cx, connection, &question, first_crc(&loaded)),
+        Load::Later => cx.loads.begin(id, Purpose::LookUp(connection, question)),
+        Load::NotHeld => {}
+    }
+}
+
+/// `crc` is that of this log's block with the same number, if it has one.
+pub(super) fn answer_look_up(
+    cx: &mut Context,
+    connection: ConnectionId,
+    &HasBlock { block, header_crc }: &HasBlock,
+    crc: Option<u32>,
+) {
+    let answer = HasBlockOk {
+        block,
+        header_crc,
+        is_held: block < cx.log.log_start().block || crc == Some(header_crc),
+    };
+    cx.send(connection, answer.into(), Vec::new());
+}
+
+pub(super) fn first_crc(loaded: &Loaded) -> Option<u32> {
+    loaded.blocks.first().map(|(header, _)| header.header_crc)
 }
 
 /// One payload part for each loaded block, without its padding.

@@ -138,6 +138,17 @@ fn later_peer_bodies() -> Vec<Body> {
         }
         .into(),
         Marked { epoch: E1 }.into(),
+        HasBlock {
+            block: B1,
+            header_crc: C,
+        }
+        .into(),
+        HasBlockOk {
+            block: B1,
+            header_crc: C,
+            is_held: true,
+        }
+        .into(),
     ]
 }
 

@@ -17,7 +17,7 @@ pub fn may_come(data: bool, dialed: bool, body: &Body) -> bool {
     match body {
         Body::Ping(_) | Body::Pong(_) | Body::Sealed(_) | Body::Stopped(_) => true,
         Body::Roster(_) => true,
-        Body::Rest(_) => !data,
+        Body::Rest(_) | Body::HasBlock(_) | Body::HasBlockOk(_) => !data,
         Body::Fetch(_) | Body::FetchOk(_) | Body::Nack(_) => data,
         Body::Where(_) | Body::Replicate(_) | Body::TakeOver(_) | Body::Marked(_) => {
             data && !dialed
@@ -264,8 +264,15 @@ fn rare_frame(input: &mut Input<'_>, status: &LogStatus) -> Body {
     let (epoch, end) = (status.epoch, status.log_end);
     let (epoch, bytes) = (epoch_near(input, epoch), input.u64());
     let [why, block, which, ..] = bytes.to_le_bytes();
-    let block = BlockNo(u64::from(block));
+    let (block, header_crc) = (BlockNo(u64::from(block)), (bytes >> 32) as u32);
     match which % 4 {
+        0 if why >= 192 => HasBlock { block, header_crc }.into(),
+        0 if why >= 128 => HasBlockOk {
+            block,
+            header_crc,
+            is_held: why % 2 == 0,
+        }
+        .into(),
         0 => Stopped { epoch, why, block }.into(),
         1 if why >= 128 => Marked { epoch }.into(),
         1 => Rest { epoch }.into(),

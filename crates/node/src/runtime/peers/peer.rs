@@ -526,6 +526,7 @@ fn may_send(connection: &Connection, body: &Body) -> bool {
         (_, Body::Ping(_) | Body::Pong(_) | Body::Sealed(_) | Body::Stopped(_)) => true,
         (_, Body::Roster(_)) => true,
         (Channel::Control, Body::Pulse(_) | Body::Rest(_)) => true,
+        (Channel::Control, Body::HasBlock(_) | Body::HasBlockOk(_)) => true,
         // Either side may ask the other one for blocks that are damaged in its own log.
         (Channel::Data, Body::Fetch(_) | Body::FetchOk(_) | Body::Nack(_)) => true,
         (
