@@ -1,8 +1,8 @@
 //! `millrace init`: writes the configuration and the secrets of a new node.
 //!
 //! It founds a cluster, empty or from a backup. With `--join` or `--mirror-of`, it asks a running
-//! cluster for the settings. After an error nothing is left of it. `operator/src/join/places.rs`
-//! finds where the node belongs, and `node/src/init.rs` makes the files.
+//! cluster for the settings. After an error nothing is left of it. `operator/src/join/new_node.rs`
+//! has the steps, and `node/src/init.rs` makes the files.
 
 mod renew;
 mod units;
@@ -12,23 +12,23 @@ use super::{ConfigArguments, Failure, credentials, node_address, say};
 use clap::Args;
 use millrace::client::driver::blocking::Client;
 use millrace::config::{Config, Overrides, load};
-use millrace::init::{self, Files, Invitation, JoinToken, Owner, Purpose, Readers, Settings};
+use millrace::init::{self, Files, Invitation, JoinToken, Owner, Readers, Settings};
 use millrace::local::{CA, CONFIG, OPERATOR_TOKEN, SYSTEM_CONFIG};
 use millrace::offline::backup::Backup;
-use millrace::operator::join::places::{self, BackedUp};
-use millrace::operator::{Running, backup, join, restore};
+use millrace::operator::join::new_node::{self, JOIN_TOKEN, Machine, Request, Role};
+use millrace::operator::join::places::BackedUp;
+use millrace::operator::{self, backup, restore};
 use millrace::runtime::{preflight, secret};
 use millrace::security::rules::{Need, Rules};
 use millrace::security::{Security, grants, member};
 use millrace::transport::{Flags, pem};
 use millrace::{Credentials, Error};
-use std::collections::BTreeMap;
+use std::fs;
+use std::io::ErrorKind::PermissionDenied;
 use std::path::{Path, PathBuf, absolute};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::{fs, io};
 
-const JOIN_TOKEN: &str = "join.token";
 /// The example that the Debian package installs as its configuration.
 const PACKAGED: &str = include_str!("../../scripts/package.d/node.toml");
 /// Keys that `--set` must not change, and what to do instead.
@@ -110,54 +110,26 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
     let backup = open_backup(arguments)?;
     let path = absolute(&arguments.config)?;
     let mut files = begin(arguments, &path, &mut settings)?;
-    let (world, own) = (&mut Sockets::new(), arguments.address());
-    let ((mut id, mut nodes), invitation) = match arguments.asked() {
-        None => {
-            make_secrets(arguments, backup.as_ref(), &mut files, &mut settings)?;
-            if let Some(backup) = &backup {
-                places::of_backup(world, own, &backed_up(backup)?, &mut settings)?;
-            }
-            ((1, BTreeMap::new()), None)
-        }
-        Some(address) => {
-            credentials::set(take_secrets(flags, &mut files, &mut settings)?);
-            let is_added = arguments.join.is_some() && arguments.node_id.is_none();
-            let purpose = if is_added {
-                Purpose::Preview
-            } else {
-                Purpose::Settings
-            };
-            let (invitation, Running { status, .. }) = ask_cluster(address, purpose)?;
-            let id = arguments.node_id;
-            accept(&invitation, &chosen, &mut files, &mut settings)?;
-            let place = match arguments.join {
-                Some(_) => places::in_cluster(world, id, &invitation, &status, &mut settings)?,
-                None => places::in_new_site(own, &arguments.site, &status, &mut settings)?,
-            };
-            (place, Some(invitation))
-        }
+    let role = match (&arguments.join, &arguments.mirror_of) {
+        (Some(asked), _) => Role::Member(asked, arguments.node_id),
+        (_, Some(asked)) => Role::Mirror(asked, &arguments.site),
+        _ => Role::Founder(backup.as_ref().map(backed_up).transpose()?),
     };
-    for (key, value) in &chosen {
-        settings.set(key, value)?;
-    }
-    // A new machine may have the address of a dead one.
-    nodes.retain(|_, address| address != arguments.address());
-    let write = |files: &mut Files, id| {
-        let mut nodes = nodes.clone();
-        nodes.insert(id, arguments.address().to_owned());
-        files.write(&path, &settings.clone().into_file(id, &nodes), Readers::All)?;
-        checked(&path)
+    let request = Request {
+        address: arguments.address(),
+        role,
+        chosen: &chosen,
     };
-    let mut config = write(&mut files, id)?;
-    if let Some(address) = arguments.asked() {
-        check_secret(&config, address)?;
-    }
-    // The id is taken last, so that a mistake does not use it up. It may differ by now.
-    if let (Some(address), None) = (&arguments.join, arguments.node_id) {
-        id = ask_cluster(address, Purpose::NewId)?.0.id;
-        fs::remove_file(&path)?;
-        config = write(&mut files, id)?;
-    }
+    let mut machine = NewFiles {
+        arguments,
+        flags: &flags,
+        backup: backup.as_ref(),
+        files: &mut files,
+        path: &path,
+        has_config: false,
+    };
+    let world = &mut Sockets::new();
+    let (config, invitation) = new_node::run(world, &mut machine, &request, settings)?;
     files.claim_data()?;
     let (invitation, backup) = (invitation.as_ref(), backup.as_ref());
     fill_data(arguments, &config, invitation, backup, &mut files)?;
@@ -171,6 +143,61 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
         restore::print_repair(world, &config)?;
     }
     Ok(ExitCode::SUCCESS)
+}
+
+struct NewFiles<'a> {
+    arguments: &'a Arguments,
+    flags: &'a Flags,
+    backup: Option<&'a Backup>,
+    files: &'a mut Files,
+    /// That of the configuration.
+    path: &'a Path,
+    has_config: bool,
+}
+
+impl Machine for NewFiles<'_> {
+    fn make_secrets(&mut self, settings: &mut Settings) -> Result<(), operator::Failure> {
+        Ok(make_secrets(
+            self.arguments,
+            self.backup,
+            self.files,
+            settings,
+        )?)
+    }
+
+    fn take_secrets(&mut self, settings: &mut Settings) -> Result<(), operator::Failure> {
+        credentials::set(take_secrets(self.flags, self.files, settings)?);
+        Ok(())
+    }
+
+    fn write_rules(
+        &mut self,
+        rules: &str,
+        settings: &mut Settings,
+    ) -> Result<(), operator::Failure> {
+        Ok(write_rules(rules, self.files, settings)?)
+    }
+
+    fn write_config(&mut self, text: &str) -> Result<Config, operator::Failure> {
+        if std::mem::replace(&mut self.has_config, true) {
+            fs::remove_file(self.path)?;
+        }
+        self.files.write(self.path, text, Readers::All)?;
+        Ok(checked(self.path)?)
+    }
+
+    fn is_secret_refused(
+        &mut self,
+        config: &Config,
+        address: &str,
+    ) -> Result<bool, operator::Failure> {
+        let Some(secrets) = secret::read(config)? else {
+            return Ok(false);
+        };
+        let security = Arc::new(Security::load(config, Some(secrets))?);
+        let connected = Client::connect_with(address, &member::credentials(&security));
+        Ok(matches!(connected, Err(Error::Io(_, error)) if error.kind() == PermissionDenied))
+    }
 }
 
 fn open_backup(arguments: &Arguments) -> Result<Option<Backup>, Failure> {
@@ -289,7 +316,7 @@ fn make_secrets(
 
 /// The credentials with which to ask the cluster. One that `init` did not found has no join token.
 fn take_secrets(
-    flags: Flags,
+    flags: &Flags,
     files: &mut Files,
     settings: &mut Settings,
 ) -> Result<Credentials, Failure> {
@@ -298,7 +325,7 @@ fn take_secrets(
         .zip(flags.token_file().map(join_token).transpose()?.flatten())
     else {
         // It also explains a file that cannot be read.
-        return flags.load().map_err(Failure::Input);
+        return flags.clone().load().map_err(Failure::Input);
     };
     // The operator's token may have been replaced since the join token was made.
     let beside = path.with_file_name(OPERATOR_TOKEN);
@@ -350,30 +377,6 @@ fn write_rules(rules: &str, files: &mut Files, settings: &mut Settings) -> Resul
     )?)
 }
 
-fn ask_cluster(address: &str, purpose: Purpose) -> Result<(Invitation, Running), Failure> {
-    join::invite(&mut Sockets::new(), address, purpose).map_err(|why| {
-        Failure::Failed(format!(
-            "{why}\nNothing was written. --join takes the --address of a running node, and \
-             --token-file the {JOIN_TOKEN} of its cluster. If the operator's token was replaced, \
-             put the current {OPERATOR_TOKEN} beside that file."
-        ))
-    })
-}
-
-fn accept(
-    invitation: &Invitation,
-    chosen: &[(String, String)],
-    files: &mut Files,
-    settings: &mut Settings,
-) -> Result<(), Failure> {
-    let is_chosen = |key: &str| chosen.iter().any(|(name, _)| name == key);
-    join::take_settings(invitation, is_chosen, settings)?;
-    match &invitation.rules {
-        Some(rules) if !is_chosen("access.file") => write_rules(rules, files, settings),
-        _ => Ok(()),
-    }
-}
-
 fn loaded(path: &Path) -> Result<Config, Failure> {
     let overrides = Overrides {
         file: Some(path.to_owned()),
@@ -393,27 +396,6 @@ fn checked(path: &Path) -> Result<Config, Failure> {
     }
     millrace::admin::bind(&config)?;
     Ok(config)
-}
-
-/// Proves the new node's secret to the node at `address`. A join token keeps the first secret.
-fn check_secret(config: &Config, address: &str) -> Result<(), Failure> {
-    let secrets = secret::read(config)?;
-    // With a CA of nodes, only members may try a secret.
-    if secrets.is_none() || config.tls.node_ca_file.is_some() {
-        return Ok(());
-    }
-    let security = Arc::new(Security::load(config, secrets)?);
-    match Client::connect_with(address, &member::credentials(&security)) {
-        Err(Error::Io(_, error)) if error.kind() == io::ErrorKind::PermissionDenied => {
-            Err(Failure::Failed(format!(
-                "nothing was written: the node at {address} has another secret, and {JOIN_TOKEN} \
-                 holds only the cluster's first; fix: copy that node's secret to a file `new` \
-                 here, and add --set cluster.secret_file=new"
-            )))
-        }
-        // Any other failure says nothing about the secret.
-        _ => Ok(()),
-    }
 }
 
 fn report(arguments: &Arguments, config: &Config, path: &Path) -> Result<(), Failure> {

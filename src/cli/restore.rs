@@ -2,14 +2,10 @@
 
 use super::credentials;
 use super::sockets::Sockets;
-use super::{ConfigArguments, Failure, say};
+use super::{ConfigArguments, Failure};
 use clap::Args;
-use millrace::config::Config;
 use millrace::local::OPERATOR_TOKEN;
-use millrace::offline::restore::makes_secondary;
 use millrace::operator::restore;
-use millrace::security::rules::{Rules, hash};
-use millrace::status::problems::ShellWord;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -51,33 +47,16 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         return Ok(ExitCode::SUCCESS);
     }
     restore::whole(world, &request, arguments.new_cluster)?;
-    if config.access_file.is_some() && !makes_secondary(&config) {
-        print_tokens(&config, arguments.config.file())?;
-    }
+    let beside = arguments
+        .config
+        .file()
+        .map(|it| it.with_file_name(OPERATOR_TOKEN));
+    let operator = beside.and_then(|path| Some((super::token::token_in(&path).ok()?, path)));
+    let rules = config
+        .access_file
+        .as_ref()
+        .map(|it| std::fs::read(it).unwrap_or_default());
+    restore::print_tokens(world, &config, rules.as_deref(), operator)?;
     restore::print_repair(world, &config)?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// A backup has no tokens, so the cluster goes back to those of the access file.
-fn print_tokens(config: &Config, config_file: Option<PathBuf>) -> Result<(), Failure> {
-    say(format_args!(
-        "warning: only the tokens of access.file work now, even those that you had revoked; see \
-         `millrace token list`"
-    ))?;
-    let (Some(file), Some(rules)) = (config_file, &config.access_file) else {
-        return Ok(());
-    };
-    let path = file.with_file_name(OPERATOR_TOKEN);
-    let rules = Rules::parse(&std::fs::read(rules).unwrap_or_default());
-    let listed = rules.map(|it| it.tokens()).unwrap_or_default();
-    let operator = super::token::token_in(&path).map(|it| hash(it.as_bytes()));
-    if operator.is_ok_and(|hash| listed.iter().all(|it| it.hash != hash)) {
-        say(format_args!(
-            "the operator's token was replaced, so run this as soon as the node has started:\n    \
-             millrace token revoke operator --last\n    \
-             millrace token new operator --append --read --cursors --control --from {}",
-            ShellWord(path.display().to_string())
-        ))?;
-    }
-    Ok(())
 }

@@ -5,11 +5,13 @@
 use super::{diverge, encoded, http, nodes, say, stream, table, token};
 use millrace::config::{Config, NodeList};
 use millrace::init::Purpose;
-use millrace::operator::{Answer, Ended, Failure, Line, Order, Outcome, Recipient, Reply, World};
+use millrace::operator::{
+    Answer, Ended, Failure, Line, Order, Outcome, Recipient, Reply, World, star,
+};
 use millrace::recover::Adoption;
 use millrace::runtime::replace;
 use millrace::security::Security;
-use millrace::star::change::{self, OrderError, Plan, Planned};
+use millrace::star::change::{self, Plan, Planned};
 use millrace::types::NodeId;
 use millrace::types::ShardId;
 use millrace::wire::disks::Standing;
@@ -253,26 +255,12 @@ fn adoptions(number: u64, orders: &[(ShardId, Adoption)]) -> serde_json::Value {
 }
 
 fn change_star(to: &Recipient, order: &change::Order) -> Outcome {
-    use OrderError::{Behind, Busy, NotLeader, Unchanged};
-    let (outcome, passing) = match order {
-        change::Order::Apply(plan) => (
-            post(to, "/star/apply", &plan_body(plan).to_string()),
-            vec![Busy, NotLeader, Unchanged],
-        ),
-        change::Order::Switch(id) => (
-            post(to, &format!("/star/switch/{id}"), ""),
-            vec![Busy, NotLeader, Unchanged, Behind(*id)],
-        ),
-        change::Order::Force => (post(to, "/star/force", ""), vec![Busy]),
+    let outcome = match order {
+        change::Order::Apply(plan) => post(to, "/star/apply", &plan_body(plan).to_string()),
+        change::Order::Switch(id) => post(to, &format!("/star/switch/{id}"), ""),
+        change::Order::Force => post(to, "/star/force", ""),
     };
-    // Nodes send an `OrderError` as its text. After any other failure the order may have worked.
-    outcome.map_err(|Failure { text, .. }| {
-        if passing.iter().any(|it| it.to_string() == text) {
-            Failure::temporary(text)
-        } else {
-            Failure::new(text)
-        }
-    })
+    outcome.map_err(|why| star::refusal(order, why.text))
 }
 
 fn plan_body(plan: &Plan) -> Value {

@@ -5,7 +5,8 @@
 pub(super) mod in_force;
 
 use super::credentials::credentials;
-use super::nodes::{self, Nodes};
+use super::nodes::Nodes;
+use super::sockets::Sockets;
 use super::star::end_preview;
 use super::table::{aligned, bytes, cell};
 use super::times::{self, milliseconds};
@@ -15,6 +16,7 @@ use in_force::Copies;
 use millrace::blocking::Streams;
 use millrace::client::streams::Raised;
 use millrace::limits::MAX_SHARDS;
+use millrace::operator;
 use millrace::types::whole;
 use millrace::wire::node_facts::TrimLimits;
 use millrace::wire::streams::{DEFAULT, NAME_RULE, stream_name};
@@ -179,7 +181,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
                 keeps(&made)
             ))?;
             if it.limits.retention() == Retention::new() {
-                warn_of_node_retention(&it.place.nodes, &made.name);
+                let (world, seeds) = (&mut Sockets::new(), &it.place.nodes.addresses);
+                operator::streams::warn_of_node_retention(world, seeds, &made.name)?;
             }
         }
         Action::List { place, json: true } => list_as_json(place)?,
@@ -200,18 +203,6 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         }
     }
     Ok(ExitCode::SUCCESS)
-}
-
-/// An operator who has set `log.retention` may expect it to limit a new stream too.
-fn warn_of_node_retention(given: &Nodes, name: &str) {
-    let status = given.addresses.iter().find_map(|it| nodes::ask(it).ok());
-    let kind = status.and_then(|it| it.resize?.shared_settings.remove("log.retention"));
-    if kind.is_some_and(|it| it != "none") {
-        eprintln!(
-            "warning: log.retention limits only the stream `default`, so {name} can fill the disk; \
-             fix: run `millrace stream set {name} --retention-bytes SIZE --yes`"
-        );
-    }
 }
 
 /// Repairs the streams of a cluster that has just lost the ends of its logs.

@@ -1,5 +1,6 @@
 //! Asks a running cluster for what `millrace init` needs to make a further node.
 
+pub mod new_node;
 pub mod places;
 
 use crate::{Failure, Order, Reply, Running, World, stage};
@@ -7,7 +8,7 @@ use millrace_node::init::{Invitation, Purpose, Settings};
 use millrace_wire::capability::Capability;
 
 /// Asks the running node with the lowest id, so that machines that join together get different ids.
-pub fn invite(
+fn invite(
     world: &mut dyn World,
     address: &str,
     purpose: Purpose,
@@ -36,7 +37,7 @@ pub fn invite(
 }
 
 /// Takes the cluster's settings. Fails if it needs files that the operator has not chosen.
-pub fn take_settings(
+fn take_settings(
     invitation: &Invitation,
     is_chosen: impl Fn(&str) -> bool,
     settings: &mut Settings,

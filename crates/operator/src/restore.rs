@@ -10,11 +10,12 @@ use millrace_node::offline::backup::Backup;
 use millrace_node::offline::restore::{
     Hold, RestoreError, RestoredLog, makes_secondary, restore_logs, restore_shard, shortfalls,
 };
+use millrace_node::security::rules::{Rules, hash};
 use millrace_node::status::problems::ShellWord;
 use millrace_node::status_json::Status;
 use millrace_wire::types::LogId;
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// What both kinds of restore need.
 #[derive(Debug)]
@@ -229,6 +230,39 @@ fn check_founding(
 pub fn print_repair(world: &mut dyn World, config: &Config) -> Result<(), Failure> {
     if config.cluster.stream_shards > 0 && !makes_secondary(config) {
         say!(world, "once the cluster runs, run `millrace stream repair`")?;
+    }
+    Ok(())
+}
+
+/// A backup has no tokens, so the cluster goes back to the `rules` of its access file. `operator`
+/// is the token that commands on this machine send, and its file.
+pub fn print_tokens(
+    world: &mut dyn World,
+    config: &Config,
+    rules: Option<&[u8]>,
+    operator: Option<(String, PathBuf)>,
+) -> Result<(), Failure> {
+    let Some(rules) = rules.filter(|_| !makes_secondary(config)) else {
+        return Ok(());
+    };
+    say!(
+        world,
+        "warning: only the tokens of access.file work now, even those that you had revoked; see \
+         `millrace token list`"
+    )?;
+    let listed = Rules::parse(rules)
+        .map(|it| it.tokens())
+        .unwrap_or_default();
+    if let Some((token, path)) = operator
+        && listed.iter().all(|it| it.hash != hash(token.as_bytes()))
+    {
+        say!(
+            world,
+            "the operator's token was replaced, so run this as soon as the node has started:\n    \
+             millrace token revoke operator --last\n    \
+             millrace token new operator --append --read --cursors --control --from {}",
+            ShellWord(path.display().to_string())
+        )?;
     }
     Ok(())
 }

@@ -16,6 +16,7 @@ mod watch;
 
 pub use add::add;
 pub use apply::apply;
+pub use order::refusal;
 pub use promote::promote;
 pub use switch::switch;
 pub(crate) use watch::decode;

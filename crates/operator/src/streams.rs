@@ -207,3 +207,28 @@ pub fn problem(
         }
     }
 }
+
+/// For a new stream without limits: an operator who has set `log.retention` may expect it to apply.
+pub fn warn_of_node_retention(
+    world: &mut dyn World,
+    seeds: &[String],
+    name: &str,
+) -> Result<(), Failure> {
+    let status = stage::once(world, |survey| {
+        for seed in seeds {
+            if let Ok(status) = survey.status(seed)? {
+                return Ok(Some(status));
+            }
+        }
+        Ok(None)
+    })?;
+    let kind = status.and_then(|it| it.resize?.shared_settings.remove("log.retention"));
+    if kind.is_some_and(|it| it != "none") {
+        note!(
+            world,
+            "warning: log.retention limits only the stream `default`, so {name} can fill the disk; \
+             fix: run `millrace stream set {name} --retention-bytes SIZE --yes`"
+        )?;
+    }
+    Ok(())
+}

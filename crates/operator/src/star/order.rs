@@ -20,6 +20,22 @@ const RETRY: Duration = Duration::from_millis(STAR_START_MS + 2_000);
 /// How long an accepted change may take to reach every shard.
 pub(super) const COMPLETION: Duration = Duration::from_secs(20);
 
+/// The failure of an order that was answered with `text`. It is temporary only if the order had no
+/// effect and may succeed later. Released nodes send an [`OrderError`] as its text alone.
+pub fn refusal(order: &Order, text: String) -> Failure {
+    use OrderError::{Behind, Busy, NotLeader, Unchanged};
+    let passing = match order {
+        Order::Apply(_) => vec![Busy, NotLeader, Unchanged],
+        Order::Switch(id) => vec![Busy, NotLeader, Unchanged, Behind(*id)],
+        Order::Force => vec![Busy],
+    };
+    if passing.iter().any(|it| it.to_string() == text) {
+        Failure::temporary(text)
+    } else {
+        Failure::new(text)
+    }
+}
+
 /// Sends a forced promotion, and repeats it while the node is starting.
 pub(super) fn force(world: &mut dyn World, node: &Seen) -> Result<(), Failure> {
     let order = (node.recipient(), crate::Order::Star(Order::Force));

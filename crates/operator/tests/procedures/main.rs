@@ -4,6 +4,7 @@
 //! follow. `scene.rs` has the documents, and `table.rs` the world in which the command runs.
 
 mod diverge;
+mod init;
 mod nodes;
 mod others;
 mod recover;

@@ -1,10 +1,14 @@
-//! `millrace finalize`, `promote`, `link` and `scrub`.
+//! `millrace finalize`, `promote`, `link`, `scrub`, and small decisions of other commands.
 
 use crate::resize::obey;
 use crate::scene::{Scene, addresses};
 use crate::star::star;
 use crate::table::{Row, does, ends_when_killed, refuses};
-use millrace_operator::{Failure, Order, Outcome, Reply, World, finalize, link, promote, scrub};
+use millrace_engine::star::change::{self, OrderError};
+use millrace_operator::star::refusal;
+use millrace_operator::{Failure, Line, Order, Outcome, Reply, World};
+use millrace_operator::{finalize, link, promote, scrub, streams};
+use millrace_wire::types::OriginId;
 use serde_json::json;
 
 fn finalize(world: &mut dyn World) -> Result<(), Failure> {
@@ -100,4 +104,40 @@ fn a_pause_must_reach_every_named_node_that_runs() {
     ];
     does(&Scene::of(3), pause, rows);
     ends_when_killed(&Scene::of(3), pause);
+}
+
+#[test]
+fn a_new_stream_without_limits_is_warned_of_if_the_nodes_have_one() {
+    let create = |world: &mut dyn World| {
+        streams::warn_of_node_retention(world, &addresses(&[11, 12]), "orders")?;
+        Ok(world.say(Line::Text("end".to_owned()))?)
+    };
+    let limited = json!({ "log.retention": "fifo" });
+    let rows: &[Row] = &[
+        ("so orders can fill the disk", |it| it),
+        ("so orders can fill the disk", |it| it.kill(11)),
+        ("Text(end)\ndone", |it| it.kill(11).kill(12)),
+    ];
+    does(
+        Scene::of(3).set(1, "resize.shared_settings", limited),
+        create,
+        rows,
+    );
+}
+
+#[test]
+fn an_order_of_a_star_is_repeated_only_if_it_had_no_effect() {
+    let (switch, force) = (change::Order::Switch(OriginId(2)), change::Order::Force);
+    let rows = [
+        (&switch, OrderError::NotLeader.to_string(), true),
+        (&switch, OrderError::Behind(OriginId(2)).to_string(), true),
+        (&switch, OrderError::NoEpochs.to_string(), false),
+        (&force, OrderError::Busy.to_string(), true),
+        (&force, OrderError::NotLeader.to_string(), false),
+        (&force, "n11:1: no answer in 10 s".to_owned(), false),
+    ];
+    for (order, text, is_repeated) in rows {
+        let failure = refusal(order, text);
+        assert_eq!(failure.is_temporary(), is_repeated, "{order:?}: {failure}");
+    }
 }
