@@ -406,9 +406,7 @@ impl Net {
             | Output::Delete { .. }
             | Output::LookUp { .. }
             | Output::EndDoubt
-            | Output::AcceptBoot => {
-                unreachable!("the simulator has rosters and doubts")
-            }
+            | Output::AcceptBoot => unreachable!("the simulator has rosters and doubts"),
             Output::Send { connection, body } => self.send(id, connection, body, Vec::new()),
             Output::SendRun(run) => {
                 let mut taken: Vec<BlockHeader> = Vec::new();
