@@ -138,14 +138,21 @@ fn strike(mut site: Site, fates: &[Fate], snapshots: &[Volume]) -> Ran {
     let before = site.acked.clone();
     site.append(site.unattended_appends)?;
     let surviving = &surviving | &(&site.acked - &before);
+    // A move may end on the directories that the volumes now hide. They are then lost disks.
+    let mut hides_copies = false;
     for (node, volume) in unmounted {
-        site.mount(node, volume);
+        let (hidden, _) = site.mount(node, volume);
+        if site.has_moves && !records::intact(&hidden).is_empty() {
+            hides_copies = true;
+            site.aside.push(hidden);
+        }
         site.world.start_node(node)?;
     }
     let has_recovered = operator::attend(&mut site)?;
-    let is_harmless = fates
-        .iter()
-        .all(|it| matches!(it, Sound | Restarted | Unmounted));
+    let is_harmless = !hides_copies
+        && fates
+            .iter()
+            .all(|it| matches!(it, Sound | Restarted | Unmounted));
     ensure(!(is_harmless && has_recovered), Name::Stuck, || {
         "intact disks need a recovery".to_owned()
     })?;
@@ -266,6 +273,17 @@ fn a_node_from_a_snapshot_does_not_vote_once_its_leader_has_met_it() {
 #[test]
 fn a_former_holder_keeps_what_a_leader_from_a_snapshot_lacks() {
     runs_exactly(|_, trace| run_with(0, 40024, trace), "last_copy", 1);
+}
+
+#[test]
+fn a_copy_whose_roster_every_node_has_forgotten_goes_to_salvaged() {
+    runs_exactly(|_, trace| run(1798945000212, trace), "stranded", 1);
+}
+
+#[test]
+fn a_move_may_end_on_nodes_that_run_without_their_volumes() {
+    const SEEDS: [u64; 2] = [1798945001596, 1798945003791];
+    runs_exactly(|at, trace| run(SEEDS[at as usize], trace), "hidden", 2);
 }
 
 #[test]

@@ -32,6 +32,8 @@ pub struct Site {
     pub aside: Vec<Disk>,
     /// How many batches the application offers between the disaster and the operator's arrival.
     pub unattended_appends: u64,
+    /// Whether a move was ordered.
+    pub has_moves: bool,
     producer: Client,
 }
 
@@ -60,6 +62,7 @@ impl Site {
             acked: BTreeSet::new(),
             aside: Vec::new(),
             unattended_appends: 0,
+            has_moves: false,
             producer,
         };
         ensure(site.append(5)?, Name::Stuck, || {
@@ -119,6 +122,7 @@ impl Site {
     }
 
     pub fn begin_move(&mut self, to: &[usize]) -> Checked {
+        self.has_moves = true;
         self.tell_all(|| Event::Move(group(to)))
     }
 

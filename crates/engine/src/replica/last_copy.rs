@@ -11,7 +11,17 @@ use millrace_wire::body::{HasBlock, HasBlockOk};
 use millrace_wire::capability::Capability;
 use millrace_wire::types::Time;
 
-/// The question in flight, and the answer that has not been used yet.
+/// What is known about the leader's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Finding {
+    /// The copy is empty or a mirror's, or no leader can answer.
+    NotAsked,
+    Awaited,
+    Held,
+    Lacking,
+}
+
+/// When the leader was last asked, and what it has answered.
 #[derive(Debug, Default)]
 pub struct CopyCheck {
     asked_at: Option<Time>,
@@ -26,26 +36,28 @@ impl CopyCheck {
     }
 }
 
-/// Whether the copy must go to `salvaged/`; none until the leader has answered. The leader's
-/// heartbeats lead to further calls, which repeat a lost question.
-pub fn must_keep(state: &mut State, log: &dyn LogView) -> Option<bool> {
-    // A mirror's records are at the primary.
+/// Whether the leader holds the copy's records. The leader's heartbeats lead to further calls,
+/// which repeat a lost question.
+pub fn check(state: &mut State, log: &dyn LogView) -> Finding {
     let needs_proof = state.membership().is_some() && !log.is_empty();
     let Some((leader, _)) = state.watched().filter(|_| needs_proof) else {
-        return Some(false);
+        return Finding::NotAsked;
     };
     let (control, capabilities) = state.rosters().peer(leader);
     if !capabilities.has(Capability::CopyChecks) || active(Fault::DeleteLastCopy) {
-        return Some(false);
+        return Finding::NotAsked;
     }
     let (question, now) = (question(state, log), state.now());
     let patience_us = state.config().rpc_timeout_us;
     let check = state.rosters_mut().copy_check();
-    if let Some(answer) = check.answer.take()
+    if let Some(answer) = &check.answer
         && (answer.block, answer.header_crc) == (question.block, question.header_crc)
     {
-        check.asked_at = None;
-        return Some(!answer.is_held);
+        return if answer.is_held {
+            Finding::Held
+        } else {
+            Finding::Lacking
+        };
     }
     if let Some(connection) = control
         && check
@@ -55,7 +67,7 @@ pub fn must_keep(state: &mut State, log: &dyn LogView) -> Option<bool> {
         check.asked_at = Some(now);
         state.send(connection, question);
     }
-    None
+    Finding::Awaited
 }
 
 /// A leader may lack blocks that were never committed. But a replica that has lost its history

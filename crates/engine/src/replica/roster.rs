@@ -12,7 +12,7 @@
 
 use super::adoption;
 use super::election::opening::Phase;
-use super::last_copy::{self, CopyCheck};
+use super::last_copy::{self, CopyCheck, Finding};
 use super::{LogView, Output, Promise, State};
 use crate::faults::{Fault, active};
 use millrace_wire::body::{self, Ping, ReplicaHistory};
@@ -229,7 +229,7 @@ impl Rosters {
     }
 
     pub fn deleted(&mut self) {
-        self.is_deleting = false;
+        (self.is_deleting, self.copy_check) = Default::default();
     }
 
     pub fn copy_check(&mut self) -> &mut CopyCheck {
@@ -278,17 +278,38 @@ pub fn advance(phase: Phase, state: &mut State, log: &dyn LogView) -> Change {
             return Change::FirstRoster;
         }
         Some(roster) => state.save_roster(roster),
-        None if must_delete(state, log) && !log.is_truncating() => {
-            if let Some(keeps) = last_copy::must_keep(state, log) {
-                state.rosters_mut().is_deleting = true;
-                state.lose_copy(keeps);
-                return Change::Deletion;
-            }
+        None if let Some(keeps) = deletion(state, log) => {
+            state.rosters_mut().is_deleting = true;
+            state.lose_copy(keeps);
+            return Change::Deletion;
         }
         None if phase <= Phase::Gathering => adopt(state, log),
         None => {}
     }
     Change::None
+}
+
+/// Whether the copy goes to `salvaged/`, if it must leave the log now.
+fn deletion(state: &mut State, log: &dyn LogView) -> Option<bool> {
+    if !state.is_idle() || log.is_truncating() {
+        return None;
+    }
+    let has_moved = must_delete(state, log);
+    // No node knows the roster that gave this node its copy, and the log runs without it.
+    let (node, rosters) = (state.config().node, state.rosters());
+    let is_stranded = !log.is_empty()
+        && rosters.is_informed(node)
+        && rosters
+            .current()
+            .is_some_and(|it| !it.holders().contains(&node));
+    if !has_moved && !is_stranded {
+        return None;
+    }
+    match last_copy::check(state, log) {
+        Finding::Lacking => Some(true),
+        Finding::NotAsked | Finding::Held if has_moved => Some(false),
+        _ => None,
+    }
 }
 
 fn must_delete(state: &State, log: &dyn LogView) -> bool {
