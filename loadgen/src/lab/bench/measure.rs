@@ -51,10 +51,13 @@ pub struct Side<'a> {
 }
 
 impl Side<'_> {
-    fn name(&self) -> &str {
-        match self.variant.name {
-            "" => &self.build.name,
-            name => name,
+    /// The name of its variant, unless only the builds differ or the variant has none.
+    fn name(&self, builds: &[Build]) -> &str {
+        let compares_builds = self.case.variants.len() == 1 && builds.len() > 1;
+        if compares_builds || self.variant.name.is_empty() {
+            &self.build.name
+        } else {
+            self.variant.name
         }
     }
 }
@@ -102,7 +105,8 @@ impl<'a> Runner<'a> {
     /// Runs a case `--repeat` times. Returns a series for each side.
     pub fn run(&mut self, case: &Case, builds: &[Build]) -> Vec<Series> {
         let (sides, in_turns) = sides(case, builds);
-        let empty = |side: &Side| Series::new(side.name(), side.variant.is_old && builds.len() < 2);
+        let is_left_out = |side: &Side| side.variant.is_old && builds.len() < 2;
+        let empty = |side: &Side| Series::new(side.name(builds), is_left_out(side));
         let mut all: Vec<Series> = sides.iter().map(empty).collect();
         let (name, repeat) = (case.name, self.args.repeat);
         for round in 1..=repeat {
@@ -123,7 +127,7 @@ impl<'a> Runner<'a> {
                 let side = sides[index];
                 say(&format!(
                     "{name:<12} {:<12} {round} of {repeat}",
-                    side.name()
+                    side.name(builds)
                 ));
                 let mut measured = Round::default();
                 if let Err(failure) = self.long_run(side, &all, &mut measured, verifies) {

@@ -30,7 +30,7 @@ use crate::disk::space;
 use crate::local::init;
 use crate::output::{print, write_json};
 use crate::signals::catch_signals;
-use cases::{Case, Group, NODES};
+use cases::{Case, Group, NODES, Variant};
 use limits::Machine;
 use measure::{Build, Runner, TURN_S};
 use results::{Outcome, Results};
@@ -43,8 +43,9 @@ const USED_BYTES: u64 = 40_000_000_000;
 pub struct BenchArgs {
     #[command(flatten)]
     paths: Paths,
-    /// Only the cases or groups (speed, used) of these names, separated by commas. The group used
-    /// runs only if it or its cases are named; scripts/bench --help describes all cases
+    /// Only the cases or groups (speed, used) of these names, separated by commas. CASE/VARIANT
+    /// names one variant. The group used runs only if it or its cases are named; scripts/bench
+    /// --help describes all cases
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Runs of each case; the median counts
@@ -158,21 +159,47 @@ fn check_flags(args: &BenchArgs) -> Result<(), Failure> {
 
 fn chosen(only: &[String]) -> Result<Vec<Case>, Failure> {
     let mut cases = cases::all();
-    let means = |name: &str, case: &Case| name == case.name || Some(name) == case.group.name();
-    let is_unknown = |name: &&String| !cases.iter().any(|case| means(name, case));
-    if let Some(other) = only.iter().find(is_unknown) {
-        let names: Vec<_> = cases.iter().map(|case| case.name).collect();
-        return Err(Failure::BadInput(format!(
-            "--only {other}: no such case; there are {}, and the groups speed and used",
-            names.join(", ")
-        )));
-    }
     if only.is_empty() {
         cases.retain(|case| case.group != Group::Used);
-    } else {
-        cases.retain(|case| only.iter().any(|name| means(name, case)));
+        return Ok(cases);
     }
+    only.iter().try_for_each(|name| check_name(name, &cases))?;
+    for case in &mut cases {
+        let is_chosen = |it: &&Variant| only.iter().any(|name| means(name, case, it));
+        let variants = Vec::from_iter(case.variants.iter().filter(is_chosen).cloned());
+        let runs = |name| variants.iter().any(|it| it.name == name);
+        case.ratios
+            .retain(|(one, over, _)| runs(*one) && runs(*over));
+        case.variants = variants;
+    }
+    cases.retain(|case| !case.variants.is_empty());
     Ok(cases)
+}
+
+/// Whether a name of `--only` includes this variant.
+fn means(name: &str, case: &Case, variant: &Variant) -> bool {
+    let (whole, part) = name.split_once('/').unwrap_or((name, variant.name));
+    part == variant.name && (whole == case.name || Some(whole) == case.group.name())
+}
+
+fn check_name(name: &str, cases: &[Case]) -> Result<(), Failure> {
+    let is_meant = |case: &Case| case.variants.iter().any(|it| means(name, case, it));
+    if cases.iter().any(is_meant) {
+        return Ok(());
+    }
+    let whole = name.split_once('/').map_or(name, |(whole, _)| whole);
+    let why = match cases.iter().find(|case| case.name == whole) {
+        Some(case) if case.variants.len() == 1 => format!("{whole} has no variants"),
+        Some(case) => {
+            let names = Vec::from_iter(case.variants.iter().map(|it| it.name));
+            format!("no such variant; there are {}", names.join(", "))
+        }
+        None => {
+            let names = Vec::from_iter(cases.iter().map(|case| case.name)).join(", ");
+            format!("no such case; there are {names}, and the groups speed and used")
+        }
+    };
+    Err(Failure::BadInput(format!("--only {name}: {why}")))
 }
 
 fn builds(args: &BenchArgs) -> Result<Vec<Build>, Failure> {
@@ -220,3 +247,7 @@ fn save(args: &BenchArgs, results: &Results) -> Result<(), Failure> {
     }
     Ok(())
 }
+
+#[cfg(test)]
+#[path = "bench_tests.rs"]
+mod tests;
