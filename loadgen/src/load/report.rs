@@ -174,6 +174,9 @@ pub struct Report {
     pub shards: Vec<ShardReport>,
     /// Records that were due by the timetable and never sent.
     pub unsent: u64,
+    /// The start of the warm-up, microseconds since 1970.
+    #[serde(default)]
+    pub began_us: Option<u64>,
     /// Seconds of warm-up.
     pub warmup_s: f64,
     /// Connections used.

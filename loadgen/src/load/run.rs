@@ -454,9 +454,9 @@ fn load(
             timeout: args.timeout_ms.map(|ms| Duration::from_millis(ms.into())),
             metadata: metadata.clone(),
         };
-        library::drive(plan.clone(), library, progress)
+        library::drive(plan.clone(), library, Arc::clone(&progress))
     } else {
-        driver::drive(plan.clone(), progress)
+        driver::drive(plan.clone(), Arc::clone(&progress))
     };
     let outcome = outcome.map_err(Failure::failed)?;
     let mut report = describe(args, plan);
@@ -467,6 +467,7 @@ fn load(
     if let Some(read) = &mut report.read {
         read.disk_read_bytes = report.window.map(|window| window.read_bytes);
     }
+    report.began_us = progress.began().map(|(_, wall_us)| wall_us);
     report.timeline = outcome.timeline;
     report.count(&outcome.stats, &plan.logs);
     Ok((report, outcome.entries))

@@ -26,6 +26,9 @@ pub struct Slice {
     pub acked: u64,
     /// The latency of the acked batches; none without an ack.
     pub latency_us: Option<Latency>,
+    /// The p99 of this slice and all earlier ones together; none without an ack.
+    #[serde(default)]
+    pub p99_so_far_us: Option<u64>,
 }
 
 /// The slices so far, and the open one.
@@ -37,6 +40,8 @@ pub struct Timeline {
     slices: Vec<Slice>,
     acked: u64,
     latency_us: Histogram<u64>,
+    /// The latencies of all closed slices.
+    so_far_us: Histogram<u64>,
 }
 
 impl Timeline {
@@ -50,6 +55,7 @@ impl Timeline {
             slices: Vec::new(),
             acked: 0,
             latency_us: histogram(),
+            so_far_us: histogram(),
         }
     }
 
@@ -72,10 +78,13 @@ impl Timeline {
     fn close_until(&mut self, now_ns: u64) {
         let whole = now_ns.saturating_sub(self.from_ns) / self.slice_ns;
         while self.slices.len() < self.count.min(whole as usize) {
+            self.so_far_us += &self.latency_us;
+            let so_far_us = &self.so_far_us;
             self.slices.push(Slice {
                 seconds: self.slice_ns as f64 / 1e9,
                 acked: self.acked,
                 latency_us: (self.acked > 0).then(|| Latency::from(&self.latency_us)),
+                p99_so_far_us: (!so_far_us.is_empty()).then(|| so_far_us.value_at_quantile(0.99)),
             });
             self.acked = 0;
             self.latency_us.reset();

@@ -20,6 +20,19 @@ fn a_stall_shows_as_empty_slices_and_a_peak() {
 }
 
 #[test]
+fn the_p99_so_far_covers_earlier_slices_and_no_later_one() {
+    let mut timeline = Timeline::new(Duration::ZERO, Duration::from_millis(400));
+    (0..199).for_each(|_| timeline.acked(1, 149 * MS, 150 * MS));
+    // One slow batch in 200 is beyond the p99. Eleven in 210 are not.
+    timeline.acked(1, 200 * MS, 250 * MS);
+    (0..10).for_each(|_| timeline.acked(1, 300 * MS, 350 * MS));
+    let slices = timeline.finish(400 * MS);
+    let ms = |slice: &Slice| slice.p99_so_far_us.map(|us| us / 1000);
+    let so_far = Vec::from_iter(slices.iter().map(ms));
+    assert_eq!(so_far, [None, Some(1), Some(1), Some(50)]);
+}
+
+#[test]
 fn a_long_run_has_longer_slices_and_an_early_end_has_fewer() {
     let hour = || Timeline::new(Duration::ZERO, Duration::from_secs(3600));
     let slices = hour().finish(3_600_000 * MS);

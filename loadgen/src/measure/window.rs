@@ -38,6 +38,9 @@ pub struct Window {
     /// Blocks added to the logs.
     #[serde(default)]
     pub blocks: u64,
+    /// Bytes of those blocks in their segments, with padding.
+    #[serde(default)]
+    pub segment_bytes: u64,
     /// Bytes of blocks sent to followers.
     pub link_bytes: u64,
     /// Share of the machine's CPU time that was idle or waited for a disk.
@@ -65,6 +68,11 @@ impl Window {
             return f64::NAN;
         }
         self.write_bytes as f64 / (self.nodes * self.acked * record_bytes) as f64
+    }
+
+    /// Bytes that a node added to its segments for each acknowledged value byte.
+    pub fn filled_per_byte(&self, record_bytes: u64) -> f64 {
+        self.segment_bytes as f64 / (self.nodes * self.acked * record_bytes) as f64
     }
 
     /// Bytes sent to a follower for each acknowledged value byte.
@@ -178,6 +186,7 @@ impl Reading {
             }),
             read_bytes: grown(&|reading| reading.processes.iter().map(|one| one.read_bytes).sum()),
             blocks: of_logs(|log| log.log_end),
+            segment_bytes: of_logs(|log| log.counters.bytes_written),
             link_bytes: of_nodes(&|status| status.links.iter().map(|link| link.sent_bytes).sum()),
             idle_share: idle as f64 / all.max(1) as f64,
             rolls: of_nodes(&|status| {

@@ -229,6 +229,7 @@ impl<'a> Runner<'a> {
                     seconds: window.seconds,
                     acked: window.acked,
                     latency_us: run.report.latency_us,
+                    p99_so_far_us: run.report.latency_us.map(|it| it.p99),
                 };
                 run.report.timeline = run.report.window.map(slice).into_iter().collect();
                 runs[index].extend((round > 0).then_some(run));

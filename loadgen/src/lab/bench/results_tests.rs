@@ -18,6 +18,7 @@ fn run(acked: u64) -> Run {
         seconds: 0.1,
         acked,
         latency_us,
+        p99_so_far_us: None,
     };
     let window = Window {
         seconds: 1.0,
