@@ -13,12 +13,17 @@ use Step::*;
 pub const NODES: u64 = 3;
 
 /// One action of a variant.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Step {
     /// A measured load with these flags.
     Load(&'static str),
     /// A load of one second without warm-up.
     BriefLoad(&'static str),
+    /// Creates a stream of 12 shards, which takes the variant's loads. If it `trims`, its age limit
+    /// is half of the measured time, and a run without a trim fails.
+    Stream { trims: bool },
+    /// A load of one second that gives the logs their files. Then waits until those are prepared.
+    Prepare(&'static str),
     /// A closed loop that finds the highest rate.
     HighestRate(&'static str),
     /// A measured load at this share of the highest rate that the case's first variant found.
@@ -40,6 +45,15 @@ pub enum Step {
     Fio { like: &'static str, files: u64 },
 }
 
+/// What `watcher.rs` samples during a measured load.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Watch {
+    /// The segment files and the disk. This asks nothing of the nodes.
+    Files,
+    /// Those, and the nodes' metrics of packing.
+    Packing,
+}
+
 /// One way to run a case.
 #[derive(Clone, Debug)]
 pub struct Variant {
@@ -58,6 +72,9 @@ pub struct Variant {
     pub cores: u16,
     /// `section.key=value`, separated by spaces.
     pub settings: &'static str,
+    /// Raises `--seconds`, unless `--short` is given.
+    pub least_seconds: f64,
+    pub watch: Option<Watch>,
     pub steps: Vec<Step>,
 }
 
@@ -71,6 +88,8 @@ fn variant(name: &'static str, steps: &[Step]) -> Variant {
         shards: 3,
         cores: 1,
         settings: "",
+        least_seconds: 0.0,
+        watch: None,
         steps: steps.to_vec(),
     }
 }
@@ -111,10 +130,26 @@ impl Variant {
         self
     }
 
-    /// The flags of its load, if that load is its only step. Only such a variant can take turns.
+    fn lasting(mut self, least_seconds: f64) -> Variant {
+        self.least_seconds = least_seconds;
+        self
+    }
+
+    fn watched(mut self, watch: Watch) -> Variant {
+        self.watch = Some(watch);
+        self
+    }
+
+    /// Whether its loads go to a stream of their own instead of `default`.
+    pub fn has_stream(&self) -> bool {
+        self.steps.iter().any(|step| matches!(step, Stream { .. }))
+    }
+
+    /// The flags of its load, if that load is its only step. Only such a variant can take turns,
+    /// and only without a watcher.
     pub fn only_load(&self) -> Option<&'static str> {
         match self.steps[..] {
-            [Load(flags)] => Some(flags),
+            [Load(flags)] if self.watch.is_none() => Some(flags),
             _ => None,
         }
     }
@@ -261,6 +296,7 @@ pub fn all() -> Vec<Case> {
                 library(),
                 storage(),
                 scale(),
+                steady_state(),
             ]
             .concat(),
         ))
@@ -622,6 +658,61 @@ fn scale() -> Vec<Case> {
             .with(variant("32", &[Idle(0)]).shards(32).cores(32))
             .with(variant("64", &[Idle(0)]).shards(64).cores(64))
             .ratio("64", "32", Sockets),
+    ]
+}
+
+/// One default producer with keys, and a thread that follows all shards.
+macro_rules! followed {
+    ($more:literal) => {
+        concat!(
+            "--library --readers 1 --key-count 20000 --connections 1 ",
+            $more
+        )
+    };
+}
+
+const EVERYDAY: &str = followed!("--batch-records 1 --in-flight 256000 --rate 10000");
+/// Each record is a block of its own, so no load pads more blocks a second.
+const UNBATCHED: &str = "--batch-records 1 --connections 12 --in-flight 1";
+
+#[rustfmt::skip]
+fn steady_state() -> Vec<Case> {
+    let steady = |name, flags, trims| {
+        variant(name, &[Stream { trims }, Prepare(flags), Load(flags)])
+            .untouched()
+            .watched(Watch::Packing)
+            .lasting(180.0)
+    };
+    let unbatched = |name, load| {
+        variant(name, &[Prepare(UNBATCHED), load]).shards(12).watched(Watch::Packing)
+    };
+    let on = |name, shards, flags| {
+        variant(name, &[Prepare(flags), Load(flags)]).shards(shards).watched(Watch::Files)
+    };
+    let full = "--library --key-count 20000 --connections 1 --in-flight 2560";
+    let light = "--library --key-count 20000 --connections 1 --batch-records 1 --in-flight 256000 \
+                 --rate 10000";
+    vec![
+        case("steady", "minutes of load with keys on a stream of 12 shards, with a reader")
+            .with(steady("everyday", EVERYDAY, false))
+            // Segments end every 30 s, and the first ones are trimmed after 150 s.
+            .with(steady("retention", EVERYDAY, true).lasting(240.0))
+            .with(steady("200k", followed!("--in-flight 2560 --rate 200000"), false)),
+        case("packing-full", "single records on 12 shards: at full load, and at 0.48 of its rate")
+            .with(unbatched("full", Load(UNBATCHED)))
+            .with(unbatched("half", PartLoad(UNBATCHED, 0.48))),
+        case("shard-count", "one producer with keys on 1 to 64 shards: full load, and 10,000/s")
+            // With default segments, 64 shards would reserve 39 GB.
+            .set("log.segment_bytes=16777216")
+            .with(on("full-1", 1, full))
+            .with(on("full-3", 3, full))
+            .with(on("full-12", 12, full))
+            .with(on("full-64", 64, full))
+            .with(on("10k-1", 1, light))
+            .with(on("10k-3", 3, light))
+            .with(on("10k-12", 12, light))
+            .with(on("10k-64", 64, light))
+            .ratio("full-64", "full-3", RecordsPerS),
     ]
 }
 

@@ -24,7 +24,8 @@ fn every_released_case_is_in_its_group() {
         "reads follow read-latency awaited keys producers everyday everyday-full rounds \
          rounds-64 rounds-full rounds-1 rounds-1000 rounds-wan core-tuning batch-tuning \
          size-tuning two-cores logs-32 loads headline bulk latency quarter keys-64 keys-1024 \
-         fifo-1k fifo-16k packing zero-copy shards pool busy-shard memory cores idle-cores"
+         fifo-1k fifo-16k packing zero-copy shards pool busy-shard memory cores idle-cores \
+         steady packing-full shard-count"
     );
 }
 
@@ -51,6 +52,7 @@ fn loads_have_valid_flags_and_variants_name_each_other() {
                 match step {
                     Load(flags)
                     | BriefLoad(flags)
+                    | Prepare(flags)
                     | HighestRate(flags)
                     | PartLoad(flags, _)
                     | Worked { flags, .. } => {

@@ -34,6 +34,10 @@ pub enum Figure {
     P50Ms,
     P99Ms,
     P999Ms,
+    /// The p99 of the measured time before any loaded log rolled.
+    UnrolledP99Ms,
+    /// The length of that time.
+    UnrolledS,
     /// The part of the latency before the load generator sent the batch.
     LateP99Ms,
     FloorP50Ms,
@@ -52,12 +56,24 @@ pub enum Figure {
     Handoffs,
     MachineIdlePercent,
     WrittenPerByte,
+    /// What the block device wrote for each value byte and node, whichever process caused it.
+    DevicePerByte,
+    /// What a node added to its segments for each value byte, before any packing.
+    FilledPerByte,
     /// A node's blocks with their padding, for each value byte.
     KeptPerByte,
     SentPerByte,
     CodecRatio,
     BlockBytes,
     Rolls,
+    /// The rolls in the measured time of the loaded log that rolled least, on any node.
+    FewestRolls,
+    /// The most segments of one log that waited for packing in a sample.
+    MostUnpacked,
+    /// Samples in which appends had waited for packing within the last two seconds.
+    PackingWaits,
+    /// All samples that the nodes gave of their packing.
+    PackingSamples,
     ScrubbedMb,
     TrimmedBlocks,
     /// 1 if all nodes gave their status at both ends of the measured time, else 0.
@@ -84,7 +100,8 @@ pub enum Figure {
 }
 
 /// Ratios of two figures, reported for every variant that has both.
-pub const SHARES: [(Figure, Figure); 6] = [
+pub const SHARES: [(Figure, Figure); 7] = [
+    (P99Ms, UnrolledP99Ms),
     (MbPerS, ReferenceMbPerS),
     (P50Ms, FloorP50Ms),
     (P99Ms, FloorP99Ms),
@@ -107,6 +124,8 @@ impl Figure {
             P50Ms => "append p50 ms",
             P99Ms => "append p99 ms",
             P999Ms => "append p99.9 ms",
+            UnrolledP99Ms => "p99 ms before any roll",
+            UnrolledS => "seconds before any roll",
             LateP99Ms => "sent late, p99 ms",
             FloorP50Ms => "floor p50 ms",
             FloorP99Ms => "floor p99 ms",
@@ -120,11 +139,17 @@ impl Figure {
             Handoffs => "requests handed on",
             MachineIdlePercent => "machine idle, %",
             WrittenPerByte => "bytes written a byte",
+            DevicePerByte => "bytes to the device a byte",
+            FilledPerByte => "bytes into segments a byte",
             KeptPerByte => "bytes kept a byte",
             SentPerByte => "bytes on a link a byte",
             CodecRatio => "codec ratio",
             BlockBytes => "bytes a block",
             Rolls => "segments begun",
+            FewestRolls => "fewest rolls of a log",
+            MostUnpacked => "most unpacked segments",
+            PackingWaits => "samples with a packing wait",
+            PackingSamples => "samples of packing",
             ScrubbedMb => "MB scrubbed",
             TrimmedBlocks => "blocks trimmed",
             StatusAnswers => "status answers (1: yes)",
@@ -262,6 +287,7 @@ fn costs(window: &Window, record_bytes: u64) -> Figures {
         (CpuUsPerBlock, window.cpu_s * 1e6 / window.blocks_of_node()),
         (MachineIdlePercent, 100.0 * window.idle_share),
         (WrittenPerByte, window.written_per_byte(record_bytes)),
+        (FilledPerByte, window.filled_per_byte(record_bytes)),
         (SentPerByte, window.sent_per_byte(record_bytes)),
         (BlockBytes, window.block_bytes()),
         (Handoffs, window.handoffs as f64),

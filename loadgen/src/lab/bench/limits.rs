@@ -8,6 +8,7 @@ use std::hint::black_box;
 use std::io::{self, Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::os::fd::AsRawFd;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
@@ -142,6 +143,16 @@ pub(super) fn flush(work: &Path) {
         // SAFETY: the descriptor is open. A failure only leaves the work pending.
         unsafe { libc::syncfs(folder.as_raw_fd()) };
     }
+}
+
+/// The bytes written so far to the block device of `work`; none if it has no device of its own.
+pub(super) fn device_bytes(work: &Path) -> Option<u64> {
+    let device = fs::metadata(work).ok()?.dev();
+    let (major, minor) = (libc::major(device), libc::minor(device));
+    let counters = fs::read_to_string(format!("/sys/dev/block/{major}:{minor}/stat")).ok()?;
+    // The kernel counts sectors of 512 bytes, whatever the device's own are.
+    let sectors: u64 = counters.split_whitespace().nth(6)?.parse().ok()?;
+    Some(512 * sectors)
 }
 
 /// Runs a measuring program on a quiet disk, and picks figures from the JSON at the end of its

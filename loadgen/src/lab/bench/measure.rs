@@ -158,12 +158,16 @@ impl<'a> Runner<'a> {
         verifies: bool,
     ) -> Result<(), Failure> {
         let before = self.disk_before()?;
+        let seconds = match self.args.short {
+            true => self.args.seconds,
+            false => self.args.seconds.max(side.variant.least_seconds),
+        };
         let steps = Steps {
             side,
             own: &self.paths,
             settings: &self.args.set.join(" "),
             warmup_s: self.args.warmup,
-            seconds: self.args.seconds,
+            seconds,
             earlier,
             verifies,
         };

@@ -2,9 +2,9 @@
 //! comparisons of two sides.
 //!
 //! This file has the flags and the order of the work. `measure.rs` and `steps.rs` run the loads,
-//! `workers.rs` reads beside them, and `limits.rs` measures the machine. `results.rs` sums up the
-//! `figures.rs` of all runs, with the verdicts of `paired.rs`. `table.rs` and `html.rs` show the
-//! results.
+//! `workers.rs` reads beside them, `watcher.rs` samples the nodes' background work, and `limits.rs`
+//! measures the machine. `results.rs` sums up the `figures.rs` of all runs, with the verdicts of
+//! `paired.rs`. `table.rs` and `html.rs` show the results.
 
 mod cases;
 mod chart;
@@ -16,6 +16,7 @@ pub(super) mod paired;
 mod results;
 mod steps;
 mod table;
+mod watcher;
 mod workers;
 
 use std::fs::{self, File};
@@ -57,6 +58,9 @@ pub struct BenchArgs {
     /// Seconds of load before measuring
     #[arg(long, default_value_t = 5.0)]
     warmup: f64,
+    /// Measure for --seconds even in cases that need longer, to try them out
+    #[arg(long)]
+    short: bool,
     /// Differences below this percentage count as noise
     #[arg(long, default_value_t = 3.0)]
     noise: f64,
@@ -108,7 +112,7 @@ pub fn bench(args: &BenchArgs) -> Result<bool, Failure> {
         written = written.max(USED_BYTES);
     }
     space::check(&paths.work, NODES, written)?;
-    let plan = format!(
+    let mut plan = format!(
         "{} x {} s after {} s of warm-up, or {} pairs of {TURN_S} s a side; noise floor {} %, \
          intervals of 95 %",
         args.repeat,
@@ -117,6 +121,7 @@ pub fn bench(args: &BenchArgs) -> Result<bool, Failure> {
         args.repeat * measure::pairs(args.seconds),
         args.noise
     );
+    plan.extend(cases.iter().flat_map(|case| longer_runs(case, args)));
     say(&format!("before the first run: {plan}"));
     let own_command = || std::env::args().collect::<Vec<_>>().join(" ");
     let mut results = Results {
@@ -137,6 +142,14 @@ pub fn bench(args: &BenchArgs) -> Result<bool, Failure> {
     print(&table::summary(&results))?;
     go_on()?;
     Ok(results.cases.iter().all(Outcome::is_sound))
+}
+
+/// A clause of the plan for each variant that needs more than `--seconds`.
+fn longer_runs(case: &Case, args: &BenchArgs) -> impl Iterator<Item = String> {
+    let longer = case.variants.iter();
+    let longer = longer.filter(|it| it.least_seconds > args.seconds);
+    let verb = if args.short { "is cut from" } else { "takes" };
+    longer.map(move |it| format!("; {}/{} {verb} {} s", case.name, it.name, it.least_seconds))
 }
 
 fn check_flags(args: &BenchArgs) -> Result<(), Failure> {

@@ -10,6 +10,8 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use millrace_client::driver::Retention;
+use millrace_wire::streams;
 use rustix::thread::{CpuSet, sched_getaffinity};
 use serde_json::Value;
 
@@ -20,6 +22,7 @@ use super::limits::{flush, run_for_json};
 use super::measure::Side;
 use super::results::{Round, Series};
 use super::table::NOT_COMPACT;
+use super::watcher::Watcher;
 use super::workers::{self, Workers};
 use crate::Failure;
 use crate::lab::cluster::Cluster;
@@ -150,6 +153,13 @@ impl Steps<'_> {
         for step in &variant.steps {
             self.step(*step, &nodes, round)?;
         }
+        if variant.steps.contains(&Step::Stream { trims: true })
+            && let Some(run) = &round.run
+            && run.report.window.is_some_and(|it| it.trimmed_blocks == 0)
+        {
+            let text = "retention trimmed nothing in the measured time; raise --seconds";
+            return Err(Failure::failed(text));
+        }
         if self.verifies
             && let Some(run) = &mut round.run
         {
@@ -163,7 +173,15 @@ impl Steps<'_> {
         let warmup_s = self.warmup_s.max(self.side.case.least_warmup_s);
         let full = |flags| Load::new(flags, warmup_s, self.seconds);
         match step {
-            Step::Load(flags) => round.run = Some(self.measure(nodes, full(flags))?),
+            Step::Load(flags) => round.run = Some(self.watch(nodes, full(flags), figures)?),
+            Step::Stream { trims } => {
+                let age = trims.then(|| Duration::from_secs_f64(self.seconds / 2.0));
+                workers::create_stream(cluster, Retention::new().age(age))?;
+            }
+            Step::Prepare(flags) => {
+                self.measure(nodes, Load::new(flags, 0.0, 1.0))?;
+                wait_until_quiet(&cluster.node_pids()?)?;
+            }
             Step::BriefLoad(flags) => {
                 round.run = Some(self.measure(nodes, Load::new(flags, 0.0, 1.0))?);
             }
@@ -174,10 +192,11 @@ impl Steps<'_> {
             }
             Step::PartLoad(flags, share) => {
                 let own = figures.get(&HighestRecordsPerS).copied();
-                let highest = own.or(self.earlier[0].latest(HighestRecordsPerS));
+                let first = |figure| self.earlier[0].latest(figure);
+                let highest = own.or(first(HighestRecordsPerS)).or(first(RecordsPerS));
                 let highest = highest.ok_or_else(|| Failure::failed("no load gave a rate"))?;
                 let rate = format!("--rate={}", (highest * share).ceil().max(1.0));
-                round.run = Some(self.measure(nodes, full(flags).flag(rate))?);
+                round.run = Some(self.watch(nodes, full(flags).flag(rate), figures)?);
             }
             Step::Worked { flags, is_group } => {
                 round.run = Some(self.work(nodes, full(flags), is_group, figures)?)
@@ -205,6 +224,9 @@ impl Steps<'_> {
         if self.side.variant.is_tls {
             load = load.flag(format!("--ca-file={}", cluster.ca_file().display()));
         }
+        if self.side.variant.has_stream() {
+            load = load.flag(format!("--stream={}", workers::STREAM));
+        }
         let load = load.flag("--window");
         if self.side.variant.has_old_client {
             return load.run(cluster);
@@ -221,6 +243,21 @@ impl Steps<'_> {
         }
     }
 
+    /// Measures a load, beside a watcher if the variant has one.
+    fn watch(&self, nodes: &Nodes, load: Load, figures: &mut Figures) -> Result<Run, Failure> {
+        let Some(watch) = self.side.variant.watch else {
+            return self.measure(nodes, load);
+        };
+        let stream = match self.side.variant.has_stream() {
+            true => workers::STREAM,
+            false => streams::DEFAULT,
+        };
+        let watcher = Watcher::start(&nodes.cluster, stream, watch)?;
+        let run = self.measure(nodes, load)?;
+        figures.extend(watcher.finish(&run)?);
+        Ok(run)
+    }
+
     fn work(
         &self,
         nodes: &Nodes,
@@ -229,7 +266,7 @@ impl Steps<'_> {
         figures: &mut Figures,
     ) -> Result<Run, Failure> {
         let cluster = &nodes.cluster;
-        workers::create_stream(cluster)?;
+        workers::create_stream(cluster, Retention::new())?;
         let workers = Workers::start(cluster, is_group, load.warmup_s, load.seconds)?;
         // The writes that create the stream and the group are no part of the load.
         wait_until_quiet(&cluster.node_pids()?)?;

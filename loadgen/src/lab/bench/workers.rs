@@ -32,7 +32,7 @@ const WAIT: Duration = Duration::from_millis(200);
 const HANDOVER: Duration = Duration::from_secs(60);
 
 /// Creates the stream as the operator, once the leaders of the pool are spread over the nodes.
-pub fn create_stream(cluster: &Cluster) -> Result<(), Failure> {
+pub fn create_stream(cluster: &Cluster, retention: Retention) -> Result<(), Failure> {
     if !nodes::wait_for_preferred_leaders(cluster.seeds(), HANDOVER) {
         let text = format!("the pool's leaders are not spread after {HANDOVER:?}");
         return Err(Failure::Failed(text));
@@ -40,7 +40,7 @@ pub fn create_stream(cluster: &Cluster) -> Result<(), Failure> {
     let operator = cluster.tls()?.token_file(cluster.token_file());
     let config = StreamsConfig::new().credentials(operator.map_err(Failure::failed)?);
     let streams = Streams::connect(cluster.seeds(), &config).map_err(Failure::failed)?;
-    let created = streams.create(STREAM, SHARDS, Retention::new());
+    let created = streams.create(STREAM, SHARDS, retention);
     created.map(drop).map_err(Failure::failed)
 }
 
