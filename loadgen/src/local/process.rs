@@ -9,7 +9,7 @@ use std::io;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -88,6 +88,17 @@ impl Process {
     pub fn start(command: &mut Command) -> Result<Process, Failure> {
         let child = spawn(command)?;
         Ok(Process { child, ended: None })
+    }
+
+    /// Starts the command with pipes to its input and from its output.
+    pub fn start_piped(
+        command: &mut Command,
+    ) -> Result<(Process, ChildStdin, ChildStdout), Failure> {
+        let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut child = spawned.map_err(|it| Failure::at(command.get_program().as_ref(), it))?;
+        let pipes = child.stdin.take().zip(child.stdout.take());
+        let (input, output) = pipes.expect("both are piped");
+        Ok((Process { child, ended: None }, input, output))
     }
 
     /// The process id.

@@ -26,6 +26,22 @@ fn a_named_case_runs_whole_beside_one_of_its_variants() {
 }
 
 #[test]
+fn kafka_runs_only_if_it_is_named() {
+    for (names, count) in [
+        ("", 0),
+        ("speed,used", 0),
+        ("kafka/millrace", 0),
+        ("kafka", 10),
+    ] {
+        let variants = choose(names)
+            .unwrap()
+            .into_iter()
+            .flat_map(|it| it.variants);
+        assert_eq!(variants.filter_map(|it| it.kafka_load()).count(), count);
+    }
+}
+
+#[test]
 fn a_wrong_name_is_refused_with_the_right_ones() {
     for (name, why) in [
         ("tls/none", "no such variant; there are plain, tls"),

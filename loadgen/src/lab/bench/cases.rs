@@ -43,6 +43,23 @@ pub enum Step {
     /// No cluster: three writers of fio overwrite `files` files each, direct and with dsync. Their
     /// writes are as large as the blocks of the variant `like`.
     Fio { like: &'static str, files: u64 },
+    /// No cluster: a measured load on Kafka's brokers.
+    Kafka(KafkaLoad),
+}
+
+/// The load of one producer on a new topic with three copies, which one consumer follows.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub struct KafkaLoad {
+    pub partitions: u16,
+    pub record_bytes: u64,
+    /// 0 for records without keys.
+    pub key_count: u32,
+    /// Records a second; none for a closed loop.
+    pub rate: Option<u32>,
+    /// Whether the brokers flush each batch to the disk.
+    pub is_flushed: bool,
+    /// `topic.KEY=VALUE` and `producer.KEY=VALUE`, separated by spaces.
+    pub settings: &'static str,
 }
 
 /// What `watcher.rs` samples during a measured load.
@@ -145,6 +162,14 @@ impl Variant {
         self.steps.iter().any(|step| matches!(step, Stream { .. }))
     }
 
+    /// Its load, if it runs on Kafka.
+    pub fn kafka_load(&self) -> Option<KafkaLoad> {
+        match self.steps[..] {
+            [Kafka(load)] => Some(load),
+            _ => None,
+        }
+    }
+
     /// The flags of its load, if that load is its only step. Only such a variant can take turns,
     /// and only without a watcher.
     pub fn only_load(&self) -> Option<&'static str> {
@@ -162,8 +187,10 @@ pub enum Group {
     Basic,
     /// The nodes beside the limits of the machine.
     Speed,
-    /// millrace as applications use it. These cases run only if they are named.
+    /// millrace as applications use it.
     Used,
+    /// millrace beside Apache Kafka.
+    Kafka,
 }
 
 impl Group {
@@ -173,7 +200,13 @@ impl Group {
             Group::Basic => None,
             Group::Speed => Some("speed"),
             Group::Used => Some("used"),
+            Group::Kafka => Some("kafka"),
         }
+    }
+
+    /// Whether its cases run only if they or the group are named.
+    pub fn is_optional(self) -> bool {
+        matches!(self, Group::Used | Group::Kafka)
     }
 }
 
@@ -277,6 +310,10 @@ const FULL_16K: &str = "--record-bytes 16384 --batch-records 8";
 const RANDOM_1K: &str = "--payload random --record-bytes 1024";
 const SINGLE_100B: &str = "--rate 1000 --batch-records 1";
 const SINGLE_1K: &str = "--rate 1000 --batch-records 1 --payload random --record-bytes 1024";
+const BULK_100B: &str =
+    "--library --readers 1 --bulk --batch-records 8000 --connections 3 --in-flight 2";
+const BULK_1K: &str = "--library --readers 1 --bulk --record-bytes 1024 --batch-records 1000 \
+                       --connections 3 --in-flight 2";
 const AWAITED: &str = "--shards 0 --connections 1 --in-flight 1 --batch-records 1";
 const LIBRARY_AWAITED: &str =
     "--shards 0 --connections 1 --in-flight 1 --batch-records 1 --library";
@@ -300,6 +337,7 @@ pub fn all() -> Vec<Case> {
             ]
             .concat(),
         ))
+        .chain(of(Group::Kafka, kafka()))
         .collect()
 }
 
@@ -536,8 +574,7 @@ fn tuning() -> Vec<Case> {
 fn library() -> Vec<Case> {
     let case = |name, about| case(name, about).set(FIFO).warm_up_until_trimmed();
     let single = [Load("--library --readers 1")];
-    let large = [Load("--library --readers 1 --bulk --record-bytes 1024 --batch-records 1000 \
-                       --connections 3 --in-flight 2")];
+    let large = [Load(BULK_1K)];
     let bulks = "--library --readers 1 --bulk";
     let paced = [Load("--library --readers 1 --rate 450000")];
     let keyed = [Load("--library --readers 1 --key-count 20000 --connections 1 --in-flight 2560")];
@@ -564,8 +601,7 @@ fn library() -> Vec<Case> {
             .ratio("100b-bulk", "old-100b", RecordsPerS),
         case("bulk", "`headline` with 3 producers, each with two full batches in flight")
             .with(variant("old-100b", &single).old_with_client())
-            .with(variant("100b", &[Load("--library --readers 1 --bulk --batch-records 8000 \
-                                          --connections 3 --in-flight 2")]))
+            .with(variant("100b", &[Load(BULK_100B)]))
             .with(variant("old-1k", &large).old_with_client())
             .with(variant("1k", &large))
             .with(variant("1k-tls", &large).tls())
@@ -672,7 +708,8 @@ macro_rules! followed {
 }
 
 const EVERYDAY: &str = followed!("--batch-records 1 --in-flight 256000 --rate 10000");
-/// Each record is a block of its own, so no load pads more blocks a second.
+/// Each record is a block of its own, which is nearly all padding. More records in flight would
+/// share their blocks.
 const UNBATCHED: &str = "--batch-records 1 --connections 12 --in-flight 1";
 
 #[rustfmt::skip]
@@ -713,6 +750,67 @@ fn steady_state() -> Vec<Case> {
             .with(on("10k-12", 12, light))
             .with(on("10k-64", 64, light))
             .ratio("full-64", "full-3", RecordsPerS),
+    ]
+}
+
+/// At full load Kafka is fastest with large batches. Its segments and retention match `FIFO`.
+macro_rules! kafka_full {
+    ($more:literal) => {
+        concat!(
+            "producer.batch.size=1000000 topic.segment.bytes=67108864 \
+             topic.retention.bytes=268435456 ",
+            $more
+        )
+    };
+}
+
+#[rustfmt::skip]
+fn kafka() -> Vec<Case> {
+    let beside = |name, about, millrace: Variant, load: KafkaLoad| {
+        let mut case = case(name, about)
+            .with(millrace.watched(Watch::Files))
+            .with(variant("kafka", &[Kafka(load)]))
+            .with(variant("flushed", &[Kafka(KafkaLoad { is_flushed: true, ..load })]));
+        for over in ["kafka", "flushed"] {
+            for figure in [RecordsPerS, P50Ms, P99Ms, KeptPerByte, DevicePerByte] {
+                case = case.ratio("millrace", over, figure);
+            }
+        }
+        case
+    };
+    let ours = |steps: &[Step]| variant("millrace", steps);
+    let full = |name, about, flags, load: KafkaLoad| {
+        beside(name, about, ours(&[Load(flags)]).shards(load.partitions).set(FIFO), load)
+            .warm_up_until_trimmed()
+    };
+    let batches = KafkaLoad {
+        partitions: 3,
+        record_bytes: 100,
+        key_count: 0,
+        rate: None,
+        is_flushed: false,
+        settings: kafka_full!(""),
+    };
+    // Each batch reserves its whole size, and 12 partitions have up to 60 in flight. A producer
+    // whose buffer is too small for those sends its batches nearly empty.
+    let settings = kafka_full!("producer.buffer.memory=134217728");
+    let keyed = KafkaLoad { partitions: 12, key_count: 20_000, settings, ..batches };
+    let at = |rate| KafkaLoad { rate: Some(rate), settings: "", ..keyed };
+    let rare = followed!("--batch-records 1 --in-flight 256000 --rate 200");
+    // The logs roll every 50 s.
+    let everyday = [Stream { trims: false }, Prepare(EVERYDAY), Load(EVERYDAY)];
+    vec![
+        full("kafka-100b", "full batches of 100 B on 3 shards", BULK_100B, batches),
+        full("kafka-1k", "full batches of 1 KiB on 3 shards", BULK_1K,
+             KafkaLoad { record_bytes: 1024, ..batches }),
+        full("kafka-keys", "full load of 100 B with keys on 12 shards",
+             followed!("--in-flight 2560"), keyed),
+        beside("kafka-200", "200 records/s of 100 B with keys on 12 shards",
+               ours(&[Prepare(rare), Load(rare)]).shards(12),
+               // The default linger of 5 ms would only delay records that come 5 ms apart.
+               KafkaLoad { settings: "producer.linger.ms=0", ..at(200) }),
+        beside("kafka-10k", "10,000 records/s of 100 B with keys on 12 shards",
+               ours(&everyday).untouched().lasting(110.0), at(10_000)),
     ]
 }
 

@@ -27,6 +27,10 @@ fn every_released_case_is_in_its_group() {
          fifo-1k fifo-16k packing zero-copy shards pool busy-shard memory cores idle-cores \
          steady packing-full shard-count"
     );
+    assert_eq!(
+        names(Group::Kafka),
+        "kafka-100b kafka-1k kafka-keys kafka-200 kafka-10k"
+    );
 }
 
 #[test]

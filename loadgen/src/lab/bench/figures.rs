@@ -97,6 +97,8 @@ pub enum Figure {
     PeakMb,
     RestartPeakMb,
     Sockets,
+    /// Seconds of load on Kafka's brokers and client before their first measurement.
+    KafkaWarmupS,
 }
 
 /// Ratios of two figures, reported for every variant that has both.
@@ -169,6 +171,7 @@ impl Figure {
             PeakMb => "peak resident MB",
             RestartPeakMb => "peak MB at a restart",
             Sockets => "sockets",
+            KafkaWarmupS => "seconds of Kafka's warm-up",
         }
     }
 }

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use super::cases::{Baseline, Case, Variant};
 use super::figures::{Figure, Run};
+use super::kafka::Kafka;
 use super::limits::{self, Machine};
 use super::results::{Round, Series};
 use super::steps::{Nodes, Steps};
@@ -90,15 +91,23 @@ pub struct Runner<'a> {
     machine: Machine,
     /// The newest measurement of the disk.
     disk_bytes_per_s: Option<f64>,
+    /// The warm brokers, if a case needs them.
+    kafka: Option<Kafka>,
 }
 
 impl<'a> Runner<'a> {
-    pub fn new(args: &'a BenchArgs, paths: Paths, machine: Machine) -> Runner<'a> {
+    pub fn new(
+        args: &'a BenchArgs,
+        paths: Paths,
+        machine: Machine,
+        kafka: Option<Kafka>,
+    ) -> Runner<'a> {
         Runner {
             args,
             paths,
             machine,
             disk_bytes_per_s: None,
+            kafka,
         }
     }
 
@@ -157,11 +166,16 @@ impl<'a> Runner<'a> {
         round: &mut Round,
         verifies: bool,
     ) -> Result<(), Failure> {
-        let before = self.disk_before()?;
         let seconds = match self.args.short {
             true => self.args.seconds,
             false => self.args.seconds.max(side.variant.least_seconds),
         };
+        if let Some(load) = side.variant.kafka_load() {
+            let kafka = self.kafka.as_mut().expect("it starts before its cases");
+            round.figures = kafka.measure(&load, self.args.warmup, seconds)?;
+            return Ok(());
+        }
+        let before = self.disk_before()?;
         let steps = Steps {
             side,
             own: &self.paths,

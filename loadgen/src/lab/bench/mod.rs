@@ -3,13 +3,14 @@
 //!
 //! This file has the flags and the order of the work. `measure.rs` and `steps.rs` run the loads,
 //! `workers.rs` reads beside them, `watcher.rs` samples the nodes' background work, and `limits.rs`
-//! measures the machine. `results.rs` sums up the `figures.rs` of all runs, with the verdicts of
-//! `paired.rs`. `table.rs` and `html.rs` show the results.
+//! measures the machine. `kafka.rs` runs the loads on Kafka. `results.rs` sums up the `figures.rs`
+//! of all runs, with the verdicts of `paired.rs`. `table.rs` and `html.rs` show the results.
 
 mod cases;
 mod chart;
 mod figures;
 mod html;
+mod kafka;
 mod limits;
 mod measure;
 pub(super) mod paired;
@@ -31,7 +32,8 @@ use crate::disk::space;
 use crate::local::init;
 use crate::output::{print, write_json};
 use crate::signals::catch_signals;
-use cases::{Case, Group, NODES, Variant};
+use cases::{Case, NODES, Variant};
+use kafka::Kafka;
 use limits::Machine;
 use measure::{Build, Runner, TURN_S};
 use results::{Outcome, Results};
@@ -44,9 +46,9 @@ const USED_BYTES: u64 = 40_000_000_000;
 pub struct BenchArgs {
     #[command(flatten)]
     paths: Paths,
-    /// Only the cases or groups (speed, used) of these names, separated by commas. CASE/VARIANT
-    /// names one variant. The group used runs only if it or its cases are named; scripts/bench
-    /// --help describes all cases
+    /// Only the cases or groups (speed, used, kafka) of these names, separated by commas.
+    /// CASE/VARIANT names one variant. The cases of used and kafka run only if they or their group
+    /// are named; scripts/bench --help describes all cases
     #[arg(long, value_delimiter = ',')]
     only: Vec<String>,
     /// Runs of each case; the median counts
@@ -77,6 +79,13 @@ pub struct BenchArgs {
     /// The program of benches/limit.rs, for cases that the CPU limits
     #[arg(long)]
     reference: Option<PathBuf>,
+    /// The folder with Kafka's jars, for the group kafka
+    #[arg(long, value_name = "FOLDER")]
+    kafka: Option<PathBuf>,
+    /// Seconds of load on Kafka before its first measurement. With less than the default, its code
+    /// is not yet compiled, and the comparison is unfair
+    #[arg(long, default_value_t = 420, value_parser = whole(0_u32, 3600))]
+    kafka_warmup: u32,
     /// Where to write all figures
     #[arg(long)]
     json: Option<PathBuf>,
@@ -106,9 +115,13 @@ pub fn bench(args: &BenchArgs) -> Result<bool, Failure> {
     let cases = chosen(&args.only)?;
     check_flags(args)?;
     let (builds, paths) = (builds(args)?, args.paths.checked()?);
+    let mut variants = cases.iter().flat_map(|case| &case.variants);
+    let has_kafka = variants.any(|it| it.kafka_load().is_some());
+    let jars = has_kafka.then(|| kafka::check(args.kafka.as_deref()));
+    let jars = jars.transpose()?;
     catch_signals();
     let mut written = space::written(NODES, 1024, None, args.seconds + args.warmup);
-    if cases.iter().any(|case| case.group == Group::Used) {
+    if cases.iter().any(|case| case.group.is_optional()) {
         written = written.max(USED_BYTES);
     }
     space::check(&paths.work, NODES, written)?;
@@ -122,6 +135,9 @@ pub fn bench(args: &BenchArgs) -> Result<bool, Failure> {
         args.noise
     );
     plan.extend(cases.iter().flat_map(|case| longer_runs(case, args)));
+    if has_kafka {
+        plan += &format!("; Kafka warms up for {} s", args.kafka_warmup);
+    }
     say(&format!("before the first run: {plan}"));
     let own_command = || std::env::args().collect::<Vec<_>>().join(" ");
     let mut results = Results {
@@ -131,7 +147,8 @@ pub fn bench(args: &BenchArgs) -> Result<bool, Failure> {
         machine: Machine::measure(&paths.work)?,
         cases: Vec::new(),
     };
-    let mut runner = Runner::new(args, paths, results.machine.clone());
+    let kafka = jars.map(|jars| Kafka::start(jars, &paths.work, args.kafka_warmup));
+    let mut runner = Runner::new(args, paths, results.machine.clone(), kafka.transpose()?);
     for case in cases.iter().take_while(|_| go_on().is_ok()) {
         let outcome = Outcome::new(case, runner.run(case, &builds), args.noise / 100.0);
         print(&table::case(&outcome))?;
@@ -173,7 +190,7 @@ fn check_flags(args: &BenchArgs) -> Result<(), Failure> {
 fn chosen(only: &[String]) -> Result<Vec<Case>, Failure> {
     let mut cases = cases::all();
     if only.is_empty() {
-        cases.retain(|case| case.group != Group::Used);
+        cases.retain(|case| !case.group.is_optional());
         return Ok(cases);
     }
     only.iter().try_for_each(|name| check_name(name, &cases))?;
@@ -209,7 +226,7 @@ fn check_name(name: &str, cases: &[Case]) -> Result<(), Failure> {
         }
         None => {
             let names = Vec::from_iter(cases.iter().map(|case| case.name)).join(", ");
-            format!("no such case; there are {names}, and the groups speed and used")
+            format!("no such case; there are {names}, and the groups speed, used and kafka")
         }
     };
     Err(Failure::BadInput(format!("--only {name}: {why}")))

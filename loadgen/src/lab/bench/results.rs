@@ -313,7 +313,7 @@ impl Results {
     pub fn json(&self) -> Value {
         let cases = || self.cases.iter();
         let sides = cases().flat_map(|case| case.loaded().map(|side| case.side_json(side)));
-        let used = cases().filter(|case| case.group == Group::Used);
+        let used = cases().filter(|case| case.group.is_optional());
         json!({
             "command": self.command,
             "commit": self.commit,

@@ -211,14 +211,14 @@ impl Steps<'_> {
             Step::Settle => wait_until_quiet(&cluster.node_pids()?)?,
             Step::Idle(seconds) => self.idle(cluster, seconds, figures)?,
             Step::Restart => restart(cluster, figures)?,
-            Step::Fio { .. } => unreachable!("fio is the only step of its variant"),
+            Step::Fio { .. } | Step::Kafka(_) => unreachable!("such a variant has no cluster"),
         }
         Ok(())
     }
 
     fn load(&self, cluster: &Cluster, mut load: Load) -> Result<Report, Failure> {
         // Twenty readers a shard may never catch up. Only a verification must wait for everyone.
-        if self.side.case.group == Group::Used && !self.verifies {
+        if self.side.case.group.is_optional() && !self.verifies {
             load = load.flag("--settle=2");
         }
         if self.side.variant.is_tls {

@@ -193,7 +193,8 @@ pub(super) fn summary(results: &Results) -> String {
         labels.map(|(name, _)| (name, name.to_owned())).collect(),
     );
     for outcome in &results.cases {
-        for series in outcome.loaded() {
+        let has_rate = |series: &&Series| series.medians.contains_key(&RecordsPerS);
+        for series in outcome.variants.iter().filter(has_rate) {
             row(outcome.case, &series.variant, headline(series));
         }
     }
