@@ -221,6 +221,11 @@ impl ReplicatedLog {
         self.cx.log.spare_bytes()
     }
 
+    /// Whether appends will soon wait for packing, unless it runs flat out.
+    pub fn is_packing_urgent(&self) -> bool {
+        self.cx.log.is_packing_urgent()
+    }
+
     /// The known producers of sealed blocks, ascending by id.
     pub fn producers(&self) -> Vec<Producer> {
         self.cx.log.producers().cloned().collect()

@@ -9,10 +9,12 @@
 pub mod disk_check;
 pub mod files;
 pub(crate) mod filesystem;
+pub(crate) mod freeing;
 pub mod hard_links;
 pub mod identity;
 pub mod kept;
 pub(crate) mod members;
+pub(crate) mod pace;
 pub(crate) mod packed;
 pub mod removal;
 pub(crate) mod restored_from;

@@ -140,6 +140,11 @@ pub fn serve(
         .name("spares".to_owned())
         .spawn(move || spares.keep_full())
         .map_err(thread_refused)?;
+    let spares = node.spares.clone();
+    std::thread::Builder::new()
+        .name("freeing".to_owned())
+        .spawn(move || spares.freeing.run(&spares.pace))
+        .map_err(thread_refused)?;
     tracing::info!(node = %node.config.node.id, cluster = %node.config.cluster.id,
         version = env!("CARGO_PKG_VERSION"), cpus = ?pinned,
         memory_bytes = node.core_bytes * pinned.len(), "starting");

@@ -563,6 +563,34 @@ pub const UNPACKED_SEGMENTS: usize = 3;
 /// The first and the longest pause after a segment could not be packed. Each attempt reads it all.
 pub const PACK_RETRY_S: core::ops::RangeInclusive<u64> = 5..=3_600;
 
+/// From this many waiting segments of one log on, packing runs flat out. That leaves it the time in
+/// which two more segments fill, before appends wait.
+pub const URGENT_SEGMENTS: usize = 2;
+
+/// Bytes that packing reads or writes at once, unless it is urgent. A log write waits for one such
+/// request at most.
+pub const BACKGROUND_SLICE: usize = 128 << 10;
+
+/// Packing and freeing together may cost this percentage of the bytes that the logs write. Packing
+/// alone needs 100 to 125. If that is too little, segments wait until packing is urgent.
+pub const BACKGROUND_PERCENT: u64 = 150;
+
+/// The least rate of packing and freeing, so that they also end beside a trickle of writes.
+pub const BACKGROUND_BYTES_PER_S: u64 = 8 << 20;
+
+/// Bytes by which a deleted file shrinks at once. A step costs as much as one `BACKGROUND_SLICE`.
+pub const FREEING_STEP: u64 = 1 << 20;
+
+/// Deleted files that may wait to be shrunk. Each holds a descriptor. Further ones go at once.
+pub const FREEING_FILES: usize = 16;
+
+/// With fewer free bytes than this, deleted files go at once: the logs may need their space.
+pub const FREEING_ROOM: u64 = 4 << 30;
+
+/// How long a busy log trusts that its file has no hard link. Only a copy of a running node, which
+/// is inconsistent anyway, can change for so long.
+pub const LINK_CHECK_MS: u64 = 100;
+
 /// Limit on the total bytes of a node's spares (segment files that are zeroed in advance).
 pub const SPARE_BYTES: u64 = 1 << 30;
 

@@ -1323,6 +1323,11 @@ impl Log {
         self.files.sizes.unpacked().len()
     }
 
+    /// Whether appends will soon wait for packing, or its space is needed.
+    pub fn is_packing_urgent(&self) -> bool {
+        !self.is_closed() && self.packer.is_urgent(&self.files)
+    }
+
     /// When blocks last waited for their file because packing was behind.
     pub fn waited_for_packing_at(&self) -> Option<Time> {
         self.waited_for_packing_at

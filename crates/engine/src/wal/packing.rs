@@ -19,7 +19,7 @@ use super::output::{Health, Output};
 use super::recovery::arrange::ALONE_FIX;
 use super::write::segments::NextFile;
 use crate::faults::{Fault, active};
-use millrace_wire::limits::{PACK_RETRY_S, UNPACKED_SEGMENTS};
+use millrace_wire::limits::{PACK_RETRY_S, UNPACKED_SEGMENTS, URGENT_SEGMENTS};
 use millrace_wire::segment::file_name;
 use millrace_wire::types::{BlockNo, FileId, Time};
 use std::collections::BTreeSet;
@@ -102,11 +102,7 @@ impl Packer {
 
     fn has_paid(&mut self, chosen: Chosen, files: &Files) -> bool {
         let (config, now) = (&files.config, files.disk.clock());
-        let is_at_limit = config
-            .retention
-            .limit_bytes()
-            .is_some_and(|most| files.sizes.stored() + files.newest_bytes() >= most);
-        let is_urgent = is_at_limit || self.is_tight || files.disk.is_full();
+        let is_urgent = is_at_limit(files) || self.is_tight || files.disk.is_full();
         if is_urgent || chosen.base >= self.backlog_end || config.scrub_bytes_per_s == 0 {
             return true;
         }
@@ -250,7 +246,7 @@ impl Packer {
             return NextFile::Any;
         }
         let chosen = self.choose(files);
-        let new = unpacked.len() - unpacked.partition_point(|base| *base < self.backlog_end);
+        let new = self.new_segments(files);
         let is_behind =
             new >= UNPACKED_SEGMENTS && chosen.is_some_and(|it| it.base >= self.backlog_end);
         if is_behind && !active(Fault::OutrunPacking) {
@@ -268,6 +264,23 @@ impl Packer {
         }
     }
 
+    /// How many waiting segments do not belong to the backlog.
+    fn new_segments(&self, files: &Files) -> usize {
+        let unpacked = files.sizes.unpacked();
+        unpacked.len() - unpacked.partition_point(|base| *base < self.backlog_end)
+    }
+
+    /// Whether the copy that is under way must not be paced.
+    pub(crate) fn is_urgent(&self, files: &Files) -> bool {
+        let Stage::Copying(chosen) = self.stage else {
+            return false;
+        };
+        self.new_segments(files) >= URGENT_SEGMENTS
+            || self.is_tight
+            || files.disk.is_full()
+            || chosen.base < self.backlog_end && is_at_limit(files)
+    }
+
     pub(crate) fn timeout(&self) -> Option<Time> {
         [self.paid_at, self.rests_until, self.retry_at]
             .into_iter()
@@ -282,6 +295,11 @@ impl Packer {
         }
         self.is_paid |= self.paid_at.take_if(|at| *at <= now).is_some();
     }
+}
+
+fn is_at_limit(files: &Files) -> bool {
+    let most = files.config.retention.limit_bytes();
+    most.is_some_and(|most| files.sizes.stored() + files.newest_bytes() >= most)
 }
 
 /// The file of the sealed segment that begins with `base`, if it may be packed now.

@@ -5,10 +5,11 @@
 
 use super::files::{AlignedBytes, LogDirectory, allocate, open_direct};
 use super::hard_links::is_linked;
+use super::pace::BURST;
 use super::spares::Spares;
 use super::unreadable::read_at;
 use millrace_engine::shard::FileName;
-use millrace_wire::limits::DISK_ALIGNMENT;
+use millrace_wire::limits::{BACKGROUND_SLICE, DISK_ALIGNMENT};
 use millrace_wire::packed::{self, Source, Table, Target};
 use millrace_wire::segment::SegmentHeader;
 
@@ -22,13 +23,11 @@ use std::path::{Path, PathBuf};
 /// A segment file, which may be open for direct I/O.
 pub(crate) struct Pages<'a> {
     file: &'a File,
-    /// Who makes room for each write, if the file grows.
-    spares: Option<&'a Spares>,
 }
 
 impl Pages<'_> {
     pub(crate) fn of(file: &File) -> Pages<'_> {
-        Pages { file, spares: None }
+        Pages { file }
     }
 }
 
@@ -57,9 +56,6 @@ impl Source for Pages<'_> {
 
 impl Target for Pages<'_> {
     fn write(&mut self, position: u64, bytes: &[u8]) -> io::Result<()> {
-        if let Some(spares) = self.spares {
-            spares.make_room(bytes.len() as u64)?;
-        }
         let mut aligned = AlignedBytes::zeroed(bytes.len());
         aligned.bytes_mut().copy_from_slice(bytes);
         self.file.write_all_at(aligned.bytes(), position)
@@ -67,6 +63,56 @@ impl Target for Pages<'_> {
 
     fn sync(&mut self) -> io::Result<()> {
         self.file.sync_all()
+    }
+}
+
+/// A file that a running node packs, or its copy. Requests are small and keep to the node's pace.
+/// Writes cost no credit, because the reads between them space them out.
+struct Paced<'a> {
+    pages: Pages<'a>,
+    spares: &'a Spares,
+    /// So many bytes that are read cost one byte of credit.
+    bytes_per_credit: usize,
+}
+
+impl Paced<'_> {
+    fn slice(&self) -> usize {
+        if self.spares.pace.is_urgent() {
+            BURST as usize
+        } else {
+            BACKGROUND_SLICE
+        }
+    }
+}
+
+impl Source for Paced<'_> {
+    fn size(&self) -> io::Result<u64> {
+        self.pages.size()
+    }
+
+    fn read(&self, mut position: u64, bytes: &mut [u8]) -> io::Result<()> {
+        for slice in bytes.chunks_mut(self.slice()) {
+            let cost = slice.len() / self.bytes_per_credit;
+            self.spares.pace.wait_for_work(cost);
+            self.pages.read(position, slice)?;
+            position += slice.len() as u64;
+        }
+        Ok(())
+    }
+}
+
+impl Target for Paced<'_> {
+    fn write(&mut self, mut position: u64, bytes: &[u8]) -> io::Result<()> {
+        self.spares.make_room(bytes.len() as u64)?;
+        for slice in bytes.chunks(self.slice()) {
+            self.pages.write(position, slice)?;
+            position += slice.len() as u64;
+        }
+        Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        self.pages.sync()
     }
 }
 
@@ -98,11 +144,13 @@ impl PackedCopy {
     ) -> io::Result<Option<PackedCopy>> {
         let name = Scratch(spares.scratch(true)?);
         let file = open_direct(&name.0, true, false)?;
-        let mut to = Pages {
-            file: &file,
-            spares: Some(spares),
+        let paced = |file, bytes_per_credit| Paced {
+            pages: Pages::of(file),
+            spares,
+            bytes_per_credit,
         };
-        let table = packed::pack(&Pages::of(from), header, next, &mut to)?;
+        // A copy may be nearly as long as its segment, and reading it back must fit the same share.
+        let table = packed::pack(&paced(from, 1), header, next, &mut paced(&file, 4))?;
         Ok(table.map(|table| PackedCopy { name, file, table }))
     }
 

@@ -2,19 +2,19 @@
 //!
 //! Overwriting written space changes no metadata, so a small write is up to four times faster than
 //! in space that is only allocated. One thread zeroes new files and *dirty* files (freed segments).
-//! Under load it zeroes slices in proportion to the bytes of small writes, between the logs' writes
-//! if they leave gaps. Large writes earn no zeroing, so a busy log writes each byte once. If no
-//! spare is ready, a log gets a *cold* file, which is only allocated; a counter shows this. Best of
-//! all is a *used* file: a trimmed segment that needs no zeroing (`wal/write/segments.rs`). It is
-//! named like a dirty one, and becomes one at the next start.
+//! `pace.rs` says when. If no spare is ready, a log gets a *cold* file, which is only allocated; a
+//! counter shows this. Best of all is a *used* file: that of a trimmed or packed segment, which
+//! needs no zeroing (`wal/write/segments.rs`). It is named like a dirty one, and becomes one at the
+//! next start.
 //!
 //! New files leave [`limits::SPACE_RESERVE`] bytes free; below that the disk counts as full.
 //! Everything here blocks. Read `files.rs` next.
 
 use super::files::{self, sync_directory};
 use super::filesystem::check_same_mount;
+use super::freeing::Freeing;
 use super::hard_links::is_linked;
-use crate::counter::SplitCounter;
+use super::pace::{BURST, Pace};
 use millrace_engine::wal::op::{COLD, REUSED};
 use millrace_wire::limits;
 use rustix::io::Errno;
@@ -29,14 +29,8 @@ use std::time::{Duration, Instant};
 
 /// Digits of a spare's number in its name.
 const NUMBER_DIGITS: usize = 20;
-const SLICE: usize = 1 << 20;
+const SLICE: usize = BURST as usize;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_secs(5);
-/// The disk counts as idle after this long without a log write.
-const QUIET: Duration = Duration::from_millis(100);
-/// Interval between checks for a gap between the logs' writes.
-const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// Interval between checks while there is no credit to use a gap.
-const CREDIT_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The spares of one node.
 #[derive(Debug)]
@@ -45,14 +39,12 @@ pub(crate) struct Spares {
     segment_bytes: u64,
     /// Most spares to keep ready.
     most: usize,
+    /// As many as `limits::SPARE_BYTES` allows.
+    affordable: usize,
     state: Mutex<State>,
     wanted: Condvar,
-    /// Writes that logs have begun.
-    begun_writes: SplitCounter,
-    /// Bytes of the small writes among them.
-    small_bytes: SplitCounter,
-    /// Writes of logs that have ended.
-    ended_writes: SplitCounter,
+    pub(crate) pace: Pace,
+    pub(crate) freeing: Freeing,
     /// Segments provided from files that were zeroed ahead.
     pub(crate) provided_ready: AtomicU64,
     /// Segments provided from used files.
@@ -112,11 +104,11 @@ impl Spares {
             directory: directory.to_owned(),
             segment_bytes,
             most: affordable.min(logs * limits::SPARES_PER_LOG),
+            affordable,
             state: Mutex::new(state),
             wanted: Condvar::new(),
-            begun_writes: SplitCounter::default(),
-            small_bytes: SplitCounter::default(),
-            ended_writes: SplitCounter::default(),
+            pace: Pace::new(Instant::now()),
+            freeing: Freeing::new(),
             provided_ready: AtomicU64::new(0),
             provided_reused: AtomicU64::new(0),
             provided_cold: AtomicU64::new(0),
@@ -128,28 +120,6 @@ impl Spares {
     fn state(&self) -> MutexGuard<'_, State> {
         // A panic anywhere aborts the process, so the lock is never poisoned.
         self.state.lock().expect("the lock is not poisoned")
-    }
-
-    /// A log begins a write of `len` bytes. Call `write_ends` when it completes.
-    pub(crate) fn write_begins(&self, len: usize) {
-        self.begun_writes.add(1);
-        if len < limits::ZERO_FOR_WRITES_BELOW {
-            self.small_bytes.add(len as u64);
-        }
-    }
-
-    pub(crate) fn write_ends(&self) {
-        self.ended_writes.add(1);
-    }
-
-    fn activity(&self) -> Activity {
-        let ended = self.ended_writes.load(Ordering::Relaxed);
-        let writes = self.begun_writes.load(Ordering::Relaxed);
-        Activity {
-            writes,
-            small_bytes: self.small_bytes.load(Ordering::Relaxed),
-            is_writing: writes > ended,
-        }
     }
 
     /// Files ready for use.
@@ -166,9 +136,13 @@ impl Spares {
         self.most.min(state.loaded.len() * limits::SPARES_PER_LOG)
     }
 
+    /// Number of used files to keep. Evenly filled logs roll together, and then each needs one.
+    fn most_used(&self, state: &State) -> usize {
+        self.most.max(self.affordable.min(state.loaded.len()))
+    }
+
     /// The zeroing thread: never returns.
     pub(crate) fn keep_full(&self) -> ! {
-        let mut pacer = Pacer::new();
         lower_io_priority();
         loop {
             {
@@ -177,7 +151,7 @@ impl Spares {
                     state = self.wanted.wait(state).expect("the lock is not poisoned");
                 }
             }
-            match self.zero_one(&mut || pacer.wait(self)) {
+            match self.zero_one(&mut || self.pace.wait_for_zeros()) {
                 Ok(()) => {
                     if self.short.swap(false, Ordering::Relaxed) {
                         tracing::info!("spare segments can be prepared again");
@@ -217,7 +191,10 @@ impl Spares {
         if let Some(dirty) = self.take(|state| &mut state.dirty)? {
             return Ok(dirty);
         }
-        let has_surplus = self.state().used.len() > self.most;
+        let has_surplus = {
+            let state = self.state();
+            state.used.len() > self.most_used(&state)
+        };
         if has_surplus && let Some(used) = self.take(|state| &mut state.used)? {
             return Ok(used);
         }
@@ -399,7 +376,7 @@ impl Spares {
             if needs_no_zeros {
                 // Trims come in bursts, so used files may take the room of missing zeroed ones,
                 // except for the file that is being zeroed.
-                state.used.len() >= self.most + self.most.saturating_sub(others + 1)
+                state.used.len() >= self.most_used(&state) + self.most.saturating_sub(others + 1)
             } else if path.ends_with("next.seg") {
                 // A start frees these files before any log has asked for one.
                 others >= 2 * self.most
@@ -432,71 +409,6 @@ impl Spares {
             }
         }
         sync_directory(path.parent().expect("a segment lies in a directory"))
-    }
-}
-
-/// What the logs have written so far.
-#[derive(Clone, Copy, Debug, Default)]
-struct Activity {
-    writes: u64,
-    small_bytes: u64,
-    /// Whether a write is in flight.
-    is_writing: bool,
-}
-
-/// When the zeroing thread may write.
-struct Pacer {
-    /// The activity at the last check.
-    seen: Activity,
-    /// When a write was last seen.
-    changed: Instant,
-    /// Zeroing credit in bytes, earned by small log writes.
-    earned: u64,
-}
-
-impl Pacer {
-    fn new() -> Pacer {
-        Pacer {
-            seen: Activity::default(),
-            changed: Instant::now(),
-            earned: 0,
-        }
-    }
-
-    /// Waits until zeroing disturbs the logs least. Returns how many bytes may be zeroed.
-    fn wait(&mut self, spares: &Spares) -> usize {
-        loop {
-            if let Some(bytes) = self.allowance(spares.activity(), Instant::now()) {
-                return bytes;
-            }
-            let has_credit = self.earned >= limits::ZERO_SLICE as u64;
-            std::thread::sleep(if has_credit {
-                POLL_INTERVAL
-            } else {
-                CREDIT_POLL_INTERVAL
-            });
-        }
-    }
-
-    /// Bytes that may be zeroed now, if any.
-    fn allowance(&mut self, logs: Activity, now: Instant) -> Option<usize> {
-        if logs.writes != self.seen.writes {
-            self.changed = now;
-        }
-        // Cap the credit, or old credit would cause a burst.
-        let earned = self.earned + limits::ZERO_SHARE * (logs.small_bytes - self.seen.small_bytes);
-        (self.earned, self.seen) = (earned.min(SLICE as u64), logs);
-        let slice = limits::ZERO_SLICE as u64;
-        // Busy cores may never leave a gap, so only half of the credit waits for one.
-        let kept = if logs.is_writing { SLICE as u64 / 2 } else { 0 };
-        if !logs.is_writing && now.duration_since(self.changed) >= QUIET {
-            Some(SLICE)
-        } else if self.earned >= kept + slice {
-            self.earned -= slice;
-            Some(slice as usize)
-        } else {
-            None
-        }
     }
 }
 

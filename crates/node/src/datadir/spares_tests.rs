@@ -129,59 +129,6 @@ fn a_file_with_a_hard_link_is_never_used_again() {
     }
 }
 
-/// While logs are writing, spares are zeroed in slices between the writes, in proportion to the
-/// bytes of small writes. On an idle disk they are zeroed at full speed.
-#[test]
-fn zeroing_gives_way_to_the_logs() {
-    let data = DataDirectory::new();
-    let spares = data.spares();
-    let mut pacer = Pacer::new();
-    let start = pacer.changed;
-    let mut allowance = |ms| pacer.allowance(spares.activity(), start + Duration::from_millis(ms));
-    let write = |count, len| {
-        for _ in 0..count {
-            spares.write_begins(len);
-            spares.write_ends();
-        }
-    };
-    let slice = limits::ZERO_SLICE;
-    assert_eq!(allowance(1), None);
-    assert_eq!(allowance(200), Some(SLICE));
-    // Large writes earn nothing, and keep the disk from counting as idle.
-    for ms in [201, 400] {
-        write(100, limits::ZERO_FOR_WRITES_BELOW);
-        assert_eq!(allowance(ms), None);
-    }
-    // Each byte of small writes earns two, up to one megabyte.
-    write(slice / 4096, 4096);
-    assert_eq!(
-        [401, 402, 403].map(&mut allowance),
-        [Some(slice), Some(slice), None]
-    );
-    write(10_000, 4096);
-    assert_eq!(std::iter::from_fn(|| allowance(404)).sum::<usize>(), SLICE);
-    // The disk is not idle while a log write is in flight, however long that lasts.
-    spares.write_begins(4096);
-    assert_eq!([405, 900].map(&mut allowance), [None, None]);
-    spares.write_ends();
-    assert_eq!(allowance(901), Some(SLICE));
-}
-
-#[test]
-fn zeroing_keeps_up_with_cores_that_leave_no_gap() {
-    let data = DataDirectory::new();
-    let spares = data.spares();
-    let (mut pacer, mut zeroed) = (Pacer::new(), 0);
-    let now = pacer.changed;
-    spares.write_begins(4096);
-    for _ in 0..1000 {
-        spares.write_begins(4096);
-        spares.write_ends();
-        zeroed += pacer.allowance(spares.activity(), now).unwrap_or(0);
-    }
-    assert!((1000 * 4096..2000 * 4096).contains(&zeroed), "{zeroed}");
-}
-
 #[test]
 fn a_burst_of_trimmed_files_takes_the_room_of_missing_spares() {
     let data = DataDirectory::new();
@@ -196,4 +143,21 @@ fn a_burst_of_trimmed_files_takes_the_room_of_missing_spares() {
     zero_three(&spares);
     assert!(spares.state().ready.iter().all(|path| is_zero(path)));
     assert_eq!(fs::read_dir(&directory).unwrap().count(), 6);
+}
+
+#[test]
+fn logs_that_roll_together_each_find_a_used_file() {
+    let data = DataDirectory::new();
+    let spares = data.spares();
+    let paths = Vec::from_iter((0..6).map(|log| data.segment(&format!("{log}/a"))));
+    for path in &paths {
+        fs::create_dir(path.parent().unwrap()).unwrap();
+        spares.provide(path, true).unwrap();
+    }
+    for path in &paths {
+        spares.reclaim(path, true).unwrap();
+    }
+    for path in &paths {
+        assert_eq!(spares.provide(path, true).unwrap(), REUSED);
+    }
 }

@@ -57,6 +57,8 @@ pub(crate) struct Request {
     job: Job,
     /// What to write to the file that the job opens.
     write: Option<OwnedWrite>,
+    /// The file that the job frees.
+    freed: Option<Arc<File>>,
     spares: Arc<Spares>,
 }
 
@@ -78,6 +80,9 @@ impl Request {
     /// Runs the job, blocking the calling thread.
     pub(crate) fn carry_out(self) -> Outcome {
         let done = self.log_dir.carry_out(self.job, &self.spares);
+        if let Some(file) = self.freed {
+            self.spares.freeing.close(file);
+        }
         let answer = done.as_ref().map_or(0, |(_, answer)| *answer);
         let mut table = None;
         let opened = done.map(|(file, _)| file);
@@ -177,6 +182,7 @@ struct Log {
     copy: Option<PackedCopy>,
     /// Durable writes that have ended past the settled prefix of their file: start and end.
     unsettled: BTreeMap<(FileId, u64), u64>,
+    is_packing_urgent: bool,
 }
 
 #[derive(Clone)]
@@ -289,7 +295,15 @@ impl Disk {
             naming: None,
             copy: None,
             unsettled: BTreeMap::new(),
+            is_packing_urgent: false,
         });
+    }
+
+    /// Lets packing run flat out while any log of the node needs that.
+    pub(super) fn set_packing_urgent(&mut self, log: usize, is_urgent: bool) {
+        if std::mem::replace(&mut self.logs[log].is_packing_urgent, is_urgent) != is_urgent {
+            self.spares.pace.note_urgency(is_urgent);
+        }
     }
 
     /// How long the writes of a log took.
@@ -471,9 +485,8 @@ impl Disk {
                 self.queue_job(log, ticket, file, Job::Name(base));
             }
             Change::Free { is_reusable } => {
-                // Operations that still use it keep it open.
-                let open = state.files.remove(&file).expect("the file is open");
-                self.queue_job(log, ticket, file, Job::Free(open.name, is_reusable));
+                let name = self.open_file(log, file).name;
+                self.queue_job(log, ticket, file, Job::Free(name, is_reusable));
             }
         }
     }
@@ -490,7 +503,10 @@ impl Disk {
         job: Job,
         write: Option<OwnedWrite>,
     ) {
+        // Operations that still use the file keep it open.
+        let freed = matches!(job, Job::Free(..)).then(|| self.logs[log].files.remove(&file));
         let request = Request {
+            freed: freed.flatten().map(|open| open.file),
             log,
             ticket,
             file,
@@ -517,7 +533,7 @@ impl Disk {
     ) {
         let write = matches!(transfer, Transfer::Write { .. });
         if let Transfer::Write { len, .. } = transfer {
-            self.spares.write_begins(len as usize);
+            self.spares.pace.write_begins(len as usize);
         }
         let operation = Some(Operation {
             log,
@@ -566,7 +582,7 @@ impl Disk {
             pool.unhold(buffer);
         }
         if let Some(began) = operation.write_began {
-            self.spares.write_ends();
+            self.spares.pace.write_ends();
             let took_us = began.elapsed().as_micros() as u64;
             let log = &mut self.logs[operation.log];
             log.writes.record(took_us);

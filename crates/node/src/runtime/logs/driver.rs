@@ -184,6 +184,8 @@ impl Core {
         self.deadlines.set(log, self.logs.get(log).poll_timeout());
         self.memory
             .note_spare(log, self.logs.get(log).spare_bytes());
+        let is_urgent = self.logs.get(log).is_packing_urgent();
+        self.disk.borrow_mut().set_packing_urgent(log, is_urgent);
         self.logs.note_role(log);
         self.usage.note_shard(log, began);
     }

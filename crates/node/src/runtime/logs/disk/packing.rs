@@ -136,7 +136,10 @@ fn work_of(op: DiskOp, log: &mut Log, spares: Arc<Spares>) -> Work {
             let path = log.log_dir.path(old.name);
             Box::new(move || {
                 Ok(match copy.swap(&path, &old.file, is_reusable, &spares) {
-                    Ok((new, table)) => Made::File(OpenFile::new(new, old.name, 0, Some(table))),
+                    Ok((new, table)) => {
+                        spares.freeing.close(old.file);
+                        Made::File(OpenFile::new(new, old.name, 0, Some(table)))
+                    }
                     Err(error) => Made::Unswapped(old, error),
                 })
             })
