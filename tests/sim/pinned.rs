@@ -27,6 +27,7 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::DeleteWithoutLeader,
     Fault::TrustOldCopy,
     Fault::DeleteLastCopy,
+    Fault::ReuseOnlyWithLimit,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {

@@ -343,6 +343,8 @@ pub enum Fault {
     DeleteWithoutLeader,
     /// A former holder keeps nothing in `salvaged/`, although the leader may lack its records.
     DeleteLastCopy,
+    /// Only a log with a limit reuses the files of its packed segments.
+    ReuseOnlyWithLimit,
     /// A recovery ends once each log has a leader, even one that cannot commit.
     RecoverIgnoresDamage,
     /// A recovery ignores the copies of a move's learners.
@@ -570,6 +572,7 @@ impl Fault {
         (Fault::OutrunPacking, "outrun_packing"),
         (Fault::ReuseLiveHeader, "reuse_live_header"),
         (Fault::SearchBelowBase, "search_below_base"),
+        (Fault::ReuseOnlyWithLimit, "reuse_only_with_limit"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),
         (Fault::RecoverKeepsNumber, "recover_keeps_number"),

@@ -123,9 +123,17 @@ fn no_crash_in_a_swap_loses_a_block() {
             examine_all(&mut rig);
             assert_eq!(packed(&rig), count);
         }
-        assert_eq!(rig.disk.reuses() > 0, trim_bytes.is_some());
+        assert!(rig.disk.reuses() > 0);
         read_all(&mut restart(&rig, rig.disk.crash(&mut Rng::new(1))));
     }
+}
+
+#[test]
+fn a_log_without_a_limit_writes_over_the_files_that_it_has_packed() {
+    let mut rig = packing(None);
+    grow(&mut rig, 8 * BLOCKS);
+    // The first three files are provided before a packed one is free.
+    require(rig.disk.reuses() >= 5, "stuck new files are still zeroed");
 }
 
 #[test]

@@ -15,8 +15,12 @@ fn intact_blocks(file: &Pages) -> Vec<BlockFacts> {
         .collect()
 }
 
+/// A reused file also has old blocks, from before the one in its name. They are free space.
 fn in_segments(disk: &Disk) -> impl Iterator<Item = BlockFacts> {
-    disk.segments().flat_map(|(_, file)| intact_blocks(file))
+    disk.segments().flat_map(|(base, file)| {
+        let blocks = intact_blocks(file).into_iter();
+        blocks.filter(move |it| it.block >= base.0)
+    })
 }
 
 fn batches(blocks: impl IntoIterator<Item = BlockFacts>) -> BTreeSet<BatchId> {

@@ -590,7 +590,7 @@ impl Files {
     }
 
     /// The segment that begins with `base` gives up its padded file. Returns whether that file may
-    /// be reused. Leftovers hide some traces of lost writes, so only a log that trims accepts them.
+    /// be reused, which saves zeroing another one.
     pub(crate) fn give_away(&mut self, base: BlockNo) -> bool {
         let is_reusable = self
             .segments
@@ -599,7 +599,8 @@ impl Files {
         let retention = self.config.retention;
         let trims =
             retention.trim_bytes.or(retention.age_us).is_some() || self.reuse_save.is_some();
-        if !(is_reusable && trims && self.reuses_files()) {
+        let is_zeroed = !trims && faults::active(Fault::ReuseOnlyWithLimit);
+        if !is_reusable || is_zeroed || !self.reuses_files() {
             return false;
         }
         self.given_end = self.given_end.max(self.segments.end_of(base));
