@@ -224,6 +224,7 @@ fn prepare_node(
         spares: Arc::new(spares),
         blocking: threads(&|core, bell| Blocking::for_files(core, per_core, bell))?,
         packers: threads(&Blocking::for_packing)?,
+        reporter: Blocking::for_status().map_err(thread_refused)?,
         handshakes: handshakes.transpose()?.unwrap_or_default(),
         bells,
         must_stop: AtomicBool::new(false),

@@ -53,6 +53,12 @@ impl Blocking {
         })
     }
 
+    /// Starts the thread that builds status documents for all cores; see [`Blocking::run_for`]. It
+    /// touches no file of a log, so a node with a hanging disk still reports.
+    pub(crate) fn for_status() -> io::Result<Blocking> {
+        Blocking::start("status", 1, |jobs| jobs.for_each(|job| job()))
+    }
+
     /// Starts the threads for TLS handshakes. Strangers can cause any number of them, so those
     /// beyond their share run at a low priority. The others must not: on a busy machine such a
     /// thread waits for seconds, and commands and new connections between nodes would time out.
@@ -106,6 +112,19 @@ impl Blocking {
         // Sending the result fails only if the caller no longer waits.
         let sent = self.jobs.send(Box::new(move || drop(sender.send(job()))));
         sent.expect("the threads outlive this value");
+        bell::listen(|| result.try_recv().ok()).await
+    }
+
+    /// The same on a thread that several cores share. `bell` is that of the calling core.
+    pub(crate) async fn run_for<T: Send + 'static>(
+        &self,
+        bell: Arc<Bell>,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> T {
+        let (sender, result) = channel();
+        let job = Box::new(move || drop(sender.send(job())));
+        let sent = self.jobs.send(Box::new(move || carry_out(job, &bell)));
+        sent.expect("the thread outlives this value");
         bell::listen(|| result.try_recv().ok()).await
     }
 }

@@ -160,7 +160,7 @@ async fn handle(
             None => metadata::answer(core, connection, correlation, log),
         },
         Some(Ok(Body::Star(_))) => connection.send_body(metadata::star(core), correlation, log),
-        Some(Ok(Body::Status(_))) => connection.send(status_frame(core, query)),
+        Some(Ok(Body::Status(_))) => connection.send(status_frame(core, query).await),
         Some(Ok(Body::Tokens(it))) => tokens::answer(core, connection, it.entries, &header).await,
         Some(Ok(body)) if access::is_for_log(&body) => {
             return Ok(ask_log(core, connection, body, &header).await);
@@ -249,12 +249,16 @@ async fn turn_away(
     Ok(false)
 }
 
-/// The answer to `Status`.
-fn status_frame(core: &Core, query: Query) -> Vec<u8> {
+/// The answer to `Status`. Formatting it takes milliseconds, so another thread does that.
+async fn status_frame(core: &Core, query: Query) -> Vec<u8> {
     snapshots::publish(core);
-    let json = status::snapshot(&core.node).status.to_string();
-    let head = Body::from(StatusOk {}).encode(query.correlation, query.log, json.len());
-    [head, json.into_bytes()].concat()
+    let (node, bell) = (core.node.clone(), core.node.bells[core.index].clone());
+    let build = move || {
+        let json = status::snapshot(&node).status.to_string();
+        let head = Body::from(StatusOk {}).encode(query.correlation, query.log, json.len());
+        [head, json.into_bytes()].concat()
+    };
+    core.node.reporter.run_for(bell, build).await
 }
 
 /// An `Append` or `AppendIf` whose payload is still to be read.

@@ -39,6 +39,8 @@ pub(crate) struct Node {
     pub(crate) blocking: Vec<Blocking>,
     /// The thread of each core that makes packed copies.
     pub(crate) packers: Vec<Blocking>,
+    /// The thread that builds the status for clients.
+    pub(crate) reporter: Blocking,
     /// The thread of each core for TLS handshakes; empty without TLS.
     pub(crate) handshakes: Vec<Blocking>,
     /// A signal has asked the node to stop.
