@@ -18,5 +18,7 @@ pub mod names;
 pub(crate) mod ring;
 pub(crate) mod socket;
 pub(crate) mod stages;
+pub(crate) mod stopwatch;
 pub(crate) mod tasks;
 pub(crate) mod timer;
+pub(crate) mod turn_clock;

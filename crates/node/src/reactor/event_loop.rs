@@ -9,7 +9,7 @@
 use super::bell::Bell;
 use super::ring::{PollId, Ring};
 use super::stages::Stage;
-use super::{cpu_time, tasks, timer};
+use super::{cpu_time, tasks, timer, turn_clock};
 use millrace_engine::faults::{self, Fault};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -18,7 +18,7 @@ use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The ring, as the loop, the disk and the sockets of a core share it.
 pub(crate) type SharedRing = Rc<RefCell<Ring>>;
@@ -35,7 +35,7 @@ pub(crate) fn run<T: 'static>(
     let slot = result.clone();
     tasks::spawn(async move { slot.set(Some(main.await)) });
     tasks::spawn(empty_eventfd(ring.clone(), bell.clone()));
-    let mut worked_at = Instant::now();
+    let mut worked_at = turn_clock::read();
     let mut turn_began = worked_at;
     loop {
         let has_worked = tasks::any_ready();
@@ -47,7 +47,7 @@ pub(crate) fn run<T: 'static>(
         if faults::active(Fault::Slow5) {
             cpu_time::waste_5_percent();
         }
-        let now = Instant::now();
+        let now = turn_clock::read();
         if has_worked {
             Stage::Turn.took_us((now - turn_began).as_micros() as u64);
             worked_at = now;
@@ -59,11 +59,10 @@ pub(crate) fn run<T: 'static>(
         }
         ring.borrow_mut().enter(sleeps);
         bell.answer();
-        turn_began = if has_worked && !sleeps {
-            Stage::Submit.ended(now)
-        } else {
-            Instant::now()
-        };
+        turn_began = turn_clock::read();
+        if has_worked && !sleeps {
+            Stage::Submit.took_us((turn_began - now).as_micros() as u64);
+        }
         timer::fire(turn_began);
     }
 }

@@ -11,6 +11,7 @@ use std::io::{IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
+use std::time::Instant;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
 const MS: Duration = Duration::from_millis(1);

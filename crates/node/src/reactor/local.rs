@@ -3,6 +3,7 @@
 //! Nothing here is shared between threads. If no task is waiting, a signal stays pending. Several
 //! pending signals count as one.
 
+use super::turn_clock;
 use millrace_wire::types::Time;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -139,12 +140,14 @@ impl Clock {
         }
     }
 
+    /// On a core, the time of `turn_clock.rs`.
     pub(crate) fn now(&self) -> Time {
-        self.at(Instant::now())
+        self.at(turn_clock::recent())
     }
 
     pub(crate) fn at(&self, instant: Instant) -> Time {
-        Time(self.start_us).plus_us((instant - self.start).as_micros() as u64)
+        let since = instant - self.start;
+        Time(self.start_us + since.as_secs() * 1_000_000 + u64::from(since.subsec_micros()))
     }
 
     /// The time left until `time`; zero if it has passed.

@@ -7,6 +7,7 @@
 
 use super::event_loop::{Readiness, SharedRing};
 use super::timer::sleep;
+use super::turn_clock;
 use futures_lite::future::or;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use rustix::io::Errno;
@@ -22,6 +23,9 @@ use std::net::SocketAddr;
 use std::os::fd::{AsFd, BorrowedFd};
 use std::task::{Context, Poll};
 use std::time::Duration;
+
+/// Encrypting and sending so many bytes takes a noticeable part of a turn.
+const LARGE_SEND: usize = 16 << 10;
 
 /// A listening or connected socket.
 pub(crate) struct Socket {
@@ -86,6 +90,9 @@ impl Socket {
     ) -> Poll<io::Result<usize>> {
         let receive = || Ok(recv(self, &mut *to, RecvFlags::empty())?.0);
         let received = self.readable.attempt(self.as_fd(), context, receive);
+        if received.is_ready() {
+            turn_clock::read();
+        }
         if matches!(received, Poll::Ready(Ok(count)) if count < to.len()) {
             self.readable.expect_none();
         }
@@ -100,7 +107,11 @@ impl Socket {
         pieces: &[IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
         let send = || self.try_write(pieces);
-        self.writable.attempt(self.as_fd(), context, send)
+        let sent = self.writable.attempt(self.as_fd(), context, send);
+        if matches!(sent, Poll::Ready(Ok(LARGE_SEND..))) {
+            turn_clock::read();
+        }
+        sent
     }
 
     /// Like [`Socket::poll_write`], but a full socket is an error.

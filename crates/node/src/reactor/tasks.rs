@@ -5,6 +5,7 @@
 //! A waker works only on its own core; other threads use the core's bell (`bell.rs`). Read
 //! `event_loop.rs` next.
 
+use super::turn_clock;
 use futures_lite::future::yield_now;
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -18,7 +19,11 @@ use std::time::{Duration, Instant};
 /// write that a turn starts is submitted only at the turn's end.
 const TURN: Duration = Duration::from_micros(500);
 
+/// Every so many checks of a turn's end read the clock. Whatever moves many bytes reads it too.
+const CHECKS_PER_READ: u32 = 16;
+
 thread_local! {
+    static CHECKS: Cell<u32> = const { Cell::new(0) };
     static TASKS: RefCell<Tasks> = RefCell::default();
     static READY: RefCell<VecDeque<Arc<Handle>>> = RefCell::default();
     static TURN_ENDS: Cell<Instant> = Cell::new(Instant::now());
@@ -80,7 +85,11 @@ pub(crate) async fn yield_if_needed() {
 
 /// Whether the running task should yield.
 pub(crate) fn is_turn_over() -> bool {
-    Instant::now() >= TURN_ENDS.get()
+    CHECKS.set(CHECKS.get().wrapping_add(1));
+    if CHECKS.get().is_multiple_of(CHECKS_PER_READ) {
+        turn_clock::read();
+    }
+    turn_clock::recent() >= TURN_ENDS.get()
 }
 
 /// Whether a task is ready to run.
@@ -90,7 +99,8 @@ pub(super) fn any_ready() -> bool {
 
 /// Runs tasks until none is ready or the turn is over.
 pub(super) fn run_turn() {
-    TURN_ENDS.set(Instant::now() + TURN);
+    TURN_ENDS.set(turn_clock::recent() + TURN);
+    CHECKS.set(0);
     while let Some(handle) = READY.with_borrow_mut(VecDeque::pop_front) {
         run(&handle);
         if is_turn_over() {

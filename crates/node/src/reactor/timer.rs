@@ -3,6 +3,7 @@
 //! Timers are kept in the core's memory, in order. Only the earliest one reaches the kernel, when
 //! the core is about to sleep. Read `event_loop.rs` next.
 
+use super::turn_clock;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -31,7 +32,7 @@ impl Future for Timer {
     type Output = ();
 
     fn poll(self: Pin<&mut Timer>, context: &mut Context<'_>) -> Poll<()> {
-        if Instant::now() >= self.0.0 {
+        if turn_clock::recent() >= self.0.0 {
             return Poll::Ready(());
         }
         WAITING.with_borrow_mut(|waiting| waiting.insert(self.0, context.waker().clone()));

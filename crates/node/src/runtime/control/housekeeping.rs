@@ -5,6 +5,7 @@
 //! does all of it, so that an idle core wakes only once.
 
 use super::orders;
+use crate::reactor::stopwatch;
 use crate::reactor::timer::sleep;
 use crate::runtime::clients::access;
 use crate::runtime::logs::catch_up;
@@ -45,6 +46,7 @@ pub(crate) async fn run(core: Rc<Core>) {
     let mut round_at = trim_at;
     loop {
         next_round(&core).await;
+        stopwatch::renew();
         pulses::send(&core);
         let now = core.clock.now();
         let lasted_us = now.since_us(std::mem::replace(&mut round_at, now));

@@ -17,6 +17,7 @@ use super::table::Logs;
 use super::usage::Usage;
 use crate::reactor::blocking::Blocking;
 use crate::reactor::local::{Clock, Signal};
+use crate::reactor::stopwatch::Stopwatch;
 use crate::runtime::cluster::node::Node;
 use crate::runtime::net::Net;
 use crate::runtime::net::connection::{Connection, Recipient, SendObserver};
@@ -34,7 +35,6 @@ use std::future::poll_fn;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Instant;
 
 /// What the tasks of one executor share.
 pub(crate) struct Core {
@@ -98,8 +98,7 @@ impl Core {
 
     /// Begins to pass any number of events to a log.
     pub(crate) fn visit(&self, log: usize) -> Visit<'_> {
-        let began = Instant::now();
-        let now = self.clock.at(began);
+        let (began, now) = (Stopwatch::start(), self.clock.now());
         self.logs.begin_visit(log, now, &self.pulses.received());
         self.net.work.notify();
         Visit {
@@ -165,8 +164,7 @@ impl Core {
     }
 
     fn collect_from(&self, log: usize) {
-        let began = Instant::now();
-        let now = self.clock.at(began);
+        let (began, now) = (Stopwatch::start(), self.clock.now());
         // The pool is borrowed only inside the closure, because an action may need it.
         let next = || {
             self.logs
@@ -226,7 +224,7 @@ impl Core {
 
     fn send(&self, log: usize, now: Time, connection: ConnectionId, body: &Body, parts: Vec<Part>) {
         if let Some(connection) = self.net.connections.get(connection) {
-            let began = Instant::now();
+            let began = Stopwatch::start();
             let payload: usize = parts.iter().map(|part| part.len).sum();
             let head = body.encode(
                 self.net.shortcuts.label(&connection),
@@ -315,7 +313,7 @@ impl SendObserver for Core {
         }
     }
 
-    fn socket_written(&self, connection: &Connection, began: Instant) {
+    fn socket_written(&self, connection: &Connection, began: Stopwatch) {
         self.usage.note_socket_write(connection, began);
     }
 }
@@ -325,7 +323,7 @@ impl SendObserver for Core {
 pub(crate) struct Visit<'a> {
     core: &'a Core,
     pub(crate) log: usize,
-    began: Instant,
+    began: Stopwatch,
     now: Time,
 }
 

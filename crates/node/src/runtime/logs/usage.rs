@@ -1,9 +1,10 @@
 //! Counts the CPU time and the bytes that each log and each link of a core uses.
 //!
-//! Each visit of a log and each frame of a peer costs two clock reads. `driver.rs` publishes the
-//! totals.
+//! `reactor/stopwatch.rs` measures each visit of a log and each frame of a peer. `snapshots.rs`
+//! publishes the totals.
 
 use super::slowest::Slowest;
+use crate::reactor::stopwatch::Stopwatch;
 use crate::runtime::net::connection::{Connection, Kind};
 use crate::status::{LinkUsage, ShardUsage};
 use millrace_engine::shard::ReplicatedLog;
@@ -50,12 +51,12 @@ impl Usage {
         log: usize,
         node: NodeId,
         frame: &FrameHeader,
-        began: Instant,
+        began: Stopwatch,
     ) {
         let bytes = FRAME_HEADER + frame.body_len + frame.payload_len;
         self.note_link(log, node, |link| {
             link.received_bytes += bytes as u64;
-            link.cpu_ns += elapsed_ns(began);
+            link.cpu_ns += began.counted_ns();
         });
     }
 
@@ -65,18 +66,21 @@ impl Usage {
         log: usize,
         connection: &Connection,
         bytes: usize,
-        began: Instant,
+        began: Stopwatch,
     ) {
         if let Some(node) = connection.member() {
             self.note_link(log, node, |link| {
                 link.sent_bytes += bytes as u64;
-                link.cpu_ns += elapsed_ns(began);
+                link.cpu_ns += began.counted_ns();
             });
         }
     }
 
     /// Counts the time spent writing to a connection's socket since `began`.
-    pub(super) fn note_socket_write(&self, connection: &Connection, began: Instant) {
+    pub(super) fn note_socket_write(&self, connection: &Connection, began: Stopwatch) {
+        let cpu_ns @ 1.. = began.counted_ns() else {
+            return;
+        };
         let Kind::Peer { node, channel, .. } = connection.kind.get() else {
             return;
         };
@@ -85,7 +89,7 @@ impl Usage {
             return;
         }
         if let Some(&log) = connection.attached_logs.borrow().first() {
-            self.note_link(log, node, |link| link.cpu_ns += elapsed_ns(began));
+            self.note_link(log, node, |link| link.cpu_ns += cpu_ns);
         }
     }
 
@@ -94,11 +98,7 @@ impl Usage {
     }
 
     /// Counts the time spent in a shard since `began`.
-    pub(super) fn note_shard(&self, log: usize, began: Instant) {
-        self.logs.borrow_mut()[log].cpu_ns += elapsed_ns(began);
+    pub(super) fn note_shard(&self, log: usize, began: Stopwatch) {
+        self.logs.borrow_mut()[log].cpu_ns += began.counted_ns();
     }
-}
-
-fn elapsed_ns(began: Instant) -> u64 {
-    began.elapsed().as_nanos() as u64
 }

@@ -16,7 +16,9 @@ use super::zero_copy;
 use crate::reactor::buffers::Pool;
 use crate::reactor::local::Signal;
 use crate::reactor::socket::Socket;
+use crate::reactor::stopwatch::Stopwatch;
 use crate::reactor::tasks::{is_turn_over, yield_if_needed};
+use crate::reactor::turn_clock;
 use crate::runtime::cluster::streams::Using;
 use crate::security::grants::InForce;
 use crate::security::{Pass, Session};
@@ -398,7 +400,7 @@ impl Connection {
         all.set(all.get() + own);
         self.share().inspect(|share| share.lend(buffer_bytes));
         self.queue.borrow_mut().push_back(Frame {
-            since: (!parts.is_empty()).then(Instant::now),
+            since: (!parts.is_empty()).then(turn_clock::recent),
             head,
             copied,
             parts,
@@ -573,7 +575,8 @@ fn finish(frame: &Frame, pool: &mut Pool) -> Option<(Recipient, usize)> {
 impl Frame {
     fn is_slow(&self) -> bool {
         let slow = Duration::from_millis(limits::SLOW_ANSWER_MS);
-        self.since.is_some_and(|since| since.elapsed() >= slow)
+        self.since
+            .is_some_and(|since| turn_clock::recent() - since >= slow)
     }
 
     /// What is left of the frame, piece by piece.
@@ -611,7 +614,7 @@ pub(crate) trait SendObserver {
     fn payload_sent(&self, connection: ConnectionId, recipient: Recipient, bytes: usize);
 
     /// A write to the socket has taken the time since `began`.
-    fn socket_written(&self, connection: &Connection, began: Instant);
+    fn socket_written(&self, connection: &Connection, began: Stopwatch);
 }
 
 /// The writing task of a connection.
@@ -723,7 +726,7 @@ fn gather(
     if connection.is_dead() {
         return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
     }
-    let began = Instant::now();
+    let began = Stopwatch::start();
     let pool = net.pool.borrow();
     let queue = connection.queue.borrow();
     let pieces = pieces(&queue, &pool).map(|(_, piece)| IoSlice::new(piece));

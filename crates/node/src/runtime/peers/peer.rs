@@ -9,6 +9,7 @@ use super::grants;
 use super::hello::greet;
 use super::meeting;
 use super::trust::HandshakeError;
+use crate::reactor::stopwatch::Stopwatch;
 use crate::reactor::tasks::yield_if_needed;
 use crate::reactor::timer::sleep;
 use crate::runtime::logs::driver::Core;
@@ -28,7 +29,7 @@ use millrace_wire::limits;
 use millrace_wire::types::{BufferId, LogId, NodeId};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 /// The frames of an accepted connection whose first one was a Hello.
 pub(crate) async fn serve_accepted(
@@ -406,7 +407,7 @@ fn deliver(
     body: Body,
     payload: Option<(BufferId, usize)>,
 ) {
-    let began = Instant::now();
+    let began = Stopwatch::start();
     let event = Event::Frame {
         connection: connection.id,
         body,
