@@ -3,7 +3,7 @@
 //! A write in place would change the backup too. So the node first replaces a linked file with a
 //! copy, and the backup keeps the old file. This module copies the file and queues the changes that
 //! wait for the copy. Its file operations block. `runtime/logs/disk.rs` checks for links before
-//! each write.
+//! a write, unless it has done so within `limits::LINK_CHECK_MS`.
 
 use super::files::{AlignedBytes, allocate};
 use super::unreadable::read_at;

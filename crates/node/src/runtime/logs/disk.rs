@@ -18,8 +18,10 @@ use crate::reactor::event_loop::SharedRing;
 use crate::reactor::local::Signal;
 use crate::reactor::ring::Transfer;
 use crate::reactor::stages::Stage;
+use crate::reactor::turn_clock;
 use millrace_engine::buffers::Buffers;
 use millrace_engine::shard::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileName};
+use millrace_wire::limits::LINK_CHECK_MS;
 use millrace_wire::packed::Table;
 use millrace_wire::types::{Buckets, BufferId, FileId, Ticket};
 use packing::{Errands, Finished};
@@ -32,7 +34,7 @@ use std::os::unix::fs::FileExt;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 /// The file of a job that concerns the log's directory.
 const NO_FILE: FileId = FileId(u64::MAX);
@@ -183,6 +185,8 @@ struct Log {
     /// Durable writes that have ended past the settled prefix of their file: start and end.
     unsettled: BTreeMap<(FileId, u64), u64>,
     is_packing_urgent: bool,
+    /// The segment file that was last found without a hard link, and until when that counts.
+    unlinked: Option<(FileId, Instant)>,
 }
 
 #[derive(Clone)]
@@ -296,6 +300,7 @@ impl Disk {
             copy: None,
             unsettled: BTreeMap::new(),
             is_packing_urgent: false,
+            unlinked: None,
         });
     }
 
@@ -389,7 +394,8 @@ impl Disk {
             } => {
                 let open = self.open_file(log, file);
                 assert!(open.table.is_none(), "a packed file takes no write");
-                if self.logs[log].change_queues.contains_key(&file) || is_linked(&open.file) {
+                let state = &mut self.logs[log];
+                if state.change_queues.contains_key(&file) || state.is_linked(file, &open.file) {
                     let bytes = &pool.bytes(buffer)[start..start + len];
                     let write = OwnedWrite::new(bytes, position);
                     self.logs[log].change_queues.entry(file).or_default();
@@ -540,7 +546,7 @@ impl Disk {
             ticket,
             file,
             buffer,
-            write_began: write.then(Instant::now),
+            write_began: write.then(turn_clock::recent),
             transfer,
             retry: None,
             open,
@@ -583,7 +589,7 @@ impl Disk {
         }
         if let Some(began) = operation.write_began {
             self.spares.pace.write_ends();
-            let took_us = began.elapsed().as_micros() as u64;
+            let took_us = (turn_clock::recent() - began).as_micros() as u64;
             let log = &mut self.logs[operation.log];
             log.writes.record(took_us);
             if let Transfer::Write {
@@ -623,6 +629,8 @@ impl Disk {
             outcome.written
         });
         let state = &mut self.logs[log];
+        // The job may have linked a file into `salvaged/`.
+        state.unlinked = None;
         if let Some(began) = outcome.write_began {
             state.writes.record(began.elapsed().as_micros() as u64);
         }
@@ -649,6 +657,22 @@ impl Disk {
 }
 
 impl Log {
+    /// Whether a file that is about to be written has a hard link.
+    fn is_linked(&mut self, id: FileId, file: &File) -> bool {
+        let now = turn_clock::recent();
+        if self
+            .unlinked
+            .is_some_and(|(known, until)| known == id && now < until)
+        {
+            return false;
+        }
+        let is_linked = is_linked(file);
+        if !is_linked && id != CHECKPOINT_FILE {
+            self.unlinked = Some((id, now + Duration::from_millis(LINK_CHECK_MS)));
+        }
+        is_linked
+    }
+
     /// A write with the sync flag has ended, so later writes over its bytes need none.
     fn settle(&mut self, file: FileId, position: u64, len: u64) {
         // The checkpoint shows whether this file system settles anything.

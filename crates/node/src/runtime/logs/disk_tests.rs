@@ -237,6 +237,7 @@ fn a_file_with_a_hard_link_is_copied_before_it_is_written() {
     let [next, link] = ["7-0/next.seg", "link"].map(|name| rig.directory.path().join(name));
     std::fs::hard_link(&next, &link).unwrap();
     let before = std::fs::read(&link).unwrap();
+    std::thread::sleep(Duration::from_millis(LINK_CHECK_MS));
 
     let base = BlockNo(0);
     for position in [8192, 12_288] {
