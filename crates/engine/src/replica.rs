@@ -306,7 +306,7 @@ impl Replica {
             self.state.doubt_expires_at(),
             self.state.rosters().due(self.state.now()),
         ];
-        times.into_iter().flatten().min()
+        Time::earliest(&times)
     }
 }
 

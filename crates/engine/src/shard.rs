@@ -30,6 +30,7 @@ pub mod restored;
 mod retention;
 mod saves;
 mod sending;
+mod short_path;
 mod stamps;
 pub mod status;
 mod timing;
@@ -74,6 +75,7 @@ use refusal::Refusal;
 use repair::Repair;
 use retention::Trimming;
 use saves::Saves;
+use short_path::{Repeat, ShortPath, Signs};
 pub use status::{Counters, Following, LinkStatus, LinkView, LogStatus, Obstacle, Role, Size};
 pub use timing::BlockTimes;
 use timing::Stage;
@@ -90,6 +92,7 @@ pub struct ReplicatedLog {
     disk: DiskWatch,
     saves: Saves,
     receiving: Receiving,
+    short_path: ShortPath,
     /// An epoch whose first block the WAL could not accept yet.
     opening: Option<Epoch>,
     /// A stopping leader tries to hand over until this time.
@@ -114,6 +117,7 @@ impl ReplicatedLog {
             disk: DiskWatch::default(),
             saves: Saves::default(),
             receiving: Receiving::default(),
+            short_path: ShortPath::default(),
             opening: None,
             handover_until: None,
             failed: String::new(),
@@ -133,11 +137,13 @@ impl ReplicatedLog {
 
     /// See [`replica::Replica::note_pulses`].
     pub fn note_pulses(&mut self, now: Time, pulses: &Pulses) {
+        self.short_path.settled_at = None;
         self.cx.replica.note_pulses(now, pulses);
     }
 
     /// Handles one event. [`ReplicatedLog::poll_action`] returns the actions that result.
     pub fn handle(&mut self, now: Time, mut event: Event, buffers: &mut dyn Buffers) {
+        self.short_path.settled_at = None;
         self.cx.replica.advance_time(now);
         self.cx.log.advance_time(now);
         self.cx.star.advance_time(now);
@@ -155,7 +161,11 @@ impl ReplicatedLog {
     pub fn poll_action(&mut self, now: Time, buffers: &mut dyn Buffers) -> Option<Action> {
         loop {
             if self.cx.actions.is_empty() {
-                self.pump(now, buffers);
+                if self.is_settled(now, buffers) {
+                    self.audit(|it| it.pump(now, buffers));
+                } else {
+                    self.pump(now, buffers);
+                }
             }
             let action = self.cx.actions.pop_front();
             let action = action.or_else(|| self.cx.log.poll_op(buffers).map(Action::Disk));
@@ -164,6 +174,16 @@ impl ReplicatedLog {
                 return action;
             }
         }
+    }
+
+    /// For the simulator: checks from now on that the short path skips no work.
+    pub fn audit_short_path(&mut self) {
+        self.short_path.is_audited = true;
+    }
+
+    /// The effect of the first skipped work that the audit has found.
+    pub fn missed_work(&self) -> Option<&str> {
+        self.short_path.missed_work.as_deref()
     }
 
     /// Takes the next action only if it is a waiting [`Action::Release`]. Unlike `poll_action`
@@ -196,7 +216,7 @@ impl ReplicatedLog {
             self.disk.poll_timeout(&self.cx),
             self.handover_until,
         ];
-        timeouts.into_iter().flatten().min()
+        Time::earliest(&timeouts)
     }
 
     /// Starts an operator's change of the star; see [`star::Star::order`]. Poll afterwards.
@@ -205,6 +225,7 @@ impl ReplicatedLog {
         now: Time,
         order: &change::Order,
     ) -> Result<Version, change::OrderError> {
+        self.short_path.settled_at = None;
         let cx = &mut self.cx;
         cx.replica.advance_time(now);
         cx.star.advance_time(now);
@@ -450,34 +471,84 @@ impl ReplicatedLog {
     /// Passes outputs between the WAL and the replica until both are idle. Sealing happens here
     /// and not per append, so the appends of one round of events share a block.
     fn pump(&mut self, now: Time, buffers: &mut dyn Buffers) {
-        let mut idle = false;
-        while !idle {
-            idle = true;
-            if self.repair.advance(&mut self.cx, now) {
-                self.reads.recheck_room();
+        let is_routine = loop {
+            let repeat = self.run_parts(now, buffers);
+            let is_routine = self.is_routine();
+            match repeat {
+                Repeat::No => {}
+                Repeat::UnlessRoutine if is_routine => {
+                    self.audit(|it| _ = it.run_parts(now, buffers));
+                }
+                Repeat::UnlessRoutine | Repeat::Yes => continue,
             }
-            self.open_epoch(now, buffers);
-            self.appends.retry(&mut self.cx, now, buffers);
-            held::advance(&mut self.cx, now, buffers);
-            self.cx.log.seal_if_due(now, buffers);
-            while let Some(output) = self.cx.log.poll_output() {
-                idle = false;
-                self.on_log_output(now, output, buffers);
+            let urgent = self.appends.take_urgent_trim();
+            let has_ticket = self.trimming.advance(&mut self.cx, now, urgent);
+            if !self.trimming.end_old_segment(&mut self.cx, now, buffers) && !has_ticket {
+                break is_routine;
             }
-            while let Some(output) = self.cx.replica.poll(now, &View(&self.cx.log)) {
-                idle = false;
-                self.on_replica_output(now, output, buffers);
-            }
-            self.appends.answer(&mut self.cx, now);
-            idle &= !self.pump_star(now, buffers);
-            idle &= !confirming::advance(&mut self.cx, &mut self.reads, now, buffers);
-            if idle {
-                let urgent = self.appends.take_urgent_trim();
-                idle = !self.trimming.advance(&mut self.cx, now, urgent);
-                idle &= !self.trimming.end_old_segment(&mut self.cx, now, buffers);
-            }
-        }
+        };
         self.reads.retry(&mut self.cx, buffers);
+        // A trim leaves the WAL with steps, and an overdue segment is tried at each pump.
+        let log = &self.cx.log;
+        let is_settled =
+            is_routine && log.is_routine() && log.segment_due().is_none_or(|at| at > now);
+        self.short_path.settled_at = is_settled.then_some(now);
+    }
+
+    /// Runs each part once.
+    fn run_parts(&mut self, now: Time, buffers: &mut dyn Buffers) -> Repeat {
+        let mut repeat = Repeat::No;
+        if self.repair.advance(&mut self.cx, now) {
+            self.reads.recheck_room();
+        }
+        self.open_epoch(now, buffers);
+        self.appends.retry(&mut self.cx, now, buffers);
+        held::advance(&mut self.cx, now, buffers);
+        self.cx.log.seal_if_due(now, buffers);
+        while let Some(output) = self.cx.log.poll_output() {
+            repeat = Repeat::UnlessRoutine;
+            self.on_log_output(now, output, buffers);
+        }
+        while let Some(output) = self.cx.replica.poll(now, &View(&self.cx.log)) {
+            repeat = Repeat::UnlessRoutine;
+            self.on_replica_output(now, output, buffers);
+        }
+        self.appends.answer(&mut self.cx, now);
+        let has_star_worked = self.pump_star(now, buffers);
+        if confirming::advance(&mut self.cx, &mut self.reads, now, buffers) || has_star_worked {
+            return Repeat::Yes;
+        }
+        repeat
+    }
+
+    /// See `short_path.rs`.
+    fn is_routine(&self) -> bool {
+        short_path::is_routine(&self.cx)
+            && self.opening.is_none()
+            && self.appends.is_routine(&self.cx)
+            && self.repair.is_idle()
+    }
+
+    /// Whether another pump would do nothing. A write that has just begun may allow a seal.
+    fn is_settled(&mut self, now: Time, buffers: &mut dyn Buffers) -> bool {
+        self.short_path.settled_at == Some(now) && {
+            self.cx.log.seal_if_due(now, buffers);
+            !self.cx.log.has_output()
+        }
+    }
+
+    /// In the simulator, does the `skipped` work after all, and notes if it has an effect.
+    fn audit(&mut self, skipped: impl FnOnce(&mut Self)) {
+        if !self.short_path.is_audited {
+            return;
+        }
+        let before = Signs::of(&self.cx, self.poll_timeout());
+        skipped(self);
+        let after = Signs::of(&self.cx, self.poll_timeout());
+        if before != after {
+            let text = format!("{before:?} became {after:?}");
+            self.short_path.missed_work.get_or_insert(text);
+        }
     }
 
     /// Carries out what the star has decided. Returns whether the WAL or the replica may have work.

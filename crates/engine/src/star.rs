@@ -424,13 +424,21 @@ impl Star {
     /// The next thing to do. Poll the replica afterwards too.
     pub fn poll(&mut self, replica: &mut Replica, log: &dyn LogView) -> Option<Output> {
         self.out.pop().or_else(|| {
-            let is_alone = self.sources.is_empty() && self.feeds.is_empty();
-            let has_topology = log.topology().or(self.node.newest.as_ref()).is_some();
-            if self.part.is_running() && (has_topology || !is_alone) {
+            if self.part.is_running() && !self.is_alone(log) {
                 self.advance(replica, log);
             }
             self.out.pop()
         })
+    }
+
+    fn is_alone(&self, log: &dyn LogView) -> bool {
+        let has_topology = log.topology().or(self.node.newest.as_ref()).is_some();
+        self.sources.is_empty() && self.feeds.is_empty() && !has_topology
+    }
+
+    /// Whether the log belongs to no star, and no order makes one.
+    pub fn is_absent(&self, log: &dyn LogView) -> bool {
+        self.is_alone(log) && self.part.ordered().is_none() && self.standing.known().is_none()
     }
 
     /// When to poll again.
@@ -438,12 +446,7 @@ impl Star {
         if !self.part.is_running() {
             return None;
         }
-        self.sources
-            .due()
-            .into_iter()
-            .chain(self.mirror.due())
-            .chain(self.keeps_until())
-            .min()
+        Time::earliest(&[self.sources.due(), self.mirror.due(), self.keeps_until()])
     }
 
     fn is_intake(&self, connection: ConnectionId) -> bool {

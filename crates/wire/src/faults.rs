@@ -345,6 +345,8 @@ pub enum Fault {
     DeleteLastCopy,
     /// Only a log with a limit reuses the files of its packed segments.
     ReuseOnlyWithLimit,
+    /// The short path also skips the requests that wait for room.
+    SkipWaitingAppends,
     /// A recovery ends once each log has a leader, even one that cannot commit.
     RecoverIgnoresDamage,
     /// A recovery ignores the copies of a move's learners.
@@ -573,6 +575,7 @@ impl Fault {
         (Fault::ReuseLiveHeader, "reuse_live_header"),
         (Fault::SearchBelowBase, "search_below_base"),
         (Fault::ReuseOnlyWithLimit, "reuse_only_with_limit"),
+        (Fault::SkipWaitingAppends, "skip_waiting_appends"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),
         (Fault::RecoverKeepsNumber, "recover_keeps_number"),

@@ -98,6 +98,19 @@ impl Time {
         Time(self.0.saturating_add(us))
     }
 
+    /// The earliest of these times. Logs ask after every event, and this compiles to far fewer
+    /// instructions than a chain of iterators.
+    #[inline(always)]
+    pub fn earliest(times: &[Option<Time>]) -> Option<Time> {
+        let mut earliest = None;
+        for time in times {
+            if let Some(time) = *time {
+                earliest = Some(earliest.map_or(time, |it: Time| it.min(time)));
+            }
+        }
+        earliest
+    }
+
     /// The first later time that is a multiple of `period_us`. Timers that repeat on such times
     /// fire together, so an idle core wakes once for all its logs.
     pub fn next_period(self, period_us: u64) -> Time {

@@ -371,6 +371,7 @@ impl Node {
             .reached(now_us + self.clock_ahead_us, self.image.end());
         let mut shard = ReplicatedLog::new(config, self.disk.files(), self.time(now_us));
         shard.set_summary(self.summary.clone());
+        shard.audit_short_path();
         self.process = Some(Process {
             shard,
             buffers: SimBuffers::new(options.pool_bytes()),

@@ -80,6 +80,10 @@ impl World {
                 return Ok(());
             };
             let Some(action) = process.shard.poll_action(time, &mut process.buffers) else {
+                let missed = process.shard.missed_work();
+                ensure(missed.is_none(), Name::Stuck, || {
+                    format!("the short path of node {node} skips work: {missed:?}")
+                })?;
                 process.timeout = if process.stopped {
                     None
                 } else {

@@ -836,10 +836,7 @@ impl Follower {
         let may_be_overloaded = self.following.is_some() && !self.rests();
         let check = may_be_overloaded.then(|| self.pausing.due());
         let rest_ends = self.rest.map(|rest| rest.until);
-        [timeout, check, rest_ends, self.pace.due()]
-            .into_iter()
-            .flatten()
-            .min()
+        Time::earliest(&[timeout, check, rest_ends, self.pace.due()])
     }
 
     pub fn verified_end(&self) -> BlockNo {

@@ -597,19 +597,20 @@ impl Leader {
             };
         }
         let timeout_us = state.config().rpc_timeout_us;
-        let expires_at = if self.rest.is_some() {
+        let expires_at = if self.rest.is_some() || self.is_leased_past(self.heartbeat_at, state) {
             None
         } else {
             self.expires_at(state)
         };
         let links = self.members.iter().map(Member::link);
-        links
-            .filter_map(|link| link.timeout_at(timeout_us).or(link.dial_at()))
-            .chain(self.opening.due(state))
-            .chain(expires_at)
-            .chain(self.handover.due())
-            .chain([self.heartbeat_at])
-            .min()
+        let of_links = links.filter_map(|link| link.timeout_at(timeout_us).or(link.dial_at()));
+        Time::earliest(&[
+            of_links.min(),
+            self.opening.due(state),
+            expires_at,
+            self.handover.due(),
+            Some(self.heartbeat_at),
+        ])
     }
 }
 
@@ -724,8 +725,22 @@ impl Leader {
         self.opening.expires_at(&self.members, state)
     }
 
+    /// A quick proof that the lease ends after `time`: every member has confirmed it lately.
+    fn is_leased_past(&self, time: Time, state: &State) -> bool {
+        let (epoch, least_us) = (self.epoch(), state.config().election_timeout_us);
+        let confirms = |it: &Member| it.counts(epoch) && it.lease_from().plus_us(least_us) > time;
+        let is_leased = self.is_open()
+            && state.now().plus_us(least_us) > time
+            && self.members.iter().all(confirms);
+        debug_assert!(!is_leased || self.expires_at(state).is_none_or(|at| at > time));
+        is_leased
+    }
+
     /// Steps down if the lease or the election has timed out.
     pub fn check_expiry(&mut self, state: &mut State) {
+        if self.phase() == Phase::Idle || self.is_leased_past(state.now(), state) {
+            return;
+        }
         if self.expires_at(state).is_some_and(|at| at <= state.now()) {
             if self.opening.has_won() {
                 let text = format!("no majority answers the leader of epoch {}", self.epoch());

@@ -20,7 +20,7 @@ use millrace_wire::body::{AppendOk, Body, CursorOk, Progress, Tag, TagOk};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::{ClaimKind, Entry, Position};
 use millrace_wire::limits::{PENDING_APPENDS, RESERVED_APPENDS};
-use millrace_wire::streams::TagOrder;
+use millrace_wire::streams::{self, TagOrder};
 use millrace_wire::types::{
     BlockNo, Buckets, BufferId, ConnectionId, Epoch, Level, NodeId, Offset, Time,
 };
@@ -595,6 +595,15 @@ impl Appends {
         {
             self.urgent_trim = retention::point_ahead_of(order, cx, now);
         }
+    }
+
+    /// Whether [`Appends::retry`] has nothing to do.
+    pub fn is_routine(&self, cx: &Context) -> bool {
+        let is_committed = |it: &streams::Tag| it.block < cx.replica.high_watermark();
+        (self.waiting.is_empty() || faults::active(Fault::SkipWaitingAppends))
+            && !self.is_blocked
+            && !self.is_short_of_space
+            && (self.urgent.is_none() || cx.log.tag().is_some_and(is_committed))
     }
 
     /// The trim that an order needs to end full disks.

@@ -51,6 +51,10 @@ impl Unconfirmed {
         self.0.retain(|held| held.request.connection != connection);
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub fn poll_timeout(&self) -> Option<Time> {
         self.0.iter().map(|held| held.deadline).min()
     }

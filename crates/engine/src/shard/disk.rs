@@ -81,10 +81,7 @@ impl DiskWatch {
     pub fn poll_timeout(&self, cx: &Context) -> Option<Time> {
         let hangs_us = cx.config.link.disk_hangs_us;
         let hang = self.hang.timeout(cx.log.owed_since(), hangs_us);
-        [hang, self.space.calm_at, loads_overdue_at(cx)]
-            .into_iter()
-            .flatten()
-            .min()
+        Time::earliest(&[hang, self.space.calm_at, loads_overdue_at(cx)])
     }
 }
 

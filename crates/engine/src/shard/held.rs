@@ -52,6 +52,10 @@ impl Held {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.entries.is_empty() && self.answered.is_none()
+    }
+
     /// How far answered changes allow a trim, although the log has no space to commit them.
     pub fn mark(&self) -> Option<Mark> {
         self.answered

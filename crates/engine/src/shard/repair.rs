@@ -21,11 +21,21 @@ pub(super) struct Repair {
     fetching: bool,
     /// The damaged block that holds back this node's acknowledgements, if there is one.
     capped: Option<BlockNo>,
+    has_damage: bool,
 }
 
 impl Repair {
+    /// Whether `replica` knows of no damage.
+    pub fn is_idle(&self) -> bool {
+        !self.fetching && self.capped.is_none() && !self.has_damage
+    }
+
     /// Tells `replica` which blocks to fetch. Returns whether the damage has shrunk.
     pub fn advance(&mut self, cx: &mut Context, now: Time) -> bool {
+        if self.is_idle() && !cx.log.has_damage() {
+            return false;
+        }
+        self.has_damage = cx.log.has_damage();
         let sound_end = cx.log.sound_end();
         if self.capped.is_some_and(|capped| capped < sound_end) {
             // The blocks after the former damage count as newly durable.

@@ -367,6 +367,11 @@ impl Disk {
         self.outputs.push_back(output);
     }
 
+    /// Changes with each operation and each output.
+    pub(crate) fn progress(&self) -> (u64, usize) {
+        (self.tickets, self.outputs.len())
+    }
+
     pub(crate) fn has_output(&self) -> bool {
         !self.outputs.is_empty()
     }

@@ -311,9 +311,14 @@ impl Log {
         }
         // A swap goes before the scrub and a trim, and after other queued steps.
         self.pack();
-        if self.files.swapping.is_none() {
+        if self.files.swapping.is_none() && self.has_background_work() {
             self.run_background(buffers);
             self.pack();
+        } else if cfg!(debug_assertions) && self.files.swapping.is_none() {
+            let before = self.files.disk.progress();
+            self.run_background(buffers);
+            self.pack();
+            assert_eq!(before, self.files.disk.progress(), "no work is skipped");
         }
         if let Some(reason) = self.files.take_failure() {
             return self.fail(reason);
@@ -331,7 +336,7 @@ impl Log {
         if self.created.is_some_and(|id| files.saver.is_saved(id)) {
             files.poll_segments(next_file, buffers);
             let may_be_unfit = files.config.kind == LogKind::Pool || files.config.prepares_late;
-            if may_be_unfit && !files.disk.has_background_op() {
+            if may_be_unfit && !files.steps.is_empty() && !files.disk.has_background_op() {
                 // A roll may wait for the removal of an unfit file, and no other event need follow.
                 files
                     .steps
@@ -349,6 +354,22 @@ impl Log {
         if faults::active(Fault::AckEarly) {
             self.advance();
         }
+    }
+
+    /// Whether a job, a step, the scrub or the search for ends has anything to do or to release.
+    fn has_background_work(&self) -> bool {
+        let files = &self.files;
+        !(matches!(self.job, Job::Idle)
+            && files.steps.is_empty()
+            && files.damage.is_empty()
+            && files.sizes.unknown() == 0
+            && files.reader.is_idle()
+            && self.scrub.is_idle())
+    }
+
+    /// Whether the log only writes and reads blocks, and perhaps packs a segment.
+    pub fn is_routine(&self) -> bool {
+        self.state == State::Open && !self.is_full() && !self.has_background_work()
     }
 
     fn pack(&mut self) {
@@ -471,7 +492,7 @@ impl Log {
             self.scrub.timeout(),
             self.packer.timeout(),
         ];
-        times.into_iter().flatten().min()
+        Time::earliest(&times)
     }
 
     /// Handles expired timers: disk retries, sealing, the scrub and the hints.
@@ -1285,6 +1306,11 @@ impl Log {
     pub fn damaged_from(&self) -> Option<BlockNo> {
         let from = self.sound_end();
         (self.files.damage.site(from).is_some() && self.can_truncate(from)).then_some(from)
+    }
+
+    /// Whether any block is known or suspected to be damaged.
+    pub fn has_damage(&self) -> bool {
+        !self.files.damage.is_empty()
     }
 
     /// How many blocks are known or suspected to be damaged.

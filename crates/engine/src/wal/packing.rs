@@ -282,10 +282,7 @@ impl Packer {
     }
 
     pub(crate) fn timeout(&self) -> Option<Time> {
-        [self.paid_at, self.rests_until, self.retry_at]
-            .into_iter()
-            .flatten()
-            .min()
+        Time::earliest(&[self.paid_at, self.rests_until, self.retry_at])
     }
 
     pub(crate) fn on_time(&mut self, now: Time) {

@@ -148,6 +148,11 @@ impl Scrub {
         [self.pass.map(|(report, _)| report), self.last]
     }
 
+    /// Whether no pass and no inspection is under way.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.pass.is_none() && self.inspection.is_none()
+    }
+
     pub(crate) fn timeout(&self) -> Option<Time> {
         self.pass.map_or(self.next_pass_at, |_| self.rest_until)
     }

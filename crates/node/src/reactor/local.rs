@@ -44,6 +44,11 @@ impl Signal {
         self.given.replace(false)
     }
 
+    /// Undoes all calls of [`Signal::register`].
+    pub(crate) fn forget_waiters(&self) {
+        self.waiters.borrow_mut().clear();
+    }
+
     /// Wakes this task at the next signal.
     pub(crate) fn register(&self, waker: &Waker) {
         let mut waiters = self.waiters.borrow_mut();

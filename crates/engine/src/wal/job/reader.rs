@@ -111,6 +111,11 @@ impl Reader {
         self.len = 0;
     }
 
+    /// Whether it holds no buffer, and wants no read.
+    pub(crate) fn is_idle(&self) -> bool {
+        self.buffer.is_none() && self.wish.is_none()
+    }
+
     pub(crate) fn release(&mut self, disk: &mut Disk) {
         self.forget();
         disk.release(self.buffer.take());

@@ -40,6 +40,10 @@ pub(crate) struct Damages {
 }
 
 impl Damages {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.holes.is_empty() && self.missing.is_none()
+    }
+
     /// Marks `block` as suspect, unless an earlier block of its segment is already marked.
     pub(crate) fn suspect(&mut self, segment: BlockNo, block: BlockNo, now: Time) {
         if self.first_in(segment).is_none_or(|first| block < first) {

@@ -134,6 +134,8 @@ impl Core {
         let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
         self.net.ring.borrow_mut().wake_on_transfers(waker);
         poll_fn(|context| {
+            // This run does all work that is announced during it.
+            self.net.work.forget_waiters();
             if self.collect() {
                 context.waker().wake_by_ref();
             } else {

@@ -24,7 +24,7 @@ use millrace_wire::body::Channel;
 use millrace_wire::limits;
 use millrace_wire::types::schedule::Turns;
 use millrace_wire::types::{BufferId, ConnectionId, NodeId, Time};
-use std::cell::{RefCell, RefMut};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::ops::Range;
@@ -58,6 +58,8 @@ pub(super) struct Memory {
     readers: Rc<Share>,
     /// By address, id, and whether the node is in another cluster.
     peers: RefCell<BTreeMap<(IpAddr, NodeId, bool), Rc<Share>>>,
+    /// Whether a log may be waiting for one of those shares.
+    is_share_wanted: Cell<bool>,
     for_buffers: Waiters,
     for_background: Waiters,
     caches: RefCell<Caches>,
@@ -74,6 +76,7 @@ impl Memory {
             peer_bytes: budget / 4 / (nodes.max(3) - 1),
             readers: Share::new(budget / 4),
             peers: RefCell::default(),
+            is_share_wanted: Cell::new(false),
             for_buffers: Waiters::default(),
             for_background: Waiters::default(),
             caches: RefCell::new(caches),
@@ -118,12 +121,14 @@ pub(super) fn balance(core: &Core) -> bool {
         core.collect_ready();
     }
     let (any, background) = core.net.pool.borrow_mut().take_freed();
-    let shares: Vec<Rc<Share>> = {
+    let mut shares: Vec<Rc<Share>> = Vec::new();
+    if memory.is_share_wanted.get() {
         let peers = memory.peers.borrow();
         let all = peers.values().chain([&memory.readers]);
         let is_wanted = |share: &&Rc<Share>| share.waiters.logs.borrow().count() > 0;
-        all.filter(is_wanted).cloned().collect()
-    };
+        shares.extend(all.filter(is_wanted).cloned());
+        memory.is_share_wanted.set(!shares.is_empty());
+    }
     memory.for_buffers.has_chance.set(any);
     memory.for_background.has_chance.set(background);
     let of_shares = shares.iter().map(|share| &share.waiters);
@@ -217,6 +222,7 @@ impl Buffers for LogBuffers<'_> {
         let has_room = share.has_room(is_slow);
         if !has_room {
             share.waiters.refuse(self.log);
+            self.core.memory.is_share_wanted.set(true);
         }
         has_room
     }
