@@ -1,9 +1,9 @@
 //! Samples the nodes' background work while a load runs: rolls, packing and the disk's writes.
 //!
-//! A status request holds a node's core, and would show in the latency. So the watcher asks for a
-//! status only before and after the load. In between it finds rolls by listing the logs' folders,
-//! and reads the state of packing from `/metrics`, which another thread of the node serves. The
-//! load is a process of its own, so samples carry the time of the wall clock.
+//! A status request costs CPU time, and could show in the latency. So the watcher asks for a status
+//! only before and after the load. In between it finds rolls by listing the logs' folders, and
+//! reads the state of packing from `/metrics`. The load is a process of its own, so samples carry
+//! the time of the wall clock.
 
 use std::io::{self, Write};
 use std::net::TcpStream;
