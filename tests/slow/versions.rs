@@ -30,7 +30,7 @@ const TAKE_OVER: u8 = 0x30;
 /// The number of the frame `Sealed`.
 const SEALED: u8 = 0x0f;
 /// This version's capabilities.
-const ALL: [&str; 16] = [
+const ALL: [&str; 17] = [
     "take_over",
     "sealed_bytes",
     "disk_numbers",
