@@ -90,6 +90,11 @@ pinned! {
 }
 
 pinned! {
+    |number, trace| seed::run(long::WANTED, number, trace);
+    a_promoted_cluster_goes_on_once_its_only_copy_of_a_block_is_sound: 1798949000245,
+}
+
+pinned! {
     workers::run;
     a_worker_that_waits_for_a_free_shard_keeps_its_place: 5122,
     a_repeated_request_that_has_released_a_shard_reports_no_loss: 7011,

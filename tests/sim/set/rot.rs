@@ -9,7 +9,7 @@ use super::node::Node;
 use super::rest::REST_WITHIN_US;
 use super::world::World;
 use crate::checks::excuses;
-use crate::checks::verdict::{Checked, Name, ensure};
+use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::content::{Content, Pages};
 use crate::parts::disk::Disk;
 use millrace::faults::{Fault, active};
@@ -584,28 +584,32 @@ impl World {
                 .map(|it| &self.nodes[it]);
             let others = others.filter(|it| it.shard == self.nodes[node].shard);
             let shared_from = others.map(|it| it.image.start()).min().unwrap_or(0);
-            let at = &mut self.nodes[node];
-            for (&name, [stored, _]) in at
-                .rot
-                .packed
-                .range(..FileName::Segment(BlockNo(shared_from)))
-            {
-                if excuses::LAST_COPY_DAMAGED.covers(at.rot.is_in(name)) {
-                    at.disk
-                        .overwrite(name, 0, &stored.read(0, stored.len() as usize));
-                    at.disk.reopen(name);
-                }
-            }
-            at.rot.compare_packed(&at.disk);
-            at.rot.pages.retain(|&(name, page), (sound, _)| {
-                let is_last =
-                    matches!(name, FileName::Segment(base) if base.0 < shared_from && page > 0);
-                if excuses::LAST_COPY_DAMAGED.covers(is_last) {
-                    at.disk.overwrite(name, page * PAGE, sound);
-                }
-                !is_last
-            });
+            self.nodes[node].undo_damage(|base| base.0 < shared_from);
         }
+    }
+
+    /// The same for a segment with a block that some disk has trimmed, and no other has. A promoted
+    /// cluster cannot catch up past it without `millrace recover`. Returns whether there was any.
+    pub fn mend_sole_blocks(&mut self) -> Result<bool, Verdict> {
+        let mut has_mended = false;
+        for node in self.scrubbed() {
+            let at = &self.nodes[node];
+            let is_other = |it: &&Node| it.shard == at.shard && it.index != node;
+            let others = || self.nodes.iter().filter(is_other).map(|it| &it.image);
+            let is_sole = |block: &u64| {
+                others().any(|it| *block < it.start())
+                    && !others().any(|it| (it.start()..it.end()).contains(block))
+            };
+            let places = (at.image.start()..at.image.end()).filter(is_sole);
+            let bases = places.filter_map(|block| Some(BlockNo(at.image.place_of(block)?.0)));
+            let bases = Vec::from_iter(bases.filter(|it| at.rot.is_in(FileName::Segment(*it))));
+            if self.is_star() && !bases.is_empty() {
+                self.nodes[node].undo_damage(|base| bases.contains(&base));
+                self.deliver(node, Event::Scrub { read: true })?;
+                has_mended = true;
+            }
+        }
+        Ok(has_mended)
     }
 
     /// The holders whose log has several voters in their site.
@@ -624,5 +628,27 @@ impl World {
             Ok((status.counters.scrubs, status.damage.ranges.len(), found))
         });
         status.collect()
+    }
+}
+
+impl Node {
+    /// Restores the damaged blocks of the segments that are the last copies of some blocks.
+    fn undo_damage(&mut self, is_last: impl Fn(BlockNo) -> bool) {
+        let is_last = |name| matches!(name, FileName::Segment(base) if is_last(base));
+        for (&name, [stored, _]) in &self.rot.packed {
+            if is_last(name) && excuses::LAST_COPY_DAMAGED.covers(self.rot.is_in(name)) {
+                let sound = stored.read(0, stored.len() as usize);
+                self.disk.overwrite(name, 0, &sound);
+                self.disk.reopen(name);
+            }
+        }
+        self.rot.compare_packed(&self.disk);
+        self.rot.pages.retain(|&(name, page), (sound, _)| {
+            let is_undone = is_last(name) && page > 0;
+            if excuses::LAST_COPY_DAMAGED.covers(is_undone) {
+                self.disk.overwrite(name, page * PAGE, sound);
+            }
+            !is_undone
+        });
     }
 }

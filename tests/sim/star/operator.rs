@@ -229,9 +229,15 @@ impl Operator {
         what: &str,
         mut attempt: impl FnMut(&mut Operator) -> Result<bool, Verdict>,
     ) -> Checked {
-        let since_us = self.world.now_us;
+        let (mut since_us, mut has_mended) = (self.world.now_us, false);
         self.world.note(format_args!("operator waits for {what}"));
         while !attempt(self)? {
+            if self.world.now_us - since_us >= STUCK_US
+                && !has_mended
+                && self.world.mend_sole_blocks()?
+            {
+                (since_us, has_mended) = (self.world.now_us, true);
+            }
             let waited_us = self.world.now_us - since_us;
             let is_excused =
                 waited_us >= STUCK_US && defects::LEFT_BEHIND.covers(self.has_lost_two_ways());
