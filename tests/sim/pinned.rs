@@ -92,6 +92,7 @@ pinned! {
 pinned! {
     |number, trace| seed::run(long::WANTED, number, trace);
     a_promoted_cluster_goes_on_once_its_only_copy_of_a_block_is_sound: 1798949000245,
+    a_leader_that_plans_a_hand_over_ends_its_rest_at_once: 1798951000029,
 }
 
 pinned! {

@@ -1020,6 +1020,11 @@ impl Replica {
         self.leader.hands_over()
     }
 
+    /// Whether no output is queued, and a leader only replicates.
+    pub fn is_routine(&self) -> bool {
+        !self.has_output() && !self.waits_for_space() && !self.leader.has_plans(&self.state)
+    }
+
     /// As leader: whether no majority takes further blocks, and a follower's disk is full.
     pub fn waits_for_space(&self) -> bool {
         !self.state.config().mesh && self.leader.waits_for_space(&self.state)

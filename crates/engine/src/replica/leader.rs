@@ -408,12 +408,17 @@ impl Leader {
             .answer(ticket, self.epoch(), &self.members, state)
     }
 
+    /// Whether it prepares to hand over, to resign or to move the log.
+    pub fn has_plans(&self, state: &State) -> bool {
+        let moves = state.rosters().is_resized() && !self.moves.is_done();
+        self.is_open() && (moves || !self.handover.is_calm() || self.disk_hangs)
+    }
+
     /// Whether pulses can replace the heartbeats, because those would carry no news.
     fn may_rest(&self, state: &State, log: &dyn LogView) -> bool {
         let (epoch, end) = (self.epoch(), log.log_end());
-        let is_calm = self.is_open() && self.handover.is_calm() && !self.disk_hangs;
-        is_calm
-            && (self.moves.is_done() || !state.rosters().is_resized())
+        self.is_open()
+            && !self.has_plans(state)
             && state.high_watermark() == end
             && self.members.iter().all(|it| it.may_rest(epoch, end))
             && !self.members.is_empty()

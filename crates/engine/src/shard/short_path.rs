@@ -63,11 +63,10 @@ impl Signs {
 /// its block's write and acks.
 pub(super) fn is_routine(cx: &Context) -> bool {
     !cx.log.has_output()
-        && !cx.replica.has_output()
         && matches!(cx.role(), Role::Leader | Role::Follower)
         && !cx.stopping
         && cx.log.is_routine()
-        && !cx.replica.waits_for_space()
+        && cx.replica.is_routine()
         && cx.star.is_absent(&View(&cx.log))
         && cx.held.is_empty()
         && cx.unconfirmed.is_empty()
