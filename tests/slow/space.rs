@@ -109,12 +109,6 @@ impl Acked {
         wait_until("appends go on", || self.append(node, 3_000).is_ok());
     }
 
-    /// The disk is still full.
-    fn goes_nowhere(&mut self, node: &Node) {
-        let said = self.append(node, 500).expect_err("the disk is full");
-        assert!(!said.is_empty());
-    }
-
     /// Every record that was acknowledged and is not trimmed reads as it was written.
     fn are_there(&self, node: &Node) {
         let read = self.read_as_written(node);
@@ -191,7 +185,8 @@ fn a_file_system_that_is_filled_twice_loses_nothing_and_comes_back() {
     // A node on a full disk stops cleanly.
     set.stop(3);
     set.start_node(3);
-    acked.goes_nowhere(set.node(1));
+    // The nodes share the file system, so two of them may still have had room in their files.
+    acked.until_full(set.node(1));
 
     // With a bound, the logs make the space themselves.
     set.stop_all();
