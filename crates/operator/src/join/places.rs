@@ -47,8 +47,8 @@ pub fn in_cluster(
         .is_some_and(|it| it.removed.contains(&id))
     {
         return Err(Failure::input(format!(
-            "nothing was written: node {id} was removed, and an id is never used again; fix: see \
-             `millrace node list`, or leave --node-id out"
+            "nothing was written: node {id} was removed, and an id is never used again; fix: \
+             leave --node-id out"
         )));
     }
     if invitation.nodes.contains_key(&id) {
