@@ -168,13 +168,16 @@ pub enum Owed {
 
 /// The expected response to a client's bytes. `first` says whether they start the connection.
 pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
-    let body = match fate {
-        Fate::Short => return None,
-        Fate::NoFrame | Fate::BadBody => return Some(Owed::End(Code::BadFrame)),
-        Fate::Unknown => return Some(Owed::Refusal(Code::Unsupported)),
-        Fate::Frame(body) => body,
-    };
-    Some(match body {
+    match fate {
+        Fate::Short => None,
+        Fate::NoFrame | Fate::BadBody => Some(Owed::End(Code::BadFrame)),
+        Fate::Unknown => Some(Owed::Refusal(Code::Unsupported)),
+        Fate::Frame(body) => Some(owed_for_frame(body, first)),
+    }
+}
+
+fn owed_for_frame(body: &Body, first: bool) -> Owed {
+    match body {
         Body::Hello(_) if first => Owed::EndOfPeer,
         Body::Metadata(_) => Owed::Answer("MetadataOk"),
         Body::Append(_) | Body::AppendIf(_) => Owed::Answer("AppendOk"),
@@ -238,7 +241,7 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
         | Body::Proof(_)
         | Body::ProofOk(_)
         | Body::Trusted(_) => Owed::End(Code::WrongDirection),
-    })
+    }
 }
 
 /// False for codes that concern a connection or a peer, never a client's request.
