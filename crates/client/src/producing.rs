@@ -250,7 +250,7 @@ impl<T> Producing<T> {
     }
 
     /// Like `push`, but `join` gets the tokens of the record's batch, and may add to them.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn take<R>(
         &mut self,
         now: Time,
@@ -274,6 +274,7 @@ impl<T> Producing<T> {
         Ok(joined)
     }
 
+    #[inline(always)]
     fn check_running(&self) -> Result<(), Failure> {
         match &self.stopped {
             Some(failure) => Err(failure.clone()),
@@ -333,7 +334,7 @@ impl<T> Producing<T> {
     }
 
     /// Lets `add` add records and tokens to an open batch, and seals the batch if it is full.
-    #[inline]
+    #[inline(always)]
     fn fill<R>(&mut self, place: usize, add: impl FnOnce(&mut Open<T>) -> R) -> R {
         let open = self.lanes[place].open.as_mut().expect("it was opened");
         let (bytes, tokens) = (open.builder.len(), open.tokens.len());

@@ -127,9 +127,10 @@ impl Producer {
     /// Like [`send`](Producer::send), for a record that borrows its bytes.
     pub fn send_ref<'a>(&self, record: impl Into<RecordRef<'a>>) -> Result<Pending, Error> {
         let record = record.into();
-        let sent = self.inner.try_send(&record);
-        let sent = sent.unwrap_or_else(|| wait(self.inner.send_ref(record)));
-        sent.map(Pending::new)
+        match self.inner.send_at_once(&record) {
+            Some(pending) => Ok(Pending::new(pending)),
+            None => wait(self.inner.send_ref(record)).map(Pending::new),
+        }
     }
 
     /// Sends many records in one call, which is the fastest way. It takes references to text, bytes

@@ -48,6 +48,14 @@ pub(super) struct Token {
     records: u32,
 }
 
+impl Token {
+    #[cold]
+    fn of_new_batch() -> Vec<Token> {
+        let batch = Arc::default();
+        vec![Token { batch, records: 0 }]
+    }
+}
+
 impl Drop for Token {
     fn drop(&mut self) {
         // Only a panic drops a token without an outcome.
@@ -68,11 +76,10 @@ pub(super) struct Outcomes {
 
 impl Outcomes {
     /// The `Pending` of records that have just entered the batch with these tokens.
-    #[inline]
+    #[inline(always)]
     pub(super) fn join(&mut self, tokens: &mut Vec<Token>, records: u32) -> Pending {
         if tokens.is_empty() {
-            let batch = Arc::default();
-            *tokens = vec![Token { batch, records: 0 }];
+            *tokens = Token::of_new_batch();
         }
         let token = &mut tokens[0];
         let index = token.records;

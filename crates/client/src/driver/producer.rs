@@ -10,7 +10,7 @@ use super::pending::{Outcomes, Pending, PendingBulk, Token};
 use super::setup::{check_update, wall_clock_us};
 use super::{Ack, Expect, ProducerConfig};
 use crate::producing::batching::What;
-use crate::{Bulk, NewRecord, Producing, RecordRef};
+use crate::{Bulk, Failure, NewRecord, Producing, RecordRef};
 use millrace_wire::body::MetadataOk;
 use millrace_wire::limits::HELD_RECORD_BYTES;
 use millrace_wire::types::{ShardId, Time};
@@ -85,20 +85,34 @@ impl Producer {
 
     /// Adds a record to its batch. Waits while the producer's buffer (`max_held_bytes`) is full. An
     /// error means that the record was not sent. Await the [`Pending`] for the record's [`Ack`].
+    #[inline]
     pub async fn send(&self, record: NewRecord) -> Result<Pending, Error> {
-        self.send_ref(&record).await
+        match self.send_at_once(&(&record).into()) {
+            Some(pending) => Ok(pending),
+            None => self.send_in_turn((&record).into(), What::Records).await,
+        }
     }
 
     /// Like [`send`](Producer::send), for a record that borrows its bytes.
     pub async fn send_ref<'a>(&self, record: impl Into<RecordRef<'a>>) -> Result<Pending, Error> {
         let record = record.into();
-        let give = |core: &mut Locked| self.give_record(core, &record, What::Records);
-        self.engine.until(give).await
+        match self.send_at_once(&record) {
+            Some(pending) => Ok(pending),
+            None => self.send_in_turn(record, What::Records).await,
+        }
     }
 
-    /// Like `send_ref`, but returns none instead of waiting for room.
-    pub(super) fn try_send(&self, record: &RecordRef<'_>) -> Option<Result<Pending, Error>> {
-        self.give_record(&mut self.engine.lock(), record, What::Records)
+    /// Sends a record, unless it must wait for room or is refused. It leaves the cause to
+    /// `send_in_turn`, because a large `Result` is slow to pass up.
+    pub(super) fn send_at_once(&self, record: &RecordRef<'_>) -> Option<Pending> {
+        let push = |core: &mut Locked, now| take(core, now, record, What::Records).ok();
+        self.give(&mut self.engine.lock(), record.encoded_len(), push)?
+    }
+
+    async fn send_in_turn(&self, record: RecordRef<'_>, what: What) -> Result<Pending, Error> {
+        let push = |core: &mut Locked, now| Ok(take(core, now, &record, what)?);
+        let give = |core: &mut Locked| self.give(core, record.encoded_len(), push);
+        self.engine.until(give).await
     }
 
     /// Sends many records in one call, which is the fastest way. It takes references to text, bytes
@@ -166,8 +180,7 @@ impl Producer {
     /// empty label value removes that label. Waits and fails like [`Producer::send`].
     pub async fn update(&self, labels: NewRecord) -> Result<Pending, Error> {
         check_update(&labels)?;
-        let give = |core: &mut Locked| self.give_record(core, &(&labels).into(), What::Updates);
-        self.engine.until(give).await
+        self.send_in_turn((&labels).into(), What::Updates).await
     }
 
     /// Starts a transaction on a shard.
@@ -179,20 +192,8 @@ impl Producer {
         }
     }
 
-    fn give_record(
-        &self,
-        core: &mut Locked,
-        record: &RecordRef<'_>,
-        what: What,
-    ) -> Option<Result<Pending, Error>> {
-        self.give(core, record.encoded_len(), |core, now| {
-            let join = |tokens: &mut _| core.outcomes.join(tokens, 1);
-            Ok(core.session.take(now, record, what, join)?)
-        })
-    }
-
     /// Calls `push` if there is room for `bytes`.
-    #[inline]
+    #[inline(always)]
     fn give<V>(
         &self,
         core: &mut Locked,
@@ -264,6 +265,17 @@ impl Producer {
         let failure = self.engine.lock().outcomes.first_failure.clone();
         failure.map_or(Ok(()), |failure| Err(failure.into()))
     }
+}
+
+#[inline(always)]
+fn take(
+    core: &mut Locked,
+    now: Time,
+    record: &RecordRef<'_>,
+    what: What,
+) -> Result<Pending, Failure> {
+    let join = |tokens: &mut _| core.outcomes.join(tokens, 1);
+    core.session.take(now, record, what, join)
 }
 
 impl fmt::Debug for Producer {
