@@ -1001,6 +1001,9 @@ impl Star {
         replica: &Replica,
         log: &dyn LogView,
     ) -> Option<&Topology> {
+        if self.is_absent(log) {
+            return None;
+        }
         let (leads, logged) = (replica.role() == Role::Leader, logged(log));
         if let Part::Member(reigning) = &mut self.part {
             reigning

@@ -593,15 +593,14 @@ impl Follower {
 
     /// Counts the leader's last pulse as a heartbeat, if the log rests.
     pub fn note_pulses(&mut self, pulses: &Pulses, state: &mut State) {
-        let (now, control) = (state.now(), self.control_of_leader());
-        let last = pulses.last(now, control);
+        let (now, leader) = (state.now(), self.followed().map(|(leader, _)| leader));
+        let last = pulses.last(now, leader.and_then(|it| self.control.get(&it).copied()));
         if self.rests() {
             // The checks were suspended, so they are not late.
             self.pausing.restart(state);
         }
         self.has_pulse = last.is_fresh;
         let is_current = state.promise().epoch == self.epoch;
-        let leader = self.followed().map(|(leader, _)| leader);
         if let (Some(rest), Some(leader)) = (&mut self.rest, leader)
             && is_current
             && last.at.min(rest.until) > rest.heard_at

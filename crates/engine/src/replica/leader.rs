@@ -645,7 +645,7 @@ impl Leader {
 
     /// Whether this node is the leader, even if its epoch is not open yet.
     pub fn leads(&self, state: &State) -> bool {
-        self.opening.has_won() || state.known_leader() == Some(state.config().node)
+        self.opening.has_won() || state.is_known_leader()
     }
 
     /// Runs after recovery and each step-down. A sole candidate stays leader and opens its next

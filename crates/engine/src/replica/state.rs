@@ -177,6 +177,12 @@ impl State {
         self.membership.and(sole_candidate.or(heard))
     }
 
+    /// Whether [`State::known_leader`] is this node. A node that elects hears only of others.
+    #[inline]
+    pub fn is_known_leader(&self) -> bool {
+        (!self.config.electing || self.is_idle()) && self.known_leader() == Some(self.config.node)
+    }
+
     /// The leader of an idle log, and its open epoch. Such a log gets heartbeats only rarely.
     pub fn watched(&self) -> Option<(NodeId, Epoch)> {
         self.rosters.watched(self.now, 2 * self.config.rest_us())

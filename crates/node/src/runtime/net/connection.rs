@@ -578,34 +578,41 @@ impl Frame {
         self.since
             .is_some_and(|since| turn_clock::recent() - since >= slow)
     }
-
-    /// What is left of the frame, piece by piece.
-    fn rest<'a>(&'a self, pool: &'a Pool) -> impl Iterator<Item = Piece<'a>> {
-        let head = [(None, &self.head[..]), (None, &self.copied[..])].into_iter();
-        let parts = self.parts.iter().map(|part| {
-            let bytes = pool.bytes(part.buffer);
-            (Some(part.buffer), &bytes[part.start..part.start + part.len])
-        });
-        let mut skip = self.sent;
-        head.chain(parts).filter_map(move |(buffer, piece)| {
-            let skipped = skip.min(piece.len());
-            skip -= skipped;
-            (skipped < piece.len()).then(|| (buffer, &piece[skipped..]))
-        })
-    }
 }
 
 /// Bytes to send, and the pool's buffer if they lie in one.
 pub(super) type Piece<'a> = (Option<BufferId>, &'a [u8]);
 
 /// The pieces for the next send.
-fn pieces<'a>(queue: &'a VecDeque<Frame>, pool: &'a Pool) -> impl Iterator<Item = Piece<'a>> {
-    let mut bytes = 0;
-    let all = queue.iter().flat_map(|frame| frame.rest(pool));
-    all.take(PIECES).take_while(move |(_, piece)| {
-        bytes += piece.len();
-        bytes - piece.len() < GATHER_BYTES
-    })
+fn pieces<'a>(queue: &'a VecDeque<Frame>, pool: &'a Pool) -> Vec<Piece<'a>> {
+    let (mut all, mut bytes) = (Vec::with_capacity(PIECES.min(4 * queue.len())), 0);
+    for frame in queue {
+        let mut skip = frame.sent;
+        let mut add = |buffer, piece: &'a [u8]| {
+            let skipped = skip.min(piece.len());
+            skip -= skipped;
+            if skipped < piece.len() {
+                all.push((buffer, &piece[skipped..]));
+                bytes += piece.len() - skipped;
+            }
+            all.len() < PIECES && bytes < GATHER_BYTES
+        };
+        let has_room = add(None, &frame.head)
+            && add(None, &frame.copied)
+            && frame.parts.iter().all(|part| {
+                let piece = &pool.bytes(part.buffer)[part.start..part.start + part.len];
+                add(Some(part.buffer), piece)
+            });
+        if !has_room {
+            break;
+        }
+    }
+    all
+}
+
+fn slices<'a>(queue: &'a VecDeque<Frame>, pool: &'a Pool) -> Vec<IoSlice<'a>> {
+    let pieces = pieces(queue, pool).into_iter();
+    pieces.map(|(_, piece)| IoSlice::new(piece)).collect()
 }
 
 /// Hears what a writing task has done.
@@ -669,9 +676,8 @@ async fn send(
         let sent = match connection.tls.get() {
             Some((tls, _)) => send_encrypted(net, connection, tls).await?,
             None => {
-                let message = zero_copy::Message::new(
-                    pieces(&connection.queue.borrow(), &net.pool.borrow()).collect(),
-                );
+                let message =
+                    zero_copy::Message::new(pieces(&connection.queue.borrow(), &net.pool.borrow()));
                 zero_copy::send(net, connection, message).await?
             }
         };
@@ -691,7 +697,7 @@ async fn send_encrypted(
 ) -> io::Result<Option<usize>> {
     let (buffer, sealed) = {
         let (queue, mut pool) = (connection.queue.borrow(), net.pool.borrow_mut());
-        let bytes: usize = pieces(&queue, &pool).map(|(_, it)| it.len()).sum();
+        let bytes: usize = pieces(&queue, &pool).iter().map(|it| it.1.len()).sum();
         let is_large = bytes >= limits::ZERO_COPY_FROM_BYTES;
         let Some(buffer) = is_large
             .then(|| pool.take_for_peer(bytes.min(ENCRYPTED_BYTES)))
@@ -700,8 +706,7 @@ async fn send_encrypted(
             return Ok(None);
         };
         let sealed = pool.fill(buffer, |pool, to| {
-            let pieces = pieces(&queue, pool).map(|(_, it)| IoSlice::new(it));
-            tls.borrow_mut().seal_into(&Vec::from_iter(pieces), to)
+            tls.borrow_mut().seal_into(&slices(&queue, pool), to)
         });
         (buffer, sealed)
     };
@@ -729,9 +734,7 @@ fn gather(
     let began = Stopwatch::start();
     let pool = net.pool.borrow();
     let queue = connection.queue.borrow();
-    let pieces = pieces(&queue, &pool).map(|(_, piece)| IoSlice::new(piece));
-    let pieces: Vec<IoSlice<'_>> = pieces.collect();
-    let sent = connection.poll_write(context, &pieces);
+    let sent = connection.poll_write(context, &slices(&queue, &pool));
     observer.socket_written(connection, began);
     sent
 }

@@ -79,7 +79,7 @@ fn small_answers_share_pieces_and_keep_their_order() {
             }
         }
         let queue = connection.queue.borrow();
-        let pieces = Vec::from_iter(pieces(&queue, pool).map(|it| it.1));
+        let pieces = Vec::from_iter(pieces(&queue, pool).into_iter().map(|it| it.1));
         assert_eq!(connection.held_bytes.get(), expected.len());
         assert_eq!(connection.core_queued_bytes.get(), expected.len());
         assert_eq!((pieces.len(), pieces.concat()), (5, expected));
@@ -126,7 +126,7 @@ fn two_followers_are_sent_one_buffer() {
         let written = pool.bytes(buffer)[start..].as_ptr_range();
         for connection in connections {
             let queue = connection.queue.borrow();
-            let pieces: Vec<&[u8]> = queue[0].rest(pool).map(|it| it.1).collect();
+            let pieces = Vec::from_iter(pieces(&queue, pool).into_iter().map(|it| it.1));
             assert_eq!(pieces.len(), 2, "its header, and the run");
             assert_eq!(pieces[1].as_ptr_range(), written);
         }
