@@ -10,8 +10,9 @@ use millrace_wire::types::Time;
 const WINDOW_US: u64 = 2_000;
 /// A stream has a record at least this often.
 const STREAM_GAP_US: u64 = 10;
-/// With fewer bytes that wait for an outcome, the cluster keeps up with small batches.
-const BACKLOG_BYTES: usize = 256 << 10;
+/// With fewer bytes that wait for an outcome, the cluster keeps up with small batches. The
+/// wait itself makes a backlog, which at a moderate rate must not be enough to keep it going.
+const BACKLOG_BYTES: usize = 1 << 20;
 /// The batches of up to so many shards grow large enough by themselves.
 const FEW_SHARDS: usize = 8;
 

@@ -165,12 +165,12 @@ fn a_linger_that_was_set_has_no_gate() {
 
 /// Sends so many records in each of 60 milliseconds, to a leader that answers within one. Returns
 /// the batches of shard 0, and the milliseconds from the last record to the last outcome.
-fn stream(shards: u16, records: u16) -> (usize, u64) {
+fn stream(shards: u16, records: u16, bytes: usize) -> (usize, u64) {
     let (mut it, mut batches, mut ms) = (Rounds::new(), 0, 0);
     it.run.session.options.max_in_flight_batches = 32;
     while ms < 60 || it.run.session.held_bytes() > 0 {
         for number in (0..records).filter(|_| ms < 60) {
-            let record = NewRecord::new([0; 5000]).shard(number % shards);
+            let record = NewRecord::new(vec![0; bytes]).shard(number % shards);
             it.run.session.push(it.run.world.now, &record, 0).unwrap();
         }
         it.wait_us(0);
@@ -188,8 +188,9 @@ fn stream(shards: u16, records: u16) -> (usize, u64) {
 
 #[test]
 fn only_a_fast_stream_to_many_shards_lingers_and_only_while_it_lasts() {
-    let (batches, tail_ms) = stream(12, 240);
+    let (batches, tail_ms) = stream(12, 240, 5000);
     assert!(batches <= 20 && tail_ms <= 5, "{batches} {tail_ms}");
-    assert_eq!(stream(8, 240).0, 60, "few shards");
-    assert_eq!(stream(12, 60).0, 60, "a slow stream");
+    assert_eq!(stream(8, 240, 5000).0, 60, "few shards");
+    assert_eq!(stream(12, 60, 20_000).0, 60, "a slow stream");
+    assert_eq!(stream(12, 240, 2000).0, 60, "a small backlog");
 }
