@@ -533,6 +533,12 @@ impl Replica {
             link.payload_left(bytes);
         }
     }
+
+    /// Whether the link on this connection has yet to send some blocks.
+    pub fn has_unsent(&mut self, connection: ConnectionId, log: &dyn LogView) -> bool {
+        let link = self.leader.link_on(connection);
+        link.is_some_and(|link| link.next() < log.log_end())
+    }
 }
 
 // Rosters.

@@ -157,6 +157,27 @@ impl ReplicatedLog {
         self.continue_stop(now, buffers);
     }
 
+    /// Takes the news of an [`Event::Sent`] if nothing waits for the room that it frees. No poll
+    /// need follow then. Otherwise it returns false, and the shell must deliver the event.
+    pub fn take_sent(
+        &mut self,
+        connection: ConnectionId,
+        bytes: usize,
+        buffers: &mut dyn Buffers,
+    ) -> bool {
+        let Some(at) = self.short_path.settled_at else {
+            return false;
+        };
+        let is_awaited =
+            self.reads.wants_room() || self.cx.replica.has_unsent(connection, &View(&self.cx.log));
+        if is_awaited || !self.is_settled(at, buffers) {
+            return false;
+        }
+        self.on_sent(connection, bytes);
+        self.audit(|it| it.pump(at, buffers));
+        true
+    }
+
     /// The next action for the shell, or `None` if there is nothing to do.
     pub fn poll_action(&mut self, now: Time, buffers: &mut dyn Buffers) -> Option<Action> {
         loop {
@@ -164,16 +185,32 @@ impl ReplicatedLog {
                 if self.is_settled(now, buffers) {
                     self.audit(|it| it.pump(now, buffers));
                 } else {
+                    self.short_path.has_begun_write = false;
                     self.pump(now, buffers);
                 }
             }
             let action = self.cx.actions.pop_front();
-            let action = action.or_else(|| self.cx.log.poll_op(buffers).map(Action::Disk));
+            let action = action.or_else(|| self.poll_op(buffers).map(Action::Disk));
             // `poll_op` may finish a job that needs no I/O, which leaves an output to pump.
             if action.is_some() || !self.cx.log.has_output() {
                 return action;
             }
         }
+    }
+
+    /// The WAL's next operation. The write of a block makes no other operation possible.
+    fn poll_op(&mut self, buffers: &mut dyn Buffers) -> Option<wal::op::DiskOp> {
+        if self.short_path.has_begun_write && !self.short_path.is_audited {
+            return None;
+        }
+        let looks_for_work = !self.cx.log.has_op();
+        let op = self.cx.log.poll_op(buffers);
+        if self.short_path.has_begun_write && (op.is_some() || self.cx.log.has_output()) {
+            let text = format!("after a block's write, the WAL has more work: {op:?}");
+            self.short_path.missed_work.get_or_insert(text);
+        }
+        self.short_path.has_begun_write |= looks_for_work && self.cx.log.only_writes_blocks();
+        op
     }
 
     /// For the simulator: checks from now on that the short path skips no work.
@@ -422,11 +459,7 @@ impl ReplicatedLog {
                 payload,
             } => self.on_frame(now, connection, &body, payload, buffers),
             Event::Receiving { connection } => cx.receiving(now, connection),
-            Event::Sent { connection, bytes } => {
-                self.reads.on_sent(connection, bytes);
-                cx.replica.payload_left(connection, bytes);
-                cx.star.payload_left(connection, bytes);
-            }
+            Event::Sent { connection, bytes } => self.on_sent(connection, bytes),
             Event::Timer => self.on_timer(now, buffers),
             Event::PauseLink { peer, pause } => cx.replica.pause_link(now, peer, pause, &view),
             Event::Promote { to } => _ = cx.replica.promote(now, to, &view),
@@ -447,6 +480,12 @@ impl ReplicatedLog {
             Event::MemoryShort { bytes } => cx.log.relieve(bytes),
             Event::Stop => self.begin_stop(now, buffers),
         }
+    }
+
+    fn on_sent(&mut self, connection: ConnectionId, bytes: usize) {
+        self.reads.on_sent(connection, bytes);
+        self.cx.replica.payload_left(connection, bytes);
+        self.cx.star.payload_left(connection, bytes);
     }
 
     fn on_timer(&mut self, now: Time, buffers: &mut dyn Buffers) {
@@ -556,6 +595,9 @@ impl ReplicatedLog {
         let cx = &mut self.cx;
         cx.star.advance_time(now);
         cx.star.set_light(cx.log.is_light());
+        if cx.star.is_absent(&View(&cx.log)) && !cx.star.has_output() {
+            return cx.log.has_output() || cx.replica.has_output();
+        }
         if let Some(topology) = cx.star.topology_to_append(&cx.replica, &View(&cx.log)) {
             cx.log
                 .append_topology(now, cx.replica.epoch(), topology, buffers);

@@ -441,6 +441,11 @@ impl Star {
         self.is_alone(log) && self.part.ordered().is_none() && self.standing.known().is_none()
     }
 
+    /// Whether [`Star::poll`] has a queued output.
+    pub fn has_output(&self) -> bool {
+        !self.out.is_empty()
+    }
+
     /// When to poll again.
     pub fn poll_timeout(&self) -> Option<Time> {
         if !self.part.is_running() {

@@ -196,6 +196,11 @@ pub fn read_header(bytes: &[u8]) -> Result<BlockHeader, BlockError> {
     }
 }
 
+/// The `used_len` that an unchecked header claims. None if no block can be so short.
+pub fn claimed_len(header: &[u8]) -> Option<usize> {
+    Some(u32_at(header, 20) as usize).filter(|len| *len >= BLOCK_HEADER)
+}
+
 /// Checks every batch after `header`: CRCs, contiguous offsets, sums equal to the header. `bytes`
 /// begins with the block header and holds at least `used_len` bytes. One CRC covers each body, so
 /// each is read once.

@@ -3,7 +3,7 @@
 //! Field positions are constants, so an access outside the slice is a bug and panics. The caller
 //! must check the length of untrusted input before the first access.
 
-use crate::limits::{EPOCH_MAX, POSITION_MAX};
+use crate::limits::{BLOCK_HEADER, EPOCH_MAX, POSITION_MAX};
 use crate::types::Epoch;
 
 const _: () = assert!(
@@ -49,11 +49,17 @@ pub(super) fn epoch_fits(epoch: Epoch) -> bool {
 pub fn all_zero(bytes: &[u8]) -> bool {
     // Without a branch for each byte, the compiler uses vector instructions.
     let is_zero = |chunk: &[u8]| chunk.iter().fold(0, |any, byte| any | byte) == 0;
-    bytes.chunks(512).all(is_zero)
+    let (whole, rest) = bytes.as_chunks::<256>();
+    whole.iter().all(|chunk| is_zero(chunk)) && is_zero(rest)
 }
 
 /// CRC-32 of `bytes` with the four bytes at `field` taken as zero: how every header is protected.
 pub fn crc_with_zeroed(bytes: &[u8], field: usize) -> u32 {
+    // One pass over a copy of a short header costs half as much as three passes.
+    if let Ok(mut header) = <[u8; BLOCK_HEADER]>::try_from(bytes) {
+        put(&mut header, field, &[0; 4]);
+        return crc32fast::hash(&header);
+    }
     let mut hasher = crc32fast::Hasher::new();
     hasher.update(&bytes[..field]);
     hasher.update(&[0; 4]);

@@ -42,6 +42,16 @@ impl World {
         }
         self.detail(node, format_args!("<- {event:?}"));
         let process = self.process(node);
+        // Even after a send that needs no poll, the event follows, so that seeds keep their course.
+        let event = match event {
+            Event::Sent { connection, bytes }
+                if (process.shard).take_sent(connection, bytes, &mut process.buffers) =>
+            {
+                let bytes = 0;
+                Event::Sent { connection, bytes }
+            }
+            other => other,
+        };
         process.shard.note_pulses(time, &process.pulses);
         process.shard.handle(time, event, &mut process.buffers);
         while let Some(buffer) = self.process(node).shard.poll_release() {

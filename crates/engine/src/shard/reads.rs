@@ -426,6 +426,11 @@ impl Reads {
         self.room_freed = true;
     }
 
+    /// Whether a read may go on once an answer has been sent.
+    pub fn wants_room(&self) -> bool {
+        self.is_room_wanted
+    }
+
     /// Drops the reads and answers of a closed connection.
     pub fn forget(&mut self, connection: ConnectionId) {
         self.waiting

@@ -3,7 +3,8 @@
 //! The pump in `shard.rs` runs every part, and runs them all again if any has done something,
 //! because one part can give another work. Each further poll would pump once more. While a log is
 //! *routine*, its parts feed each other only in the order in which they run. So the short path
-//! skips the repeats, and nothing else: no lease, trim or deadline waits for it.
+//! skips the repeats, and the pump after a send that nothing waits for. No lease, trim or deadline
+//! waits for it.
 //!
 //! The simulator *audits* the short path. It runs each skipped repeat after all, and fails if that
 //! had any effect.
@@ -15,6 +16,8 @@ use millrace_wire::types::{BlockNo, Offset, Time};
 pub(super) struct ShortPath {
     /// The time of the last pump, if the log was routine then and has had no event since.
     pub settled_at: Option<Time>,
+    /// Since that pump, the WAL has begun to write a block, and has no other work.
+    pub has_begun_write: bool,
     pub is_audited: bool,
     /// What an audit has found.
     pub missed_work: Option<String>,

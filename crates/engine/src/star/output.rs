@@ -108,6 +108,10 @@ impl Outputs {
         self.0.pop_front()
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     pub fn common(&mut self, output: replica::Output) {
         self.push(Output::Common(output));
     }

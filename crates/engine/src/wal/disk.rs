@@ -111,7 +111,8 @@ pub(crate) struct Disk {
     tickets: u64,
     files: u64,
     clock: Time,
-    in_flight: BTreeMap<Ticket, InFlight>,
+    /// Ascending by ticket. They are few, so a list is faster than a tree.
+    in_flight: Vec<InFlight>,
     ops: VecDeque<DiskOp>,
     outputs: VecDeque<Output>,
     /// Writes that wait for space.
@@ -145,7 +146,7 @@ impl Disk {
     }
 
     fn track(&mut self, one: InFlight) {
-        self.in_flight.insert(one.op.ticket(), one);
+        self.in_flight.push(one);
         self.ops.push_back(one.op);
     }
 
@@ -172,8 +173,22 @@ impl Disk {
     }
 
     pub(crate) fn in_flight(&self, ticket: Ticket) -> (Purpose, DiskOp) {
-        let one = &self.in_flight[&ticket];
+        let one = &self.in_flight[self.place_of(ticket)];
         (one.purpose, one.op)
+    }
+
+    fn place_of(&self, ticket: Ticket) -> usize {
+        let found = self
+            .in_flight
+            .iter()
+            .position(|it| it.op.ticket() == ticket);
+        found.expect("it is in flight")
+    }
+
+    /// Whether the owner has taken all operations, and each one is the write of a block.
+    pub(crate) fn only_writes_blocks(&self) -> bool {
+        let is_block = |one: &InFlight| matches!(one.purpose, Purpose::Write(_));
+        self.ops.is_empty() && !self.in_flight.is_empty() && self.unfinished().all(is_block)
     }
 
     pub(crate) fn note_packed(&mut self, file: FileId, header: SegmentHeader) {
@@ -200,7 +215,7 @@ impl Disk {
         mut result: DiskResult,
         may_retry: bool,
     ) -> Option<(Purpose, DiskResult)> {
-        let mut one = self.in_flight.remove(&ticket).expect("it is in flight");
+        let mut one = self.in_flight.remove(self.place_of(ticket));
         // `Free` and `Swap` use up their files even if they fail, so they cannot be repeated.
         if result.is_err_and(DiskError::passes)
             && !matches!(one.op, DiskOp::Free { .. } | DiskOp::Swap { .. })
@@ -276,7 +291,7 @@ impl Disk {
 
     fn unfinished(&self) -> impl Iterator<Item = &InFlight> {
         let paused = self.paused.iter().map(|(_, one)| one);
-        self.in_flight.values().chain(&self.parked).chain(paused)
+        self.in_flight.iter().chain(&self.parked).chain(paused)
     }
 
     /// Purpose and start time of each unfinished operation.
@@ -378,6 +393,10 @@ impl Disk {
 
     pub(crate) fn poll_output(&mut self) -> Option<Output> {
         self.outputs.pop_front()
+    }
+
+    pub(crate) fn has_op(&self) -> bool {
+        !self.ops.is_empty()
     }
 
     pub(crate) fn poll_op(&mut self) -> Option<DiskOp> {

@@ -18,7 +18,7 @@ use super::output::{
     SaveId, ScrubReport, State, Wanted,
 };
 use super::packing::Packer;
-use super::read::loads::{Goal, Loads};
+use super::read::loads::Loads;
 use super::read::recent::InMemory;
 use super::recovery::Recovery;
 use super::recovery::arrange::DAMAGE_FIX;
@@ -126,6 +126,11 @@ impl Log {
             self.pump(buffers);
             self.files.disk.poll_op()
         })
+    }
+
+    /// Whether an operation is queued. Only without one does [`Log::poll_op`] look for work.
+    pub fn has_op(&self) -> bool {
+        self.files.disk.has_op()
     }
 
     /// The next output.
@@ -370,6 +375,11 @@ impl Log {
     /// Whether the log only writes and reads blocks, and perhaps packs a segment.
     pub fn is_routine(&self) -> bool {
         self.state == State::Open && !self.is_full() && !self.has_background_work()
+    }
+
+    /// Whether the log is routine, and all that it has begun are writes of blocks.
+    pub fn only_writes_blocks(&self) -> bool {
+        self.files.disk.only_writes_blocks() && self.is_routine() && !self.has_output()
     }
 
     fn pack(&mut self) {
@@ -938,25 +948,10 @@ impl Log {
     /// Loads consecutive blocks below `end`, up to `max_bytes` of their size on disk. The first
     /// block is loaded even if it is larger.
     pub fn load(&mut self, request: u64, from: From, end: BlockNo, max_bytes: usize) -> Load {
-        let (start, end) = (self.log_start(), end.min(self.log_end()));
-        let (block, goal) = match from {
-            From::Block(block) if block >= start.block => (Some(block), Goal::Block(block)),
-            From::Offset(offset) if (start.offset..self.end_offset()).contains(&offset) => {
-                (self.files.index.held_at(offset), Goal::Offset(offset))
-            }
-            _ => return Load::NotHeld,
-        };
-        if !self.serves() || block >= Some(end) {
+        if !self.serves() {
             return Load::NotHeld;
         }
-        let recent = block.and_then(|block| self.files.recent.load(block, end, max_bytes));
-        if let Some(loaded) = recent {
-            return Load::Now(loaded);
-        }
-        // Blocks that are not durable yet are always in memory, so read only durable ones.
-        let end = end.min(self.files.writer.durable_end());
-        self.loads.push(request, goal, end, max_bytes);
-        Load::Later
+        self.loads.load(request, from, end, max_bytes, &self.files)
     }
 
     /// As [`Log::load`], but only if the block `from` is in memory.
@@ -990,16 +985,10 @@ impl Log {
     /// follows. Reads the block headers of the first segment that may hold such a record, and of
     /// segments whose latest record time is still unknown.
     pub fn find(&mut self, request: u64, timestamp: u64, end: BlockNo) {
-        let end = end.min(self.files.writer.durable_end());
-        let bases = self.files.segments.iter().map(|one| one.base());
-        let may_match = bases
-            .take_while(|base| *base < end)
-            .any(|base| self.files.index.may_be_as_late(base, timestamp));
-        if end <= self.log_start().block || !may_match || !self.serves() {
+        if !self.serves() || !self.loads.find(request, timestamp, end, &self.files) {
             let result = Ok(None);
-            return self.files.disk.say(Output::Found { request, result });
+            self.files.disk.say(Output::Found { request, result });
         }
-        self.loads.push(request, Goal::Time(timestamp), end, 0);
     }
 
     /// Drops durable blocks from `block` on from memory, so that they are read from the disk.
@@ -1163,22 +1152,9 @@ impl Log {
         mark: Option<Mark>,
         needed: Option<BlockNo>,
     ) -> Option<BlockNo> {
-        let point = retention::trim_point(now, mark, &self.files);
-        // The blocks before a committed change of stream belong to nobody, not even to a mirror.
-        let stream_start = self.tag().map(|it| it.start.block);
-        let stream_start = stream_start.filter(|it| *it < self.committed_end());
-        if stream_start > Some(self.log_start().block) {
-            return stream_start;
-        }
-        let point = point?;
-        let Some(needed) = needed else {
-            return Some(point);
-        };
         // A mirror that lags must not make the primary's appends fail.
-        if self.is_full() || self.retention_refuses().is_some() {
-            return Some(point);
-        }
-        Some(retention::spare(point, needed, &self.files))
+        let needed = needed.filter(|_| !self.is_full() && self.retention_refuses().is_none());
+        retention::point(now, mark, needed, &self.files)
     }
 
     /// Replaces the configured retention.

@@ -78,6 +78,7 @@ impl Packer {
     pub(crate) fn poll(&mut self, files: &mut Files) {
         self.backlog_end = self.backlog_end.min(files.index.tail().next);
         match self.stage {
+            Stage::Idle if files.sizes.unpacked().is_empty() => {}
             Stage::Idle => {
                 if let Some(chosen) = self.choose(files)
                     && self.has_paid(chosen, files)

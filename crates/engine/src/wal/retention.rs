@@ -115,9 +115,29 @@ fn first_due(next: &Segment, mark: Option<Mark>, files: &Files) -> Option<Time> 
     due(next, files).into_iter().chain(released).min()
 }
 
+/// See `Log::retention_point`.
+pub(crate) fn point(
+    now: Time,
+    mark: Option<Mark>,
+    needed: Option<BlockNo>,
+    files: &Files,
+) -> Option<BlockNo> {
+    // The blocks before a committed change of stream belong to nobody, not even to a mirror.
+    let stream_start = files.producers.tag().map(|it| it.start.block);
+    let stream_start = stream_start.filter(|it| *it < files.committed_end());
+    if stream_start > Some(files.index.start().block) {
+        return stream_start;
+    }
+    let point = trim_point(now, mark, files)?;
+    Some(needed.map_or(point, |needed| spare(point, needed, files)))
+}
+
 /// The new log start that retention calls for, or `None` if there is nothing to trim.
-pub(crate) fn trim_point(now: Time, mark: Option<Mark>, files: &Files) -> Option<BlockNo> {
+fn trim_point(now: Time, mark: Option<Mark>, files: &Files) -> Option<BlockNo> {
     let retention = files.config.retention;
+    if retention.limit_bytes().or(retention.age_us).is_none() && mark.is_none() {
+        return None;
+    }
     let mut bytes = files.sizes.counted().all + files.segments.last()?.len;
     let mut record_bytes = files.record_bytes();
     let mut point = None;
@@ -148,7 +168,7 @@ pub(crate) fn trim_point(now: Time, mark: Option<Mark>, files: &Files) -> Option
 }
 
 /// Moves a trim `point` back by up to [`MIRROR_SEGMENTS`] segments, to keep a `needed` block.
-pub(crate) fn spare(point: BlockNo, needed: BlockNo, files: &Files) -> BlockNo {
+fn spare(point: BlockNo, needed: BlockNo, files: &Files) -> BlockNo {
     let earlier = |at, _| files.segments.before(at).map_or(at, |it| it.base());
     needed.clamp((0..MIRROR_SEGMENTS).fold(point, earlier), point)
 }

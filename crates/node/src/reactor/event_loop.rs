@@ -53,7 +53,8 @@ pub(crate) fn run<T: 'static>(
             worked_at = now;
         }
         let next_timer = timer::fire(now);
-        let sleeps = !tasks::any_ready() && now - worked_at >= spin && bell.may_sleep();
+        let has_spun = spin.is_zero() || now - worked_at >= spin;
+        let sleeps = !tasks::any_ready() && has_spun && bell.may_sleep();
         if sleeps && let Some(at) = next_timer {
             ring.borrow_mut().alarm(at);
         }
@@ -63,7 +64,9 @@ pub(crate) fn run<T: 'static>(
         if has_worked && !sleeps {
             Stage::Submit.took_us((turn_began - now).as_micros() as u64);
         }
-        timer::fire(turn_began);
+        if next_timer.is_some_and(|at| at <= turn_began) {
+            timer::fire(turn_began);
+        }
     }
 }
 

@@ -7,7 +7,8 @@
 
 use io_uring::types::Timespec;
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
-use std::collections::{BTreeMap, VecDeque};
+use millrace_wire::types::RingMap;
+use std::collections::VecDeque;
 use std::io;
 use std::os::fd::RawFd;
 use std::task::Waker;
@@ -46,7 +47,7 @@ pub(crate) struct Ring {
     transferred: VecDeque<(u64, i32)>,
     send_news: VecDeque<(u64, SendNews)>,
     transfer_waker: Option<Waker>,
-    polls: BTreeMap<PollId, Waker>,
+    polls: RingMap<PollId, Waker>,
     /// Pending alarms, the earliest last.
     alarms: Vec<Alarm>,
     last_number: u64,
@@ -122,7 +123,7 @@ impl Ring {
             transferred: VecDeque::new(),
             send_news: VecDeque::new(),
             transfer_waker: None,
-            polls: BTreeMap::new(),
+            polls: RingMap::default(),
             alarms: Vec::new(),
             last_number: 0,
         })
@@ -208,13 +209,13 @@ impl Ring {
 
     /// Whether a poll is still pending. If so, it will wake `waker`.
     pub(super) fn is_polling(&mut self, id: PollId, waker: &Waker) -> bool {
-        let known = self.polls.get_mut(&id);
+        let known = self.polls.get_mut(id);
         known.map(|known| known.clone_from(waker)).is_some()
     }
 
     /// Ends a poll. A pending poll keeps its socket open, even after the descriptor is closed.
     pub(super) fn cancel(&mut self, id: PollId) {
-        if self.polls.remove(&id).is_some() {
+        if self.polls.remove(id).is_some() {
             let entry = opcode::PollRemove::new(id.0).build();
             self.queued.push_back(entry.user_data(CANCEL));
         }
@@ -293,7 +294,7 @@ impl Ring {
             }
             // The task's next system call on the descriptor reports any error.
             POLL => {
-                if let Some(waker) = self.polls.remove(&PollId(name)) {
+                if let Some(waker) = self.polls.remove(PollId(name)) {
                     waker.wake();
                 }
             }

@@ -10,7 +10,7 @@ use crate::wal::disk::{Disk, Purpose};
 use crate::wal::files::Files;
 use crate::wal::job::walk::{is_sound, sound_header};
 use crate::wal::op::{DiskOp, DiskResult};
-use crate::wal::output::{Loaded, Output, ReadError};
+use crate::wal::output::{From, Load, Loaded, Output, ReadError};
 use crate::wal::write::segments::Segment;
 use millrace_wire::all_zero;
 use millrace_wire::batch::client_half;
@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 const UNKNOWN_BLOCK: usize = 64 << 10;
 
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Goal {
+enum Goal {
     Block(BlockNo),
     Offset(Offset),
     /// The first batch with a record at or after this time.
@@ -59,8 +59,52 @@ pub(crate) struct Loads {
 }
 
 impl Loads {
+    /// See `Log::load`.
+    pub(crate) fn load(
+        &mut self,
+        request: u64,
+        from: From,
+        end: BlockNo,
+        max_bytes: usize,
+        files: &Files,
+    ) -> Load {
+        let (start, tail) = (files.index.start(), files.index.tail());
+        let end = end.min(tail.next);
+        let (block, goal) = match from {
+            From::Block(block) if block >= start.block => (Some(block), Goal::Block(block)),
+            From::Offset(offset) if (start.offset..tail.end_offset).contains(&offset) => {
+                (files.index.held_at(offset), Goal::Offset(offset))
+            }
+            _ => return Load::NotHeld,
+        };
+        if block >= Some(end) {
+            return Load::NotHeld;
+        }
+        if let Some(loaded) = block.and_then(|block| files.recent.load(block, end, max_bytes)) {
+            return Load::Now(loaded);
+        }
+        // Blocks that are not durable yet are always in memory, so read only durable ones.
+        let end = end.min(files.writer.durable_end());
+        self.push(request, goal, end, max_bytes);
+        Load::Later
+    }
+
+    /// See `Log::find`. Returns false, and starts nothing, if no segment can match.
+    pub(crate) fn find(&mut self, request: u64, time: u64, end: BlockNo, files: &Files) -> bool {
+        let end = end.min(files.writer.durable_end());
+        let bases = files.segments.iter().map(|one| one.base());
+        let may_match = bases
+            .take_while(|base| *base < end)
+            .any(|base| files.index.may_be_as_late(base, time));
+        if end <= files.index.start().block || !may_match {
+            return false;
+        }
+        self.push(request, Goal::Time(time), end, 0);
+        true
+    }
+
     /// Queues a load of blocks below `end`, which must not exceed the durable end.
-    pub(crate) fn push(&mut self, request: u64, goal: Goal, end: BlockNo, max_bytes: usize) {
+    fn push(&mut self, request: u64, goal: Goal, end: BlockNo, max_bytes: usize) {
         self.last += 1;
         let job = Job {
             request,
@@ -86,7 +130,7 @@ impl Loads {
 
     /// Starts the next read of the oldest loads.
     pub(crate) fn poll(&mut self, files: &mut Files, buffers: &mut dyn Buffers) {
-        loop {
+        while !self.jobs.is_empty() {
             let mut oldest = self.jobs.iter_mut().take(LOADS_AT_ONCE);
             let failed =
                 oldest.find_map(|(id, job)| Some((*id, job.read(*id, files, buffers).err()?)));

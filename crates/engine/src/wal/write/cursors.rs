@@ -114,7 +114,9 @@ impl Cursors {
     }
 
     pub(crate) fn drop_open(&mut self) {
-        self.open.clear();
+        if !self.open.is_empty() {
+            self.open.clear();
+        }
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -193,7 +193,9 @@ impl Producers {
     }
 
     pub(crate) fn drop_open(&mut self) {
-        self.open.clear();
+        if !self.open.is_empty() {
+            self.open.clear();
+        }
         self.cursors.drop_open();
     }
 

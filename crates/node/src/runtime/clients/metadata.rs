@@ -90,9 +90,10 @@ fn cluster(core: &Core) -> MetadataOk {
         log,
         ..
     } = &core.node.config;
-    let address = |id: NodeId| NodeAddress {
+    let list = core.node.members.list(&core.node.config);
+    let address = |&id: &NodeId| NodeAddress {
         node: id,
-        address: core.node.address(id).unwrap_or_default(),
+        address: list.address(id).unwrap_or_default().to_owned(),
         // Clients must ask each node for its own core count.
         cores: if id == node.id { cores.count as u16 } else { 0 },
     };
@@ -136,7 +137,7 @@ fn cluster(core: &Core) -> MetadataOk {
         default_level: default_level.number(),
         max_batch_bytes: log.max_batch_bytes as u32,
         max_batch_records: log.max_block_records,
-        nodes: members.nodes(config).into_iter().map(address).collect(),
+        nodes: list.ids().iter().map(address).collect(),
         leaders: logs.iter().map(leader).collect(),
         epochs: logs.iter().map(epoch).collect(),
         origin,

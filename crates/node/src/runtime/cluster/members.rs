@@ -161,7 +161,8 @@ impl Members {
         lock(&self.others).entry(node).or_default().clone()
     }
 
-    fn list(&self, config: &Config) -> NodeList {
+    /// The cluster's nodes with their addresses.
+    pub(crate) fn list(&self, config: &Config) -> NodeList {
         NodeList::new(config, &self.standing().membership)
     }
 

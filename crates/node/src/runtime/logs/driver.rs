@@ -241,7 +241,7 @@ impl Core {
             if !is_copied {
                 let pool = &mut self.net.pool.borrow_mut();
                 connection.send_parts(head, parts, Some(Recipient::Log(log)), pool);
-            } else if payload > 0 {
+            } else if payload > 0 && !self.takes_sent(log, connection.id, payload) {
                 // The log's actions are being collected, so this needs no visit.
                 let sent = Event::Sent {
                     connection: connection.id,
@@ -252,6 +252,12 @@ impl Core {
             }
             self.usage.note_sent(log, &connection, bytes, began);
         }
+    }
+
+    /// Tells a log of a sent payload, if that gives it no work.
+    fn takes_sent(&self, log: usize, connection: ConnectionId, bytes: usize) -> bool {
+        let buffers = &mut LogBuffers::new(self, log);
+        self.logs.take_sent(log, connection, bytes, buffers)
     }
 
     fn reply(&self, log: usize, request: Request, body: Body, part: Option<Part>) {
@@ -308,6 +314,7 @@ impl Core {
 impl SendObserver for Core {
     fn payload_sent(&self, connection: ConnectionId, recipient: Recipient, bytes: usize) {
         match recipient {
+            Recipient::Log(log) if self.takes_sent(log, connection, bytes) => {}
             Recipient::Log(log) => self.deliver(log, Event::Sent { connection, bytes }),
             Recipient::Owner(owner, log) => {
                 handoff::report_sent(self, connection, owner, log, bytes)

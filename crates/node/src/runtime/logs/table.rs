@@ -10,7 +10,7 @@ use millrace_engine::star::change;
 use millrace_wire::summary::Summary;
 use millrace_wire::topology::Version;
 use millrace_wire::types::schedule::Turns;
-use millrace_wire::types::{LogId, NodeId, Time};
+use millrace_wire::types::{ConnectionId, LogId, NodeId, Time};
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
 
@@ -92,6 +92,18 @@ impl Logs {
         while let Some(buffer) = log.poll_release() {
             buffers.release(buffer);
         }
+    }
+
+    /// See [`ReplicatedLog::take_sent`]. If it returns true, the log need not be ready.
+    pub(super) fn take_sent(
+        &self,
+        log: usize,
+        connection: ConnectionId,
+        bytes: usize,
+        buffers: &mut LogBuffers<'_>,
+    ) -> bool {
+        let log = &mut self.entries.borrow_mut()[log].log;
+        log.take_sent(connection, bytes, buffers)
     }
 
     /// Takes the next ready log. The caller must poll all of its actions.

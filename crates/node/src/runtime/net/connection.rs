@@ -583,19 +583,19 @@ impl Frame {
 /// Bytes to send, and the pool's buffer if they lie in one.
 pub(super) type Piece<'a> = (Option<BufferId>, &'a [u8]);
 
-/// The pieces for the next send.
-fn pieces<'a>(queue: &'a VecDeque<Frame>, pool: &'a Pool) -> Vec<Piece<'a>> {
-    let (mut all, mut bytes) = (Vec::with_capacity(PIECES.min(4 * queue.len())), 0);
+/// Passes the pieces for the next send to `take`, at most [`PIECES`].
+fn each_piece<'a>(queue: &'a VecDeque<Frame>, pool: &'a Pool, mut take: impl FnMut(Piece<'a>)) {
+    let (mut count, mut bytes) = (0, 0);
     for frame in queue {
         let mut skip = frame.sent;
         let mut add = |buffer, piece: &'a [u8]| {
             let skipped = skip.min(piece.len());
             skip -= skipped;
             if skipped < piece.len() {
-                all.push((buffer, &piece[skipped..]));
-                bytes += piece.len() - skipped;
+                take((buffer, &piece[skipped..]));
+                (count, bytes) = (count + 1, bytes + piece.len() - skipped);
             }
-            all.len() < PIECES && bytes < GATHER_BYTES
+            count < PIECES && bytes < GATHER_BYTES
         };
         let has_room = add(None, &frame.head)
             && add(None, &frame.copied)
@@ -607,12 +607,22 @@ fn pieces<'a>(queue: &'a VecDeque<Frame>, pool: &'a Pool) -> Vec<Piece<'a>> {
             break;
         }
     }
+}
+
+fn pieces<'a>(queue: &'a VecDeque<Frame>, pool: &'a Pool) -> Vec<Piece<'a>> {
+    let mut all = Vec::new();
+    each_piece(queue, pool, |piece| all.push(piece));
     all
 }
 
-fn slices<'a>(queue: &'a VecDeque<Frame>, pool: &'a Pool) -> Vec<IoSlice<'a>> {
-    let pieces = pieces(queue, pool).into_iter();
-    pieces.map(|(_, piece)| IoSlice::new(piece)).collect()
+/// Lends the pieces for the next send to `send`, without an allocation.
+fn with_slices<T>(queue: &VecDeque<Frame>, pool: &Pool, send: impl FnOnce(&[IoSlice]) -> T) -> T {
+    let (mut slices, mut count) = ([IoSlice::new(&[]); PIECES], 0);
+    each_piece(queue, pool, |(_, piece)| {
+        slices[count] = IoSlice::new(piece);
+        count += 1;
+    });
+    send(&slices[..count])
 }
 
 /// Hears what a writing task has done.
@@ -697,7 +707,8 @@ async fn send_encrypted(
 ) -> io::Result<Option<usize>> {
     let (buffer, sealed) = {
         let (queue, mut pool) = (connection.queue.borrow(), net.pool.borrow_mut());
-        let bytes: usize = pieces(&queue, &pool).iter().map(|it| it.1.len()).sum();
+        let mut bytes = 0;
+        each_piece(&queue, &pool, |(_, piece)| bytes += piece.len());
         let is_large = bytes >= limits::ZERO_COPY_FROM_BYTES;
         let Some(buffer) = is_large
             .then(|| pool.take_for_peer(bytes.min(ENCRYPTED_BYTES)))
@@ -706,7 +717,7 @@ async fn send_encrypted(
             return Ok(None);
         };
         let sealed = pool.fill(buffer, |pool, to| {
-            tls.borrow_mut().seal_into(&slices(&queue, pool), to)
+            with_slices(&queue, pool, |it| tls.borrow_mut().seal_into(it, to))
         });
         (buffer, sealed)
     };
@@ -734,7 +745,7 @@ fn gather(
     let began = Stopwatch::start();
     let pool = net.pool.borrow();
     let queue = connection.queue.borrow();
-    let sent = connection.poll_write(context, &slices(&queue, &pool));
+    let sent = with_slices(&queue, &pool, |it| connection.poll_write(context, it));
     observer.socket_written(connection, began);
     sent
 }
@@ -742,26 +753,28 @@ fn gather(
 /// Advances the queue by `count` sent bytes and releases the buffers of completed frames.
 fn advance(net: &Net, observer: &impl SendObserver, connection: &Connection, count: usize) {
     let mut left = count;
-    let mut completed = Vec::new();
-    {
-        let mut pool = net.pool.borrow_mut();
+    let mut has_freed = false;
+    while left > 0 {
         let mut queue = connection.queue.borrow_mut();
-        while left > 0 {
-            let front = queue.front_mut().expect("no more leaves than was queued");
-            let step = left.min(front.total - front.sent);
-            front.sent += step;
-            left -= step;
-            if front.sent == front.total {
-                connection.uncount(front);
-                completed.extend(finish(front, &mut pool));
-                queue.pop_front();
-            }
+        let front = queue.front_mut().expect("no more leaves than was queued");
+        let step = left.min(front.total - front.sent);
+        front.sent += step;
+        left -= step;
+        if front.sent < front.total {
+            break;
+        }
+        connection.uncount(front);
+        has_freed |= !front.parts.is_empty();
+        let completed = finish(front, &mut net.pool.borrow_mut());
+        queue.pop_front();
+        drop(queue);
+        if let Some((recipient, bytes)) = completed {
+            observer.payload_sent(connection.id, recipient, bytes);
         }
     }
     connection.progress.notify();
-    net.balance_memory();
-    for (recipient, bytes) in completed {
-        observer.payload_sent(connection.id, recipient, bytes);
+    if has_freed {
+        net.balance_memory();
     }
 }
 

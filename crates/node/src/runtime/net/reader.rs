@@ -206,8 +206,8 @@ impl Reader {
     }
 
     /// Reads a run of `count` blocks, `payload` bytes in total, into the first `room` bytes of a
-    /// buffer. A corrupt header or an excessive length makes later blocks impossible to locate.
-    /// Zeros take their place, so validation rejects the run there.
+    /// buffer. An impossible length makes later blocks impossible to locate. Zeros take their
+    /// place, so validation rejects the run there.
     pub(crate) async fn read_run(
         &mut self,
         buffer: BufferId,
@@ -222,11 +222,10 @@ impl Reader {
             }
             self.read_to(buffer, at..at + BLOCK_HEADER).await?;
             left -= BLOCK_HEADER;
-            let header = block::read_header(&self.net.pool.borrow().bytes(buffer)[at..]);
-            let Some(used) = header.ok().map(|header| header.used_len as usize) else {
+            // The log checks the header.
+            let Some(used) = block::claimed_len(&self.net.pool.borrow().bytes(buffer)[at..]) else {
                 break;
             };
-            // A valid header never declares a length below the header size.
             let rest = used - BLOCK_HEADER;
             if rest > left || padded(used) > room - at {
                 break;
