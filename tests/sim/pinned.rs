@@ -28,6 +28,7 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::TrustOldCopy,
     Fault::DeleteLastCopy,
     Fault::ReuseOnlyWithLimit,
+    Fault::ZeroOnlyAtRoll,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {

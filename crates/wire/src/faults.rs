@@ -345,6 +345,8 @@ pub enum Fault {
     DeleteLastCopy,
     /// Only a log with a limit reuses the files of its packed segments.
     ReuseOnlyWithLimit,
+    /// A segment that ends by age keeps all its leftovers until the roll.
+    ZeroOnlyAtRoll,
     /// The short path also skips the requests that wait for room.
     SkipWaitingAppends,
     /// A recovery ends once each log has a leader, even one that cannot commit.
@@ -575,6 +577,7 @@ impl Fault {
         (Fault::ReuseLiveHeader, "reuse_live_header"),
         (Fault::SearchBelowBase, "search_below_base"),
         (Fault::ReuseOnlyWithLimit, "reuse_only_with_limit"),
+        (Fault::ZeroOnlyAtRoll, "zero_only_at_roll"),
         (Fault::SkipWaitingAppends, "skip_waiting_appends"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),

@@ -137,6 +137,42 @@ fn a_log_without_a_limit_writes_over_the_files_that_it_has_packed() {
 }
 
 #[test]
+fn a_segment_that_ends_by_age_has_few_leftovers_at_its_roll() {
+    // Each segment lasts 10 s, and gets 18 of its 31 blocks.
+    let mut config = packing(None).config;
+    config.retention.age_us = Some(40_000_000);
+    config.shortest_segment_us = Some(10_000_000);
+    let mut rig = leading(&config);
+    let epoch = rig.log.last_epoch();
+    for _ in 0..8 {
+        for _ in 0..18 {
+            assert!(rig.append(epoch, SMALL));
+            rig.settle();
+            rig.commit(rig.log.log_end().0);
+            rig.now = rig.now.plus_us(550_000);
+            rig.log.on_time(rig.now, &mut rig.buffers);
+            rig.pump();
+            rig.drain();
+        }
+        rig.log.end_segment(rig.now, epoch, &mut rig.buffers);
+        rig.pump();
+        let mut written = 0;
+        while rig.log.durable_end() < rig.log.log_end() {
+            let op = *rig.disk.in_flight().next().expect("the roll goes on");
+            if let DiskOp::Write { len, .. } = op {
+                written += len / 4096;
+            }
+            rig.complete(op.ticket());
+        }
+        // A header, a block, and what two writes of zeros cover. All leftovers are 12 pages.
+        require(written <= 6, "stuck appends wait for the leftovers");
+        rig.drain();
+    }
+    assert!(rig.disk.reuses() >= 4);
+    read_all(&mut restart(&rig, rig.disk.crash(&mut Rng::new(1))));
+}
+
+#[test]
 fn only_small_committed_blocks_are_packed() {
     let mut rig = packing(None);
     for body_len in [[14_000; 21], [SMALL; 21], [SMALL; 21]].concat() {

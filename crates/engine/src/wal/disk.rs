@@ -65,7 +65,7 @@ impl Purpose {
             Purpose::Leftovers => "zeroing the end of a reused segment",
             Purpose::Provide => "bringing in the next segment file",
             Purpose::Allocate => "allocating a segment file",
-            Purpose::ZeroAhead => "zeroing the end of a new segment",
+            Purpose::ZeroAhead => "zeroing the end of the newest segment",
             Purpose::Pack | Purpose::Background(Work::Swap) => "packing a segment",
             Purpose::Name => "naming a segment file",
             Purpose::Write(_) => "writing blocks",

@@ -13,8 +13,8 @@ use super::op::{DEVICE_FIX, Kept};
 use super::output::{Health, Loaded, Output, SaveId};
 use super::read::index::{Index, Tail};
 use super::read::recent::Recent;
-use super::retention::bookkeeping;
 use super::retention::sizes::Sizes;
+use super::retention::{self, bookkeeping};
 use super::scrub::damage::Damages;
 use super::write::arrivals::Arrivals;
 use super::write::prepare::Preparer;
@@ -124,7 +124,7 @@ impl Files {
                 if self.config.shortest_segment_us.is_some()
                     && let Some(ended) = self.segments.last_mut()
                 {
-                    // If its next segment is short too, appends wait while the rest is zeroed.
+                    // A quiet log has too few events to zero the rest of a reused file in time.
                     ended.is_reusable &= 2 * ended.end > ended.len;
                 }
                 self.segments.roll(tail.segment(self.config.log), tick, now);
@@ -401,9 +401,17 @@ impl Files {
             _ if is_light => Some(FREE_LOG_ROOM),
             _ => (!self.has_load).then_some(CONTROL_ROOM),
         };
+        if let Some(bound) = retention::leftovers_bound(self) {
+            self.preparer
+                .zero_leftovers(bound, &self.segments, &mut self.disk, buffers);
+        }
         self.preparer
             .poll(room, &mut self.segments, &mut self.disk, buffers)
             && !is_light
+    }
+
+    pub(crate) fn on_zeroed(&mut self, had_space: bool) {
+        self.preparer.on_zeroed(had_space, &mut self.segments);
     }
 
     /// `Allocate` has ended, with none for lack of space.

@@ -179,7 +179,7 @@ impl Log {
             Some((Purpose::Save, Ok(_))) => files.saver.on_written(&mut files.disk),
             Some((Purpose::SegmentHeader, Ok(_))) => files.segments.on_done(true),
             Some((Purpose::Leftovers, Ok(_))) => files.segments.on_zeroed(),
-            Some((Purpose::ZeroAhead, Ok(_))) => files.preparer.on_zeroed(),
+            Some((Purpose::ZeroAhead, Ok(_))) => files.on_zeroed(true),
             Some((Purpose::Allocate, Ok(holes))) => files.on_allocated(Some(holes > 0)),
             Some((Purpose::Provide | Purpose::Name, Ok(answer))) => {
                 files.segments.on_done(true);
@@ -241,7 +241,7 @@ impl Log {
                 files.disk.found_no_space();
             }
             (Purpose::Allocate, _) => files.on_allocated(None),
-            (Purpose::ZeroAhead, _) => files.preparer.on_zeroed(),
+            (Purpose::ZeroAhead, _) => files.on_zeroed(false),
             (Purpose::Background(work), DiskOp::Unpack { header, .. }) => {
                 files.steps.give_up(work, &mut files.disk);
                 self.packer.found_no_room(files.disk.clock());

@@ -176,8 +176,7 @@ fn spare(point: BlockNo, needed: BlockNo, files: &Files) -> BlockNo {
 /// When the newest segment must end, so that an age limit can remove its records. This may go by a
 /// tick, because an early end removes nothing early.
 pub(crate) fn segment_due(files: &Files) -> Option<Time> {
-    let part_us = files.config.retention.age_us? / SEGMENTS_PER_AGE;
-    let lasts_us = part_us.max(files.config.shortest_segment_us?);
+    let lasts_us = segment_lasts_us(files)?;
     let newest = files.segments.last()?;
     let has_records = newest.header.base_offset < files.index.tail().end_offset;
     has_records.then(|| Time(newest.first_tick.0).plus_us(lasts_us))
@@ -200,4 +199,23 @@ pub(crate) fn expired_us(now: Time, end: BlockNo, files: &Files) -> Option<u64> 
 fn trimmable(files: &Files) -> impl Iterator<Item = (&Segment, &Segment)> {
     let pairs = files.segments.sealed();
     pairs.take_while(|(_, next)| next.named && next.base() <= files.trim_end())
+}
+
+fn segment_lasts_us(files: &Files) -> Option<u64> {
+    let part_us = files.config.retention.age_us? / SEGMENTS_PER_AGE;
+    Some(part_us.max(files.config.shortest_segment_us?))
+}
+
+/// How far leftovers may reach by now, in a newest segment that will end by age. After a quarter of
+/// the segment's time, the bound falls evenly from the end of the file to the expected last block.
+pub(crate) fn leftovers_bound(files: &Files) -> Option<u64> {
+    let lasts_us = segment_lasts_us(files)?;
+    let left_us = segment_due(files)?.since_us(files.disk.clock());
+    let (newest, falling_us) = (files.segments.last()?, lasts_us - lasts_us / 4);
+    if left_us >= falling_us || faults::active(Fault::ZeroOnlyAtRoll) {
+        return None;
+    }
+    let scaled = |bytes, by, per| (u128::from(bytes) * u128::from(by) / u128::from(per)) as u64;
+    let expected = scaled(newest.end, lasts_us, lasts_us - left_us);
+    Some(expected + scaled(newest.len.saturating_sub(expected), left_us, falling_us))
 }

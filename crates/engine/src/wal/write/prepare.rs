@@ -7,13 +7,19 @@
 //! *cold* file, small writes earn writes of zeros that run ahead of them. Those lie past every
 //! block, and a later block waits until they have ended. They replace zeros, so no crash shows
 //! them. A quiet log earns no zeros, because they would triple the wear of its flash memory.
+//!
+//! The leftovers at the end of a reused file must be zeroed before the next segment begins
+//! (`segments.rs`). In a segment that will end by age they are many. So they are zeroed backwards
+//! while the segment is in use, and appends hardly wait at the roll.
 
 use super::segments::{Segments, ZERO_BYTES};
 use crate::buffers::Buffers;
 use crate::wal::disk::{Disk, Purpose};
 use crate::wal::op::DiskOp;
 use core::ops::Range;
-use millrace_wire::limits::{ZERO_FOR_WRITES_BELOW, ZERO_PAUSE_MS, ZERO_SHARE};
+use millrace_wire::limits::{
+    BACKGROUND_SLICE, DISK_ALIGNMENT, ZERO_FOR_WRITES_BELOW, ZERO_PAUSE_MS, ZERO_SHARE,
+};
 use millrace_wire::types::{FileId, Time};
 
 /// How far a file is prepared.
@@ -113,6 +119,34 @@ impl Preparer {
         false
     }
 
+    /// Starts to zero the last leftovers of the newest file, if they reach beyond `bound`.
+    pub(crate) fn zero_leftovers(
+        &mut self,
+        bound: u64,
+        segments: &Segments,
+        disk: &mut Disk,
+        buffers: &mut dyn Buffers,
+    ) {
+        // The blocks of a dropped end stay for an operator.
+        if self.zeroing.is_some() || segments.has_dropped_end || disk.is_full() {
+            return;
+        }
+        let Some(newest) = segments.last().filter(|one| one.named) else {
+            return;
+        };
+        let pages = (newest.len / 16) as usize / DISK_ALIGNMENT;
+        let len = (pages * DISK_ALIGNMENT).clamp(DISK_ALIGNMENT, BACKGROUND_SLICE);
+        if let Some(start) = newest.leftovers_end.checked_sub(len as u64)
+            && start >= bound.max(newest.end)
+            && let Some(buffer) = buffers.take(len)
+        {
+            let file = newest.place().file;
+            buffers.bytes_mut(buffer)[..len].fill(0);
+            disk.write(Purpose::ZeroAhead, file, start, buffer, 0..len);
+            self.zeroing = Some((file, start..newest.leftovers_end));
+        }
+    }
+
     /// `had_holes` is none if the file found no space.
     pub(crate) fn on_allocated(&mut self, had_holes: Option<bool>, segments: &mut Segments) {
         let (file, allocated) = self.allocating.take().expect("it was in flight");
@@ -126,8 +160,14 @@ impl Preparer {
         }
     }
 
-    pub(crate) fn on_zeroed(&mut self) {
-        self.zeroing = None;
+    pub(crate) fn on_zeroed(&mut self, had_space: bool, segments: &mut Segments) {
+        if let Some((file, zeros)) = self.zeroing.take()
+            && let Some(newest) = segments.last_mut().filter(|one| one.file == Some(file))
+            && had_space
+            && newest.leftovers_end == zeros.end
+        {
+            newest.leftovers_end = zeros.start;
+        }
     }
 
     /// Whether zeros are being written within these bytes of a file.
