@@ -797,7 +797,7 @@ fn kafka() -> Vec<Case> {
     let keyed = KafkaLoad { partitions: 12, key_count: 20_000, settings, ..batches };
     let at = |rate| KafkaLoad { rate: Some(rate), settings: "", ..keyed };
     let rare = followed!("--batch-records 1 --in-flight 256000 --rate 200");
-    // The logs roll every 50 s.
+    // The logs roll about once a minute.
     let everyday = [Stream { trims: false }, Prepare(EVERYDAY), Load(EVERYDAY)];
     vec![
         full("kafka-100b", "full batches of 100 B on 3 shards", BULK_100B, batches),
@@ -810,7 +810,7 @@ fn kafka() -> Vec<Case> {
                // The default linger of 5 ms would only delay records that come 5 ms apart.
                KafkaLoad { settings: "producer.linger.ms=0", ..at(200) }),
         beside("kafka-10k", "10,000 records/s of 100 B with keys on 12 shards",
-               ours(&everyday).untouched().lasting(110.0), at(10_000)),
+               ours(&everyday).untouched().lasting(180.0), at(10_000)),
     ]
 }
 
