@@ -144,7 +144,7 @@ impl Bench {
                 start: 0,
                 len: batch.len(),
                 condition: None,
-                is_retry: false,
+                attempt: Default::default(),
             };
             self.shard.handle(now, event, pool);
         }

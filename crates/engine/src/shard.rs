@@ -56,7 +56,7 @@ use appends::Appends;
 pub use config::{LinkConfig, LogSettings};
 use context::Context;
 use disk::DiskWatch;
-pub use event::{Action, CursorOrder, Event, Notice, Part, Request};
+pub use event::{Action, Attempt, CursorOrder, Event, Notice, Part, Request};
 use groups::Groups;
 use held::Held;
 use loading::Purpose;

@@ -94,6 +94,10 @@ pub const CONFIRMED: u8 = 3;
 /// have forgotten the producer then answers `UnknownProducer`. Older nodes answer `UnknownLevel`.
 pub const RETRY: u8 = 0x80;
 
+/// Added to the `level` of an append whose producer may go on at any sequence, if the log does not
+/// know that producer. Older nodes answer `UnknownLevel`.
+pub const RESUMING: u8 = 0x40;
+
 /// Flow-control credit that a receiver grants for one link. The limits are totals since the
 /// connection opened, not increments, and never decrease.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -66,6 +66,11 @@ impl KnownBatch {
     }
 }
 
+/// How far the sequence `to` is after `from`. Sequences count modulo 2^31, where Kafka's wrap.
+pub fn distance(from: u32, to: u32) -> u32 {
+    to.wrapping_sub(from) % (1 << 31)
+}
+
 /// A producer of a log with its last batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Producer {
@@ -83,7 +88,8 @@ impl Producer {
     /// Records a batch of this producer. An out-of-sequence batch replaces all remembered batches
     /// instead of causing an error, so the table can be built from any log.
     pub fn note(&mut self, half: &ClientHalf, batch: KnownBatch, tick: Tick) {
-        let follows = self.batches.back().map(KnownBatch::end) == Some(batch.base_sequence);
+        let last = self.batches.back();
+        let follows = last.is_some_and(|last| distance(last.end(), batch.base_sequence) == 0);
         if half.producer_epoch != self.epoch || !follows {
             self.batches.clear();
         }

@@ -84,7 +84,7 @@ impl Node {
         let buffer = self.buffers.put(&bytes).expect("the pool is large");
         self.tell(Event::Append {
             condition: None,
-            is_retry: false,
+            attempt: Default::default(),
             request: Request {
                 connection: ConnectionId(1),
                 correlation: number.into(),

@@ -83,7 +83,7 @@ impl Site {
                         level: Level::Quorum,
                         timeout_ms: 200,
                         condition: None,
-                        is_retry: false,
+                        attempt: Default::default(),
                     };
                     let (connection, correlation) = (ConnectionId(GUESTS), id.sequence.into());
                     world.arrive(

@@ -48,7 +48,7 @@ impl Lockstep {
             start: 0,
             len: batch.len(),
             condition: expected.map(|offset| (Offset(offset), Epoch(0))),
-            is_retry: false,
+            attempt: Default::default(),
         })
     }
 

@@ -31,6 +31,7 @@ mod pulses;
 mod reboots;
 mod recover;
 mod script;
+mod sequences;
 mod stops;
 mod streams;
 mod tests;

@@ -83,7 +83,7 @@ fn a_new_leader_does_not_end_a_read_before_it_knows_its_high_watermark() {
         start: 0,
         len: batch.len(),
         condition: None,
-        is_retry: false,
+        attempt: Default::default(),
     };
     node.tell(append);
     while node.replies.is_empty() {

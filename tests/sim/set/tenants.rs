@@ -309,7 +309,7 @@ impl World {
             start: 0,
             len,
             condition: None,
-            is_retry: false,
+            attempt: Default::default(),
         };
         (Asked::Append(id), event)
     }

@@ -11,7 +11,7 @@ use crate::checks::checker::{Holders, ReadAnswer, SentAppend, done_in_time};
 use crate::checks::facts::{Ack, BatchFacts, BatchId, batch_facts};
 use crate::checks::ledger::Key;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
-use millrace::shard::{Event, Request, Role};
+use millrace::shard::{Attempt, Event, Request, Role};
 use millrace::types::{ConnectionId, Epoch, Level, Offset, ReadLevel};
 use millrace::wire::batch;
 use millrace::wire::body::Body;
@@ -354,7 +354,11 @@ impl World {
                     start: 0,
                     len: batch.len(),
                     condition: *condition,
-                    is_retry: *is_retry,
+                    attempt: if *is_retry {
+                        Attempt::Retry
+                    } else {
+                        Attempt::First
+                    },
                 }
             }
             ClientRequest::ConfirmedRead { offset, wait_ms } => {

@@ -10,7 +10,9 @@ use super::cursors::{self, Outcome};
 use super::groups::Groups;
 use super::held::{self, Release};
 use super::timing::Timing;
-use super::{Context, CursorOrder, Event, Request, Role, View, confirming, retention, users};
+use super::{
+    Attempt, Context, CursorOrder, Event, Request, Role, View, confirming, retention, users,
+};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::replica::Pending;
@@ -78,7 +80,7 @@ struct Batch {
     half: ClientHalf,
     client_crc: u32,
     condition: Option<(Offset, Epoch)>,
-    is_retry: bool,
+    attempt: Attempt,
 }
 
 /// A request in the log, with the answer that its client will get.
@@ -154,9 +156,16 @@ fn unmet(cx: &Context, batch: &Batch) -> Option<Refusal> {
     }
 }
 
+fn sequence_of(cx: &Context, batch: &Batch) -> Sequence {
+    match cx.log.sequence_of(&batch.half, batch.client_crc) {
+        Sequence::UnknownProducer if batch.attempt == Attempt::Resuming => Sequence::Next,
+        other => other,
+    }
+}
+
 /// The refusal of a retry that looks new, if the log may have forgotten its first attempt.
 fn forgotten(cx: &Context, now: Time, batch: &Batch) -> Option<Refusal> {
-    if !batch.is_retry || faults::active(Fault::ForgottenIsNew) {
+    if batch.attempt != Attempt::Retry || faults::active(Fault::ForgottenIsNew) {
         return None;
     }
     let absent_us = cx.log.forgotten_for_us(batch.half.producer_id, now)?;
@@ -189,7 +198,7 @@ impl Appends {
             start,
             len,
             condition,
-            is_retry,
+            attempt,
         } = *event
         else {
             unreachable!("only appends are dispatched here");
@@ -215,7 +224,7 @@ impl Appends {
             half,
             client_crc: batch::client_crc(bytes),
             condition,
-            is_retry,
+            attempt,
         });
         let asked = Asked::new(request, level, now, timeout_ms);
         self.queue(cx, now, Waiting { asked, what }, buffers);
@@ -416,7 +425,7 @@ impl Appends {
                 epoch,
             })
         };
-        let sequence = cx.log.sequence_of(&batch.half, batch.client_crc);
+        let sequence = sequence_of(cx, batch);
         // A retry of an accepted batch gets its first answer, although the log has grown.
         let is_new = sequence == Sequence::Next || faults::active(Fault::ConditionBeforeRetry);
         match sequence {

@@ -57,6 +57,18 @@ pub struct CursorOrder {
     pub may_mark: bool,
 }
 
+/// What a client knows of the earlier attempts of an append.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Attempt {
+    /// Nothing. A producer that the log does not know must begin at sequence 0.
+    #[default]
+    First,
+    /// An earlier attempt may be in the log, so a forgotten producer is refused.
+    Retry,
+    /// The producer knows that the log has forgotten it, and goes on at any sequence.
+    Resuming,
+}
+
 /// An input from the shell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -76,8 +88,8 @@ pub enum Event {
         len: usize,
         /// The offset that the batch must get, and the epoch of the record before it, or 0.
         condition: Option<(Offset, Epoch)>,
-        /// Whether an earlier attempt may be in the log.
-        is_retry: bool,
+        /// What to do if the log does not know the batch's producer.
+        attempt: Attempt,
     },
     /// A client reads or changes cursors.
     Cursor(Box<CursorOrder>),

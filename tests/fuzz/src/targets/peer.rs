@@ -369,7 +369,7 @@ impl Life {
         let buffer = self.buffers.put(&bytes).expect("the budget is large");
         self.tell(Event::Append {
             condition: None,
-            is_retry: false,
+            attempt: Default::default(),
             request,
             level: levels[usize::from(choice % 3)],
             timeout_ms,

@@ -14,7 +14,7 @@ use millrace_wire::cursors::{self, Change};
 use millrace_wire::limits::{
     BATCH_HEADER, BLOCK_HEADER, PRODUCER_BATCHES, PRODUCERS, TOPOLOGY_BYTES, cursors_of,
 };
-use millrace_wire::producers::{self, KnownBatch, Producer};
+use millrace_wire::producers::{self, KnownBatch, Producer, distance};
 use millrace_wire::streams::{TAG_BYTES, Tag};
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{BlockNo, Offset, Tick};
@@ -279,14 +279,13 @@ fn among(known: &VecDeque<KnownBatch>, half: &ClientHalf, client_crc: u32) -> Se
     let base = half.base_sequence;
     let last = known.back().expect("a producer is known by a batch");
     let expected = last.end();
-    if base == expected {
-        return Sequence::Next;
+    // Sequences wrap. A sequence less than 2^30 after `expected` is ahead; any other is behind.
+    match distance(expected, base) {
+        0 => return Sequence::Next,
+        1..0x4000_0000 => return Sequence::Gap { expected },
+        _ => {}
     }
-    // Sequences wrap. A sequence less than 2^31 after `expected` is ahead; any other is behind.
-    if base.wrapping_sub(expected) < 1 << 31 {
-        return Sequence::Gap { expected };
-    }
-    let holds = |batch: &&KnownBatch| base.wrapping_sub(batch.base_sequence) < batch.record_count;
+    let holds = |batch: &&KnownBatch| distance(batch.base_sequence, base) < batch.record_count;
     let Some(batch) = known.iter().find(holds) else {
         return Sequence::TooOld;
     };

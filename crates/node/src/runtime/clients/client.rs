@@ -23,9 +23,9 @@ use crate::runtime::logs::snapshots;
 use crate::security::Need;
 use millrace_engine::shard::CursorOrder;
 use millrace_engine::shard::event::BlocksWanted;
-use millrace_engine::shard::{Event, Request};
+use millrace_engine::shard::{Attempt, Event, Request};
 use millrace_wire::body::{
-    Append, Blocks, Body, CONFIRMED, Cursor, Find, PROTOCOL, RETRY, Read, StatusOk,
+    Append, Blocks, Body, CONFIRMED, Cursor, Find, PROTOCOL, RESUMING, RETRY, Read, StatusOk,
 };
 use millrace_wire::capability::Capability;
 use millrace_wire::code::Code;
@@ -274,7 +274,7 @@ impl AppendFrame {
     /// Where the append goes and the level that it asks for, or why it is refused.
     fn check(&self, core: &Core) -> Result<(Home, Level), (Code, [u64; 2])> {
         let most = core.node.config.log.max_batch_bytes;
-        let Some(level) = Level::from_number(self.body.level & !RETRY) else {
+        let Some(level) = Level::from_number(self.body.level & !(RETRY | RESUMING)) else {
             return Err((Code::UnknownLevel, [self.body.level.into(), 0]));
         };
         if self.payload > most {
@@ -305,7 +305,11 @@ impl AppendFrame {
             start,
             len: self.payload,
             condition: self.condition,
-            is_retry: self.body.level & RETRY != 0,
+            attempt: match self.body.level & (RETRY | RESUMING) {
+                0 => Attempt::First,
+                RESUMING => Attempt::Resuming,
+                _ => Attempt::Retry,
+            },
         }
     }
 }
