@@ -30,11 +30,16 @@ pub const DEFAULT_ID: u64 = 0;
 pub const TAG_BYTES: usize = 78 + CURSOR_NAME_BYTES;
 
 /// The rule for a stream's name, as the end of a sentence.
-pub const NAME_RULE: &str = "must have 1 to 64 letters, digits, _ and -, and not be a number";
+pub const NAME_RULE: &str = "must have 1 to 64 letters, digits, _ and -, and not be a number; a \
+                             dot counts as `_-`";
+
+/// How a dot in a stream's name is stored. Released clients cannot read a table with a real one.
+pub const DOT: &str = "_-";
 
 /// None if the text breaks [`NAME_RULE`]. In a list of rights, a number is a shard.
 pub fn stream_name(text: &str) -> Option<Name> {
-    Name::new(text).filter(|_| text.bytes().any(|it| !it.is_ascii_digit() && it != b'-'))
+    let is_number = text.bytes().all(|it| it.is_ascii_digit() || it == b'-');
+    Name::new(&text.replace('.', DOT)).filter(|_| !is_number)
 }
 
 /// What a log of a cluster is for.

@@ -254,8 +254,8 @@ impl Streams {
 
     /// One stream. If there is none of this name, the error's kind is `NotFound`.
     pub async fn get(&self, name: &str) -> Result<StreamInfo, Error> {
-        checked_name(name)?;
-        let found = self.list().await?.into_iter().find(|it| it.name == name);
+        let (stored, all) = (checked_name(name)?, self.list().await?);
+        let found = all.into_iter().find(|it| it.name == stored.as_str());
         found.ok_or_else(|| refused(Code::NoSuchStream).in_stream(name))
     }
 
