@@ -10,7 +10,8 @@ mod cursors;
 mod engine;
 mod error;
 mod failures;
-mod frames;
+#[doc(hidden)]
+pub mod frames;
 #[doc(hidden)]
 pub mod handle;
 mod opening;
@@ -20,7 +21,8 @@ mod producer;
 mod reader;
 mod reader_config;
 mod setup;
-mod socket;
+#[doc(hidden)]
+pub mod socket;
 mod stream;
 mod stream_room;
 mod streams;

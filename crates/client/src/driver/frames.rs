@@ -22,11 +22,11 @@ const READ_BYTES: usize = 16 << 10;
 const SPARES: usize = 3;
 
 /// A whole frame: correlation, body, payload.
-pub(super) type Frame = (u64, Body, Bytes);
+pub type Frame = (u64, Body, Bytes);
 
 /// See the module.
 #[derive(Debug, Default)]
-pub(super) struct Frames {
+pub struct Frames {
     /// Takes headers and bodies, and whatever arrives with them.
     bytes: Vec<u8>,
     unparsed: Range<usize>,
@@ -42,8 +42,8 @@ pub(super) struct Frames {
 }
 
 impl Frames {
-    /// Where the socket's next bytes belong. Call it only after `next` has returned none.
-    pub(super) fn room(&mut self) -> &mut [u8] {
+    /// Where the socket's next bytes belong. Call it only after `next_frame` has returned none.
+    pub fn room(&mut self) -> &mut [u8] {
         if let Some((buffer, missing)) = &mut self.payload {
             return &mut buffer[missing.clone()];
         }
@@ -56,7 +56,7 @@ impl Frames {
     }
 
     /// So many bytes were put at the start of the `room`.
-    pub(super) fn received(&mut self, count: usize) {
+    pub fn received(&mut self, count: usize) {
         match &mut self.payload {
             Some((_, missing)) => missing.start += count,
             None => self.unparsed.end += count,
@@ -73,7 +73,7 @@ impl Frames {
     }
 
     /// The next whole frame, if it is there. An error ends the connection.
-    pub(super) fn next(&mut self) -> Result<Option<Frame>, &'static str> {
+    pub fn next_frame(&mut self) -> Result<Option<Frame>, &'static str> {
         loop {
             match self.next_of_any()? {
                 // An older node does not know tokens, and has no rules that would need one.
@@ -150,7 +150,7 @@ impl Frames {
         connection: ConnectionId,
         mut tell: impl FnMut(Event),
     ) -> Result<(), &'static str> {
-        while let Some((correlation, body, payload)) = self.next()? {
+        while let Some((correlation, body, payload)) = self.next_frame()? {
             tell(Event::Frame {
                 connection,
                 correlation,
@@ -213,7 +213,7 @@ mod tests {
             let count = (&mut bytes).take(piece as u64).read(frames.room()).unwrap();
             assert!(count > 0, "no room would look like a closed connection");
             frames.received(count);
-            while let Some(frame) = frames.next()? {
+            while let Some(frame) = frames.next_frame()? {
                 take(frame);
             }
         }

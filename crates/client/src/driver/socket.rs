@@ -21,13 +21,14 @@ const FLAGS: i32 = libc::MSG_NOSIGNAL;
 const FLAGS: i32 = 0;
 
 /// See the module.
-pub(super) struct Socket {
+pub struct Socket {
     tcp: TcpStream,
     tls: Mutex<Option<Encrypted>>,
 }
 
 impl Socket {
-    pub(super) async fn open(address: String, credentials: &Credentials) -> io::Result<Socket> {
+    /// Connects, and shows the credentials.
+    pub async fn open(address: String, credentials: &Credentials) -> io::Result<Socket> {
         let (tcp, tls) = if credentials.is_none() {
             (connect(&address).await?, None)
         } else {
@@ -47,7 +48,7 @@ impl Socket {
 
     /// Receives some bytes. 0 means that the stream has ended. `None` means that only a part of a
     /// TLS record arrived, which takes seconds on a slow line.
-    pub(super) async fn read(&self, to: &mut [u8]) -> io::Result<Option<usize>> {
+    pub async fn read(&self, to: &mut [u8]) -> io::Result<Option<usize>> {
         poll_fn(|context| {
             let mut has_received = false;
             let mut receive = |to: &mut [u8]| {
@@ -79,7 +80,7 @@ impl Socket {
     }
 
     /// Writes all pieces, with one system call if the socket has room.
-    pub(super) async fn write_all(&self, mut pieces: &mut [IoSlice<'_>]) -> io::Result<()> {
+    pub async fn write_all(&self, mut pieces: &mut [IoSlice<'_>]) -> io::Result<()> {
         while !pieces.is_empty() {
             let written = poll_fn(|context| {
                 let mut send = |pieces: &[IoSlice<'_>]| {

@@ -163,7 +163,7 @@ impl Line {
         let mut reported_at = None;
         loop {
             let bad = |what| Error::Protocol(self.address.clone(), what);
-            match self.frames.next().map_err(bad)? {
+            match self.frames.next_frame().map_err(bad)? {
                 Some((_, Body::Progress(_), _) | (UNASKED, Body::MetadataOk(_), _)) => continue,
                 // A late answer to a request that has timed out.
                 Some((number, ..)) if (1..self.asked).contains(&number) => continue,
