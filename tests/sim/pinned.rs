@@ -29,6 +29,7 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::DeleteLastCopy,
     Fault::ReuseOnlyWithLimit,
     Fault::ZeroOnlyAtRoll,
+    Fault::VouchBeforeCommit,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {

@@ -419,7 +419,9 @@ impl Replica {
             return self.act_on_outdated();
         }
         if let (Body::HasBlock(question), Some(_)) = (body, peer) {
-            if self.leader.is_open() {
+            // Until a majority has caught up, this copy may be the only one, and may be damaged.
+            let is_alone = self.leader.awaits_first_commit(state);
+            if self.leader.is_open() && (!is_alone || active(Fault::VouchBeforeCommit)) {
                 let question = question.clone();
                 state.push(Output::LookUp {
                     connection,

@@ -693,7 +693,7 @@ frames! {
         /// That block's header CRC, which also covers all earlier blocks.
         header_crc: u32,
     }
-    /// The answer of the leader of an open epoch. Any other node sends none.
+    /// The answer of a leader that has committed in its epoch. Any other node sends none.
     HasBlockOk 0x38 {
         /// As in the question.
         block: BlockNo,

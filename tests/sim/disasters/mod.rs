@@ -281,6 +281,11 @@ fn a_copy_whose_roster_every_node_has_forgotten_goes_to_salvaged() {
 }
 
 #[test]
+fn a_former_holder_keeps_its_copy_until_the_leader_has_a_majority() {
+    runs_exactly(|_, trace| run(1798969226318, trace), "vouched", 1);
+}
+
+#[test]
 fn a_move_may_end_on_nodes_that_run_without_their_volumes() {
     const SEEDS: [u64; 2] = [1798945001596, 1798945003791];
     runs_exactly(|at, trace| run(SEEDS[at as usize], trace), "hidden", 2);
