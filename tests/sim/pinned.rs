@@ -98,6 +98,14 @@ pinned! {
 }
 
 pinned! {
+    |number, trace| {
+        millrace::faults::set_for_thread(&[Fault::ZeroOnlyAtRoll, Fault::VouchBeforeCommit]);
+        seed::run(long::WANTED, number, trace)
+    };
+    a_roll_waits_for_the_zeros_that_are_written_ahead: 1798969222650,
+}
+
+pinned! {
     workers::run;
     a_worker_that_waits_for_a_free_shard_keeps_its_place: 5122,
     a_repeated_request_that_has_released_a_shard_reports_no_loss: 7011,

@@ -347,6 +347,8 @@ pub enum Fault {
     ReuseOnlyWithLimit,
     /// A segment that ends by age keeps all its leftovers until the roll.
     ZeroOnlyAtRoll,
+    /// A roll zeroes the end of a file while zeros are still being written ahead there.
+    ZeroTwice,
     /// A leader lets a former holder delete its copy before a majority has caught up.
     VouchBeforeCommit,
     /// The short path also skips the requests that wait for room.
@@ -580,6 +582,7 @@ impl Fault {
         (Fault::SearchBelowBase, "search_below_base"),
         (Fault::ReuseOnlyWithLimit, "reuse_only_with_limit"),
         (Fault::ZeroOnlyAtRoll, "zero_only_at_roll"),
+        (Fault::ZeroTwice, "zero_twice"),
         (Fault::VouchBeforeCommit, "vouch_before_commit"),
         (Fault::SkipWaitingAppends, "skip_waiting_appends"),
         (Fault::ReuseAhead, "reuse_ahead"),

@@ -304,6 +304,13 @@ impl Disk {
             .any(|one| matches!(one.purpose, Purpose::Background(_)))
     }
 
+    pub(crate) fn is_zeroing_ahead(&self, wanted: FileId) -> bool {
+        self.unfinished().any(|one| {
+            matches!((one.op, one.purpose),
+                (DiskOp::Write { file, .. }, Purpose::ZeroAhead) if file == wanted)
+        })
+    }
+
     /// Whether a read or a preparation of the file is under way.
     pub(crate) fn is_using(&self, wanted: FileId) -> bool {
         self.unfinished().any(|one| match (one.op, one.purpose) {

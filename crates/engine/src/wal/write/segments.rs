@@ -377,6 +377,9 @@ impl Segments {
         let Some(one) = found.filter(|one| one.leftovers_end > one.end && !self.is_zeroing) else {
             return self.is_zeroing;
         };
+        if disk.is_zeroing_ahead(one.place().file) && !faults::active(Fault::ZeroTwice) {
+            return true;
+        }
         let len = (one.leftovers_end - one.end).min(ZERO_BYTES) as usize;
         if let Some(buffer) = disk.take(len, buffers) {
             buffers.bytes_mut(buffer)[..len].fill(0);
