@@ -235,11 +235,8 @@ impl Follower {
 
     /// The durable end moved: frees credit, commits and acknowledges.
     pub fn durable(&mut self, state: &mut State, log: &dyn LogView) {
-        let limit = self.credit.limit();
-        while let Some(run) = self
-            .writing
-            .pop_front_if(|run| run.end <= log.durable_end())
-        {
+        let (limit, end) = (self.credit.limit(), log.durable_end());
+        while let Some(run) = self.writing.pop_front_if(|run| run.end <= end) {
             self.release(run.connection, run.weight);
         }
         self.commit(state, log);
@@ -337,6 +334,9 @@ impl Follower {
 
     /// Once the replica has caught up, ends its doubt and saves that its history is whole.
     fn regain_history(&mut self, state: &mut State, log: &dyn LogView) {
+        if state.is_whole() && !state.tail().is_unsure() {
+            return;
+        }
         let end = log.durable_end().min(self.verified_end);
         let caught_up = self.whole_at.is_some_and(|whole_at| end >= whole_at);
         if !caught_up || state.has_failed() {

@@ -214,8 +214,9 @@ impl Files {
     pub(crate) fn relieve(&mut self, bytes: usize) {
         let (durable_end, now) = (self.writer.durable_end(), self.disk.clock());
         let for_readers = self.config.reader_cache_bytes;
-        self.disk
-            .release(self.recent.evict(durable_end, bytes, now, for_readers));
+        for buffer in self.recent.evict(durable_end, bytes, now, for_readers) {
+            self.disk.say(Output::Release(buffer));
+        }
     }
 
     /// See `Log::shelve`. A log that no longer `serves` keeps nothing.

@@ -7,7 +7,6 @@
 
 use io_uring::types::Timespec;
 use io_uring::{EnterFlags, IoUring, cqueue, opcode, squeue, types};
-use millrace_wire::types::RingMap;
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::RawFd;
@@ -47,15 +46,25 @@ pub(crate) struct Ring {
     transferred: VecDeque<(u64, i32)>,
     send_news: VecDeque<(u64, SendNews)>,
     transfer_waker: Option<Waker>,
-    polls: RingMap<PollId, Waker>,
+    /// The pending polls, each in the slot that its id names, and the slots without one.
+    polls: Vec<Option<(PollId, Waker)>>,
+    free_slots: Vec<usize>,
     /// Pending alarms, the earliest last.
     alarms: Vec<Alarm>,
     last_number: u64,
 }
 
-/// Names a poll. Ids are never reused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+/// Names a poll: its slot in the low bits, and above them a count that repeats after 2^37 names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PollId(u64);
+
+const SLOT_BITS: u32 = 24;
+
+impl PollId {
+    fn slot(self) -> usize {
+        self.0 as usize % (1 << SLOT_BITS)
+    }
+}
 
 struct Alarm {
     name: u64,
@@ -123,7 +132,8 @@ impl Ring {
             transferred: VecDeque::new(),
             send_news: VecDeque::new(),
             transfer_waker: None,
-            polls: RingMap::default(),
+            polls: Vec::new(),
+            free_slots: Vec::new(),
             alarms: Vec::new(),
             last_number: 0,
         })
@@ -200,22 +210,33 @@ impl Ring {
 
     /// Wakes a task once, when `fd` has one of these `poll(2)` events, an error or a hang-up.
     pub(crate) fn poll(&mut self, fd: RawFd, events: u32, waker: &Waker) -> PollId {
-        let id = PollId(self.new_name(POLL));
+        let slot = self.free_slots.pop().unwrap_or_else(|| {
+            assert!(self.polls.len() < 1 << SLOT_BITS, "connections are limited");
+            self.polls.push(None);
+            self.polls.len() - 1
+        });
+        let id = PollId(POLL | self.new_name(0) << SLOT_BITS & !KIND | slot as u64);
         let entry = opcode::PollAdd::new(types::Fd(fd), events).build();
         self.queued.push_back(entry.user_data(id.0));
-        self.polls.insert(id, waker.clone());
+        self.polls[slot] = Some((id, waker.clone()));
         id
+    }
+
+    fn take_poll(&mut self, id: PollId) -> Option<Waker> {
+        let (_, waker) = self.polls[id.slot()].take_if(|it| it.0 == id)?;
+        self.free_slots.push(id.slot());
+        Some(waker)
     }
 
     /// Whether a poll is still pending. If so, it will wake `waker`.
     pub(super) fn is_polling(&mut self, id: PollId, waker: &Waker) -> bool {
-        let known = self.polls.get_mut(id);
-        known.map(|known| known.clone_from(waker)).is_some()
+        let known = self.polls[id.slot()].as_mut().filter(|it| it.0 == id);
+        known.map(|known| known.1.clone_from(waker)).is_some()
     }
 
     /// Ends a poll. A pending poll keeps its socket open, even after the descriptor is closed.
     pub(super) fn cancel(&mut self, id: PollId) {
-        if self.polls.remove(id).is_some() {
+        if self.take_poll(id).is_some() {
             let entry = opcode::PollRemove::new(id.0).build();
             self.queued.push_back(entry.user_data(CANCEL));
         }
@@ -294,7 +315,7 @@ impl Ring {
             }
             // The task's next system call on the descriptor reports any error.
             POLL => {
-                if let Some(waker) = self.polls.remove(PollId(name)) {
+                if let Some(waker) = self.take_poll(PollId(name)) {
                     waker.wake();
                 }
             }

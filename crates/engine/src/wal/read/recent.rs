@@ -142,8 +142,10 @@ impl Recent {
     /// Consecutive blocks in `from..end` that share one buffer. Their padded size is at most
     /// `max_bytes`, except that the first block is always included.
     pub(crate) fn load(&self, from: BlockNo, end: BlockNo, max_bytes: usize) -> Option<Loaded> {
-        let at = self.units.partition_point(|unit| unit.end() <= from);
-        let unit = self.units.get(at)?;
+        // Mostly the newest blocks are wanted.
+        let newest = self.units.back().filter(|it| it.blocks[0].0.block == from);
+        let search = || self.units.partition_point(|unit| unit.end() <= from);
+        let unit = newest.or_else(|| self.units.get(search()))?;
         let skip = from.0.checked_sub(unit.blocks[0].0.block.0)?;
         let mut bytes = 0;
         let blocks: Vec<_> = unit.blocks[skip as usize..]

@@ -615,14 +615,22 @@ fn pieces<'a>(queue: &'a VecDeque<Frame>, pool: &'a Pool) -> Vec<Piece<'a>> {
     all
 }
 
-/// Lends the pieces for the next send to `send`, without an allocation.
+/// Lends the pieces for the next send to `send`. A few need no allocation.
 fn with_slices<T>(queue: &VecDeque<Frame>, pool: &Pool, send: impl FnOnce(&[IoSlice]) -> T) -> T {
-    let (mut slices, mut count) = ([IoSlice::new(&[]); PIECES], 0);
+    let mut few = [IoSlice::new(&[]); 4];
+    let (mut count, mut many) = (0, Vec::new());
     each_piece(queue, pool, |(_, piece)| {
-        slices[count] = IoSlice::new(piece);
+        match few.get_mut(count) {
+            Some(slot) => *slot = IoSlice::new(piece),
+            None if many.is_empty() => {
+                many.reserve(PIECES);
+                many.extend(few.into_iter().chain([IoSlice::new(piece)]));
+            }
+            None => many.push(IoSlice::new(piece)),
+        }
         count += 1;
     });
-    send(&slices[..count])
+    send(few.get(..count).unwrap_or(&many))
 }
 
 /// Hears what a writing task has done.
