@@ -83,7 +83,7 @@ impl Site {
                         level: Level::Quorum,
                         timeout_ms: 200,
                         condition: None,
-                        attempt: Default::default(),
+                        is_retry: false,
                     };
                     let (connection, correlation) = (ConnectionId(GUESTS), id.sequence.into());
                     world.arrive(
