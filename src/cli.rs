@@ -428,6 +428,7 @@ fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
     let running = RefCell::new(None);
     let start_admin = |board: Arc<dyn Board>| {
         running.replace(bucket::start(&config, board.clone())?);
+        millrace::kafka::start(&config, board.clone())?;
         admin.map_or(Ok(()), |admin| admin.start(board))
     };
     let before_stop = || {

@@ -146,6 +146,9 @@ pub use millrace_forward::{bucket, rules as forward};
 pub use millrace_gateway as gateway;
 #[cfg(feature = "node")]
 #[doc(hidden)]
+pub use millrace_kafka as kafka;
+#[cfg(feature = "node")]
+#[doc(hidden)]
 pub use millrace_node::{
     admin, atomic_file, config, datadir, init, local, machine, offline, plans, reactor, runtime,
     security, status, status as snapshot, status_json,

@@ -11,7 +11,7 @@ use super::sockets::Sockets;
 use super::{ConfigArguments, Failure, credentials, node_address, say};
 use clap::Args;
 use millrace::client::driver::blocking::Client;
-use millrace::config::{Config, Overrides, load};
+use millrace::config::{Config, Overrides, load, open_port};
 use millrace::init::{self, Files, Invitation, JoinToken, Owner, Readers, Settings};
 use millrace::local::{CA, CONFIG, OPERATOR_TOKEN, SYSTEM_CONFIG};
 use millrace::offline::backup::Backup;
@@ -74,6 +74,10 @@ pub(super) struct Arguments {
     /// Refuse clients that lack TLS or a token.
     #[arg(long, conflicts_with_all = ["join", "mirror_of", "renew"])]
     secure_clients: bool,
+    /// Serve Kafka's clients, on the port 1992 above that of --address. Nodes and sites that join
+    /// later do so too.
+    #[arg(long, conflicts_with = "renew")]
+    kafka: bool,
     /// Use the paths and the user of the Debian package. Needs root.
     #[arg(long)]
     system: bool,
@@ -106,6 +110,9 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
         return renew::run(arguments, &flags).map(|()| ExitCode::SUCCESS);
     }
     let mut settings = Settings::new(arguments.address())?;
+    if arguments.kafka {
+        settings.listen_for_kafka();
+    }
     let chosen = arguments.chosen_settings()?;
     let backup = open_backup(arguments)?;
     let path = absolute(&arguments.config)?;
@@ -395,6 +402,9 @@ fn checked(path: &Path) -> Result<Config, Failure> {
         preflight::bind(address)?;
     }
     millrace::admin::bind(&config)?;
+    if let Some(kafka) = &config.kafka {
+        open_port("kafka.listen", &kafka.listen)?;
+    }
     Ok(config)
 }
 
@@ -404,6 +414,12 @@ fn report(arguments: &Arguments, config: &Config, path: &Path) -> Result<(), Fai
         "wrote {}: node {id}, shards: {shards}, cores: {cores}",
         path.display()
     ))?;
+    if let Some(kafka) = &config.kafka {
+        say(format_args!(
+            "Kafka's clients connect to {}",
+            kafka.advertise
+        ))?;
+    }
     let rules = config.access_file.as_deref().map(fs::read).transpose()?;
     let is_open = |rules: Rules| rules.anonymous().is_some_and(|it| it.allows(Need::Any));
     let line = match rules.map(|it| Rules::parse(&it).is_ok_and(is_open)) {

@@ -29,7 +29,7 @@ mod metrics;
 mod page;
 mod recover;
 mod resize;
-mod secured;
+pub mod secured;
 mod star;
 
 use crate::config::{Config, ConfigError, open_port};

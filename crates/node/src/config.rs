@@ -12,6 +12,7 @@ mod bucket;
 mod check;
 mod file;
 mod forward;
+mod kafka;
 mod keys;
 mod layers;
 mod node_list;
@@ -31,6 +32,7 @@ use std::path::PathBuf;
 
 pub use bucket::Bucket;
 pub use forward::{Forward, Mode};
+pub use kafka::{IDS_PER_SITE, Kafka};
 pub use keys::KEYS;
 pub use layers::{Overrides, list, load};
 pub(crate) use layers::{known_key, scalar};
@@ -61,6 +63,8 @@ pub struct Config {
     pub access_file: Option<PathBuf>,
     /// The bucket, if configured: this node's keyed records, grouped by key.
     pub bucket: Option<Bucket>,
+    /// The port for Kafka's clients, if it is on.
+    pub kafka: Option<Kafka>,
     /// The tasks that send records of the bucket to other stores.
     pub forward: Vec<Forward>,
     /// Every key with its value and source, in the order of the key list. One value per cluster

@@ -47,6 +47,9 @@ pub struct Invitation {
     pub files: Vec<String>,
     /// The text of `grants.toml`, if the cluster has any.
     pub grants: Option<String>,
+    /// The keys of `[kafka]` that nodes share, if the port is on. An older program ignores them.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub kafka: BTreeMap<String, String>,
 }
 
 /// Founds a cluster of this one node in its empty data directory, with every capability on.

@@ -49,7 +49,9 @@ use crate::reactor::bell::Bell;
 use crate::reactor::blocking::{Blocking, threads_for};
 use crate::reactor::local::Clock;
 use crate::security::Security;
-use crate::status::{BUCKET_THREADS, Board, BucketDesk, Mailbox, Role, Slot};
+use crate::status::{
+    BUCKET_THREADS, Board, BucketDesk, KAFKA_THREADS, KafkaDesk, Mailbox, Role, Slot,
+};
 use cluster::members::Members;
 use cluster::node::Node;
 use executor::Prepared;
@@ -82,13 +84,15 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Makes a panic abort the process, because a partly working node would keep its peers waiting. The
-/// bucket's threads are exempt: they parse untrusted input, and are restarted.
+/// threads of the bucket and of the Kafka port are exempt: they parse untrusted input, and go on.
 pub fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         print(info);
         let name = std::thread::current().name().map(str::to_owned);
-        if !name.is_some_and(|name| name.starts_with(BUCKET_THREADS)) {
+        let is_exempt =
+            |it: String| it.starts_with(BUCKET_THREADS) || it.starts_with(KAFKA_THREADS);
+        if !name.is_some_and(is_exempt) {
             std::process::abort();
         }
     }));
@@ -128,6 +132,15 @@ pub fn serve(
     let finalized = identity::check(&config, true)?;
     preflight::warn(&config, &addresses);
     let checked = Preflight {
+        kafka: KafkaDesk {
+            most_connections: connections.kafka,
+            free_cpus: cpus
+                .iter()
+                .copied()
+                .filter(|it| !pinned.contains(it))
+                .collect(),
+            ..KafkaDesk::default()
+        },
         cpus,
         security,
         finalized,
@@ -172,6 +185,7 @@ fn thread_refused(error: std::io::Error) -> ConfigError {
 
 /// The node-wide results of the startup checks.
 struct Preflight {
+    kafka: KafkaDesk,
     cpus: Vec<usize>,
     security: Arc<Security>,
     finalized: Capabilities,
@@ -184,12 +198,6 @@ fn prepare_node(
     checked: Preflight,
     lock: File,
 ) -> Result<Arc<Node>, ConfigError> {
-    let Preflight {
-        cpus,
-        security,
-        finalized,
-        connections,
-    } = checked;
     let directory = config.node.data_dir.join("spare");
     // Free logs need no spares, and streams share those of `default`.
     let logs = config.cluster.default_logs().count();
@@ -218,8 +226,8 @@ fn prepare_node(
         .is_on()
         .then(|| threads(&Blocking::for_handshakes));
     Ok(Arc::new(Node {
-        members: Members::new(&config, finalized, security.clone()),
-        security,
+        members: Members::new(&config, checked.finalized, checked.security.clone()),
+        security: checked.security,
         lock,
         spares: Arc::new(spares),
         blocking: threads(&|core, bell| Blocking::for_files(core, per_core, bell))?,
@@ -232,6 +240,7 @@ fn prepare_node(
         reports: (0..cores).map(|_| Slot::default()).collect(),
         mailboxes: (0..cores).map(|_| Mailbox::default()).collect(),
         bucket: BucketDesk::default(),
+        kafka: checked.kafka,
         old_backup_at: Slot::default(),
         star_orders: Mailbox::default(),
         started: Instant::now(),
@@ -245,8 +254,8 @@ fn prepare_node(
         boot_id: kernel::boot_id(),
         options,
         catch_up_bytes_per_s: AtomicU64::new(config.link.catch_up_bytes_per_s),
-        cpus,
-        connections,
+        cpus: checked.cpus,
+        connections: checked.connections,
         peer_connections: AtomicUsize::new(0),
         config,
     }))

@@ -10,6 +10,7 @@ mod behind;
 mod bucket;
 pub mod cluster;
 mod counters;
+mod kafka;
 pub mod problems;
 #[cfg(test)]
 pub(crate) mod samples;
@@ -20,6 +21,7 @@ pub use bucket::{
     BucketWish, EntryPage, TaskReport,
 };
 pub use counters::ProcessCounters;
+pub use kafka::{Glance, KAFKA_THREADS, KafkaDesk};
 pub use millrace_engine::shard::status::{
     Counters, Following, LinkStatus, LinkView, LogStatus, Role,
 };
@@ -82,6 +84,12 @@ pub trait Board: Send + Sync {
     /// The bucket's published status, and its queue of orders.
     fn bucket(&self) -> &BucketDesk;
 
+    /// What the Kafka port publishes, and what it may use.
+    fn kafka(&self) -> &KafkaDesk;
+
+    /// The logs and the nodes.
+    fn glance(&self) -> Glance;
+
     /// Why the version of node `to` prevents a handover, with the fix; `None` if it does not.
     fn why_no_hand_over(&self, to: NodeId) -> Option<String>;
 }
@@ -107,6 +115,8 @@ pub struct Snapshot {
     pub kept: Vec<crate::datadir::kept::Folder>,
     /// See [`BucketDesk::shortage`].
     pub bucket_shortage: Option<(Instant, &'static str)>,
+    /// See [`KafkaDesk::trouble`].
+    pub kafka_trouble: Option<(Instant, String)>,
 }
 
 impl Snapshot {

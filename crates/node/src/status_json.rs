@@ -10,6 +10,7 @@
 
 mod bucket;
 mod cause;
+mod kafka;
 mod link;
 mod log;
 mod problem;
@@ -20,6 +21,7 @@ mod times;
 
 pub use bucket::{Bucket, Task};
 pub use cause::CauseCode;
+pub use kafka::{Kafka, KafkaGroup};
 pub use link::{Credit, Lag, LagPercentiles, Link, LinkState, Network, Units};
 pub use log::{
     Behind, CatchUp, Cursor, Damage, DamagedRange, Doubt, Following, Granted, Log, LogCounters,
@@ -99,6 +101,9 @@ pub struct Status {
     /// The index of keyed records and its tasks; `None` without `[bucket]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bucket: Option<Bucket>,
+    /// The port for Kafka's clients; `None` if it is off.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub kafka: Option<Kafka>,
     /// Why it is unhealthy: the lines of `/healthz`.
     #[serde(default)]
     pub reasons: Vec<String>,
@@ -156,7 +161,7 @@ pub struct Resources {
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct Counters {
-    /// Records that the node encoded; always 0, because only clients encode.
+    /// Records that the node's cores encoded; always 0, because only clients encode.
     pub records_encoded: u64,
     /// Blocks or batches refused for a CRC, in all logs.
     pub crc_failures: u64,

@@ -53,7 +53,10 @@ fn take_settings(
              join.token as --token-file; if it has none, bring them here and add{flags}"
         )));
     }
-    for (key, value) in &invitation.settings {
+    if !invitation.kafka.is_empty() {
+        settings.listen_for_kafka();
+    }
+    for (key, value) in invitation.settings.iter().chain(&invitation.kafka) {
         settings.set(key, value)?;
     }
     Ok(())

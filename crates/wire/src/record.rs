@@ -21,6 +21,7 @@ use super::batch::{self, ClientHalf};
 use super::bytes::{put, u16_at, u32_at, u64_at};
 use super::compact::Head;
 use crate::limits::{BATCH_HEADER, BLOCK_HEADER, WRITE_WINDOW};
+use core::cell::Cell;
 use core::sync::atomic::{AtomicU64, Ordering};
 
 /// Bytes of a record before its key: exactly in the fixed encoding, at most in the compact one.
@@ -35,9 +36,19 @@ pub const BATCH_MAX: usize = WRITE_WINDOW as usize - BLOCK_HEADER;
 
 static ENCODED: AtomicU64 = AtomicU64::new(0);
 
+thread_local! {
+    static IS_COUNTED: Cell<bool> = const { Cell::new(true) };
+}
+
 /// Records in all batches that this process has finished.
 pub fn records_encoded() -> u64 {
     ENCODED.load(Ordering::Relaxed)
+}
+
+/// Leaves this thread out of [`records_encoded`], because it is a client within a node's process.
+#[doc(hidden)]
+pub fn stop_counting_this_thread() {
+    IS_COUNTED.set(false);
 }
 
 /// One record, borrowed from its batch.
@@ -487,7 +498,9 @@ impl BatchBuilder {
         self.half.stored_len = stored as u32;
         self.half.raw_len = stored as u32;
         batch::write_client_half(&mut self.bytes, &self.half);
-        ENCODED.fetch_add(self.half.record_count.into(), Ordering::Relaxed);
+        if IS_COUNTED.get() {
+            ENCODED.fetch_add(self.half.record_count.into(), Ordering::Relaxed);
+        }
         self.bytes
     }
 }

@@ -26,6 +26,8 @@ const MAGIC: [u8; 4] = *b"MRTG";
 pub const DEFAULT: &str = "default";
 /// The id of that stream. Its tags hold only a retention.
 pub const DEFAULT_ID: u64 = 0;
+/// The stream in which the Kafka port keeps its groups and their offsets.
+pub const KAFKA_GROUPS: &str = "__kafka_groups";
 /// Maximum bytes of a tag.
 pub const TAG_BYTES: usize = 78 + CURSOR_NAME_BYTES;
 

@@ -82,6 +82,7 @@ pub(super) fn print(cluster: &Cluster) -> io::Result<()> {
     print_moves(cluster)?;
     print_jobs(cluster)?;
     print_groups(cluster)?;
+    print_kafka_groups(cluster)?;
     print_cursors(cluster, title)
 }
 
@@ -214,6 +215,33 @@ fn print_groups(cluster: &Cluster) -> io::Result<()> {
     if lines.len() == 1 {
         return Ok(());
     }
+    say(format_args!(""))?;
+    aligned(&lines)
+}
+
+/// Only their coordinator reports them.
+fn print_kafka_groups(cluster: &Cluster) -> io::Result<()> {
+    let ports = cluster.answering().filter_map(|(_, it)| it.kafka.as_ref());
+    let Some(port) = ports
+        .max_by_key(|it| it.groups.len())
+        .filter(|it| !it.groups.is_empty())
+    else {
+        return Ok(());
+    };
+    let mut lines = vec![
+        ["stream", "Kafka group", "members", "lag"]
+            .map(str::to_owned)
+            .to_vec(),
+    ];
+    lines.extend(port.groups.iter().map(|it| {
+        let lag = it.lag.map_or("?".to_owned(), |it| it.to_string());
+        vec![
+            cell(&it.stream),
+            cell(&it.name),
+            it.members.to_string(),
+            lag,
+        ]
+    }));
     say(format_args!(""))?;
     aligned(&lines)
 }

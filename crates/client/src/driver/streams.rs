@@ -19,7 +19,7 @@ use millrace_wire::cursors::Name;
 use millrace_wire::limits::{MAX_SHARDS, STREAM_COMMAND_TIMEOUTS};
 use millrace_wire::node_facts::TrimLimits;
 use millrace_wire::record::{self, BatchBuilder, Record};
-use millrace_wire::streams::{DEFAULT, DEFAULT_ID, NAME_RULE, TagOrder, stream_name};
+use millrace_wire::streams::{DEFAULT, DEFAULT_ID, KAFKA_GROUPS, NAME_RULE, TagOrder, stream_name};
 use millrace_wire::types::{Level, NodeId, Offset};
 use std::io;
 use std::ops::Range;
@@ -75,7 +75,15 @@ impl Retention {
         Err(Error::Setting("retention", rule, fix))
     }
 
-    fn check(self) -> Result<(), Error> {
+    fn check(self, stream: &str) -> Result<(), Error> {
+        if stream == KAFKA_GROUPS && self.bytes.flatten().or(self.age_s.flatten()).is_some() {
+            let rule = "a limit on `__kafka_groups` would delete the offsets of Kafka's groups";
+            return Err(Error::Setting(
+                "retention",
+                rule,
+                "set none: that stream trims itself",
+            ));
+        }
         if [self.bytes, self.age_s].contains(&Some(Some(0))) {
             let fix = "name a larger limit, or none";
             return Err(Error::Setting(
@@ -275,7 +283,7 @@ impl Streams {
             let fix = "name as many as workers may share the stream";
             return Err(Error::Setting("shards", "must be from 1 to 1024", fix));
         }
-        retention.check()?;
+        retention.check(name)?;
         let limits = retention.applied_to(TrimLimits::default());
         let catalog = self.begin();
         let (cluster, credentials) = (self.logs.cluster(), self.credentials.clone());
@@ -312,7 +320,7 @@ impl Streams {
                 "name bytes or an age",
             ));
         }
-        retention.check()?;
+        retention.check(name)?;
         if name == DEFAULT && self.pool_size() > 0 {
             retention.check_for(&self.get(name).await?)?;
         }

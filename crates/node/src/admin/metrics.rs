@@ -6,6 +6,7 @@
 //! families of one subject.
 
 mod bucket;
+mod kafka;
 mod links;
 mod logs;
 mod process;
@@ -70,6 +71,7 @@ impl Collector for Collected {
         links::usage(&mut page, &self.0)?;
         security::security(&mut page, &self.0)?;
         star::star(&mut page, &self.0)?;
+        kafka::kafka(&mut page, &self.0)?;
         bucket::bucket(&mut page, &self.0)
     }
 }

@@ -1,4 +1,5 @@
-//! An HTTP connection that is plain or TLS, as its first byte says.
+//! A connection of an HTTP port or of the Kafka port, which is plain or TLS, as its first byte
+//! says.
 //!
 //! The handshake runs with the first read, in the connection's own task. So a slow client never
 //! delays `accept`, and the limits of `listen.rs` cover the handshake too.
@@ -11,29 +12,29 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio_rustls::TlsAcceptor;
 
-/// The first byte of a TLS handshake. No HTTP request begins with it.
+/// The first byte of a TLS handshake. No HTTP request and no Kafka request begins with it.
 const HANDSHAKE: u8 = 22;
 
-pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
+/// A socket.
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Io for T {}
 
 type Opening = Pin<Box<dyn Future<Output = io::Result<Box<dyn Io>>> + Send>>;
 
 /// See the module.
-pub(super) enum Secured {
+pub enum Secured {
+    /// Nothing was read yet, or the handshake is under way.
     Opening(Opening),
+    /// Bytes can flow.
     Open(Box<dyn Io>),
+    /// The handshake has failed.
     Failed,
 }
 
 impl Secured {
     /// `session` is set once a handshake is complete.
-    pub(super) fn new(
-        tcp: impl Io,
-        security: Arc<Security>,
-        session: Arc<OnceLock<Session>>,
-    ) -> Secured {
+    pub fn new(tcp: impl Io, security: Arc<Security>, session: Arc<OnceLock<Session>>) -> Secured {
         let Some(keys) = security.keys() else {
             return Secured::Open(Box::new(tcp));
         };

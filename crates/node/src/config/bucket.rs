@@ -57,7 +57,7 @@ pub(super) fn check(
                        access.file, or listen on 127.0.0.1";
             return Err(ConfigError::new(keys, value, rule, fix));
         }
-        port_is_free(listen, node, cores)?;
+        port_is_free("bucket.listen", listen, node, cores)?;
     }
     Ok(Some(Bucket {
         name: name.clone(),
@@ -116,22 +116,22 @@ fn check_name(name: &str) -> Checked<()> {
     Ok(())
 }
 
-/// Checks that the API's port is neither a core's port nor the admin port.
-fn port_is_free(listen: &str, node: &Node, cores: usize) -> Checked<()> {
-    let (host, port) = split_address("bucket.listen", listen)?;
+/// Checks that the port of the key `own` is neither a core's port nor the admin port.
+pub(super) fn port_is_free(own: &str, listen: &str, node: &Node, cores: usize) -> Checked<()> {
+    let (host, port) = split_address(own, listen)?;
     let admin = node.admin.as_deref().map(|admin| ("node.admin", admin, 1));
     let taken = [Some(("node.address", node.address.as_str(), cores)), admin];
     for (key, address, count) in taken.into_iter().flatten() {
         let (other, first) = split_address(key, address)?;
         let ports = usize::from(first)..usize::from(first) + count;
         if meet(host, other) && ports.contains(&usize::from(port)) {
-            let keys = format!("bucket.listen and {key}");
+            let keys = format!("{own} and {key}");
             let value = format!("{listen} and {address}");
             let rule = match key {
-                "node.admin" => "two HTTP ports need two addresses".to_owned(),
+                "node.admin" => "two ports need two addresses".to_owned(),
                 _ => format!("the node listens on port..port+{cores} (cores.count) itself"),
             };
-            let fix = "choose another port for bucket.listen, or \"off\"";
+            let fix = format!("choose another port for {own}, or \"off\"");
             return Err(ConfigError::new(keys, value, rule, fix));
         }
     }

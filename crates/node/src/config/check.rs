@@ -35,6 +35,7 @@ pub(super) fn config(document: Document, tasks: &[forward::Task]) -> Checked<Con
     let tls = security::tls(&document.tls, &cluster, &star)?;
     let access_file = security::access_file(&document, &cluster, &star, &tls)?;
     let bucket = bucket::check(&document.bucket, &node, cores.count, access_file.is_some())?;
+    let kafka = super::kafka::check(&document.kafka, &node, &cluster, cores.count)?;
     let forward = forward::check(tasks, bucket.is_some())?;
     let mut warnings = Vec::new();
     let is_repeated = |at: &usize| cores.cpus[..*at].contains(&cores.cpus[*at]);
@@ -55,6 +56,7 @@ pub(super) fn config(document: Document, tasks: &[forward::Task]) -> Checked<Con
         tls,
         access_file,
         bucket,
+        kafka,
         forward,
         values: Vec::new(),
         warnings,

@@ -100,6 +100,7 @@ pub(super) struct Document {
     pub(super) tls: Tls,
     pub(super) access: Access,
     pub(super) bucket: Bucket,
+    pub(super) kafka: Kafka,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]
@@ -210,4 +211,14 @@ pub(super) struct Tls {
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Access {
     pub(super) file: Option<String>,
+}
+
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub(super) struct Kafka {
+    pub(super) listen: Option<String>,
+    pub(super) advertise: Option<String>,
+    pub(super) threads: Option<Whole>,
+    pub(super) memory_bytes: Option<Whole>,
+    pub(super) auto_create_shards: Option<Whole>,
 }

@@ -99,6 +99,11 @@ keys! {
     "bucket.name", "none", "the store of this node's records by entry; [[forward]] needs one";
     "bucket.listen", "\"127.0.0.1:8383\"", "host and port of the bucket's HTTP API, or off";
     "bucket.token_file", "none", "file of the token that clients of that API send";
+    "kafka.listen", "\"off\"", "host and port for Kafka's clients, or off";
+    "kafka.advertise", "this node's host, with that port", "host and port that those clients dial";
+    "kafka.threads", "cores.count", "threads that serve them";
+    "kafka.memory_bytes", super::kafka::MEMORY_BYTES, "bytes of their requests and answers";
+    "kafka.auto_create_shards", 1, "shards of a topic that its first use creates; 0: never";
 }
 
 /// The nodes of the cluster, a list of tables.

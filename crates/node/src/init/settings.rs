@@ -16,6 +16,10 @@ const SHARDS: usize = 12;
 const STREAM_SHARDS: i64 = 64;
 /// The HTTP port lies this far above the base port, beyond the ports of all cores.
 const ADMIN_PORT_ABOVE: u32 = 800;
+/// The Kafka port lies this far above, so that 7100 gives Kafka's 9092.
+const KAFKA_PORT_ABOVE: u32 = 1_992;
+/// Logs for streams with that port, whose clients create topics freely.
+const KAFKA_STREAM_SHARDS: i64 = 256;
 
 const HEADER: &str = "# Written by `millrace init`. `millrace config` shows all keys.\n";
 const WITH_JOIN: &str = "\
@@ -74,6 +78,14 @@ impl Settings {
         self.values["node.address"].as_str().unwrap_or_default()
     }
 
+    /// Switches the Kafka port on.
+    pub fn listen_for_kafka(&mut self) {
+        let (host, port) = self.listens().rsplit_once(':').expect("`new` has made it");
+        let port = port.parse::<u32>().expect("`new` has made it") + KAFKA_PORT_ABOVE;
+        self.values
+            .insert("kafka.listen", format!("{host}:{port}").into());
+    }
+
     /// Sets a key to a value as `--set` takes it.
     pub fn set(&mut self, key: &str, text: &str) -> Result<(), ConfigError> {
         match scalar(text) {
@@ -127,8 +139,13 @@ impl Settings {
         if nodes.len() == 1 && block.is_none_or(|it| it >= POOL_BLOCK_BYTES as i64) {
             let shards = self.values["cluster.shards"].as_integer().unwrap_or(1);
             let room = (MAX_SHARDS as i64 - 1).saturating_sub(shards);
+            let most = if self.has("kafka.listen") {
+                KAFKA_STREAM_SHARDS
+            } else {
+                STREAM_SHARDS
+            };
             let pool = self.values.entry("cluster.stream_shards");
-            pool.or_insert(room.clamp(0, STREAM_SHARDS).into());
+            pool.or_insert(room.clamp(0, most).into());
         }
         if !self.has("cores.cpus") {
             let count = self.useful_cores(cores());

@@ -241,6 +241,14 @@ problems! {
             fix("on that machine, `millrace dump {folder}` prints them, and `millrace append \
                  --format json` takes those lines; remove the folder once you have what you need");
 
+        // The Kafka port.
+        KafkaRefuses { why: String } => Warning,
+            text("the Kafka port has refused a client: {why}");
+        GroupNamedTwice { group: String, stream: String } => Warning,
+            text("a Kafka group and a cursor of stream {stream} are both named {group}, but they \
+                  share no offsets, so each reads every record"),
+            fix("rename one of them, or move all its workers to one kind of client");
+
         // The bucket.
         BucketUnready { why: String } => Unready,
             text("the HTTP API of the bucket answers 503: {why}");
@@ -468,6 +476,10 @@ problems! {
             text("node {node} differs from other nodes: {differences}"),
             fix("give all nodes the same values; until then, the larger limits decide what is \
                  trimmed");
+        NodeWithoutKafka { node: u32 } => Warning,
+            text("node {node} has no Kafka port, but other nodes do: Kafka's clients cannot use \
+                  the shards that it leads"),
+            fix("set kafka.listen on node {node}, and restart it");
         NodeTaskWaits { node: u32, task: String, state: LinkState, pending: u64, there: NodeFlag }
             => Warning,
             text("task {task} of node {node} is {state} with {pending} records pending: `millrace \

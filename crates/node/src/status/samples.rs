@@ -25,6 +25,7 @@ pub(crate) fn node(report: CoreReport) -> Snapshot {
         old_backup_at: None,
         kept: Vec::new(),
         bucket_shortage: None,
+        kafka_trouble: None,
         resources: None,
         lost_member_list: None,
         bucket: Arc::default(),

@@ -17,6 +17,7 @@ use millrace_engine::shard::status::Refused;
 use millrace_wire::body::{Body, Channel, Hello};
 use millrace_wire::code::Code;
 use millrace_wire::frame::FrameHeader;
+use millrace_wire::streams::KAFKA_GROUPS;
 use millrace_wire::types::{LogId, OriginId};
 
 /// Finds out who a client is. Returns its first request, or `None` if the client is refused.
@@ -110,6 +111,16 @@ fn is_rescue(core: &Core, connection: &Connection, body: &Body) -> bool {
             .has(&core.node.security, Need::Control)
 }
 
+/// Whether a client names the stream of Kafka's groups. Without rules, no node proves who it is.
+fn meddles(core: &Core, connection: &Connection) -> bool {
+    connection
+        .using
+        .key()
+        .is_some_and(|it| it.name.as_str() == KAFKA_GROUPS)
+        && core.node.security.rules_version().is_some()
+        && !connection.pass.borrow().is_member()
+}
+
 /// Whether the client may send this frame. If not, refuses it.
 pub(super) fn admits(core: &Core, connection: &Connection, body: &Body, of: &FrameHeader) -> bool {
     let need = match body {
@@ -118,6 +129,9 @@ pub(super) fn admits(core: &Core, connection: &Connection, body: &Body, of: &Fra
             && !is_rescue(core, connection, body) =>
         {
             Err(Code::ShutOut)
+        }
+        _ if core.node.config.kafka.is_some() && writes(body) && meddles(core, connection) => {
+            Err(Code::NoStreamRight)
         }
         _ if is_for_log(body) => connection.using.need_of(&core.node.config, body, of.log),
         Body::Status(_) => Ok(Need::Status),

@@ -13,7 +13,7 @@ use crate::reactor::local::Clock;
 use crate::runtime::process::options::ServeOptions;
 use crate::runtime::process::preflight::Connections;
 use crate::security::Security;
-use crate::status::{BucketDesk, CoreReport, Mailbox, ProcessCounters, Slot, StarOrder};
+use crate::status::{BucketDesk, CoreReport, KafkaDesk, Mailbox, ProcessCounters, Slot, StarOrder};
 use millrace_engine::shard::{LogStatus, ScrubBudget};
 use millrace_wire::capability::Capability;
 use millrace_wire::types::{LogId, NodeId, ShardId};
@@ -52,6 +52,7 @@ pub(crate) struct Node {
     /// Orders for each core.
     pub(crate) mailboxes: Vec<Mailbox>,
     pub(crate) bucket: BucketDesk,
+    pub(crate) kafka: KafkaDesk,
     pub(crate) star_orders: Mailbox<StarOrder>,
     pub(crate) started: Instant,
     /// When a program last copied blocks without knowing that this cluster has streams.

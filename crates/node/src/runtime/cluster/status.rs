@@ -47,6 +47,7 @@ pub(crate) fn snapshot(node: &Node) -> Snapshot {
         kept: resources::kept_folders(),
         old_backup_at: *node.old_backup_at.read(),
         bucket_shortage: *node.bucket.shortage.read(),
+        kafka_trouble: node.kafka.trouble.lock().ok().and_then(|it| it.clone()),
         lost_member_list: is_lost.then(|| identity::lost_list(&node.config)),
     };
     snapshot.status.bucket = (*snapshot.bucket).as_ref().map(|bucket| bucket.status());
@@ -120,9 +121,19 @@ fn document(
         security: Some(node.security.status(plain)),
         resize: Some(super::resize::status(node, logs)),
         bucket: None,
+        kafka: kafka(node),
         reasons: Vec::new(),
         problems: None,
     }
+}
+
+fn kafka(node: &Node) -> Option<json::Kafka> {
+    Some(json::Kafka {
+        advertise: node.config.kafka.as_ref()?.advertise.clone(),
+        listening: node.kafka.is_listening.load(Ordering::Relaxed),
+        connections: count(&node.kafka.connections),
+        groups: node.kafka.groups.read().to_vec(),
+    })
 }
 
 /// A log of `default` and its links as the status shows them, without the figures of its core.

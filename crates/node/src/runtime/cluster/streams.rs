@@ -37,7 +37,8 @@ impl Using {
         self.named.get().is_some()
     }
 
-    fn key(&self) -> Option<&StreamKey> {
+    /// The stream that the client has named.
+    pub(crate) fn key(&self) -> Option<&StreamKey> {
         self.named.get()?.as_deref()
     }
 

@@ -4,7 +4,9 @@ use crate::runtime::cluster::node::Node;
 
 use crate::init::{Invitation, Purpose};
 use crate::security::Security;
-use crate::status::{Board, BucketDesk, Mailbox, Replacement, Snapshot, StarOrder};
+use crate::status::{
+    Board, BucketDesk, Glance, KafkaDesk, Mailbox, Replacement, Slot, Snapshot, StarOrder,
+};
 use millrace_wire::capability::Capabilities;
 use millrace_wire::disks::Membership;
 use millrace_wire::node_list::{Change, ListVersion};
@@ -31,6 +33,19 @@ impl Board for Node {
 
     fn bucket(&self) -> &BucketDesk {
         &self.bucket
+    }
+
+    fn kafka(&self) -> &KafkaDesk {
+        &self.kafka
+    }
+
+    fn glance(&self) -> Glance {
+        Glance {
+            logs: self.published.iter().map(Slot::read).collect(),
+            members: self.members.status(&self.config),
+            finalized: self.members.finalized(),
+            is_shut_out: self.members.is_shut_out(),
+        }
     }
 
     fn finalize(&self, named: Capabilities) -> Result<String, String> {

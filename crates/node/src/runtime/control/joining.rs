@@ -52,6 +52,12 @@ pub(super) fn invite(node: &Node, purpose: Purpose) -> Result<Invitation, String
         settings: settings(config),
         rules: rules.map_err(|error| format!("access.file: {error}; fix: make it readable"))?,
         files: files(config),
+        kafka: BTreeMap::from_iter(config.kafka.iter().map(|it| {
+            (
+                "kafka.auto_create_shards".to_owned(),
+                it.auto_create_shards.to_string(),
+            )
+        })),
         grants: (grants.iter().count() > 0).then(|| grants::text_of(grants)),
     })
 }

@@ -192,12 +192,16 @@ pub struct Connections {
     pub guests: usize,
     /// Descriptors for all connections, those between nodes included.
     pub files: usize,
+    /// Limit for the connections of the whole Kafka port; 0 without one.
+    pub kafka: usize,
 }
 
 /// File descriptors that a core and the process need besides log files and connections: for rings,
 /// timers, ports and the lock.
 const CORE_DESCRIPTORS: usize = 24;
 const PROCESS_DESCRIPTORS: usize = 16;
+/// Each connection of the Kafka port keeps about 16 KiB beside its budget. Further ones are closed.
+const KAFKA_CONNECTIONS: usize = 10_000;
 
 /// Raises the open-file limit to the maximum and returns it. None on failure.
 pub fn raise_open_files() -> Option<usize> {
@@ -221,6 +225,12 @@ pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
     let of_log = |log: LogId| 3 + files_in(&config.node.data_dir.join(log.to_string()));
     let own = logs.map(of_log).sum::<usize>() + CORE_DESCRIPTORS * cores + PROCESS_DESCRIPTORS;
     let rest = most.saturating_sub(own);
+    // The port gets a third. Half of that is for its own connections to the cores.
+    let kafka = config
+        .kafka
+        .as_ref()
+        .map_or(0, |_| (rest / 6).min(KAFKA_CONNECTIONS));
+    let rest = rest - 2 * kafka;
     let files = (rest - rest / 4) / cores;
     // A core may lead all its logs, and has a control connection with each other node.
     let followers = config.cluster.logs().count().div_ceil(cores) * (list.copies() - 1);
@@ -250,6 +260,7 @@ pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
         clients,
         guests,
         files,
+        kafka,
     })
 }
 

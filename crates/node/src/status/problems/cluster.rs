@@ -104,6 +104,15 @@ fn different_settings(cluster: &Cluster) -> Vec<Problem> {
     all.iter().filter_map(of_node).collect()
 }
 
+/// The nodes that lack the Kafka port of another one. For the same reason, this is only a warning.
+fn without_kafka(cluster: &Cluster) -> impl Iterator<Item = Problem> {
+    let is_wanted = cluster.answering().any(|(_, it)| it.kafka.is_some());
+    let lacking = cluster
+        .answering()
+        .filter(move |(_, it)| is_wanted && it.kafka.is_none());
+    lacking.map(|(_, it)| Problem::NodeWithoutKafka { node: it.node })
+}
+
 /// What needs attention but works for now.
 pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
     let mut found = Vec::new();
@@ -119,11 +128,9 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
         found.extend(redundancy::last_majority(status, is_alive));
         found.extend(redundancy::crowded_racks(status));
         found.extend(different_settings(cluster));
-        found.extend(
-            cluster
-                .answering()
-                .filter_map(|(_, it)| other_tokens(status, it)),
-        );
+        found.extend(without_kafka(cluster));
+        let others = cluster.answering();
+        found.extend(others.filter_map(|(_, it)| other_tokens(status, it)));
     }
     for (member, status) in cluster.answering() {
         let node = member.id;

@@ -39,6 +39,9 @@ const BEHIND: Duration = Duration::from_secs(5);
 /// How long a loss of forwarded records makes the node unhealthy.
 const LOSS_SHOWN: Duration = Duration::from_secs(3600);
 
+/// How long a refusal of the Kafka port does so. Its clients try again sooner.
+const REFUSAL_SHOWN: Duration = Duration::from_secs(600);
+
 /// How long a backup without the streams does so. Most backups are daily.
 const OLD_BACKUP_SHOWN: Duration = Duration::from_secs(24 * 3600);
 
@@ -83,6 +86,7 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     if let Some(bucket) = bucket {
         forwarding(&mut found, bucket);
     }
+    kafka(&mut found, snapshot, now);
     if snapshot
         .old_backup_at
         .is_some_and(|at| now - at < OLD_BACKUP_SHOWN)
@@ -149,6 +153,23 @@ fn security_files(found: &mut Vec<Problem>, security: &Security) {
     found.extend(unusable.map(|why| Problem::SecurityFileUnusable { why }));
     let warnings = security.warnings.iter().cloned();
     found.extend(warnings.map(|why| Problem::SecurityWarning { why }));
+}
+
+fn kafka(found: &mut Vec<Problem>, snapshot: &Snapshot, now: Instant) {
+    if let Some((at, why)) = &snapshot.kafka_trouble
+        && now - *at < REFUSAL_SHOWN
+    {
+        found.push(Problem::KafkaRefuses { why: why.clone() });
+    }
+    let logs = snapshot.status.shards.iter();
+    let cursors = logs.flat_map(|log| log.cursors.iter().map(|it| (log.stream_name(), &*it.name)));
+    let cursors = std::collections::BTreeSet::from_iter(cursors);
+    for it in snapshot.status.kafka.iter().flat_map(|it| &it.groups) {
+        if cursors.contains(&(&it.stream, &it.name)) {
+            let (group, stream) = (it.name.clone(), it.stream.clone());
+            found.push(Problem::GroupNamedTwice { group, stream });
+        }
+    }
 }
 
 /// A target that is away is no problem until records are about to be lost: an edge node is made

@@ -1,0 +1,74 @@
+//! Every bound of the Kafka port, with its reason and what happens beyond it.
+
+use std::ops::RangeInclusive;
+use std::time::Duration;
+
+/// The largest Produce request, as in Kafka. A larger request of any kind ends its connection.
+pub const PRODUCE_BYTES: usize = 100 << 20;
+/// The largest other request. Its decoder reserves a whole element for each byte of an array.
+pub const REQUEST_BYTES: usize = 1 << 20;
+/// The largest request of a caller without rights. Such small requests have a reserve of memory.
+pub const SMALL_BYTES: usize = 16 << 10;
+/// Memory for each byte of a large request other than Produce, once it is decoded.
+pub const DECODED_PER_BYTE: usize = 16;
+/// Topics, partitions or groups in one request: 16 times what a cluster can have. More end the
+/// connection, because each one makes the answer longer.
+pub const ITEMS: usize = 16_384;
+/// Unanswered bytes of one connection. Beyond them, the port stops reading from it.
+pub const CONNECTION_BYTES: usize = 16 << 20;
+/// The same for unanswered requests.
+pub const CONNECTION_REQUESTS: usize = 64;
+
+/// What a batch may unpack to: no block is larger. More is `MESSAGE_TOO_LARGE`.
+pub const UNPACKED_BYTES: usize = 16 << 20;
+/// A Fetch answer ends after the batch that reaches this size.
+pub const FETCH_BYTES: usize = 4 << 20;
+/// Answers up to this size have a reserve of memory. While the rest is taken, a Fetch asks for half
+/// as much, so that stalled consumers hold up no others.
+pub const SHORT_ANSWER_BYTES: usize = 128 << 10;
+/// What one read asks of a core: a whole block of the default size.
+pub const READ_BYTES: usize = 1 << 20;
+/// The reads of one Fetch that are under way at once.
+pub const READS_AT_ONCE: usize = FETCH_BYTES / READ_BYTES;
+/// The newest bytes of a shard that a thread keeps for its waiting consumers. Others read them.
+pub const TAIL_BYTES: usize = 64 << 10;
+/// The longest wait of a Fetch. It is then answered without records.
+pub const FETCH_WAIT: Duration = Duration::from_secs(30);
+
+/// A caller without rights must log in within this time, or is disconnected.
+pub const LOGIN_TIME: Duration = Duration::from_secs(10);
+/// A connection that moves no byte for this long is closed, as in Kafka.
+pub const IDLE_TIME: Duration = Duration::from_secs(600);
+/// The same for one whose request or answer holds memory that others wait for.
+pub const STALL_TIME: Duration = Duration::from_secs(2);
+/// An unused connection to a core gives up its seat after this time.
+pub const IDLE_LINE_TIME: Duration = Duration::from_secs(60);
+/// How long Metadata waits for an election. Some clients fail records if it names no leader.
+pub const ELECTION_WAIT: Duration = Duration::from_secs(3);
+
+/// How long a producer's lowest failed sequence is remembered, milliseconds.
+pub const FAILED_SEQUENCE_MS: u64 = 10_000;
+/// How many are remembered. A further producer retries until one has expired.
+pub const FAILED_SEQUENCES: usize = 65_536;
+
+/// Memory of all groups. Beyond it, long empty groups expire, and else new ones are refused.
+pub const GROUP_STATE_BYTES: usize = 64 << 20;
+/// How long a group must have been empty for that, milliseconds: Kafka's seven days.
+pub const GROUP_EXPIRY_MS: u64 = 7 * 86_400_000;
+/// The offsets of a deleted stream go after this time. Until then, a repair may list it again.
+pub const ORPHAN_MS: u64 = 86_400_000;
+/// Changes are replaced by a copy of all entries once they outgrow both that copy and this.
+pub const REWRITE_BYTES: usize = 4 << 20;
+/// The text of a commit, as in Kafka. More is `OFFSET_METADATA_TOO_LARGE`.
+pub const COMMIT_TEXT_BYTES: usize = 4096;
+/// A group's name. More is `INVALID_GROUP_ID`, because each of its offsets repeats it.
+pub const GROUP_NAME_BYTES: usize = 1024;
+/// A member's session, milliseconds, as in Kafka. Others are `INVALID_SESSION_TIMEOUT`.
+pub const SESSION_MS: RangeInclusive<u64> = 6_000..=1_800_000;
+/// How long an empty group waits for further members, milliseconds, as in Kafka.
+pub const FIRST_JOIN_MS: u64 = 3_000;
+/// The groups' topics that `status` lists. Those with the oldest commits are left out.
+pub const REPORTED_GROUPS: usize = 1_000;
+
+/// What a new topic keeps, as in Kafka.
+pub const TOPIC_AGE: Duration = Duration::from_secs(7 * 86_400);

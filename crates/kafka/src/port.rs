@@ -1,0 +1,300 @@
+//! Starts the port's threads, and accepts connections while this node is of use to clients.
+//!
+//! One thread accepts, follows the cluster and coordinates the groups. So no large batch delays a
+//! heartbeat. The others serve connections, and a connection stays on its thread. All of them run
+//! until the process ends, so a stopping node has handed its logs over before the port closes.
+
+use crate::cluster::leaders::{self, Leaders};
+use crate::cluster::lines::Lines;
+use crate::cluster::tails::Tails;
+use crate::cluster::topics::Catalog;
+use crate::coordinator::{self, Coordinator};
+use crate::limits::SHORT_ANSWER_BYTES;
+use crate::records::Translator;
+use crate::sequences::FailedSequences;
+use crate::settings::Promises;
+use crate::{connection, lock};
+use millrace_client::driver::Credentials;
+use millrace_http::room::Room;
+use millrace_node::config::{Config, ConfigError, Kafka, open_port};
+use millrace_node::runtime::preflight;
+use millrace_node::security::member;
+use millrace_node::status::{Board, KAFKA_THREADS};
+use rustix::thread::{CpuSet, sched_setaffinity};
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use tokio::net::TcpListener;
+use tokio::runtime::Handle;
+use tokio::sync::{Semaphore, watch};
+use tokio::time::sleep;
+
+/// The pause after a task has panicked, or the port could not be opened.
+const PAUSE: Duration = Duration::from_secs(1);
+/// Each kind of refusal is logged at most once in this time.
+const QUIET_TIME: Duration = Duration::from_secs(10);
+/// Connections that the kernel holds until they are accepted. All clients return at once.
+const BACKLOG: i32 = 4096;
+
+/// What all threads of the port share.
+pub struct Shared {
+    pub config: Config,
+    pub kafka: Kafka,
+    pub board: Arc<dyn Board>,
+    /// Those of a part of this node, which the cores allow everything.
+    pub credentials: Credentials,
+    /// Where this node's cores listen.
+    pub cores: Vec<Arc<str>>,
+    pub catalog: Arc<Catalog>,
+    pub leaders: watch::Sender<Arc<Leaders>>,
+    pub coordinator: Coordinator,
+    pub failed: Mutex<FailedSequences>,
+    pub memory: Memory,
+    logged_at: Mutex<BTreeMap<i16, Instant>>,
+    /// The start, and the wall clock's milliseconds at that time.
+    started: (Instant, u64),
+}
+
+/// `kafka.memory_bytes` in its four parts.
+pub struct Memory {
+    pub small_requests: Room,
+    pub large_requests: Room,
+    /// The size of that part.
+    pub large_bytes: usize,
+    pub short_answers: Room,
+    pub long_answers: Room,
+}
+
+/// What one thread keeps for its connections.
+pub struct Worker {
+    pub shared: Arc<Shared>,
+    pub lines: Lines,
+    pub tails: Tails,
+    pub translator: Mutex<Translator>,
+}
+
+impl Shared {
+    pub fn leaders(&self) -> Arc<Leaders> {
+        self.leaders.borrow().clone()
+    }
+
+    /// The leaders, once these logs have theirs, or have lacked them for too long.
+    pub async fn leaders_of(&self, logs: &[u16]) -> Arc<Leaders> {
+        let mut changes = self.leaders.subscribe();
+        loop {
+            let leaders = changes.borrow_and_update().clone();
+            let Some(until) = leaders.awaited_until(logs) else {
+                return leaders;
+            };
+            let _ = tokio::time::timeout_at(until.into(), changes.changed()).await;
+        }
+    }
+
+    pub fn promises(&self) -> Promises {
+        Promises {
+            copies: self.leaders().copies(),
+            batch_bytes: self.config.log.max_batch_bytes,
+        }
+    }
+
+    /// Milliseconds since the Unix epoch, which never go back.
+    pub fn now_ms(&self) -> u64 {
+        self.started.1 + self.started.0.elapsed().as_millis() as u64
+    }
+
+    /// Whether a refusal with this code should be logged now.
+    pub fn may_log(&self, code: i16) -> bool {
+        let mut logged_at = lock(&self.logged_at);
+        let is_due = logged_at
+            .get(&code)
+            .is_none_or(|at| at.elapsed() >= QUIET_TIME);
+        logged_at.extend(is_due.then(|| (code, Instant::now())));
+        is_due
+    }
+
+    /// Makes `status` warn of a refusal that only an operator can help with.
+    pub fn note_trouble(&self, why: String) {
+        if self.may_log(i16::MIN) {
+            tracing::warn!("the Kafka port has refused a client: {why}");
+        }
+        *lock(&self.board.kafka().trouble) = Some((Instant::now(), why));
+    }
+}
+
+/// Starts the port, if it is configured. The cores need not run yet.
+pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<(), ConfigError> {
+    let Some(kafka) = config.kafka.clone() else {
+        return Ok(());
+    };
+    open_port("kafka.listen", &kafka.listen)?;
+    let cores = Vec::from_iter(preflight::addresses(config)?.into_iter().map(dialed));
+    let credentials = member::credentials(board.security());
+    let catalog = Catalog::new(
+        cores[0].to_string(),
+        credentials.clone(),
+        config.cluster.shards,
+    );
+    let (coordinator, requests) = Coordinator::new();
+    let since_epoch = SystemTime::now()
+        .duration_since(UNIX_EPOCH)
+        .unwrap_or_default();
+    let shared = Arc::new(Shared {
+        memory: Memory::new(kafka.memory_bytes),
+        config: config.clone(),
+        catalog: Arc::new(catalog),
+        leaders: watch::Sender::default(),
+        failed: Mutex::default(),
+        logged_at: Mutex::default(),
+        started: (Instant::now(), since_epoch.as_millis() as u64),
+        kafka,
+        board,
+        credentials,
+        cores,
+        coordinator,
+    });
+    let refused = |error| {
+        let fix = "lower it, or raise the limit of processes (ulimit -u)";
+        ConfigError::new("kafka.threads", error, "the port needs its threads", fix)
+    };
+    let workers = (0..shared.kafka.threads).map(|index| start_thread(&shared, &index.to_string()));
+    let workers = Arc::new(workers.collect::<io::Result<Vec<_>>>().map_err(refused)?);
+    let (main, worker) = start_thread(&shared, "main").map_err(refused)?;
+    let [one, two] = [shared.clone(), shared.clone()];
+    main.spawn(keep(move || leaders::watch(one.clone())));
+    main.spawn(keep(move || leaders::follow_catalog(two.clone())));
+    main.spawn(keep(move || {
+        coordinator::run(worker.clone(), requests.clone())
+    }));
+    main.spawn(keep(move || listen(shared.clone(), workers.clone())));
+    Ok(())
+}
+
+impl Memory {
+    fn new(bytes: usize) -> Memory {
+        let (small, large) = (bytes / 16, bytes / 16 * 7);
+        Memory {
+            small_requests: Room::new(small),
+            large_requests: Room::new(large),
+            large_bytes: large,
+            short_answers: Room::new(bytes / 8),
+            long_answers: Room::new(bytes / 8 * 3),
+        }
+    }
+
+    /// The part for an answer of this length.
+    pub fn for_answer(&self, len: usize) -> &Room {
+        match len <= SHORT_ANSWER_BYTES {
+            true => &self.short_answers,
+            false => &self.long_answers,
+        }
+    }
+}
+
+/// The address at which this machine reaches one of its own ports.
+fn dialed(mut address: SocketAddr) -> Arc<str> {
+    if address.ip().is_unspecified() {
+        let (v4, v6) = (Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into());
+        address.set_ip(if address.is_ipv4() { v4 } else { v6 });
+    }
+    address.to_string().into()
+}
+
+fn start_thread(shared: &Arc<Shared>, name: &str) -> io::Result<(Handle, Arc<Worker>)> {
+    let name = format!("{KAFKA_THREADS}-{name}");
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = builder.enable_all().thread_name(&name).build()?;
+    let worker = Arc::new(Worker {
+        lines: Lines::new(shared.credentials.clone()),
+        tails: Tails::default(),
+        translator: Mutex::default(),
+        shared: shared.clone(),
+    });
+    let started = (runtime.handle().clone(), worker.clone());
+    std::thread::Builder::new().name(name).spawn(move || {
+        millrace_wire::record::stop_counting_this_thread();
+        let mut cpus = CpuSet::new();
+        let free = worker.shared.board.kafka().free_cpus.iter();
+        free.filter(|it| **it < CpuSet::MAX_CPU)
+            .for_each(|it| cpus.set(*it));
+        // The kernel refuses an empty set. The thread then shares the cores' CPUs.
+        let _ = sched_setaffinity(None, &cpus);
+        runtime.block_on(async {
+            loop {
+                sleep(10 * PAUSE).await;
+                worker.lines.close_idle();
+            }
+        })
+    })?;
+    Ok(started)
+}
+
+/// Runs a task, and again whenever it has panicked.
+async fn keep<F: Future<Output = ()> + Send + 'static>(task: impl Fn() -> F) {
+    loop {
+        let _ = tokio::spawn(task()).await;
+        sleep(PAUSE).await;
+    }
+}
+
+/// Clients try their other brokers only if this one refuses connections. So a node that knows no
+/// leader closes the port, and each connection closes itself.
+async fn listen(shared: Arc<Shared>, workers: Arc<Vec<(Handle, Arc<Worker>)>>) {
+    let (desk, mut leaders) = (shared.board.kafka(), shared.leaders.subscribe());
+    let seats = Arc::new(Semaphore::new(desk.most_connections));
+    loop {
+        let _ = leaders.wait_for(|it| it.is_of_use).await.is_ok();
+        let listener = match bind(&shared.kafka.listen).await {
+            Ok(listener) => listener,
+            Err(why) => {
+                shared.note_trouble(why);
+                sleep(PAUSE).await;
+                continue;
+            }
+        };
+        tracing::info!(address = shared.kafka.listen, "the Kafka port is open");
+        desk.is_listening.store(true, Relaxed);
+        let closing = async { _ = leaders.wait_for(|it| !it.is_of_use).await };
+        futures_lite::future::or(closing, accept(&shared, listener, &workers, &seats)).await;
+        desk.is_listening.store(false, Relaxed);
+        tracing::warn!("the Kafka port is closed until this node knows a leader again");
+    }
+}
+
+async fn bind(address: &str) -> Result<TcpListener, String> {
+    let address = address.to_owned();
+    let opened = tokio::task::spawn_blocking(move || open_port("kafka.listen", &address)).await;
+    let listener = opened
+        .map_err(|it| it.to_string())?
+        .map_err(|it| it.to_string())?;
+    rustix::net::listen(&listener, BACKLOG).map_err(|it| it.to_string())?;
+    TcpListener::from_std(listener).map_err(|it| it.to_string())
+}
+
+async fn accept(
+    shared: &Shared,
+    listener: TcpListener,
+    workers: &[(Handle, Arc<Worker>)],
+    seats: &Arc<Semaphore>,
+) {
+    for (thread, worker) in workers.iter().cycle() {
+        let accepted = listener.accept().await;
+        let Ok((socket, address)) = accepted.and_then(|(it, from)| Ok((it.into_std()?, from)))
+        else {
+            // Descriptors may be short, and the connection still waits.
+            sleep(PAUSE / 10).await;
+            continue;
+        };
+        let Ok(seat) = seats.clone().try_acquire_owned() else {
+            let most = shared.board.kafka().most_connections;
+            shared.note_trouble(format!(
+                "it has {most} connections; fix: close some, or below 10,000 raise the limit of \
+                 open files (ulimit -Hn, or LimitNOFILE in the service)"
+            ));
+            continue;
+        };
+        thread.spawn(connection::serve(worker.clone(), socket, address, seat));
+    }
+}

@@ -1,0 +1,50 @@
+//! Keeps what a Kafka record can say and ours cannot, in a last label named `kafka-form`.
+//!
+//! Its value has words between commas: `empty-key`, `null-value`, `no-time`, and the index of each
+//! header with a null value. A record gets the label only if it needs a word. It gets an empty one
+//! if its own last header has that name, so that this header comes back.
+
+pub const NAME: &[u8] = b"kafka-form";
+
+/// How a record differs from the plain reading: no key if it is empty, and no nulls.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Form {
+    pub has_empty_key: bool,
+    pub has_null_value: bool,
+    pub has_no_time: bool,
+    /// Ascending.
+    pub null_headers: Vec<usize>,
+}
+
+impl Form {
+    pub fn is_plain(&self) -> bool {
+        !(self.has_empty_key || self.has_null_value || self.has_no_time)
+            && self.null_headers.is_empty()
+    }
+
+    pub fn words(&self) -> String {
+        let named = [
+            (self.has_empty_key, "empty-key"),
+            (self.has_null_value, "null-value"),
+            (self.has_no_time, "no-time"),
+        ];
+        let named = named.iter().filter(|it| it.0).map(|it| it.1.to_owned());
+        let indexes = self.null_headers.iter().map(usize::to_string);
+        Vec::from_iter(named.chain(indexes)).join(",")
+    }
+
+    /// None unless [`Form::words`] writes just this value.
+    pub fn parse(value: &[u8]) -> Option<Form> {
+        let mut form = Form::default();
+        for word in str::from_utf8(value).ok()?.split_terminator(',') {
+            match word {
+                "empty-key" => form.has_empty_key = true,
+                "null-value" => form.has_null_value = true,
+                "no-time" => form.has_no_time = true,
+                index => form.null_headers.push(index.parse().ok()?),
+            }
+        }
+        let is_ascending = form.null_headers.is_sorted_by(|one, next| one < next);
+        (is_ascending && form.words().as_bytes() == value).then_some(form)
+    }
+}

@@ -1,0 +1,345 @@
+//! Fetch: committed records, from the leader only.
+//!
+//! A fetch makes attempts until it has enough bytes or its time is over. Each attempt checks rights
+//! and leaders anew. Between attempts it holds no records, and waits for `cluster/tails.rs`.
+
+use super::{Answer, Close, Head, check_items, positions};
+use crate::caller::{Asked, Right};
+use crate::cluster::shards::{Found, Met, Reading, Shard};
+use crate::cluster::tails::Known;
+use crate::errors::Error;
+use crate::limits::{
+    FETCH_BYTES, FETCH_WAIT, READ_BYTES, READS_AT_ONCE, SHORT_ANSWER_BYTES, TAIL_BYTES,
+};
+use crate::port::Memory;
+use crate::records::Damaged;
+use futures_lite::future::poll_once;
+use kafka_protocol::messages::fetch_request::FetchPartition;
+use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+use kafka_protocol::messages::{FetchRequest, FetchResponse};
+use millrace_http::room::shrink;
+use millrace_wire::code::Code;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::{Notify, OwnedSemaphorePermit};
+use tokio::time::{sleep, timeout};
+
+/// A waiting fetch notices a lost right or leadership within this time.
+const CHECK_EVERY: Duration = Duration::from_millis(250);
+
+/// One partition of the request.
+struct Wanted<'a> {
+    shard: Result<Shard, Error>,
+    of: &'a FetchPartition,
+}
+
+/// Where one partition's part of the answer comes from.
+enum Source {
+    Refused(Error),
+    /// The committed end, which the consumer has reached.
+    End(u64),
+    Tail(Vec<Arc<Found>>),
+    Core,
+}
+
+/// The answer that an attempt puts together.
+#[derive(Default)]
+struct Gathered {
+    parts: Vec<PartitionData>,
+    bytes: usize,
+    /// An error, or records that did not fit: waiting would gain nothing.
+    is_final: bool,
+    /// Whether the end of a shard is not followed yet, so that no bell would ring.
+    is_unwatched: bool,
+    room: Option<OwnedSemaphorePermit>,
+}
+
+/// What the memory of an attempt allows.
+#[derive(Clone, Copy)]
+struct Share {
+    /// The answer ends after the batch that reaches this size.
+    wanted_bytes: usize,
+    /// A longer answer must reserve anew.
+    held_bytes: usize,
+    reads_at_once: usize,
+}
+
+/// Memory for the batches that are read, and for their translation. `needed` is the length of an
+/// answer that an earlier attempt had no room for, or 0.
+async fn reserve(memory: &Memory, needed: usize) -> (OwnedSemaphorePermit, Share) {
+    let share = |wanted_bytes, held_bytes, reads_at_once| Share {
+        wanted_bytes,
+        held_bytes,
+        reads_at_once,
+    };
+    let whole = needed.max(2 * FETCH_BYTES);
+    if let Some(room) = memory.long_answers.try_take(whole as u64) {
+        return (room, share(FETCH_BYTES, whole, READS_AT_ONCE));
+    }
+    let (bytes, wanted) = (READ_BYTES + needed.max(READ_BYTES), SHORT_ANSWER_BYTES / 2);
+    let held = if needed == 0 {
+        SHORT_ANSWER_BYTES
+    } else {
+        bytes
+    };
+    (
+        memory.for_answer(held).take(bytes as u64).await,
+        share(wanted, held, 1),
+    )
+}
+
+pub async fn answer(asked: &Asked, head: Head, request: FetchRequest) -> Result<Answer, Close> {
+    check_items(request.topics.iter().map(|it| it.partitions.len()))?;
+    // No session is ever made, so a client has none to name.
+    if request.session_id != 0 && request.session_epoch > 0 {
+        let code = Error::FetchSessionIdNotFound.code();
+        return head.answer(&FetchResponse::default().with_error_code(code));
+    }
+    let (mut finder, mut wanted) = (asked.shared().catalog.finder(), Vec::new());
+    for topic in &request.topics {
+        let found = asked
+            .topic(&mut finder, &topic.topic, Right::Read)
+            .await
+            .map_err(|it| it.error);
+        for of in &topic.partitions {
+            let shard = found.as_ref().map_err(|it| *it);
+            let shard = shard.and_then(|it| Shard::new(asked.worker(), it, of.partition));
+            wanted.push(Wanted { shard, of });
+        }
+    }
+    let mut gathered = gather(asked, &request, &wanted).await;
+    let (mut parts, mut body) = (gathered.parts.into_iter(), FetchResponse::default());
+    for topic in &request.topics {
+        let mut own = Vec::from_iter(parts.by_ref().take(topic.partitions.len()));
+        if request.isolation_level == 0 {
+            own.iter_mut().for_each(|it| it.aborted_transactions = None);
+        }
+        let answer = FetchableTopicResponse::default().with_topic(topic.topic.clone());
+        body.responses.push(answer.with_partitions(own));
+    }
+    let answer = head.answer(&body)?;
+    gathered
+        .room
+        .iter_mut()
+        .for_each(|it| shrink(it, answer.bytes.len()));
+    Ok(Answer {
+        room: gathered.room,
+        ..answer
+    })
+}
+
+async fn gather(asked: &Asked, request: &FetchRequest, wanted: &[Wanted<'_>]) -> Gathered {
+    let wait = Duration::from_millis(request.max_wait_ms.max(0) as u64).min(FETCH_WAIT);
+    let (until, bell) = (Instant::now() + wait, Arc::new(Notify::new()));
+    let most = (request.max_bytes.max(0) as usize).min(FETCH_BYTES);
+    let mut needed = 0;
+    loop {
+        let (gathered, held_bytes) = attempt(asked, wanted, &bell, most, needed).await;
+        if gathered.bytes > held_bytes {
+            // One batch is too long. Waiting with it could block every other fetch.
+            needed = gathered.bytes;
+            continue;
+        }
+        let left = until.saturating_duration_since(Instant::now());
+        if gathered.is_final
+            || gathered.bytes >= request.min_bytes.max(0) as usize
+            || left.is_zero()
+        {
+            return gathered;
+        }
+        let has_no_bell = gathered.bytes > 0 || gathered.is_unwatched;
+        drop(gathered);
+        if has_no_bell {
+            sleep(left.min(CHECK_EVERY).min(wait / 8)).await;
+        } else {
+            let _ = timeout(left.min(CHECK_EVERY), bell.notified()).await;
+        }
+    }
+}
+
+/// Also returns how long an answer its memory holds.
+async fn attempt(
+    asked: &Asked,
+    wanted: &[Wanted<'_>],
+    bell: &Arc<Notify>,
+    most: usize,
+    needed: usize,
+) -> (Gathered, usize) {
+    let mut gathered = Gathered::default();
+    let look = || wanted.iter().map(|it| source(asked, it, bell));
+    let sources = Vec::from_iter(look());
+    if !sources
+        .iter()
+        .any(|it| matches!(it, Source::Tail(_) | Source::Core))
+    {
+        let all = wanted.iter().zip(sources);
+        all.for_each(|(wanted, source)| gathered.add(asked, wanted, source, most));
+        return (gathered, 0);
+    }
+    let mut reserving = pin!(reserve(&asked.shared().memory, needed));
+    let ((room, share), sources) = match poll_once(&mut reserving).await {
+        Some(reserved) => (reserved, sources),
+        None => {
+            // It holds no records while it waits.
+            drop(sources);
+            (reserving.await, Vec::from_iter(look()))
+        }
+    };
+    gathered.room = Some(room);
+    let most = most.min(share.wanted_bytes);
+    let mut sources = wanted.iter().zip(sources).peekable();
+    while sources.peek().is_some() {
+        let (mut wave, mut reads) = (Vec::new(), 0);
+        while reads < share.reads_at_once
+            && let Some((wanted, source)) = sources.next()
+        {
+            let shard = wanted
+                .shard
+                .as_ref()
+                .ok()
+                .filter(|_| matches!(source, Source::Core));
+            reads += usize::from(shard.is_some() && gathered.has_room(most));
+            let reading = shard.map(|shard| match gathered.has_room(most) {
+                true => shard.read(wanted.offset(), wanted.bytes().min(most), 0),
+                // Its refusal says where the shard ends.
+                false => shard.read(u64::MAX, 1, 0),
+            });
+            wave.push((wanted, source, reading));
+        }
+        for (wanted, source, reading) in wave {
+            let source = match (reading, &wanted.shard) {
+                (Some(reading), Ok(shard)) => {
+                    gathered.await_read(shard, wanted, reading, bell).await
+                }
+                _ => source,
+            };
+            gathered.add(asked, wanted, source, most);
+        }
+    }
+    (gathered, share.held_bytes)
+}
+
+fn source(asked: &Asked, wanted: &Wanted<'_>, bell: &Arc<Notify>) -> Source {
+    let checked = wanted.shard.as_ref().map_err(|it| *it).and_then(|shard| {
+        let allowed = asked.allows(Right::Read, shard.topic.key.name, Some(wanted.of.partition));
+        allowed.map_err(|it| it.error)?;
+        positions::led_epoch(shard, wanted.of.current_leader_epoch).map(|_| shard)
+    });
+    match checked.map(|shard| shard.worker.tails.look(shard, wanted.offset(), bell)) {
+        Err(error) => Source::Refused(error),
+        Ok(Known::End) => Source::End(wanted.offset()),
+        Ok(Known::Records(found)) => Source::Tail(found),
+        Ok(Known::Nothing) => Source::Core,
+    }
+}
+
+impl Wanted<'_> {
+    /// A negative offset is beyond every end.
+    fn offset(&self) -> u64 {
+        self.of.fetch_offset.cast_unsigned()
+    }
+
+    fn bytes(&self) -> usize {
+        self.of.partition_max_bytes.max(0) as usize
+    }
+}
+
+impl Gathered {
+    fn has_room(&self, most: usize) -> bool {
+        self.bytes == 0 || self.bytes < most
+    }
+
+    async fn await_read(
+        &mut self,
+        shard: &Shard,
+        wanted: &Wanted<'_>,
+        reading: Reading,
+        bell: &Arc<Notify>,
+    ) -> Source {
+        let (offset, tails, is_probe) = (wanted.offset(), &shard.worker.tails, reading.is_probe());
+        match reading.wait().await {
+            Ok(Met::Records(found)) => {
+                if found.ok.next >= found.ok.high_watermark && found.payload.len() <= TAIL_BYTES {
+                    tails.follow(shard, found.ok.next.0);
+                }
+                Source::Tail(vec![Arc::new(found)])
+            }
+            Ok(Met::End(end)) => {
+                tails.follow(shard, end);
+                self.is_unwatched |= !matches!(tails.look(shard, offset, bell), Known::End);
+                Source::End(end)
+            }
+            Err(failed) if failed.is(Code::OutOfRange) && is_probe && offset != u64::MAX => {
+                Source::End(failed.details[1])
+            }
+            // The error makes a consumer jump, and a deposed leader may merely lack the offset.
+            Err(failed) if failed.is(Code::OutOfRange) => match shard.offsets().await {
+                Ok(kept) if offset < kept.start || offset > kept.end => {
+                    Source::Refused(Error::OffsetOutOfRange)
+                }
+                _ => Source::Refused(Error::NotLeaderOrFollower),
+            },
+            Err(failed) if failed.is(Code::Overloaded) => {
+                self.is_unwatched = true;
+                // No end is known, and -1 says so.
+                Source::End(u64::MAX)
+            }
+            Err(failed) => Source::Refused(failed.of_read()),
+        }
+    }
+
+    fn add(&mut self, asked: &Asked, wanted: &Wanted<'_>, source: Source, most: usize) {
+        let mut part = PartitionData::default().with_partition_index(wanted.of.partition);
+        let end = match source {
+            Source::Refused(error) => Err(error),
+            Source::End(end) => Ok(end),
+            Source::Core => unreachable!("the core has answered"),
+            Source::Tail(found) => {
+                let room = if self.has_room(most) {
+                    (most - self.bytes).max(1)
+                } else {
+                    0
+                };
+                let room = room.min(wanted.bytes().max(1));
+                translate(&found, wanted.offset(), room)
+                    .map_err(|_| Error::CorruptMessage)
+                    .map(|(records, next)| {
+                        let end = found.last().map_or(0, |it| it.ok.high_watermark.0);
+                        self.bytes += records.len();
+                        self.is_final |= next < end;
+                        part.records = Some(records.into());
+                        end
+                    })
+            }
+        };
+        self.is_final |= end.is_err();
+        part.error_code = crate::errors::code_of(&end);
+        part.high_watermark = end.map_or(-1, u64::cast_signed);
+        part.last_stable_offset = part.high_watermark;
+        if let (Ok(_), Ok(shard)) = (end, &wanted.shard) {
+            let leaders = asked.shared().leaders();
+            part.log_start_offset = leaders
+                .seat(shard.log)
+                .map_or(0, |it| it.first_offset as i64);
+        }
+        self.parts.push(part);
+    }
+}
+
+/// Whole batches until they reach `room` bytes, and the offset after them.
+fn translate(found: &[Arc<Found>], from: u64, room: usize) -> Result<(Vec<u8>, u64), Damaged> {
+    let (mut records, mut next) = (Vec::new(), from);
+    let mut batches = found.iter().flat_map(|it| it.batches());
+    while records.len() < room
+        && let Some(batch) = batches.next()
+    {
+        match batch.and_then(|it| it.write(next, &mut records).map(|()| it.end())) {
+            Ok(end) => next = next.max(end),
+            // The consumer first gets what lies before the damage.
+            Err(Damaged) if next > from => break,
+            Err(Damaged) => return Err(Damaged),
+        }
+    }
+    Ok((records, next))
+}

@@ -1,0 +1,247 @@
+//! Produce and InitProducerId.
+//!
+//! Every `acks` appends at `quorum`. [`begin`] translates the batches and queues them, in order.
+//! [`Begun::finish`] awaits their outcomes, and looks into refusals that concern a sequence.
+
+use super::{Answer, Close, Head, told, topic_name};
+use crate::caller::{Asked, Right};
+use crate::cluster::lines::{Reply, Reserved};
+use crate::cluster::shards::{Met, Shard};
+use crate::cluster::topics::Topic;
+use crate::errors::{Error, Failed, Refusal};
+use crate::produce_request::{self, ProduceRequest};
+use crate::records::{Native, Target};
+use crate::{lock, random};
+use bytes::Bytes;
+use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
+use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProduceResponse};
+use millrace_wire::batch;
+use millrace_wire::body::{Append, Body, RESUMING};
+use millrace_wire::code::Code;
+use millrace_wire::types::Level;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use tokio::sync::OwnedSemaphorePermit;
+
+/// Kafka ignores the timeout of a request that does not wait for all copies.
+const USUAL_TIMEOUT_MS: u32 = 30_000;
+/// How long a request may translate before the thread's other connections get their turn.
+const TURN: Duration = Duration::from_millis(2);
+
+/// A batch that is on its way to its log.
+struct Sent {
+    shard: Shard,
+    batch: Bytes,
+    timeout_ms: u32,
+    reserved: Reserved,
+}
+
+type Outcome = Result<(Sent, Reply), Refusal>;
+
+/// A request whose batches are all on their way, or refused.
+pub struct Begun {
+    asked: Asked,
+    wants_answer: bool,
+    topics: Vec<(String, Vec<(i32, Outcome)>)>,
+}
+
+pub async fn begin(
+    asked: Asked,
+    body: Bytes,
+    reserved: &Arc<OwnedSemaphorePermit>,
+) -> Result<Begun, Close> {
+    let request = produce_request::parse(&body, asked.version).ok_or(Close::malformed())?;
+    let shared = asked.shared().clone();
+    let (mut finder, mut topics, mut turn) = (shared.catalog.finder(), Vec::new(), Instant::now());
+    for (name, partitions) in &request.topics {
+        let topic = match check(&asked, &request) {
+            Ok(()) => asked.topic(&mut finder, name, Right::Append).await,
+            Err(refusal) => Err(refusal),
+        };
+        let mut outcomes = Vec::with_capacity(partitions.len());
+        for &(partition, batch) in partitions {
+            let sent = topic.clone().and_then(|topic| {
+                let (shard, batch) = translate(&asked, &topic, partition, batch)?;
+                let timeout_ms = u32::try_from(request.timeout_ms).ok();
+                let timeout_ms = timeout_ms.filter(|it| *it > 0 && request.acks < 0);
+                let timeout_ms = timeout_ms.unwrap_or(USUAL_TIMEOUT_MS);
+                let sent = Sent {
+                    shard,
+                    batch,
+                    timeout_ms,
+                    reserved: Some(reserved.clone()),
+                };
+                let reply = sent.append(0);
+                Ok((sent, reply))
+            });
+            outcomes.push((partition, sent));
+            if turn.elapsed() >= TURN {
+                tokio::task::yield_now().await;
+                turn = Instant::now();
+            }
+        }
+        topics.push(((*name).to_owned(), outcomes));
+    }
+    Ok(Begun {
+        wants_answer: request.acks != 0,
+        asked,
+        topics,
+    })
+}
+
+fn check(asked: &Asked, request: &ProduceRequest<'_>) -> Result<(), Refusal> {
+    if request.is_transactional {
+        return Err(asked.refuse(Refusal::of_transactions()));
+    }
+    if !(-1..=1).contains(&request.acks) {
+        return Err(Error::InvalidRequiredAcks.into());
+    }
+    Ok(())
+}
+
+fn translate(
+    asked: &Asked,
+    topic: &Arc<Topic>,
+    partition: i32,
+    batch: &[u8],
+) -> Result<(Shard, Bytes), Refusal> {
+    let shard = Shard::new(asked.worker(), topic, partition)?;
+    asked.allows(Right::Append, topic.key.name, Some(partition))?;
+    let target = Target {
+        is_compact: asked.shared().leaders().is_compact,
+        batch_bytes: asked.shared().config.log.max_batch_bytes,
+    };
+    let ours = lock(&asked.worker().translator).translate(batch, asked.version, target);
+    Ok((shard, ours.map_err(|it| asked.refuse(it))?.into()))
+}
+
+impl Begun {
+    pub async fn finish(self, head: Head) -> Result<Option<Answer>, Close> {
+        let (mut answer, mut has_failed) = (ProduceResponse::default(), false);
+        for (name, partitions) in self.topics {
+            let mut topic = TopicProduceResponse::default().with_name(topic_name(&name));
+            for (index, outcome) in partitions {
+                let mut one = PartitionProduceResponse::default().with_index(index);
+                let offset = match outcome {
+                    Ok((sent, reply)) => {
+                        let leaders = self.asked.shared().leaders();
+                        let first = leaders.seat(sent.shard.log).map_or(0, |it| it.first_offset);
+                        one.log_start_offset = first as i64;
+                        sent.settle(reply).await
+                    }
+                    Err(refusal) => Err(refusal),
+                };
+                has_failed |= offset.is_err();
+                (one.error_code, one.error_message) = told(&offset);
+                topic
+                    .partition_responses
+                    .push(one.with_base_offset(offset.map_or(-1, |it| it as i64)));
+            }
+            answer.responses.push(topic);
+        }
+        match (self.wants_answer, has_failed) {
+            (true, _) => head.answer(&answer).map(Some),
+            (false, false) => Ok(None),
+            // Only so does such a client learn that it must look for the leader.
+            (false, true) => Err(Close::Quietly),
+        }
+    }
+}
+
+async fn offset_in(reply: Reply) -> Result<u64, Failed> {
+    match reply.wait().await? {
+        (Body::AppendOk(ok), _) => Ok(ok.base_offset.0),
+        _ => Err(Failed::default()),
+    }
+}
+
+impl Sent {
+    fn append(&self, mark: u8) -> Reply {
+        let append = Append {
+            level: Level::Quorum.number() | mark,
+            timeout_ms: self.timeout_ms,
+        };
+        self.shard
+            .append(append, self.batch.clone(), self.reserved.clone())
+    }
+
+    /// The batch's offset.
+    async fn settle(&self, reply: Reply) -> Result<u64, Refusal> {
+        let (half, shared) = (batch::client_half(&self.batch), &self.shard.worker.shared);
+        let sender = (half.producer_id, half.producer_epoch, self.shard.log);
+        let outcome = match offset_in(reply).await {
+            Ok(offset) => Ok(offset),
+            Err(failed) if half.producer_id == 0 => Err(failed.of_append()),
+            Err(failed) => {
+                let (sequence, now_ms) = (half.base_sequence, shared.now_ms());
+                let is_again = lock(&shared.failed).note_failure(sender, sequence, now_ms);
+                self.look_into(failed, is_again).await
+            }
+        };
+        if outcome.is_ok() && half.producer_id != 0 {
+            lock(&shared.failed).note_success(sender);
+        }
+        outcome
+    }
+
+    /// `is_again` if the producer's lowest failed sequence has failed once more.
+    async fn look_into(&self, failed: Failed, is_again: bool) -> Result<u64, Refusal> {
+        let is_gap = |it: &Failed| it.is(Code::SequenceGap) || it.is(Code::UnknownProducer);
+        let retry_in_order = Err(Error::NotLeaderOrFollower.into());
+        if failed.is(Code::SequenceReused) {
+            return self.compare(failed.details[0]).await;
+        }
+        if !is_gap(&failed) {
+            return Err(failed.of_append());
+        }
+        // A deposed leader may lack the producer's last batches.
+        if !is_again || self.shard.offsets().await.is_err() {
+            return retry_in_order;
+        }
+        if failed.is(Code::SequenceGap) {
+            return Err(Error::OutOfOrderSequenceNumber.into());
+        }
+        match offset_in(self.append(RESUMING)).await {
+            Err(failed) if is_gap(&failed) => retry_in_order,
+            outcome => outcome.map_err(Failed::of_append),
+        }
+    }
+
+    /// The log has other bytes under this sequence. They may still be the same records.
+    async fn compare(&self, offset: u64) -> Result<u64, Refusal> {
+        let unknown = Error::RequestTimedOut;
+        let Ok(Met::Records(found)) = self
+            .shard
+            .read(offset, 1, self.timeout_ms.min(1_000))
+            .wait()
+            .await
+        else {
+            return Err(unknown.into());
+        };
+        let stored = found.batches().next().and_then(Result::ok).ok_or(unknown)?;
+        let own = Native::unsent(&self.batch).map_err(|_| unknown)?;
+        let producer = |it: &Native<'_>| (it.half.producer_id, it.half.producer_epoch);
+        if stored.offset != offset || producer(&stored) != producer(&own) {
+            return Err(unknown.into());
+        }
+        if !stored.is_repeated_by(&own) {
+            return Err(Error::OutOfOrderSequenceNumber.into());
+        }
+        Ok(offset)
+    }
+}
+
+/// Ids are random, so no node need remember them. A client raises its epoch without asking.
+pub async fn init_producer_id(
+    asked: &Asked,
+    request: InitProducerIdRequest,
+) -> Result<InitProducerIdResponse, Close> {
+    let answer = InitProducerIdResponse::default();
+    if request.transactional_id.is_some_and(|it| !it.is_empty()) {
+        let refusal = asked.refuse(Refusal::of_transactions());
+        return Ok(answer
+            .with_error_code(refusal.error.code())
+            .with_producer_epoch(-1));
+    }
+    Ok(answer.with_producer_id(((random() >> 1).max(1) as i64).into()))
+}

@@ -1,0 +1,113 @@
+//! `[kafka]`: the port that speaks Kafka's protocol. The crate `kafka` serves it.
+//!
+//! Topics are streams, and the port creates them itself. So it needs a set with a pool, whose nodes
+//! take orders.
+
+use super::check::{Checked, or, split_address};
+use super::{Cluster, ConfigError, Kind, Node, bucket, file};
+use millrace_wire::limits::MAX_SHARDS;
+use std::net::IpAddr;
+
+/// The default of `kafka.memory_bytes`.
+pub(super) const MEMORY_BYTES: u64 = 256 << 20;
+/// Less would not hold one largest batch in each direction.
+const LEAST_MEMORY_BYTES: u64 = 64 << 20;
+/// A broker's id is its node's id, plus this many for each slot of a star.
+pub const IDS_PER_SITE: u32 = 1_000_000;
+
+/// `[kafka]`, if the port is on.
+#[derive(Clone, Debug)]
+pub struct Kafka {
+    /// Host and port on which it listens.
+    pub listen: String,
+    /// Host and port that clients are told.
+    pub advertise: String,
+    /// The threads that serve its connections.
+    pub threads: usize,
+    /// Memory for requests and answers.
+    pub memory_bytes: usize,
+    /// Shards of a topic that is created by its first use; 0 if none is.
+    pub auto_create_shards: u16,
+}
+
+pub(super) fn check(
+    file: &file::Kafka,
+    node: &Node,
+    cluster: &Cluster,
+    cores: usize,
+) -> Checked<Option<Kafka>> {
+    let threads = or("kafka.threads", &file.threads, cores as u64, 1, 1024)?;
+    let (key, least) = ("kafka.memory_bytes", LEAST_MEMORY_BYTES);
+    let memory_bytes = or(key, &file.memory_bytes, MEMORY_BYTES, least, 1 << 40)?;
+    let (key, most) = ("kafka.auto_create_shards", MAX_SHARDS as u64);
+    let auto_create_shards = or(key, &file.auto_create_shards, 1, 0, most)?;
+    let Some(listen) = file.listen.as_deref().filter(|it| *it != "off") else {
+        return Ok(None);
+    };
+    let (_, port) = split_address("kafka.listen", listen)?;
+    bucket::port_is_free("kafka.listen", listen, node, cores)?;
+    can_serve(listen, node, cluster)?;
+    let (public, _) = split_address("cluster.nodes", &node.public_address)?;
+    let advertise = file.advertise.clone().unwrap_or(format!("{public}:{port}"));
+    let (host, _) = split_address("kafka.advertise", &advertise)?;
+    let ip = host.trim_matches(['[', ']']).parse::<IpAddr>();
+    if ip.is_ok_and(|it| it.is_unspecified()) {
+        let fix = "give the name or IP address by which clients reach this machine";
+        return Err(ConfigError::new(
+            "kafka.advertise",
+            advertise,
+            "names no machine",
+            fix,
+        ));
+    }
+    Ok(Some(Kafka {
+        listen: listen.to_owned(),
+        advertise,
+        threads: threads as usize,
+        memory_bytes: memory_bytes as usize,
+        auto_create_shards: auto_create_shards as u16,
+    }))
+}
+
+fn can_serve(listen: &str, node: &Node, cluster: &Cluster) -> Checked<()> {
+    let (key, value, rule, fix) = if cluster.kind == Kind::Mesh {
+        let fix = "set kafka.listen = \"off\", or use a set";
+        (
+            "cluster.kind",
+            "mesh".to_owned(),
+            "a partition has only one log",
+            fix,
+        )
+    } else if cluster.stream_shards == 0 {
+        let fix = "set cluster.stream_shards = 256 on every node";
+        (
+            "cluster.stream_shards",
+            "0".to_owned(),
+            "each topic needs logs of the pool",
+            fix,
+        )
+    } else if !node.admin_control {
+        let fix = "set node.admin, and node.admin_control = true, on every node";
+        (
+            "node.admin_control",
+            "false".to_owned(),
+            "creating a topic is an order",
+            fix,
+        )
+    } else if node.id.0 >= IDS_PER_SITE {
+        let fix = "add a node with a lower id in its place";
+        (
+            "node.id",
+            node.id.to_string(),
+            "a broker's node id must be below 1,000,000",
+            fix,
+        )
+    } else {
+        return Ok(());
+    };
+    let (keys, values) = (
+        format!("kafka.listen and {key}"),
+        format!("{listen} and {value}"),
+    );
+    Err(ConfigError::new(keys, values, rule, fix))
+}

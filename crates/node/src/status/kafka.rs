@@ -1,0 +1,41 @@
+//! What a node and its Kafka port tell each other. The crate `kafka` serves that port.
+
+use super::{LogStatus, Slot};
+use crate::status_json::{KafkaGroup, ListedNode};
+use millrace_wire::capability::Capabilities;
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+/// How the names of the port's threads begin. A panic in one does not end the node.
+pub const KAFKA_THREADS: &str = "kafka";
+
+/// What the port publishes, and what it may use.
+#[derive(Debug, Default)]
+pub struct KafkaDesk {
+    /// The connections that the limit of open files leaves to the port.
+    pub most_connections: usize,
+    /// The CPUs that the process may use, and that no core has.
+    pub free_cpus: Vec<usize>,
+    /// Whether the port is open. It closes while the node knows no leader.
+    pub is_listening: AtomicBool,
+    /// The connections that are open now.
+    pub connections: AtomicU64,
+    /// The groups, while this node coordinates them.
+    pub groups: Slot<Vec<KafkaGroup>>,
+    /// When the port last refused what only an operator can help with, and why, with the fix.
+    pub trouble: Mutex<Option<(Instant, String)>>,
+}
+
+/// What a node knows of its cluster. It is far cheaper to get than a snapshot.
+#[derive(Clone, Debug, Default)]
+pub struct Glance {
+    /// The logs of each core, as it last published them.
+    pub logs: Vec<Arc<Vec<LogStatus>>>,
+    /// The nodes of the cluster.
+    pub members: Vec<ListedNode>,
+    /// What the cluster has finalized.
+    pub finalized: Capabilities,
+    /// Whether the cluster was recovered without this node.
+    pub is_shut_out: bool,
+}
