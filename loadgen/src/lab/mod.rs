@@ -14,6 +14,7 @@ pub mod child;
 pub mod cluster;
 pub mod disturbance;
 pub mod experiment;
+mod kcat;
 pub mod load;
 pub mod pipeline;
 pub mod reach;

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use super::config::{Config, node_list};
 use super::init::{CERTIFICATE_KEYS, CLUSTER_KEYS, Home, NODE_KEYS};
 use super::process::{Daemon, STOP, last_lines, log_to};
-use super::setup::{Setup, address, admin_address};
+use super::setup::{Setup, address, admin_address, kafka_address};
 use crate::Failure;
 use crate::net::credentials;
 use crate::signals::rest;
@@ -325,6 +325,11 @@ impl Cluster {
     /// The base address of each node.
     pub fn addresses(&self) -> Vec<String> {
         self.ids().map(|node| self.address(node)).collect()
+    }
+
+    /// The Kafka ports, if the setup has asked for them.
+    pub fn kafka_addresses(&self) -> Vec<String> {
+        Vec::from_iter(self.ids().map(|node| kafka_address(self.base_port, node)))
     }
 
     /// A node's data directory.

@@ -78,6 +78,8 @@ pub struct Setup {
     pub is_hand_written: bool,
     /// Whether `init` chooses the shards, the pool, the cores and the admin ports.
     pub is_untouched: bool,
+    /// Whether the nodes get the Kafka port.
+    pub has_kafka: bool,
     /// The deliberate fault of the nodes; only a program with fault switches has any.
     pub fault: Option<String>,
 }
@@ -98,6 +100,7 @@ impl Default for Setup {
             is_tls: false,
             is_hand_written: false,
             is_untouched: false,
+            has_kafka: false,
             fault: None,
         }
     }
@@ -112,6 +115,11 @@ pub(super) fn address(base_port: u16, node: u16, above: u16) -> String {
 /// The address of a node's admin port.
 pub(super) fn admin_address(base_port: u16, node: u16) -> String {
     address(base_port, node, ADMIN_PORT)
+}
+
+/// Where a node's Kafka port listens, if it has one. It lies above the proxies.
+pub(super) fn kafka_address(base_port: u16, node: u16) -> String {
+    address(base_port, node, 80)
 }
 
 impl Setup {
@@ -259,6 +267,9 @@ impl Setup {
             return Ok(self.settings.clone());
         }
         let mut settings = vec![format!("node.admin={}", admin_address(base_port, node))];
+        if self.has_kafka {
+            settings.push(format!("kafka.listen={}", kafka_address(base_port, node)));
+        }
         settings.extend(self.chosen_settings(node)?);
         Ok(settings)
     }

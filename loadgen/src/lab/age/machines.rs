@@ -13,7 +13,7 @@ use std::process::Command;
 use super::PATIENCE;
 use super::operator::Operator;
 use crate::Failure;
-use crate::lab::{Paths, require, retry};
+use crate::lab::{Paths, kcat, require, retry};
 use crate::local::allowed_cpus;
 use crate::local::config::Config;
 use crate::local::init::Home;
@@ -28,7 +28,9 @@ pub const MIRROR: u16 = 4;
 /// Shards of `default`. The catalog is the next log.
 pub const DEFAULT_SHARDS: u16 = 1;
 /// A small pool, so that each of its logs holds hundreds of streams in turn.
-const POOL: u16 = 8;
+const POOL: u16 = 9;
+/// No test or other experiment uses this base port.
+const PORT: u16 = 6_100;
 /// A small budget, so that a short load fills the caches of a new node.
 pub const MEMORY_BYTES: usize = 32 << 20;
 
@@ -96,7 +98,7 @@ impl Machines {
     /// Makes a primary of three nodes, and its secondary.
     pub fn found(&mut self, operator: &Operator) -> Result<(), Failure> {
         let (founder, mirror) = (self.home(FOUNDER), self.home(MIRROR));
-        let mut first = settings(FOUNDER)?;
+        let mut first = self.settings(FOUNDER)?;
         first.push(format!("cluster.shards={DEFAULT_SHARDS}"));
         first.push(format!("cluster.stream_shards={POOL}"));
         founder.found(self.millrace(), &first)?;
@@ -104,12 +106,12 @@ impl Machines {
         let mut addresses = Vec::new();
         for number in FOUNDER + 1..MIRROR {
             let home = self.home(number);
-            home.join(self.millrace(), &founder, &settings(number)?)?;
+            home.join(self.millrace(), &founder, &self.settings(number)?)?;
             self.start(number)?;
             addresses.push(home.address);
         }
         founder.add(self.millrace(), &addresses)?;
-        mirror.mirror(self.millrace(), &founder, &[], &settings(MIRROR)?)?;
+        mirror.mirror(self.millrace(), &founder, &[], &self.settings(MIRROR)?)?;
         self.start(MIRROR)?;
         operator.run("star add", &[&mirror.address, "--yes"])?;
         operator.wait_until_mirrored()
@@ -126,7 +128,7 @@ impl Machines {
         if how != Replacement::Running {
             self.stop(old, libc::SIGKILL)?;
         }
-        let (founder, home, settings) = (self.home(FOUNDER), self.home(new), settings(new)?);
+        let (founder, home, settings) = (self.home(FOUNDER), self.home(new), self.settings(new)?);
         operator.insist("init --join", || match how {
             Replacement::SameId => home.join_as(self.millrace(), &founder, id, &settings),
             _ => home.join(self.millrace(), &founder, &settings),
@@ -150,7 +152,7 @@ impl Machines {
         self.running.clear();
         let new = self.last + 1;
         self.home(new)
-            .restore(self.millrace(), backup, &settings(new)?)?;
+            .restore(self.millrace(), backup, &self.settings(new)?)?;
         self.last = new;
         self.start_with_new_settings(new)?;
         let operator = self.operator(new);
@@ -209,13 +211,13 @@ impl Machines {
     }
 
     fn home(&self, number: u16) -> Home {
-        // The pid keeps simultaneous runs apart. No test or other experiment uses this port.
+        // The pid keeps simultaneous runs apart.
         let [.., high, low] = std::process::id().to_be_bytes();
         let folder = self.paths.work.join(format!("machine-{number}"));
         Home {
             data: folder.join("data"),
             folder,
-            address: format!("127.{high}.{low}.{number}:6100"),
+            address: format!("127.{high}.{low}.{number}:{PORT}"),
         }
     }
 
@@ -226,15 +228,22 @@ impl Machines {
     fn millrace(&self) -> Command {
         self.operator(FOUNDER).millrace()
     }
+
+    /// The settings that `init` gets on a machine.
+    fn settings(&self, number: u16) -> Result<Vec<String>, Failure> {
+        let cpus = allowed_cpus()?;
+        let mut settings = vec![
+            format!("cores.cpus=[{}]", cpus[usize::from(number) % cpus.len()]),
+            format!("node.memory_bytes={MEMORY_BYTES}"),
+            format!("kafka.listen={}", kafka_address(&self.home(number))),
+        ];
+        settings.extend(VARIED.map(|(key, values)| format!("{key}={}", values[0])));
+        Ok(settings)
+    }
 }
 
-/// The settings that `init` gets on a machine.
-fn settings(number: u16) -> Result<Vec<String>, Failure> {
-    let cpus = allowed_cpus()?;
-    let mut settings = vec![
-        format!("cores.cpus=[{}]", cpus[usize::from(number) % cpus.len()]),
-        format!("node.memory_bytes={MEMORY_BYTES}"),
-    ];
-    settings.extend(VARIED.map(|(key, values)| format!("{key}={}", values[0])));
-    Ok(settings)
+/// Where a machine serves Kafka's clients.
+pub fn kafka_address(home: &Home) -> String {
+    let (host, _) = home.address.rsplit_once(':').expect("it has a port");
+    format!("{host}:{}", PORT + kcat::PORT_ABOVE)
 }

@@ -54,6 +54,7 @@ pub struct AgeArgs {
 pub fn age(args: &AgeArgs) -> Result<bool, Failure> {
     let paths = args.paths.checked()?;
     space::check(&paths.work, 6, WRITTEN_BYTES)?;
+    super::kcat::check()?;
     catch_signals();
     let mut counts = Counts::scaled(args.percent);
     counts.leader_changes = args.leader_changes.unwrap_or(counts.leader_changes);
@@ -107,7 +108,7 @@ fn run(
     timed("a backup and reads", || {
         // The backup comes first, so that the sleeping group can also resume after the restore.
         checks.push(check("the backup that slept", operator.back_up()));
-        checks.push(ledger.check_resumed("primary", operator, &sleepers.read_by_group));
+        checks.extend(ledger.check_resumed("primary", operator, &sleepers.read_by_group));
         for (place, number) in [("primary", FOUNDER), ("mirror", MIRROR)] {
             let site = machines.operator(number);
             checks.extend(ledger.check_readers(place, &site));
@@ -126,16 +127,16 @@ fn run(
     })?;
     timed("a restore and reads", || {
         let site = machines.restore(&operator.backup())?;
-        checks.push(ledger.check_resumed("restored", &site, &sleepers.read_by_group));
+        checks.extend(ledger.check_resumed("restored", &site, &sleepers.read_by_group));
         checks.extend(ledger.check_readers("restored", &site));
         checks.push(check("restored", site.check_streams()));
         Ok(())
     })
 }
 
-/// What the group, the mirror and the backup saw last.
+/// What the groups, the mirror and the backup saw last.
 struct Sleepers {
-    read_by_group: Shards,
+    read_by_group: [Shards; 2],
     /// A stream and a token that are removed during the sleep.
     tenant: Tenant,
 }

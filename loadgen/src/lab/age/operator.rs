@@ -17,13 +17,13 @@ use millrace_client::driver::blocking::{Producer, Reader, Streams};
 use millrace_client::driver::{
     ClientError, Credentials, ErrorKind, ProducerConfig, ReaderConfig, StreamInfo, StreamsConfig,
 };
-use millrace_wire::streams::DEFAULT;
+use millrace_wire::streams::{DEFAULT, KAFKA_GROUPS};
 
 use super::PATIENCE;
 use super::orders::ORDERS;
 use crate::Failure;
 use crate::lab::child::Child;
-use crate::lab::{Paths, require, retry, star};
+use crate::lab::{Paths, kcat, require, retry, star};
 use crate::local::init::Home;
 use crate::net::credentials;
 
@@ -54,6 +54,18 @@ impl Operator {
     /// The address of the machine's node.
     pub fn address(&self) -> &str {
         &self.home.address
+    }
+
+    /// What a member of a Kafka group prints of a topic, from the group's offsets to the end.
+    pub fn read_in_kafka_group(&self, group: &str, topic: &str) -> Result<String, Failure> {
+        let brokers = super::machines::kafka_address(&self.home);
+        let mut member = kcat::member(&brokers, group, &format!("-e {topic}"));
+        star::output(Child::start(
+            &mut member,
+            &self.home.folder,
+            "kcat",
+            PATIENCE,
+        )?)
     }
 
     /// The program without the user's nodes and credentials, which are for another cluster.
@@ -181,7 +193,7 @@ impl Operator {
     pub fn check_streams(&self) -> Result<String, Failure> {
         let names = Vec::from_iter(self.streams()?.into_iter().map(|it| it.name));
         let text = format!("the streams are {}", names.join(", "));
-        require(names == [DEFAULT, ORDERS], || text.clone())?;
+        require(names == [DEFAULT, KAFKA_GROUPS, ORDERS], || text.clone())?;
         Ok(text)
     }
 

@@ -20,7 +20,7 @@ use crate::Failure;
 use crate::lab::chaos::checker;
 use crate::lab::chaos::history::{self, Append, Content, End, History, Readback};
 use crate::lab::experiment::Check;
-use crate::lab::{go_on, require, retry};
+use crate::lab::{go_on, kcat, require, retry};
 use crate::net::exchange;
 use crate::output::grouped;
 
@@ -35,6 +35,7 @@ const MOST_RECORDS: u32 = 60_000;
 /// Records before the sleep begins.
 const FIRST_RECORDS: u32 = 50;
 const SLEEPING_GROUP: &str = "sleeping";
+const KAFKA_GROUP: &str = "dozing";
 /// A majority always runs, so nearly every append must succeed.
 const ACKED_PERCENT: u64 = 99;
 
@@ -131,17 +132,39 @@ impl Ledger {
         (acked * 100 >= all * ACKED_PERCENT, text)
     }
 
-    /// Lets the sleeping group read and commit the records so far.
-    pub fn read_before_sleep(&self, site: &Operator) -> Result<Shards, Failure> {
-        let config = ReaderConfig::all().group(SLEEPING_GROUP);
-        self.read(site.address(), [config], Shards::default())
+    /// Lets the two sleeping groups read and commit the records so far.
+    pub fn read_before_sleep(&self, site: &Operator) -> Result<[Shards; 2], Failure> {
+        let [native, kafka] = self.read_in_groups(site, Default::default());
+        Ok([native?, kafka?])
     }
 
-    /// Whether the sleeping group gets exactly the records that follow those `before` its sleep.
-    pub fn check_resumed(&self, place: &str, site: &Operator, before: &Shards) -> Check {
+    /// Adds what a native group and a Kafka group have not read yet.
+    fn read_in_groups(
+        &self,
+        site: &Operator,
+        [native, mut kafka]: [Shards; 2],
+    ) -> [Result<Shards, Failure>; 2] {
         let config = ReaderConfig::all().group(SLEEPING_GROUP);
-        let shards = self.read(site.address(), [config], before.clone());
-        self.judge(&format!("{place}, the group that slept"), shards)
+        let native = self.read(site.address(), [config], native);
+        let kafka = site
+            .read_in_kafka_group(KAFKA_GROUP, ORDERS)
+            .map(|printed| {
+                for (shard, offset, key, value) in kcat::records(&printed) {
+                    kafka[usize::from(shard)]
+                        .push((offset, content(key.as_bytes(), value.as_bytes())));
+                }
+                kafka
+            });
+        [native, kafka]
+    }
+
+    /// Whether each sleeping group gets exactly the records that follow those `before` its sleep.
+    pub fn check_resumed(&self, place: &str, site: &Operator, before: &[Shards; 2]) -> [Check; 2] {
+        let [native, kafka] = self.read_in_groups(site, before.clone());
+        [
+            self.judge(&format!("{place}, the group that slept"), native),
+            self.judge(&format!("{place}, the Kafka group that slept"), kafka),
+        ]
     }
 
     /// Reads from the start with a reader, a new cursor and a new group.

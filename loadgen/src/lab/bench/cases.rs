@@ -45,6 +45,8 @@ pub enum Step {
     Fio { like: &'static str, files: u64 },
     /// No cluster: a measured load on Kafka's brokers.
     Kafka(KafkaLoad),
+    /// Such a load, by the same client, on the Kafka port of the variant's nodes.
+    Port(KafkaLoad),
 }
 
 /// The load of one producer on a new topic with three copies, which one consumer follows.
@@ -166,6 +168,14 @@ impl Variant {
     pub fn kafka_load(&self) -> Option<KafkaLoad> {
         match self.steps[..] {
             [Kafka(load)] => Some(load),
+            _ => None,
+        }
+    }
+
+    /// Its load, if it runs on the Kafka port.
+    pub fn port_load(&self) -> Option<KafkaLoad> {
+        match self.steps[..] {
+            [Port(load)] => Some(load),
             _ => None,
         }
     }
@@ -767,13 +777,18 @@ macro_rules! kafka_full {
 #[rustfmt::skip]
 fn kafka() -> Vec<Case> {
     let beside = |name, about, millrace: Variant, load: KafkaLoad| {
+        let port = variant("port", &[Port(load)]).set("cluster.stream_shards=16");
         let mut case = case(name, about)
             .with(millrace.watched(Watch::Files))
+            .with(port)
             .with(variant("kafka", &[Kafka(load)]))
             .with(variant("flushed", &[Kafka(KafkaLoad { is_flushed: true, ..load })]));
         for over in ["kafka", "flushed"] {
             for figure in [RecordsPerS, P50Ms, P99Ms, KeptPerByte, DevicePerByte] {
                 case = case.ratio("millrace", over, figure);
+            }
+            for figure in [RecordsPerS, P50Ms, P99Ms] {
+                case = case.ratio("port", over, figure);
             }
         }
         case

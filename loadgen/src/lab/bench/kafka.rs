@@ -19,6 +19,7 @@ use super::figures::Figure::*;
 use super::figures::Figures;
 use super::limits::{device_bytes, flush};
 use crate::Failure;
+use crate::lab::cluster::Cluster;
 use crate::lab::{require, retry, say};
 use crate::net::nodes::Process;
 use crate::records::payload::{Payload, PayloadMaker, Texts};
@@ -163,6 +164,26 @@ impl Kafka {
         let mut figures = figures?;
         say(&format!("{:<12} {}", "", line(&figures)));
         figures.insert(KafkaWarmupS, self.warmed_s);
+        Ok(figures)
+    }
+
+    /// Lets the warm client load the Kafka port of a new cluster. The brokers stay suspended.
+    pub fn measure_port(
+        &mut self,
+        cluster: &Cluster,
+        load: &KafkaLoad,
+        warmup_s: f64,
+        seconds: f64,
+    ) -> Result<Figures, Failure> {
+        self.java.write("values", values(load.record_bytes))?;
+        let command = command(load, "bench", warmup_s, seconds);
+        let command = format!("{command} brokers={}", cluster.kafka_addresses().join(","));
+        self.client.process.signal(libc::SIGCONT);
+        let answer = self.ask(&command, warmup_s + seconds);
+        self.client.process.signal(libc::SIGSTOP);
+        let answer: Answer = serde_json::from_str(&answer?).map_err(Failure::failed)?;
+        let figures = answer.figures(load);
+        say(&format!("{:<12} {}", "", line(&figures)));
         Ok(figures)
     }
 

@@ -175,6 +175,13 @@ impl<'a> Runner<'a> {
             round.figures = kafka.measure(&load, self.args.warmup, seconds)?;
             return Ok(());
         }
+        if let Some(load) = side.variant.port_load() {
+            let kafka = self.kafka.as_mut().expect("it starts before its cases");
+            let nodes = Nodes::up(side, &self.args.set.join(" "))?;
+            let warmup_s = self.args.warmup.max(side.case.least_warmup_s);
+            round.figures = kafka.measure_port(&nodes.cluster, &load, warmup_s, seconds)?;
+            return Ok(());
+        }
         let before = self.disk_before()?;
         let steps = Steps {
             side,

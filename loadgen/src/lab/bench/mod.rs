@@ -116,7 +116,7 @@ pub fn bench(args: &BenchArgs) -> Result<bool, Failure> {
     check_flags(args)?;
     let (builds, paths) = (builds(args)?, args.paths.checked()?);
     let mut variants = cases.iter().flat_map(|case| &case.variants);
-    let has_kafka = variants.any(|it| it.kafka_load().is_some());
+    let has_kafka = variants.any(|it| it.kafka_load().or(it.port_load()).is_some());
     let jars = has_kafka.then(|| kafka::check(args.kafka.as_deref()));
     let jars = jars.transpose()?;
     catch_signals();

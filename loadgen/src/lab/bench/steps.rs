@@ -87,6 +87,7 @@ impl Nodes {
             is_tls,
             is_hand_written: build.is_hand_written && !variant.is_untouched,
             is_untouched: variant.is_untouched,
+            has_kafka: variant.port_load().is_some(),
             fault: build.fault.clone(),
             ..Setup::default()
         };
@@ -211,7 +212,9 @@ impl Steps<'_> {
             Step::Settle => wait_until_quiet(&cluster.node_pids()?)?,
             Step::Idle(seconds) => self.idle(cluster, seconds, figures)?,
             Step::Restart => restart(cluster, figures)?,
-            Step::Fio { .. } | Step::Kafka(_) => unreachable!("such a variant has no cluster"),
+            Step::Fio { .. } | Step::Kafka(_) | Step::Port(_) => {
+                unreachable!("it is the only step")
+            }
         }
         Ok(())
     }

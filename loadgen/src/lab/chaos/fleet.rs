@@ -55,6 +55,8 @@ pub struct Fleet {
     /// The base port of each node.
     ports: Vec<u16>,
     is_star: bool,
+    /// Whether new nodes get the Kafka port.
+    pub has_kafka: bool,
     mounted: Vec<PathBuf>,
 }
 
@@ -74,6 +76,7 @@ impl Fleet {
             nodes: (0..nodes).map(|_| None).collect(),
             ports: vec![PORT; nodes.into()],
             is_star,
+            has_kafka: false,
             mounted: Vec::new(),
         };
         for node in fleet.ids() {
@@ -343,7 +346,7 @@ impl Fleet {
     fn settings(&self, node: u16) -> Vec<String> {
         let cpus = thread::available_parallelism().map_or(1, |count| count.get() as u16);
         let kept_bytes = self.kept_segments() * SEGMENT_BYTES;
-        vec![
+        let mut settings = vec![
             format!("cores.cpus=[{}]", (node - 1) % cpus),
             format!("cluster.shards={}", self.cluster_of(node).len()),
             format!("cluster.stream_shards={}", super::tenants::POOL),
@@ -353,7 +356,11 @@ impl Fleet {
             format!("log.scrub_bytes_per_s={}", 64 << 20),
             "log.retention=fifo".to_owned(),
             format!("log.retention_bytes={kept_bytes}"),
-        ]
+        ];
+        if self.has_kafka {
+            settings.push(format!("kafka.listen={}", super::kafka::address(node)));
+        }
+        settings
     }
 
     /// Starts a stopped node and returns at once. `clock_ms` is its clock skew, which only the

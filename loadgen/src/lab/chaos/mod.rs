@@ -11,6 +11,7 @@ mod crew;
 mod faults;
 mod fleet;
 pub mod history;
+mod kafka;
 pub(super) mod load;
 mod mover;
 mod net;
@@ -103,6 +104,9 @@ pub struct ChaosArgs {
     /// Keep one group with workers in Rust, Node and this Python, which has the package
     #[arg(long, value_name = "PYTHON", conflicts_with = "star")]
     workers: Option<PathBuf>,
+    /// Keep an idempotent producer and a group at the Kafka port; needs kcat
+    #[arg(long, conflicts_with_all = ["star", "workers"])]
+    kafka: bool,
 }
 
 impl ChaosArgs {
@@ -169,6 +173,7 @@ pub fn chaos(args: &ChaosArgs) -> Result<bool, Failure> {
     say(&format!("seed {seed}, {nodes} nodes, {} s", args.seconds));
     let net = Net::new(&args.net);
     let mut fleet = Fleet::new(&paths, &net, args.faulty.as_deref(), nodes, args.star)?;
+    fleet.has_kafka = args.kafka;
     let result = fleet.found();
     let result =
         result.and_then(|()| disturbed(args, &paths, &net, &mut fleet, seed, clock as u32));
@@ -281,7 +286,7 @@ fn setting(args: &ChaosArgs, fleet: &Fleet, seed: u64, run: u32) -> Setting {
 type Running<T> = Option<std::thread::JoinHandle<T>>;
 type Worked = Result<String, Failure>;
 
-/// Starts one of the two users of the pool.
+/// Starts one of the users of the pool.
 fn use_streams(
     args: &ChaosArgs,
     paths: &Paths,
@@ -289,6 +294,10 @@ fn use_streams(
     fleet: &Fleet,
 ) -> Result<(Running<Tenants>, Running<Worked>), Failure> {
     let (setting, operator) = (setting.clone(), fleet.credentials()?);
+    if args.kafka {
+        let clients = kafka::Clients::new(setting, paths, operator)?;
+        return Ok((None, Some(std::thread::spawn(|| clients.run()))));
+    }
     let Some(python) = &args.workers else {
         return Ok((Some(Tenants::start(setting, operator)), None));
     };

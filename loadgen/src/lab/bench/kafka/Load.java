@@ -37,6 +37,7 @@ import org.apache.kafka.common.serialization.ByteArraySerializer;
  *
  * <pre>
  * load topic=NAME KEY=VALUE...   creates the topic and loads it
+ * load brokers=LIST topic=...    the same at other brokers
  * delete topic=NAME
  * </pre>
  *
@@ -77,8 +78,7 @@ public final class Load {
     }
 
     public static void main(String[] arguments) {
-        try (Admin admin = Admin.create(Map.of("bootstrap.servers", arguments[0]))) {
-            await("the brokers", () -> admin.describeCluster().nodes().get().size() == COPIES);
+        try (Admin admin = connect(arguments[0])) {
             System.out.println("{}");
             var input = new BufferedReader(new InputStreamReader(System.in));
             for (String line = input.readLine(); line != null; line = input.readLine()) {
@@ -91,6 +91,12 @@ public final class Load {
         }
     }
 
+    private static Admin connect(String brokers) throws Exception {
+        Admin admin = Admin.create(Map.of("bootstrap.servers", brokers));
+        await("the brokers", () -> admin.describeCluster().nodes().get().size() == COPIES);
+        return admin;
+    }
+
     private static String obey(String[] command, Admin admin, String brokers) throws Exception {
         Map<String, String> words = new HashMap<>();
         for (String word : Arrays.copyOfRange(command, 1, command.length)) {
@@ -99,7 +105,13 @@ public final class Load {
         }
         switch (command[0]) {
             case "load":
-                return new Load(brokers, words).run(admin);
+                String others = words.get("brokers");
+                if (others == null) {
+                    return new Load(brokers, words).run(admin);
+                }
+                try (Admin theirs = connect(others)) {
+                    return new Load(others, words).run(theirs);
+                }
             case "delete":
                 admin.deleteTopics(List.of(words.get("topic"))).all().get();
                 return "{}";
