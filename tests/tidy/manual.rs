@@ -156,7 +156,7 @@ fn every_key_that_the_pages_name_is_one() {
         .expect("millrace runs");
     let printed = String::from_utf8_lossy(&printed.stdout).into_owned();
     let sections = [
-        "node.", "cluster.", "cores.", "log.", "link.", "tls.", "bucket.",
+        "node.", "cluster.", "cores.", "log.", "link.", "tls.", "bucket.", "kafka.",
     ];
     let mut seen = 0;
     for name in quoted() {
