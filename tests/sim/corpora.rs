@@ -114,6 +114,12 @@ fn records_as_json() {
 }
 
 #[test]
+fn batches_of_kafkas_producers() {
+    play_all("kafka", fuzz::kafka::play);
+    play_all("kafka", |bytes| play_damaged(bytes, fuzz::kafka::play));
+}
+
+#[test]
 fn sessions_of_clients() {
     play_all("client", fuzz::client::play);
 }

@@ -11,6 +11,7 @@
 //! | `counted` | take a count or a seed | again in `long`, in full; if ignored, only there |
 //! | `soak` | wait for minutes | ignored; in `long`, all at once and beside the simulator |
 //! | `timed` | judge or measure a time | ignored; in `long`, one at a time |
+//! | `other_clients` | need Go and Kafka's other clients | ignored; in `long`, as `kafka_clients` |
 //! | `released_program` | need the last release | ignored; in `release` |
 
 #[path = "../support/mod.rs"]
@@ -33,6 +34,7 @@ mod history;
 mod hostile;
 mod hung_core;
 mod hung_disk;
+mod kafka;
 mod kills;
 mod load;
 mod memory;

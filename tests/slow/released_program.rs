@@ -3,6 +3,7 @@
 //! `RELEASED_MILLRACE` names that program, and `scripts/released` builds it.
 
 use crate::founding::{assert_takes_a_node_made_by_init, with_secret};
+use crate::kafka;
 use crate::packing::{SMALL, append_awaited, assert_holds, packed_files, wait_until_packed};
 use crate::resize::rig::{Load, Rig};
 use crate::runbooks::Runbook;
@@ -98,6 +99,50 @@ fn a_cluster_made_by_init_is_upgraded_node_by_node() {
     // The release has made this join.token.
     let d = Machine::joining(&a.invitation());
     succeeds(a.command(&format!("node add {}", d.address)));
+}
+
+#[test]
+#[ignore = "scripts/check release runs it"]
+fn a_rolling_restart_switches_the_kafka_port_on() {
+    let mut machines = [(); 3].map(|()| Machine::new());
+    let founds = format!("{} --set cluster.stream_shards=4", Machine::SMALL);
+    let joins = machines[0].invitation();
+    for (machine, flags) in machines.iter_mut().zip([&founds, &joins, &joins]) {
+        succeeds(as_released(machine.init(flags)));
+        machine.start_with(as_released(machine.command("serve")));
+    }
+    let [a, b, c] = &machines;
+    for words in [
+        &format!("node add {} {}", b.address, c.address),
+        "stream create orders --shards 1",
+    ] {
+        succeeds(as_released(a.command(words)));
+    }
+    assert_appended(&feed(
+        as_released(a.command("append --stream orders")),
+        "old\n",
+    ));
+
+    let ports = [(); 3].map(|()| kafka::free_address());
+    for (upgraded, (machine, port)) in (1..).zip(machines.iter_mut().zip(&ports)) {
+        machine.stop();
+        machine.start_with(machine.command(&format!("serve --set kafka.listen={port}")));
+        let said = succeeds(machine.command("status --wait 60"));
+        assert_eq!(
+            said.matches("has no Kafka port").count(),
+            3 - upgraded,
+            "{said}"
+        );
+    }
+    kafka::produce(&ports[0], "orders", "new\n");
+    assert_eq!(kafka::consume(&ports[1], "orders"), "old\nnew\n");
+    kafka::produce(&ports[2], "a.b", "tea\n");
+    let read = |name| {
+        succeeds(as_released(
+            machines[0].command(&format!("read --stream {name}")),
+        ))
+    };
+    assert_eq!(["orders", "a_-b"].map(read), ["old\nnew\n", "tea\n"]);
 }
 
 #[test]

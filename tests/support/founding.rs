@@ -13,11 +13,12 @@ use std::process::Command;
 pub const SMALL_POOL: u16 = 2;
 
 /// The keys that `init` itself must get: it stores them, binds them, or checks the pool by them.
-const KEYS_OF_INIT: [&str; 7] = [
+const KEYS_OF_INIT: [&str; 8] = [
     "cluster.id",
     "cluster.shards",
     "cluster.stream_shards",
     "cores.count",
+    "kafka.listen",
     "log.max_block_bytes",
     "log.segment_bytes",
     "node.admin",

@@ -100,9 +100,9 @@ pub async fn run(worker: Arc<Worker>, letters: Letters) {
             LONG_PAUSE
         };
         if end == End::ForeignRecords {
-            let why = "the stream __kafka_groups was made by another program or a later version, so \
-                       no group can work; fix: upgrade this node, or run `millrace stream delete \
-                       __kafka_groups`, which deletes the offsets of all groups";
+            let why = "the stream __kafka_groups was made by another program or a later version, \
+                       so no group can work; fix: upgrade this node, or run `millrace stream \
+                       delete __kafka_groups`, which deletes the offsets of all groups";
             shared.note_trouble(why.to_owned());
         }
     }

@@ -199,7 +199,7 @@ impl Catalog {
         }
     }
 
-    /// Makes a change in a task of its own, so that a client that hangs up leaves nothing half done.
+    /// Makes a change in a task of its own, so a client that hangs up leaves nothing half done.
     pub async fn change(self: &Arc<Self>, change: Change) -> Result<Arc<Topics>, Refusal> {
         let catalog = self.clone();
         let task = tokio::spawn(async move {

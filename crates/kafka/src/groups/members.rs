@@ -192,7 +192,7 @@ impl Members {
         let member = self.all.get_mut(&own).expect("it was checked");
         member.heard_ms = turn.now_ms;
         let is_same = member.profile.protocols == join.profile.protocols;
-        // A stable group's leader joins to ask for a rebalance. Any other member has lost an answer.
+        // A stable group's leader joins to ask for a rebalance. Any other has lost an answer.
         let may_repeat =
             self.phase == Phase::Syncing || self.phase == Phase::Stable && own != self.leader;
         if is_same && may_repeat {

@@ -245,7 +245,8 @@ mod tests {
             (
                 Change::Group("g".into(), Some(group)),
                 b"MRKG\x01\x01\x02g",
-                b"\0\x06\x04\x08\x02\x02k\x02p\x02m\x02\x02m\x01\x02c\x02h\x0c\x0e\x02a\x02\x02p\x02s",
+                b"\0\x06\x04\x08\x02\x02k\x02p\x02m\x02\
+                  \x02m\x01\x02c\x02h\x0c\x0e\x02a\x02\x02p\x02s",
             ),
         ]
     }

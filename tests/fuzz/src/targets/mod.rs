@@ -17,6 +17,8 @@ pub mod frame;
 pub mod gateway;
 #[cfg(feature = "node")]
 pub mod json;
+#[cfg(feature = "node")]
+pub mod kafka;
 pub mod peer;
 #[cfg(feature = "node")]
 pub mod plans;

@@ -1,0 +1,99 @@
+//! Seven more clients with their default settings, each through the same story.
+//!
+//! Each program in `clients/` takes the brokers, and then `produce CODEC` or `consume COUNT`. The
+//! first sends each line of its input to `orders`, as key and value, with the header `from=shop`.
+//! The second prints so many values as the group `billing`, and commits them.
+//! `scripts/setup --kafka-clients` fetches their libraries.
+
+use super::{consume, here, java_with, numbered, set_of, sites, tools};
+use crate::support::{Cluster, die_with_us, feed, succeeds, text};
+use std::process::Command;
+
+fn client(name: &str, cluster: &Cluster, words: &str) -> Command {
+    let tools = tools("kafka-clients");
+    let with = |program: &std::path::Path, argument: &std::path::Path| {
+        let mut command = Command::new(program);
+        command
+            .arg(argument)
+            .env("NODE_PATH", tools.join("node_modules"));
+        die_with_us(&mut command);
+        command
+    };
+    let mut command = match name {
+        "java-3" => java_with(&tools.join("jars"), cluster, here("clients/Client.java")),
+        "kafkajs" => with("node".as_ref(), &here("clients/client.cjs")),
+        "kafka-python" | "confluent-kafka" => {
+            let mut python = with(&tools.join("python/bin/python"), &here("clients/client.py"));
+            python.arg(name);
+            python
+        }
+        _ => with(&tools.join("go-clients"), name.as_ref()),
+    };
+    command.arg(cluster.brokers()).args(words.split(' '));
+    command
+}
+
+fn sorted(lines: &str) -> String {
+    let mut numbers = Vec::from_iter(lines.lines().map(|it| it.parse::<u32>().unwrap()));
+    numbers.sort_unstable();
+    numbers.iter().map(|it| format!("{it}\n")).collect()
+}
+
+/// The client produces in each codec, and its group resumes after the loss of a node.
+fn works(name: &str, codecs: &[&str]) {
+    let mut cluster = set_of(3).started();
+    cluster.create("orders", 3);
+    let mut sent = 0;
+    for is_whole in [true, false] {
+        let first = sent;
+        for codec in if is_whole { codecs } else { &codecs[..1] } {
+            let producer = client(name, &cluster, &format!("produce {codec}"));
+            let output = feed(producer, numbered(sent..sent + 20));
+            assert!(output.status.success(), "{}", text(&output.stderr));
+            sent += 20;
+        }
+        let read = succeeds(client(name, &cluster, &format!("consume {}", sent - first)));
+        assert_eq!(sorted(&read), numbered(first..sent));
+        if is_whole {
+            cluster.kill(1);
+        }
+    }
+    let native = succeeds(cluster.command("read --stream orders"));
+    assert_eq!(sorted(&native), numbered(0..sent));
+    for line in consume(&cluster.brokers(), "orders -f %k|%s|%h\\n").lines() {
+        let number = line.split('|').next().unwrap();
+        assert_eq!(line, format!("{number}|{number}|from=shop"));
+    }
+}
+
+const ALL: &[&str] = &["none", "gzip", "snappy", "lz4", "zstd"];
+
+#[test]
+#[ignore = "scripts/check long runs it"]
+fn three_clients_in_go_work() {
+    for name in ["franz-go", "sarama", "kafka-go"] {
+        works(name, ALL);
+    }
+}
+
+#[test]
+#[ignore = "scripts/check long runs it"]
+fn two_clients_in_python_work() {
+    works("kafka-python", &ALL[..2]);
+    works("confluent-kafka", ALL);
+}
+
+#[test]
+#[ignore = "scripts/check long runs it"]
+fn the_java_client_of_kafka_3_works() {
+    works("java-3", ALL);
+}
+
+#[test]
+#[ignore = "scripts/check long runs it"]
+fn kafkajs_works_and_skips_no_new_record_after_a_forced_promotion() {
+    works("kafkajs", &ALL[..2]);
+    let site = sites::promoted_with_a_commit_past_the_end();
+    let read = succeeds(client("kafkajs", &site, "consume 200"));
+    assert_eq!(read, numbered(1000..1200));
+}

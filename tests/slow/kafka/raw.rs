@@ -1,0 +1,110 @@
+//! Raw requests: the same ones to Apache Kafka and to us, and those that no client would send.
+
+use super::{free_address, here, java, set_of, tools};
+use crate::support::{Cluster, die_with_us, succeeds, text, wait_until};
+use loadgen::local::process::{Process, log_to};
+use std::net::TcpStream;
+use std::process::Command;
+
+fn python(script: &str, arguments: &[&str]) -> Command {
+    let mut command = Command::new("python3");
+    command.arg("-B").arg(here(script)).args(arguments);
+    command.env("KAFKA_JARS", tools("kafka"));
+    die_with_us(&mut command);
+    command
+}
+
+/// Runs a program that must succeed, and may take minutes. It must have its own time limits.
+#[track_caller]
+fn runs(mut command: Command) -> String {
+    let output = command.output().expect("the program starts");
+    let (out, err) = (text(&output.stdout), text(&output.stderr));
+    assert!(output.status.success(), "{command:?}: {out}{err}");
+    out
+}
+
+/// A single broker of Apache Kafka, and its address.
+fn start_kafka(beside: &Cluster) -> (Process, String) {
+    let (address, controller) = (free_address(), free_address());
+    let settings = format!(
+        "process.roles=broker,controller\nnode.id=1\nlog.dirs=kafka\n\
+         listeners=PLAINTEXT://{address},CONTROLLER://{controller}\n\
+         controller.listener.names=CONTROLLER\ncontroller.quorum.bootstrap.servers={controller}\n\
+         offsets.topic.replication.factor=1\noffsets.topic.num.partitions=1\n"
+    );
+    std::fs::write(beside.file("kafka.properties"), settings).unwrap();
+    let mut format = java(beside, "kafka.tools.StorageTool");
+    format.args("format --standalone -t bWlsbHJhY2Utb3JhY2xlMQ -c kafka.properties".split(' '));
+    runs(format);
+    let mut serve = java(beside, "kafka.Kafka");
+    log_to(serve.arg("kafka.properties"), &beside.file("kafka.log")).unwrap();
+    let process = Process::start(&mut serve).unwrap();
+    wait_until("Kafka listens", || TcpStream::connect(&address).is_ok());
+    (process, address)
+}
+
+/// Runs a case of `hardships.py` at a node with the smallest budget.
+fn endures(case: &str, seed: u64) {
+    let cluster = set_of(1).with("kafka.memory_bytes = 67108864").started();
+    let (pid, seed) = (cluster.node(1).pid().to_string(), seed.to_string());
+    let said = runs(python(
+        "hardships.py",
+        &[case, &cluster.brokers(), &pid, &seed],
+    ));
+    print!("{said}");
+    assert!(!cluster.log(1).contains("panicked"), "{}", cluster.log(1));
+    succeeds(cluster.command("status"));
+}
+
+#[test]
+fn forgotten_producers_go_on() {
+    endures("forgotten", 0);
+}
+
+mod alone {
+    #[test]
+    fn bombs_and_stalled_consumers_stay_within_the_budget() {
+        super::endures("greedy", 0);
+    }
+}
+
+mod counted {
+    use super::*;
+    use crate::support::counts::seed;
+
+    #[test]
+    fn every_answer_is_that_of_apache_kafka() {
+        let mut cluster = set_of(1).pool(128);
+        cluster.let_anyone_control();
+        cluster.start_all();
+        let (_kafka, theirs) = start_kafka(&cluster);
+        let arguments = [&*theirs, &cluster.brokers(), &seed().to_string()];
+        print!("{}", runs(python("differential.py", &arguments)));
+    }
+
+    #[test]
+    fn a_damaged_request_ends_only_its_connection() {
+        endures("damaged", seed());
+    }
+}
+
+mod timed {
+    use super::*;
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn a_coordinator_loads_a_million_commits_within_five_seconds() {
+        let mut cluster = set_of(1).pool(64).started();
+        runs(python(
+            "hardships.py",
+            &["commits", &cluster.brokers(), "0", "0"],
+        ));
+        cluster.kill(1);
+        cluster.start_node(1);
+        let said = runs(python(
+            "hardships.py",
+            &["resumed", &cluster.brokers(), "0", "0"],
+        ));
+        print!("{said}");
+    }
+}

@@ -1,0 +1,91 @@
+//! TLS and tokens at the Kafka port.
+
+use super::{consume, consume_in_group, kcat, produce, set_of};
+use crate::support::{Cluster, feed, finish, succeeds, tail, text, wait_until};
+use loadgen::local::process::{Process, log_to};
+
+/// The flags with which `kcat` uses TLS and this token.
+fn login(cluster: &Cluster, token: &str) -> String {
+    format!(
+        "-X security.protocol=SASL_SSL -X ssl.ca.location={} -X sasl.mechanism=PLAIN \
+         -X sasl.username=any -X sasl.password={token}",
+        cluster.home(1).ca_file().display()
+    )
+}
+
+/// Makes the token `shop` for the topic `orders.v1` and the group `billing`.
+pub fn shop_token(cluster: &Cluster) -> String {
+    let path = cluster.file("shop.token");
+    let mut new = cluster.command_on(1, "token new shop --append=orders.v1 --read=orders.v1");
+    new.args(["--cursors=billing", "--out"]).arg(&path);
+    succeeds(new);
+    std::fs::read_to_string(path).unwrap().trim().to_owned()
+}
+
+/// A node as `init --secure-clients` leaves it, and its Kafka port.
+fn secured() -> (Cluster, String) {
+    let mut cluster = set_of(1).started();
+    let (brokers, path) = (
+        cluster.brokers(),
+        cluster.home(1).folder.join("access.toml"),
+    );
+    cluster.stop(1);
+    let rules = std::fs::read_to_string(&path).unwrap();
+    std::fs::write(path, rules.split("[anonymous]").next().unwrap()).unwrap();
+    let cluster = cluster.with("tls.clients = \"require\"").started();
+    wait_until("the port is open", || {
+        std::net::TcpStream::connect(&brokers).is_ok()
+    });
+    (cluster, brokers)
+}
+
+#[test]
+fn a_token_gives_only_its_rights_and_its_revocation_ends_a_waiting_fetch() {
+    let (cluster, brokers) = secured();
+    let shop = login(&cluster, &shop_token(&cluster));
+    produce(&brokers, &format!("orders.v1 {shop}"), "tea\n");
+    assert_eq!(consume(&brokers, &format!("orders.v1 {shop}")), "tea\n");
+    assert_eq!(
+        consume_in_group(&brokers, &format!("{shop} orders.v1")),
+        "tea\n"
+    );
+    let listed = succeeds(kcat(&brokers, &format!("-L {shop}")));
+    assert!(
+        listed.contains("1 topics") && listed.contains("orders.v1"),
+        "{listed}"
+    );
+
+    let wrong = login(&cluster, &"0".repeat(64));
+    for (words, said) in [
+        (
+            format!("-P -t default {shop}"),
+            "Topic authorization failed",
+        ),
+        (
+            format!("-C -e -t default {shop}"),
+            "Topic authorization failed",
+        ),
+        (
+            format!("-G other -e {shop} orders.v1"),
+            "Group authorization failed",
+        ),
+        (format!("-L -m 2 {wrong}"), "SASL authentication error"),
+        ("-L -m 2".to_owned(), "Failed to acquire metadata"),
+    ] {
+        let output = feed(kcat(&brokers, &words), "milk\n");
+        assert!(text(&output.stderr).contains(said), "{words}: {output:?}");
+        assert!(!output.status.success(), "{words}");
+    }
+    assert_eq!(finish(cluster.command("read --shard 0")).stdout, b"");
+
+    let words = format!("-C -u -t orders.v1 -X fetch.wait.max.ms=30000 {shop}");
+    let (mut waiting, log) = (kcat(&brokers, &words), cluster.file("kcat.log"));
+    waiting.args(["-o", "-1"]);
+    log_to(&mut waiting, &log).unwrap();
+    let mut waiting = Process::start(&mut waiting).unwrap();
+    wait_until("the consumer has read", || tail(&log).contains("tea"));
+    succeeds(cluster.command_on(1, "token revoke shop"));
+    feed(cluster.command("append --stream orders.v1"), "secret\n");
+    wait_until("the consumer ends", || waiting.ended().is_some());
+    assert!(!tail(&log).contains("secret"), "{}", tail(&log));
+}
