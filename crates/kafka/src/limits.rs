@@ -21,7 +21,7 @@ pub const CONNECTION_REQUESTS: usize = 64;
 
 /// What a batch may unpack to: no block is larger. More is `MESSAGE_TOO_LARGE`.
 pub const UNPACKED_BYTES: usize = 16 << 20;
-/// A Fetch answer ends after the batch that reaches this size.
+/// The records of a Fetch answer. Only its first batch may be larger.
 pub const FETCH_BYTES: usize = 4 << 20;
 /// Answers up to this size have a reserve of memory. While the rest is taken, a Fetch asks for half
 /// as much, so that stalled consumers hold up no others.

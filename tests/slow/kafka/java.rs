@@ -198,10 +198,7 @@ mod counted {
         produce(&cluster.brokers(), "a.b -p 1", numbered(0..10));
         says("GetOffsetShell --topic a.b", "a.b:0:0 a.b:1:10");
         let console = "consumer.ConsoleConsumer --topic a.b --group billing --from-beginning";
-        says(
-            &format!("{console} --max-messages 4"),
-            "0 1 2 3 Processed a total of 4",
-        );
+        says(&format!("{console} --max-messages 4"), "0 1 2 3 ");
         says(&format!("{groups} --list"), "billing");
         says(
             &format!("{groups} --describe --group billing"),

@@ -4,6 +4,7 @@ import random
 import struct
 import time
 from collections.abc import Callable
+from itertools import product
 from typing import Any
 
 from wire import (
@@ -199,6 +200,18 @@ def fetches(it: Trial, end: int) -> None:
     time.sleep(0.2)
     Connection(it.address).ask("Produce", 9, **produce_body(it.name, batch(it.records(2))))
     it.keep("woken", it.to.receive())
+
+
+def limits(it: Trial) -> None:
+    """Only the first batch of an answer may exceed the limit of its partition, or of the whole."""
+    create(it.to, it.name, 3)
+    for partition in [0, 1, 2] * 3:
+        data = batch([(START_MS, None, bytes(1000), [])])
+        it.to.ask("Produce", 9, **produce_body(it.name, data, partition))
+    for whole, each in product([1, 1500, 3500, 4500, 9000], [1, 2500, 9000]):
+        partitions = [{"Partition": index, "PartitionMaxBytes": each} for index in range(3)]
+        topics = [{"Topic": it.name, "Partitions": partitions}]
+        it.ask(f"{whole} and {each}", "Fetch", it.version, MaxBytes=whole, Topics=topics)
 
 
 def positions(it: Trial) -> None:
@@ -447,6 +460,7 @@ STORIES: list[tuple[Callable[[Trial], None], list[int]]] = [
     (metadata, list(range(13))),
     (topics, list(range(1, 8))),
     (records, list(range(3, 13))),
+    (limits, [4, 12]),
     (bad_batches, [3, 9]),
     (sequences, list(range(5))),
     (group, list(range(8))),

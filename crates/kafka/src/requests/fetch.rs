@@ -13,6 +13,7 @@ use crate::limits::{
 };
 use crate::port::Memory;
 use crate::records::Damaged;
+use bytes::Bytes;
 use futures_lite::future::poll_once;
 use kafka_protocol::messages::fetch_request::FetchPartition;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
@@ -50,6 +51,8 @@ struct Gathered {
     bytes: usize,
     /// An error, or records that did not fit: waiting would gain nothing.
     is_final: bool,
+    /// A batch did not fit into the whole answer, so no more are read.
+    is_full: bool,
     /// Whether the end of a shard is not followed yet, so that no bell would ring.
     is_unwatched: bool,
     room: Option<OwnedSemaphorePermit>,
@@ -58,7 +61,7 @@ struct Gathered {
 /// What the memory of an attempt allows.
 #[derive(Clone, Copy)]
 struct Share {
-    /// The answer ends after the batch that reaches this size.
+    /// Only its first batch may make the answer longer.
     wanted_bytes: usize,
     /// A longer answer must reserve anew.
     held_bytes: usize,
@@ -247,7 +250,7 @@ impl Wanted<'_> {
 
 impl Gathered {
     fn has_room(&self, most: usize) -> bool {
-        self.bytes == 0 || self.bytes < most
+        self.bytes == 0 || self.bytes < most && !self.is_full
     }
 
     async fn await_read(
@@ -296,21 +299,10 @@ impl Gathered {
             Source::End(end) => Ok(end),
             Source::Core => unreachable!("the core has answered"),
             Source::Tail(found) => {
-                let room = if self.has_room(most) {
-                    (most - self.bytes).max(1)
-                } else {
-                    0
-                };
-                let room = room.min(wanted.bytes().max(1));
-                translate(&found, wanted.offset(), room)
-                    .map_err(|_| Error::CorruptMessage)
-                    .map(|(records, next)| {
-                        let end = found.last().map_or(0, |it| it.ok.high_watermark.0);
-                        self.bytes += records.len();
-                        self.is_final |= next < end;
-                        part.records = Some(records.into());
-                        end
-                    })
+                let end = found.last().map_or(0, |it| it.ok.high_watermark.0);
+                let records = self.translate(&found, wanted, most, end);
+                part.records = Some(records.clone().unwrap_or_default());
+                records.map(|_| end).map_err(|_| Error::CorruptMessage)
             }
         };
         self.is_final |= end.is_err();
@@ -325,21 +317,38 @@ impl Gathered {
         }
         self.parts.push(part);
     }
-}
 
-/// Whole batches until they reach `room` bytes, and the offset after them.
-fn translate(found: &[Arc<Found>], from: u64, room: usize) -> Result<(Vec<u8>, u64), Damaged> {
-    let (mut records, mut next) = (Vec::new(), from);
-    let mut batches = found.iter().flat_map(|it| it.batches());
-    while records.len() < room
-        && let Some(batch) = batches.next()
-    {
-        match batch.and_then(|it| it.write(next, &mut records).map(|()| it.end())) {
-            Ok(end) => next = next.max(end),
-            // The consumer first gets what lies before the damage.
-            Err(Damaged) if next > from => break,
-            Err(Damaged) => return Err(Damaged),
+    /// The whole batches that fit. As in Kafka, only the first of an answer may exceed the client's
+    /// limits: some clients drop a longer answer, and ask again for ever.
+    fn translate(
+        &mut self,
+        found: &[Arc<Found>],
+        wanted: &Wanted<'_>,
+        most: usize,
+        end: u64,
+    ) -> Result<Bytes, Damaged> {
+        let (mut records, mut next) = (Vec::new(), wanted.offset());
+        let mut batches = found.iter().flat_map(|it| it.batches());
+        while self.has_room(most)
+            && let Some(batch) = batches.next()
+        {
+            let before = records.len();
+            let after = match batch.and_then(|it| it.write(next, &mut records).map(|()| it.end())) {
+                Ok(after) => after,
+                // The consumer first gets what lies before the damage.
+                Err(Damaged) if before > 0 => break,
+                Err(Damaged) => return Err(Damaged),
+            };
+            let total = self.bytes + records.len() - before;
+            if self.bytes > 0 && (total > most || records.len() > wanted.bytes()) {
+                self.is_full = total > most;
+                records.truncate(before);
+                records.shrink_to_fit();
+                break;
+            }
+            (self.bytes, next) = (total, next.max(after));
         }
+        self.is_final |= next < end;
+        Ok(records.into())
     }
-    Ok((records, next))
 }

@@ -37,9 +37,17 @@ pub async fn ask(asked: &Asked, group: &str, request: Request) -> Answer {
         return Err(asked.refuse(Refusal::new(Error::InvalidGroupId, why)).error);
     }
     let answer = asked.shared().coordinator.ask(group, request).await;
-    if answer == Err(Error::GroupMaxSizeReached) {
-        let why = "a group's members and assignments must fit into one batch; fix: split the group";
-        asked.refuse(Refusal::new(Error::GroupMaxSizeReached, why));
+    if let Err(error) = answer {
+        let why = match error {
+            Error::GroupMaxSizeReached => {
+                "a group's members and assignments must fit into one batch; fix: split the group"
+            }
+            Error::InvalidSessionTimeout => {
+                "a session lasts 6 s to 30 minutes; fix: set session.timeout.ms to 45000"
+            }
+            _ => "",
+        };
+        asked.refuse(Refusal::new(error, why));
     }
     asked.allows_group(group).and(answer)
 }

@@ -22,8 +22,8 @@ fn both_systems_get_the_same_load() {
     }
     assert_eq!(cases().count(), 5);
     for case in cases() {
-        let [millrace, kafka, flushed] = &case.variants[..] else {
-            panic!("{} has no three sides", case.name);
+        let [millrace, port, kafka, flushed] = &case.variants[..] else {
+            panic!("{} has no four sides", case.name);
         };
         let Some(Step::Load(flags)) = millrace.steps.last() else {
             panic!("{} ends with no load", case.name);
@@ -36,6 +36,7 @@ fn both_systems_get_the_same_load() {
             millrace.shards
         };
         assert_eq!(ours.readers, Some(1));
+        assert_eq!(port.port_load(), kafka.kafka_load());
         for (variant, is_flushed) in [(kafka, false), (flushed, true)] {
             let load = variant.kafka_load().unwrap();
             let rate = load.rate.map_or(Rate::Max, |it| Rate::Records(it.into()));
