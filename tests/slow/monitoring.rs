@@ -63,8 +63,8 @@ fn the_parser_of_python_reads_the_whole_page() {
 fn the_manual_lists_exactly_the_metrics(set: &Cluster) {
     add_a_cursor(set);
     let (_, reference) = MANUAL.split_once("# Metrics").unwrap();
-    // `node/star/orders.rs` checks the last section.
-    let (reference, _) = reference.split_once("\n## Star").unwrap();
+    // `kafka/records.rs` and `node/star/orders.rs` check the last two sections.
+    let (reference, _) = reference.split_once("\n## The Kafka port").unwrap();
     let cells = reference.lines().filter_map(|row| row.split('|').nth(1));
     let names = cells.flat_map(|cell| cell.split('`').skip(1).step_by(2));
     let listed: BTreeSet<String> = names.map(str::to_owned).collect();

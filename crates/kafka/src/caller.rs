@@ -157,10 +157,15 @@ impl Asked {
     /// A group is a cursor to the rules. Only the right on all cursors covers a name that no cursor
     /// could have.
     pub fn allows_group(&self, group: &str) -> Result<(), Error> {
-        let need = self.need(
-            Need::Cursor(Name::new(group)),
-            Error::GroupAuthorizationFailed,
-        );
-        need.map_err(|it| it.error)
+        let name = Name::new(group);
+        if self.caller.has(Need::Cursor(name)) || self.caller.check(Need::Cursor(name)).is_ok() {
+            return Ok(());
+        }
+        let flag = name.map_or("--cursors".to_owned(), |it| format!("--cursors={it}"));
+        let why =
+            format!("it may not use the group {group:.100}; fix: give it a token made with {flag}");
+        Err(self
+            .refuse(Refusal::new(Error::GroupAuthorizationFailed, why))
+            .error)
     }
 }

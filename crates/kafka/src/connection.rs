@@ -95,8 +95,8 @@ async fn converse(
     timeout(first_time, from.fill_buf()).await??;
     if session.get().is_none() && security.tls().clients == TlsMode::Require {
         return Err(Close::because(
-            "this node requires TLS; fix: set security.protocol to SSL or SASL_SSL, and trust the \
-             cluster's ca.pem",
+            "this node requires TLS; fix: set security.protocol=SASL_SSL (without a token: SSL), \
+             and trust the cluster's ca.pem",
         ));
     }
     let (queue, pending) = mpsc::channel(CONNECTION_REQUESTS);
@@ -235,8 +235,11 @@ impl Reading {
         body: Bytes,
         reserved: Reserved,
     ) -> Result<(), Close> {
-        self.caller.check(Need::Any).map_err(|why| {
-            Close::because(format!("{why} (the password of SASL PLAIN is a token)"))
+        self.caller.check(Need::Any).map_err(|_| {
+            Close::because(
+                "it has no valid token; fix: set security.protocol=SASL_SSL and \
+                 sasl.mechanism=PLAIN, with a token as the password",
+            )
         })?;
         if head.key == ApiKey::Produce {
             drop(self.others.acquire_many(OTHER_REQUESTS).await);

@@ -354,11 +354,7 @@ impl World {
                     start: 0,
                     len: batch.len(),
                     condition: *condition,
-                    attempt: if *is_retry {
-                        Attempt::Retry
-                    } else {
-                        Attempt::First
-                    },
+                    attempt: [Attempt::First, Attempt::Retry][usize::from(*is_retry)],
                 }
             }
             ClientRequest::ConfirmedRead { offset, wait_ms } => {

@@ -1,8 +1,10 @@
 //! What librdkafka and native clients read of each other's records, and what a node refuses.
 
 use super::{consume, consume_in_group, free_address, kcat, numbered, produce, set_of};
+use crate::support::http::get;
 use crate::support::{Cluster, assert_appended, fails, feed, succeeds, text, wait_until};
 use loadgen::random::Random;
+use std::collections::BTreeSet;
 
 #[test]
 fn both_kinds_of_clients_read_each_others_records() {
@@ -32,8 +34,22 @@ fn both_kinds_of_clients_read_each_others_records() {
         let mut rows = said.lines().map(|it| Vec::from_iter(it.split_whitespace()));
         rows.any(|it| it == ["orders_-v1", "billing", "0", "7"])
     });
+    the_manual_lists_exactly_the_metrics(&cluster);
     succeeds(cluster.command("read --stream orders.v1 --group billing"));
     cluster.wait_until_status_says("are both named billing");
+}
+
+fn the_manual_lists_exactly_the_metrics(cluster: &Cluster) {
+    let manual = include_str!("../../../docs/reference/metrics.md");
+    let listed = BTreeSet::from_iter(manual.split('`').filter(|it| it.starts_with("kafka_")));
+    let pages = String::from_iter(cluster.ids().map(|node| get(cluster, node, "/metrics").1));
+    let names = pages
+        .lines()
+        .filter_map(|it| it.strip_prefix("millrace_")?.split(['{', ' ']).next());
+    assert_eq!(
+        BTreeSet::from_iter(names.filter(|it| it.starts_with("kafka_"))),
+        listed
+    );
 }
 
 /// Random values do not compress, and with fixed heads they outgrow the largest batch.

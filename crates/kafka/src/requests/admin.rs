@@ -123,7 +123,7 @@ async fn create_one(
     };
     let (factor, copies) = (wanted.replication_factor, promises.copies);
     if factor != -1 && !(1..=copies as i16).contains(&factor) {
-        let why = format!("each partition has {copies} copies here; fix: ask for 1 to {copies}");
+        let why = format!("the replication factor is {copies} here; fix: ask for that, or less");
         return Err(refused(Error::InvalidReplicationFactor, why));
     }
     let limits = wanted
