@@ -215,6 +215,19 @@ fn the_id_of_a_thousand_shards_passes_the_proxy() {
     assert!(said.contains("out_of_range"), "{said}");
 }
 
+#[test]
+fn only_a_page_of_the_proxys_own_origin_may_append() {
+    let node = Cluster::new(1).shards(1).started();
+    let gateway = Gateway::start(&node);
+    let (_nginx, proxy) = nginx(&node, NGINX, &gateway.http.address);
+    let mut page = gateway.http.clone();
+    page.address.clone_from(&proxy);
+    let post_from = |origin: &str| page.send("POST", SHARD, &[("origin", origin)], b"one");
+    post_from(&format!("http://{proxy}")).ok();
+    // The same host with another port is another origin.
+    post_from("http://127.0.0.1").refused(403, "a web page");
+}
+
 /// By default nginx speaks HTTP/1.0 to the gateway, where a body ends with its connection.
 #[test]
 fn behind_a_plain_proxy_a_follow_that_breaks_off_does_not_look_complete() {
