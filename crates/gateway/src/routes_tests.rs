@@ -53,3 +53,62 @@ fn the_manual_names_every_path_and_parameter() {
         }
     }
 }
+
+/// A value and all values inside it.
+fn all_in(value: &Value) -> Vec<&Value> {
+    let inner = match value {
+        Value::Object(fields) => Vec::from_iter(fields.values()),
+        Value::Array(items) => Vec::from_iter(items),
+        _ => Vec::new(),
+    };
+    let mut all = vec![value];
+    all.extend(inner.into_iter().flat_map(all_in));
+    all
+}
+
+/// Generators choose 32 bits for an integer without a format.
+#[test]
+fn every_integer_in_the_openapi_file_has_a_format_that_holds_its_bounds() {
+    let file: Value = serde_json::from_str(OPENAPI).unwrap();
+    for schema in all_in(&file) {
+        if schema["type"] != "integer" && schema["type"][0] != "integer" {
+            continue;
+        }
+        let fits = match (schema["format"].as_str(), schema.get("maximum")) {
+            (Some("int32"), Some(most)) => most.as_i64().is_some_and(|it| it < 1 << 31),
+            (Some("int64"), most) => most.is_none_or(Value::is_i64),
+            _ => false,
+        };
+        assert!(fits, "{schema}");
+    }
+}
+
+/// In Go, the constructor of the schema `Stream` is `NewStream`.
+#[test]
+fn no_schema_has_a_name_that_generated_go_gives_to_a_helper() {
+    let file: Value = serde_json::from_str(OPENAPI).unwrap();
+    for name in file["components"]["schemas"].as_object().unwrap().keys() {
+        let is_taken = name.starts_with("New") || name.starts_with("Nullable");
+        assert!(!is_taken, "{name}");
+    }
+}
+
+/// Generated clients refuse an unknown field unless the schema allows it, and an unknown value of
+/// an `enum`. They tell the schemas of a `oneOf` apart by such refusals.
+#[test]
+fn generated_clients_accept_the_answers_of_a_later_gateway() {
+    let requests = [
+        "CursorSetting",
+        "Retention",
+        "StreamSettings",
+        "WorkerRequest",
+    ];
+    let file: Value = serde_json::from_str(OPENAPI).unwrap();
+    for (name, schema) in file["components"]["schemas"].as_object().unwrap() {
+        let is_answer = !requests.contains(&name.as_str());
+        assert_eq!(schema["additionalProperties"], is_answer, "{name}");
+        let has_enum = all_in(schema).iter().any(|it| it.get("enum").is_some());
+        assert!(!(is_answer && has_enum), "{name}");
+    }
+    assert!(!OPENAPI.contains("\"oneOf\""));
+}
