@@ -2,6 +2,7 @@
 
 mod consumers;
 mod counter;
+mod generated_clients;
 mod http;
 mod proxy;
 mod sharing;
