@@ -818,7 +818,7 @@ frames! {
         /// The worker's random id.
         worker: u64,
         /// An `Open` of the group's cursor. Its `holder` is new for each time that the worker takes
-        /// the shard.
+        /// the shard. Its `trim_after_s` asks for a lease of so many seconds.
         request: Cursor,
     }
     /// Answers a worker that attends or leaves.

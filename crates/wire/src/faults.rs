@@ -297,6 +297,14 @@ pub enum Fault {
     EndByQuota,
     /// Let a worker return records without a recent renewal.
     NoLocalLease,
+    /// Let a gateway's worker keep a shard that fails, as long as its other shards have records.
+    FailureIsOnlyNotice,
+    /// Let one handled record count for all earlier ones of its shard.
+    HandledCoversEarlier,
+    /// After a rewind, serve the shard whose record has failed like any other.
+    FailedShardKeepsTurn,
+    /// Give every worker the default lease.
+    LeaseIsFixed,
     /// Wait for a source that fails at a damaged block before the wanted one.
     EarlierDamageIgnored,
     /// A leader fetches a damaged block only from its own cluster.
@@ -540,6 +548,10 @@ impl Fault {
         (Fault::NoPause, "no_pause"),
         (Fault::EndByQuota, "end_by_quota"),
         (Fault::NoLocalLease, "no_local_lease"),
+        (Fault::FailureIsOnlyNotice, "failure_is_only_notice"),
+        (Fault::HandledCoversEarlier, "handled_covers_earlier"),
+        (Fault::FailedShardKeepsTurn, "failed_shard_keeps_turn"),
+        (Fault::LeaseIsFixed, "lease_is_fixed"),
         (Fault::EarlierDamageIgnored, "earlier_damage_ignored"),
         (Fault::LeaderAsksNoOutsider, "leader_asks_no_outsider"),
         (Fault::CopyDamagedTail, "copy_damaged_tail"),

@@ -697,6 +697,14 @@ pub const ATTEND_MS: u64 = 1_000;
 /// A worker loses its shards after this long a silence. It outlasts an election and a reconnect.
 pub const WORKER_LEASE_MS: u64 = 10_000;
 
+/// The longest lease that a worker may ask for. A dead worker's shards wait that long. The gateway
+/// refuses a longer one, and a leader shortens it.
+pub const WORKER_LEASE_MOST_S: u32 = 3_600;
+
+/// How far a reader that reports single records gets ahead of a shard's first unhandled record.
+/// The shard then waits. This bounds the reader's memory, and what a crash repeats.
+pub const UNHANDLED_WINDOW_RECORDS: u64 = 10_000;
+
 /// A leader forgets a refused worker after this long. A sound worker looks at least every 4 s, and
 /// then leaves a free shard to the others for up to 3 s.
 pub const WORKER_ASKING_MS: u64 = 8_000;

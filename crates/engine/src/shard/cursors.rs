@@ -8,6 +8,7 @@
 
 use super::Refusal;
 use super::event::CursorOrder;
+use super::groups::Lease;
 use super::{Context, held, stamps};
 use crate::buffers::Buffers;
 use crate::wal::{AppendRefusal, Common};
@@ -42,11 +43,11 @@ pub(super) fn attend(
     let name = body.name.ok_or(Refusal::Plain(Code::NoSuchCursor))?;
     match kind {
         ClaimKind::Leave => cx.groups.forget(name, worker),
-        _ => cx.groups.hear(now, name, worker)?,
+        _ => cx.groups.hear(Lease::of(now, body), name, worker)?,
     }
     let holds = held::cursor(cx, name).is_some_and(|it| it.holder == body.holder && it.holder != 0);
     if holds {
-        cx.groups.renew(now, name);
+        cx.groups.renew(Lease::of(now, body), name);
     }
     Ok(cx.groups.standing(now, name, worker, holds))
 }
@@ -85,7 +86,7 @@ pub(super) fn carry_out(
     }
     if let (Some((ClaimKind::Take, worker)), Some(entry)) = (order.claim, &before)
         && entry.holder != body.holder
-        && let Err(refused) = cx.groups.admit_take(now, entry, worker)
+        && let Err(refused) = cx.groups.admit_take(Lease::of(now, body), entry, worker)
     {
         return Outcome::Refused(refused);
     }
@@ -101,7 +102,9 @@ pub(super) fn carry_out(
         Some(Err(_)) => return Outcome::Refused(Refusal::Plain(Code::LogFailed)),
     }
     match (order.claim, &after) {
-        (Some((ClaimKind::Take, worker)), Ok(Some(entry))) => cx.groups.taken(now, entry, worker),
+        (Some((ClaimKind::Take, worker)), Ok(Some(entry))) => {
+            cx.groups.taken(Lease::of(now, body), entry, worker)
+        }
         (Some((ClaimKind::Release, _)), Ok(Some(entry))) if change.is_some() => {
             cx.groups.released(entry, cx.committed_offset)
         }
