@@ -4,7 +4,7 @@
 //! named after. Any other feature and any fault may still join in. A seed that ever failed becomes
 //! a scenario. Read `set/world.rs` next.
 
-use crate::runs::report::{MOVES, OF_AGE, OF_READERS, OF_STARS, Report};
+use crate::runs::report::{MOVES, OF_AGE, OF_HANDLERS, OF_READERS, OF_STARS, Report};
 use crate::runs::seed::{self, Shape, Wanted};
 use crate::runs::{Script, long, number, run, runs_exactly, scaled};
 
@@ -83,6 +83,14 @@ fn swarm_of_old_sets() {
 fn swarm_of_workers() {
     if let Some(sum) = swarm(crate::workers::run, "swarm_of_workers", 3, 60) {
         assert_none(&sum.missing_among(&OF_READERS));
+    }
+}
+
+/// The same with handlers that fail, take minutes or run side by side.
+#[test]
+fn swarm_of_handlers() {
+    if let Some(sum) = swarm(crate::workers::handlers::run, "swarm_of_handlers", 6, 120) {
+        assert_none(&sum.missing_among(&OF_HANDLERS));
     }
 }
 

@@ -6,10 +6,13 @@
 //!
 //! `reading/all.rs` fetches, and `reading/delivery.rs` knows what was given. `holding.rs` opens and
 //! commits the cursors, and `group.rs` divides the shards. `driver/handle.rs` adds the waiting.
+//! `exchange.rs` runs the reader for one request of a gateway's worker.
 
 mod commits;
+mod exchange;
 mod group;
 mod holding;
+mod lease;
 mod notice;
 mod pace;
 mod plan;
@@ -18,6 +21,7 @@ mod saved;
 pub use crate::reading::all::Ready;
 pub use crate::reading::begin::Mark;
 pub use commits::Outcome;
+pub use exchange::{Exchange, Reply};
 pub use notice::Notice;
 pub use plan::Plan;
 pub use saved::Saved;
@@ -34,8 +38,9 @@ use holding::{Ask, Context, CursorRequests, Holding};
 use millrace_wire::body::MetadataOk;
 use millrace_wire::code::Code;
 use millrace_wire::record::Record;
-use millrace_wire::types::{ConnectionId, Epoch, Offset, ShardId, Time};
+use millrace_wire::types::{ConnectionId, Offset, ShardId, Time};
 use pace::Pace;
+use std::ops::Range;
 
 /// Marks the connections of the cursors' requests.
 const OF_CURSORS: u64 = 1 << 63;
@@ -45,6 +50,8 @@ const GRACE_US: u64 = 2_000_000;
 /// unless reads are confirmed. Otherwise an application that waits for less than a round trip would
 /// never hear of the end.
 const POLLS_AFTER: u64 = 20;
+/// How long a shard waits for the others, if its record has failed again and was rewound.
+const FAILED_AGAIN_US: u64 = 2_000_000;
 
 /// A call does not fit what the reader has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -124,7 +131,9 @@ impl Consuming {
             is_single: !plan.is_all,
             is_sparing: plan.is_sparing,
             fixes_ends: plan.to_current_end && !plan.options.follow,
+            fetch_bytes: None,
         };
+        self.reading.delivery.window = plan.window_records;
         self.shards = vec![plan.options.shard];
         if plan.is_all {
             self.shards = (0..count as u16).map(ShardId).collect();
@@ -147,6 +156,8 @@ impl Consuming {
             self.hold(now, |it, cx| it.restore(cx, &saved, cx.plan.only_renews));
             self.pace = saved.pace;
             self.pace.adapt(now);
+            // What the list leaves over is fetched again by the next request.
+            self.reading.mode.fetch_bytes = self.pace.bytes_for(self.max_records());
         }
         self.stage = Stage::Starting(0, now);
         self.advance(now);
@@ -289,6 +300,7 @@ impl Consuming {
     pub fn save(&self, now: Time) -> Option<Saved> {
         Some(Saved {
             pace: self.pace,
+            lease: self.holding.as_ref()?.lease,
             ..self.worker()?.save(now, &self.reading)
         })
     }
@@ -384,6 +396,9 @@ impl Consuming {
     /// How the call can end now. For `receive`, passing trouble becomes a notice.
     pub fn poll(&mut self, now: Time, is_receive: bool) -> Option<Ready> {
         self.advance(now);
+        while let Some((shard, record)) = self.reading.stuck.pop_first() {
+            self.notices.push(Notice::Unhandled(shard, record));
+        }
         if is_receive && let Err((shard, failure)) = self.take_troubles() {
             return Some(Ready::Failed(shard, failure));
         }
@@ -392,7 +407,7 @@ impl Consuming {
                 Ready::Failed(shard, Failure::OutOfRange { offset, start, .. })
                     if self.plan.skip_missed && offset < start =>
                 {
-                    self.skip(shard, Offset(start));
+                    self.skip(shard, Offset(offset)..Offset(start));
                     self.notices.push(Notice::Missed(shard, start - offset));
                 }
                 Ready::Failed(shard, failure)
@@ -430,10 +445,11 @@ impl Consuming {
     }
 
     /// Goes on at the log's start. The next commit passes the missed records.
-    fn skip(&mut self, shard: ShardId, start: Offset) {
+    fn skip(&mut self, shard: ShardId, missed: Range<Offset>) {
         if let Some(held) = self.reading.delivery.get_mut(shard) {
-            held.give_to((start, Epoch(0)));
+            held.miss(missed);
             self.reading.go_on(shard);
+            self.pass_handled(shard);
         }
     }
 
@@ -515,11 +531,16 @@ impl Consuming {
 
     /// Gives what has arrived, as much as suits the application's pace.
     pub fn give_list(&mut self, now: Time, max_bytes: Option<usize>) -> Option<Records> {
-        let max_records = self.plan.max_records.unwrap_or(self.pace.limit());
+        let max_records = self.max_records();
         let max_bytes = max_bytes.unwrap_or(self.plan.options.max_bytes as usize);
         let list = self.give(now, |it| Some(it.give_list(max_records, max_bytes)))?;
-        self.pace.list = Some((now, list.len() as u64));
+        let bytes = list.batches().iter().map(|it| it.body.len() as u64).sum();
+        self.pace.give(now, list.len() as u64, bytes);
         Some(list)
+    }
+
+    fn max_records(&self) -> u64 {
+        self.plan.max_records.unwrap_or(self.pace.limit())
     }
 }
 
@@ -540,11 +561,41 @@ impl Consuming {
                         .get_mut(shard)
                         .expect("it has the mark")
                         .note_done(mark);
+                    self.pass_handled(shard);
                 }
             }
         }
         self.touch(now);
         Ok(self.take_troubles())
+    }
+
+    /// This one record is handled. It counts as done once all earlier ones of its shard are.
+    pub fn handled(
+        &mut self,
+        now: Time,
+        shard: ShardId,
+        record: Offset,
+    ) -> Result<Outcome, Misuse> {
+        let held = self.reading.delivery.get_mut(shard);
+        let formerly = self.holding.as_ref().map(|it| it.ever_given_end(shard));
+        if Some(record) >= formerly.max(held.as_ref().map(|it| it.ever_given_end())) {
+            return Err(Misuse::NotGiven);
+        }
+        if let Some(held) = held {
+            held.note_handled(record);
+            self.pass_handled(shard);
+        }
+        self.touch(now);
+        Ok(self.take_troubles())
+    }
+
+    fn pass_handled(&mut self, shard: ShardId) {
+        let held = self.reading.delivery.get_mut(shard).expect("it is held");
+        if let Some(mark) = held.pass_handled() {
+            self.reading.seek(shard, Place::Reached(mark));
+        }
+        self.reading.delivery.drop_handled(shard);
+        self.holding.iter_mut().for_each(Holding::wake);
     }
 
     fn touch(&mut self, now: Time) {
@@ -618,26 +669,54 @@ impl Consuming {
         self.calls.last_call = now;
     }
 
-    /// Takes back all records that are neither done nor committed.
+    /// Takes back all records that are neither handled, done nor committed.
     pub fn rewind(&mut self, now: Time) {
-        let moved = self
-            .reading
-            .delivery
-            .iter()
-            .filter(|(_, it)| it.next() != it.back());
-        for (shard, back) in Vec::from_iter(moved.map(|(shard, it)| (shard, it.back()))) {
-            self.move_to(shard, back);
+        let delivery = &mut self.reading.delivery;
+        let moved = delivery.iter().filter(|(_, it)| it.next() != it.back());
+        let moved = Vec::from_iter(moved.map(|(shard, _)| shard));
+        let others_wait = delivery.iter().any(|(shard, _)| {
+            moved.len() > 1 || moved != [shard] && delivery.batches_of(shard) > 0
+        });
+        if let Some(shard) = delivery.blame(&moved).filter(|_| others_wait) {
+            self.reading.pause(shard, now.plus_us(FAILED_AGAIN_US));
         }
+        moved.into_iter().for_each(|it| self.take_back(it));
         self.pace.list = None;
         self.touch(now);
+    }
+
+    /// As `rewind` for one shard, which then returns nothing for so long.
+    pub fn pause(&mut self, now: Time, shard: ShardId, time_us: u64) -> Result<(), Misuse> {
+        if !self.shards.contains(&shard) {
+            return Err(Misuse::NotHeld);
+        }
+        // Another worker may have the shard by now.
+        if self.reading.delivery.get(shard).is_some() {
+            self.reading.pause(shard, now.plus_us(time_us));
+            self.take_back(shard);
+        }
+        self.touch(now);
+        Ok(())
+    }
+
+    fn take_back(&mut self, shard: ShardId) {
+        let back = self.reading.delivery.get(shard).expect("it is held").back();
+        self.move_to(shard, back);
     }
 
     /// Goes on elsewhere in a held shard. Its records that are not done no longer count as given.
     pub fn seek_shard(&mut self, now: Time, shard: ShardId, begin: &Begin) -> Result<(), Misuse> {
         self.reading.delivery.get(shard).ok_or(Misuse::NotHeld)?;
         self.move_to(shard, Place::of(begin, shard));
+        self.forget_handled(shard);
         self.touch(now);
         Ok(())
+    }
+
+    fn forget_handled(&mut self, shard: ShardId) {
+        if let Some(held) = self.reading.delivery.get_mut(shard) {
+            held.forget_handled();
+        }
     }
 
     fn move_to(&mut self, shard: ShardId, place: Place) {
@@ -652,6 +731,7 @@ impl Consuming {
     /// Goes on elsewhere in the only shard. A commit still covers the last given record.
     pub fn seek(&mut self, start: Start) {
         self.reading.seek(self.plan.options.shard, start.into());
+        self.forget_handled(self.plan.options.shard);
     }
 
     /// The application has got this shard's records only below `mark`. Ends a cancelled call.

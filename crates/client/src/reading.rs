@@ -13,6 +13,7 @@ pub(super) mod all;
 pub(super) mod begin;
 mod decoding;
 pub(super) mod delivery;
+mod handled;
 mod last_batch;
 pub(super) mod locating;
 pub(super) mod records;

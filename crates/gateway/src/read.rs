@@ -130,7 +130,15 @@ async fn locate(
             Some((Offset(*offset), *epoch))
         }
         From::BeforeEnd(records) => {
-            let held = offsets(clients, shard, order.is_confirmed).await?;
+            // The primary of a star knows best, but a secondary serves reads without it.
+            let patience = if order.is_confirmed {
+                Duration::MAX
+            } else {
+                HEALTH_INTERVAL
+            };
+            let held = timeout(patience, offsets(clients, shard, order.is_confirmed)).await;
+            let Ok(held) = held else { return Ok(None) };
+            let held = held?;
             let offset = held.end.saturating_sub(*records).max(held.start);
             Some((Offset(offset), Epoch(0)))
         }
@@ -184,6 +192,7 @@ async fn reader_of_one(
     let config = match (locate(clients, shard, order).await?, &order.from) {
         (Some((offset, epoch)), _) => config.resume(offset.0, epoch),
         (None, From::Time(time_us)) => config.from_time_us(*time_us),
+        (None, From::BeforeEnd(records)) => config.begin(Begin::Last(*records)),
         (None, _) => config,
     };
     let kind = if order.is_confirmed {

@@ -69,7 +69,14 @@ const OF_READ: &[&str] = &[
     "level",
 ];
 const OF_READ_ALL: &[&str] = &["format", "from", "from_time", "count", "follow", "level"];
-const OF_RECEIVE: &[&str] = &["from", "from_time", "count", "wait_s", "skip_missed"];
+const OF_RECEIVE: &[&str] = &[
+    "from",
+    "from_time",
+    "count",
+    "wait_s",
+    "skip_missed",
+    "lease_s",
+];
 const OF_APPEND_BY_KEY: &[&str] = &["format", "key", "label", "by_key"];
 const OF_APPEND: &[&str] = &["format", "key", "label", "if_offset", "if_epoch"];
 

@@ -1,8 +1,8 @@
 //! `receive` and `leave`: the workers of a group, over HTTP.
 //!
 //! The gateway keeps no worker. Each request restores one from its token, commits what that token
-//! was given with, renews, checks and reads. An answer that has taken or given up a shard has no
-//! records, so the previous token always holds the shards of the records that the client has.
+//! was given with, renews, checks and reads. The client's `consuming/exchange.rs` decides the steps
+//! and the answer. This file waits for them, and prints.
 
 use super::order::{self, From};
 use super::printer::{PIECE_BYTES, print_object};
@@ -15,23 +15,19 @@ use super::{Clients, Gateway, HttpError};
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
 use futures_lite::future::or;
-use millrace_client::consuming::{Consuming, Ready, Saved};
+use millrace_client::consuming::{Exchange, Reply, Saved};
 use millrace_client::driver::{ErrorKind, ReaderConfig};
 use millrace_client::{Begin, Failure, Notice, Scope};
 use millrace_http::room::outgoing;
 use millrace_wire::cursors::Name;
-use millrace_wire::limits::GATEWAY_ANSWER_BYTES;
-use millrace_wire::types::{Offset, ShardId, Time};
+use millrace_wire::limits::{GATEWAY_ANSWER_BYTES, WORKER_LEASE_MOST_S, WORKER_LEASE_MS};
+use millrace_wire::types::{Offset, ShardId};
 use serde_json::{Value, json};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 use tokio::sync::OwnedSemaphorePermit;
 use tokio::time::timeout;
 
-/// How long a request waits for its commits and checks. A shard without a leader takes all of it.
-const SETTLE: Duration = Duration::from_millis(500);
-/// How long records wait for those of the other shards, and the shortest wait for any.
-const GATHER: Duration = Duration::from_millis(200);
 /// `wait_s` by default. Most proxies allow an answer 30 s or more.
 const WAIT: Duration = Duration::from_secs(20);
 
@@ -167,7 +163,14 @@ fn settings(query: &Query, count: Option<u64>) -> Result<ReaderConfig, HttpError
     if let Some(count @ 1..) = count {
         config = config.max_records(count as u32);
     }
-    Ok(config)
+    let leases = (WORKER_LEASE_MS / 1000) as u32..=WORKER_LEASE_MOST_S;
+    let rule = format!(
+        "must be a whole number from {} to {}",
+        leases.start(),
+        leases.end()
+    );
+    let lease = |text: &str| text.parse().ok().filter(|it| leases.contains(it));
+    Ok(config.lease_s(query.parsed("lease_s", &rule, lease)?))
 }
 
 /// Commits the records that came with the token, and answers with the next ones.
@@ -195,103 +198,80 @@ pub(super) async fn receive(
         only_renews,
     )
     .await?;
+    let exchange = reader.call(|_, now| Exchange::new(now, wait.as_micros() as u64));
     let mut work = Work {
         gateway,
         reader,
-        failure: None,
+        exchange,
     };
-    work.settle().await;
+    or(work.wait(), given_up(gateway, &upload.activity)).await;
     let mut answer = Answer::default();
-    if !only_renews {
-        or(
-            work.wait_for_records(wait),
-            given_up(gateway, &upload.activity),
-        )
-        .await;
-        work.print(&mut answer);
-    }
-    work.reader.call(|it, now| poll(it, now, &mut work.failure));
-    work.reader
-        .call(|it, _| it.take_notices())
-        .iter()
-        .for_each(|it| answer.note(it));
-    if let Some((shard, failure)) = work.failure {
-        let is_missed =
-            matches!(failure, Failure::OutOfRange { offset, start, .. } if offset < start);
-        let mut refusal = HttpError::from(work.reader.error(shard, failure));
-        if is_missed {
-            refusal.message = format!(
-                "retention has removed records of shard {shard} that the group has not read; \
-                 fix: to go on without them, add skip_missed=true"
-            );
-        }
-        // One shard's failure keeps neither records nor a new token from the client.
-        if answer.records.is_empty()
-            && (refusal.status == 404 || !work.reader.peek(Consuming::has_changed))
-        {
+    work.print(&mut answer);
+    let Reply {
+        saved,
+        notices,
+        failure,
+        is_refused,
+        ..
+    } = work.reader.call(|it, now| work.exchange.finish(it, now));
+    notices.iter().for_each(|it| answer.note(it));
+    if let Some((shard, failure)) = failure {
+        let refusal = refusal_of(&work.reader, shard, failure);
+        if is_refused || refusal.status == 404 && answer.records.is_empty() {
             return Err(refusal);
         }
         answer
             .notices
             .push(json!({ "kind": "failed", "shard": shard.0, "message": refusal.message }));
     }
-    if !only_renews {
-        token.worker = work
-            .reader
-            .call(|it, now| it.save(now))
-            .expect("it is a worker");
-    }
+    token.worker = saved.unwrap_or(token.worker);
     Ok(answer.with(&token))
+}
+
+/// A worker cannot seek, so the usual fixes do not help it.
+fn refusal_of(reader: &Lent, shard: ShardId, failure: Failure) -> HttpError {
+    let error = reader.error(shard, failure.clone());
+    let is_truncated = error.kind() == ErrorKind::Truncated;
+    let mut refusal = HttpError::from(error);
+    match failure {
+        Failure::OutOfRange { offset, start, .. } if offset < start => {
+            refusal.message = format!(
+                "retention has removed records of shard {shard} that the group has not read; \
+                 fix: to go on without them, add skip_missed=true"
+            )
+        }
+        _ if is_truncated => {
+            refusal.message = format!(
+                "shard {shard} has lost records that this worker has read; fix: send the token to \
+                 `receive`, which goes on at the group's cursor"
+            )
+        }
+        _ => {}
+    }
+    refusal
 }
 
 /// One request of a worker.
 struct Work<'a> {
     gateway: &'a Gateway,
     reader: Lent,
-    failure: Option<(ShardId, Failure)>,
-}
-
-/// Whether records are ready. Keeps the last failure on the way to them.
-fn poll(session: &mut Consuming, now: Time, last: &mut Option<(ShardId, Failure)>) -> bool {
-    loop {
-        match session.poll(now, true) {
-            Some(Ready::Failed(shard, failure))
-                if last.as_ref() != Some(&(shard, failure.clone())) =>
-            {
-                *last = Some((shard, failure))
-            }
-            ready => return ready == Some(Ready::Records),
-        }
-    }
+    exchange: Exchange,
 }
 
 impl Work<'_> {
-    async fn settle(&self) {
-        let _ = timeout(
-            SETTLE,
-            self.reader.until(|it, _| it.is_settled().then_some(())),
-        )
-        .await;
-    }
-
-    async fn wait_for_records(&mut self, wait: Duration) {
-        if self.reader.peek(Consuming::has_changed) {
-            return;
-        }
-        self.reader.call(|it, now| it.begin_call(now, false));
-        let news = self.reader.until(|it, now| {
-            let has_news = poll(it, now, &mut self.failure) || it.has_changed() || it.has_notices();
-            (has_news || self.failure.is_some()).then_some(())
-        });
-        let _ = timeout(wait.max(GATHER), news).await;
-        if self.reader.peek(Consuming::has_changed) {
-            return self.settle().await;
-        }
+    /// Waits until the answer is due.
+    async fn wait(&mut self) {
         // Each answer keeps a turn until it is printed.
-        let is_all = |it: &mut Consuming, _| {
-            (!it.is_fetching() || !self.gateway.readers.has_free_turn()).then_some(())
+        let mut poll = |session: &mut _, now| {
+            let may_gather = self.gateway.readers.has_free_turn();
+            (self.exchange.poll(session, now, may_gather), now)
         };
-        let _ = timeout(GATHER, self.reader.until(is_all)).await;
+        while let (Some(until), now) = self.reader.call(&mut poll) {
+            let goes_on = self
+                .reader
+                .until(|it, now| (poll(it, now).0 != Some(until)).then_some(()));
+            let _ = timeout(Duration::from_micros(until.since_us(now)), goes_on).await;
+        }
     }
 
     /// Prints as many records as the answer has room for, and gives the others back.
@@ -301,12 +281,9 @@ impl Work<'_> {
             .room
             .as_ref()
             .map_or(PIECE_BYTES, |_| GATEWAY_ANSWER_BYTES);
-        let given = self.reader.call(|it, now| {
-            if !poll(it, now, &mut self.failure) || it.has_changed() {
-                return None;
-            }
-            Some((it.bookmark().shards, it.give_list(now, Some(most))?))
-        });
+        let given = self
+            .reader
+            .call(|it, now| Some((it.bookmark().shards, self.exchange.give(it, now, most)?)));
         let Some((mut printed, records)) = given else {
             return;
         };

@@ -72,6 +72,7 @@ fn seed_with_flags(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut wanted = WANTED;
     for flag in flags().split_whitespace() {
         match flag {
+            "--handlers" => return crate::workers::handlers::run(seed, trace),
             "--workers" => return crate::workers::run(seed, trace),
             #[cfg(feature = "node")]
             "--disasters" => return crate::disasters::run(seed, trace),

@@ -166,6 +166,9 @@ pub const AFTERMATH: [&str; 9] = [
 /// What happens only to applications with the real reader.
 pub const OF_READERS: [&str; 4] = ["missed", "cancelled_call", "lost_answer", "end_of_read"];
 
+/// The same, if their handlers are drawn too.
+pub const OF_HANDLERS: [&str; 3] = ["failing_handler", "slow_handler", "ended_with_error"];
+
 /// The fault kind that needs a set of five.
 const OF_FIVE: &str = "two_harmed_at_once";
 
@@ -193,6 +196,7 @@ impl Report {
                 &MOVES,
                 &OF_STARS,
                 &OF_READERS,
+                &OF_HANDLERS,
                 &FEATURES,
                 &["recoveries"],
                 &AFTERMATH

@@ -1,7 +1,10 @@
 //! The checker of a group. It sees only the applications' calls and the committed blocks.
 
+use super::handler::Record;
 use crate::checks::verdict::{Checked, Name, ensure};
 use crate::set::world::World;
+use millrace::client::Failure;
+use millrace::wire::code::Code;
 use millrace::wire::cursors::{Change, Entry};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
@@ -19,6 +22,8 @@ pub struct Shard {
     handled: BTreeSet<u64>,
     /// How many records the notices have called missed, and the cursor has not passed yet.
     missed: u64,
+    /// From here on, a forced promotion has replaced the records.
+    forked_at: u64,
 }
 
 #[derive(Default)]
@@ -28,6 +33,11 @@ pub struct Account {
     pub is_clean: bool,
     /// When a shard last changed its holder.
     pub moved_us: u64,
+    /// How many forced promotions there were.
+    pub branch: u32,
+    /// The records on which every handler fails, or works so long.
+    pub always_fail: BTreeSet<Record>,
+    pub take_long_us: BTreeMap<Record, u64>,
 }
 
 impl Account {
@@ -103,8 +113,40 @@ impl Account {
         })
     }
 
-    pub fn handled(&mut self, shard: usize, offset: u64) {
-        self.shards[shard].handled.insert(offset);
+    /// The record was read in this branch.
+    pub fn handled(&mut self, (shard, offset): Record, branch: u32) {
+        let shard = &mut self.shards[usize::from(shard.0)];
+        if branch == self.branch || offset.0 < shard.forked_at {
+            shard.handled.insert(offset.0);
+        }
+    }
+
+    pub fn are_handled(&self, shard: usize, mut offsets: Range<u64>) -> bool {
+        offsets.all(|it| self.shards[shard].handled.contains(&it))
+    }
+
+    /// This site is promoted by force, so the records that it lacks will be other ones.
+    pub fn fork(&mut self, world: &World, site: usize) {
+        self.branch += 1;
+        for (number, shard) in self.shards.iter_mut().enumerate() {
+            let logs = world.set(site, number);
+            let logs = logs.iter().filter_map(|it| world.nodes[*it].live());
+            shard.forked_at = logs.map(|it| it.durable_offset.0).max().unwrap();
+            shard.handled.split_off(&shard.forked_at);
+            (shard.next_block, shard.cursor) = (0, None);
+        }
+    }
+
+    /// Whether the injected faults explain an error that ends an application.
+    pub fn explains(&self, world: &World, shard: usize, failure: &Failure, skips: bool) -> bool {
+        match failure {
+            Failure::OutOfRange { offset, .. } if *offset < log_start(world, shard) => !skips,
+            Failure::Truncated { .. } => self.branch > 0,
+            Failure::Refused { code, .. } => {
+                self.branch > 0 && matches!(code, Some(Code::Truncated | Code::NoSuchCursor))
+            }
+            _ => false,
+        }
     }
 
     pub fn missed(&mut self, shard: usize, records: u64) {

@@ -1,19 +1,18 @@
 //! One application with the real reader. It uses and cancels every read call.
 
 use super::account::{self, Account, HOLDERS};
-use super::line::{Line, address};
+use super::handler::{Handler, RETRY_US, Record};
+use super::line::{Line, addresses};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::rng::Rng;
 use crate::set::world::World;
-use millrace::client::consuming::{Consuming, Plan, Ready, Saved};
+use millrace::client::consuming::{Consuming, Exchange, Outcome, Plan, Ready, Saved};
 use millrace::client::{Event, Failure, Notice, RecordBatch, Scope, Session};
 use millrace::types::{Offset, ShardId, Time};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The clients' clocks at the start of a run.
 const CLOCK_US: u64 = 1 << 50;
-/// The gateway waits this long for commits and checks.
-const SETTLE_US: u64 = 500_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Habit {
@@ -21,6 +20,10 @@ pub enum Habit {
     Sound,
     /// Now and then its handler fails within a list, and it rewinds.
     Rewinds,
+    /// It says `done` for each record, and pauses the shard of one that fails.
+    Pauses,
+    /// Its handlers run side by side, and each says `handled` or pauses its shard.
+    SideBySide,
     NeverCommits,
     /// It makes no call after its first records.
     Hangs,
@@ -32,10 +35,14 @@ pub enum Habit {
 enum Doing {
     Connecting,
     Starting,
-    Settling,
+    /// The gateway works on its request.
+    Exchanging,
     /// With the committed ends and the time at its start.
     Calling(Vec<u64>, u64),
-    Handling(Vec<(ShardId, Offset)>),
+    /// With the branch in which the records were read.
+    Handling(Vec<Record>, u32),
+    /// It also waits for room for more handlers, and for all of them before it leaves.
+    Sleeping,
     Committing(u64),
     Closing,
     Gone,
@@ -46,8 +53,7 @@ pub struct App {
     pub habit: Habit,
     pub plan: Plan,
     pub line: Line,
-    /// The handler's time for each record.
-    pub work_us: u64,
+    pub handler: Handler,
     /// The whole process stands still until then.
     pub paused_until_us: u64,
     /// It ends at this time: cleanly, or killed.
@@ -61,6 +67,9 @@ pub struct App {
     /// When a call last ended without being cancelled.
     answered_us: u64,
     token: Vec<u8>,
+    exchange: Option<Exchange>,
+    /// A call has returned an error, so its loop ends.
+    error: Option<(ShardId, Failure)>,
     rng: Rng,
 }
 
@@ -75,16 +84,12 @@ impl App {
         }
         Saved::new(number * HOLDERS, world.options.shards).write(&mut token);
         App {
-            session: Consuming::new(
-                world.machines().map(address).collect(),
-                Scope::Default,
-                plan.clone(),
-            ),
+            session: Consuming::new(addresses(world), Scope::Default, plan.clone()),
             number,
             habit,
             plan,
             line,
-            work_us: *rng.pick(&[10, 2_000, 20_000]),
+            handler: Handler::new(*rng.pick(&[10, 2_000, 20_000])),
             paused_until_us: 0,
             ends: None,
             doing: Doing::Connecting,
@@ -92,6 +97,8 @@ impl App {
             next: BTreeMap::new(),
             answered_us: world.now_us,
             token,
+            exchange: None,
+            error: None,
             rng,
         }
     }
@@ -100,13 +107,21 @@ impl App {
         matches!(self.doing, Doing::Gone)
     }
 
+    /// When its running handlers and its sleep end.
+    pub fn busy_until_us(&self) -> u64 {
+        let own = matches!(self.doing, Doing::Handling(..)).then_some(self.until_us);
+        own.max(self.handler.last_end_us()).unwrap_or(0)
+    }
+
     pub fn wake_us(&self) -> u64 {
         let timer = self
             .session
             .poll_timeout()
             .map(|it| it.0.saturating_sub(CLOCK_US));
         let kill = self.ends.filter(|(_, is_clean)| !is_clean).map(|it| it.0);
-        let times = [timer, kill, self.line.next_at()].into_iter().flatten();
+        let times = [timer, kill, self.line.next_at(), self.handler.next_end_us()]
+            .into_iter()
+            .flatten();
         times
             .fold(self.until_us, u64::min)
             .max(self.paused_until_us)
@@ -125,6 +140,19 @@ impl App {
         while self.act(world, account, now)? {}
         while let Some(action) = self.session.poll_action() {
             self.line.carry_out(world, action);
+        }
+        if let Some((shard, failure)) = self.error.take() {
+            let text = format!(
+                "application {} fails in shard {shard}: {failure:?}",
+                self.number
+            );
+            world.note(format_args!("{text}"));
+            let is_explained =
+                account.explains(world, shard.0.into(), &failure, self.plan.skip_missed);
+            ensure(is_explained, Name::ReadWrong, || text)?;
+            world.report.count("ended_with_error", 1);
+            // Only a library hands its shards back.
+            self.ends = Some((world.now_us, self.habit != Habit::Http));
         }
         if self.is_gone() {
             world.note(format_args!("application {} has ended", self.number));
@@ -156,6 +184,7 @@ impl App {
         now: Time,
     ) -> Result<bool, Verdict> {
         let (now_us, is_due) = (world.now_us, world.now_us >= self.until_us);
+        self.end_handlers(account, now);
         (self.doing, self.until_us) = match self.doing.clone() {
             Doing::Gone => return Ok(false),
             _ if self
@@ -174,26 +203,27 @@ impl App {
             Doing::Starting if self.session.poll_started(now).is_some() => {
                 self.next_call(world, now)
             }
-            Doing::Settling if is_due || self.session.is_settled() => self.call(world, now),
-            Doing::Calling(ends, since_us) => {
-                let Some(records) = self.poll(world, account, now, &ends, since_us)? else {
-                    return Ok(false);
-                };
-                let hangs = self.habit == Habit::Hangs && !records.is_empty();
-                let work_us = if records.is_empty() {
-                    self.rng.between(1_000, 300_000)
-                } else {
-                    self.work_us * records.len() as u64
-                };
-                (
-                    Doing::Handling(records),
-                    now_us + if hangs { 25_000_000 } else { work_us },
-                )
-            }
-            Doing::Handling(records) if is_due => match self.report(account, now, &records) {
-                Some(ticket) => (Doing::Committing(ticket), u64::MAX),
-                None => self.next_call(world, now),
+            Doing::Exchanging => match self.answer(world, account, now)? {
+                Some(records) => self.handle(account, now_us, records),
+                None => return Ok(false),
             },
+            Doing::Calling(ends, since_us) => {
+                match self.poll(world, account, now, &ends, since_us)? {
+                    Some(records) => self.handle(account, now_us, records),
+                    None => return Ok(false),
+                }
+            }
+            Doing::Handling(records, branch) if is_due => {
+                self.report(account, now, &records, branch)
+            }
+            Doing::Sleeping if is_due || self.until_us == u64::MAX => {
+                let is_idle = self.handler.next_end_us().is_none();
+                if !self.handler.has_room() || self.leaves(world) && !is_idle {
+                    self.until_us = u64::MAX;
+                    return Ok(false);
+                }
+                self.next_call(world, now)
+            }
             Doing::Committing(ticket) if let Some(outcome) = self.session.poll_commit(ticket) => {
                 ensure(outcome.is_ok() || !account.is_clean, Name::Stuck, || {
                     format!("a commit: {outcome:?}")
@@ -207,8 +237,12 @@ impl App {
         Ok(true)
     }
 
+    fn leaves(&self, world: &World) -> bool {
+        self.error.is_some() || self.ends.is_some_and(|(at, _)| at <= world.now_us)
+    }
+
     fn next_call(&mut self, world: &World, now: Time) -> (Doing, u64) {
-        let leaves = self.ends.is_some_and(|(at, _)| at <= world.now_us);
+        let leaves = self.leaves(world);
         if self.habit == Habit::Http {
             let mut plan = self.plan.clone();
             (plan.saved, plan.only_renews) = (Saved::read(&self.token), leaves);
@@ -220,7 +254,9 @@ impl App {
             return (Doing::Closing, u64::MAX);
         }
         if self.habit == Habit::Http {
-            return (Doing::Settling, world.now_us + SETTLE_US);
+            let wait_us = *self.rng.pick(&[0, 2_000_000, 2_000_000]);
+            self.exchange = Some(Exchange::new(now, wait_us));
+            return (Doing::Exchanging, u64::MAX);
         }
         self.call(world, now)
     }
@@ -250,9 +286,65 @@ impl App {
         ends: &[u64],
         since_us: u64,
     ) -> Result<Option<Vec<(ShardId, Offset)>>, Verdict> {
-        let (is_http, kind) = (self.habit == Habit::Http, since_us % 3);
-        let ready = self.session.poll(now, is_http || kind == 0);
-        for notice in self.session.take_notices() {
+        // The recipes for failing handlers call `receive`.
+        let kind = since_us % 3 * u64::from(account.always_fail.is_empty());
+        let ready = self.session.poll(now, kind == 0);
+        let notices = self.session.take_notices();
+        self.hear(world, account, notices)?;
+        let mut records = Vec::new();
+        let is_answered = ready.is_some();
+        match ready {
+            None if world.now_us < self.until_us => return Ok(None),
+            None => world.report.count("cancelled_call", 1),
+            Some(Ready::Records) => records = self.take(now, kind),
+            Some(Ready::End) => self.check_end(world, account, ends)?,
+            Some(Ready::Failed(_, Failure::NotTaken { .. } | Failure::Unknown))
+                if !account.is_clean => {}
+            Some(Ready::Failed(shard, failure)) => self.error = Some((shard, failure)),
+            Some(other) => unreachable!("{other:?}"),
+        }
+        self.check_given(account, &records)?;
+        if is_answered {
+            self.answered_us = world.now_us;
+        }
+        self.session.end_call(now);
+        Ok(Some(records))
+    }
+
+    /// The records of the gateway's answer, once it is due.
+    fn answer(
+        &mut self,
+        world: &mut World,
+        account: &mut Account,
+        now: Time,
+    ) -> Result<Option<Vec<Record>>, Verdict> {
+        let mut exchange = self.exchange.take().expect("a request runs");
+        if let Some(until) = exchange.poll(&mut self.session, now, true) {
+            (self.exchange, self.until_us) = (Some(exchange), until.0 - CLOCK_US);
+            return Ok(None);
+        }
+        let list = exchange
+            .give(&mut self.session, now, 1 << 20)
+            .unwrap_or_default();
+        let records = Vec::from_iter(list.iter().map(|(shard, offset, _)| (shard, offset)));
+        self.check_given(account, &records)?;
+        let reply = exchange.finish(&mut self.session, now);
+        self.session.rest(now);
+        self.hear(world, account, reply.notices)?;
+        if reply.is_refused {
+            self.error = reply.failure;
+        } else if self.rng.below(10) == 0 {
+            world.report.count("lost_answer", 1);
+            return Ok(Some(Vec::new()));
+        } else {
+            self.token.clear();
+            reply.saved.expect("it has read").write(&mut self.token);
+        }
+        Ok(Some(records))
+    }
+
+    fn hear(&mut self, world: &mut World, account: &mut Account, notices: Vec<Notice>) -> Checked {
+        for notice in notices {
             ensure(!account.is_clean, Name::Stuck, || notice.to_string())?;
             world.note(format_args!("application {}: {notice}", self.number));
             if let Notice::Missed(shard, records) = notice {
@@ -261,36 +353,7 @@ impl App {
                 world.report.count("missed", 1);
             }
         }
-        let mut records = Vec::new();
-        let is_answered = ready.is_some();
-        match ready {
-            _ if is_http && self.session.has_changed() => {}
-            None if world.now_us < self.until_us => return Ok(None),
-            None => world.report.count("cancelled_call", 1),
-            Some(Ready::Records) => records = self.take(now, if is_http { 0 } else { kind }),
-            Some(Ready::End) => self.check_end(world, account, ends)?,
-            Some(Ready::Failed(_, Failure::NotTaken { .. } | Failure::Unknown))
-                if !account.is_clean => {}
-            Some(other) => ensure(false, Name::ReadWrong, || {
-                format!("application {}: {other:?}", self.number)
-            })?,
-        }
-        self.check_given(account, &records)?;
-        if is_answered {
-            self.answered_us = world.now_us;
-        }
-        self.session.end_call(now);
-        if is_http {
-            let saved = self.session.save(now).expect("it is a worker");
-            self.session.rest(now);
-            if self.rng.below(10) == 0 {
-                world.report.count("lost_answer", 1);
-                return Ok(Some(Vec::new()));
-            }
-            self.token.clear();
-            saved.write(&mut self.token);
-        }
-        Ok(Some(records))
+        Ok(())
     }
 
     fn take(&mut self, now: Time, kind: u64) -> Vec<(ShardId, Offset)> {
@@ -331,8 +394,13 @@ impl App {
         for (index, &(shard, Offset(offset))) in records.iter().enumerate() {
             let expected = self.next.insert(shard, offset + 1);
             let is_first = !records[..index].iter().rev().any(|it| it.0 == shard);
-            let is_in_order =
-                expected.is_none_or(|it| it == offset) || self.plan.is_group && is_first;
+            let skips_handled = |from| {
+                self.habit == Habit::SideBySide
+                    && from < offset
+                    && account.are_handled(shard.0.into(), from..offset)
+            };
+            let is_in_order = expected.is_none_or(|it| it == offset || skips_handled(it))
+                || self.plan.is_group && is_first;
             ensure(is_in_order && own.contains(&shard), Name::Reordered, || {
                 format!(
                     "application {} reads {own:?}, and gets {shard}:{offset} for {expected:?}",
@@ -372,33 +440,83 @@ impl App {
         Ok(())
     }
 
-    /// Tells the reader what was handled. Returns the ticket of a commit.
+    /// Begins the work on a call's records.
+    fn handle(&mut self, account: &Account, now_us: u64, records: Vec<Record>) -> (Doing, u64) {
+        let work_us = match self.habit {
+            _ if records.is_empty() => self.rng.between(1_000, 300_000),
+            Habit::Hangs => 25_000_000,
+            Habit::SideBySide => {
+                self.handler.start(&mut self.rng, account, now_us, &records);
+                return (Doing::Sleeping, now_us);
+            }
+            _ => self.handler.work_us * records.len() as u64,
+        };
+        let until_us = now_us + work_us + self.handler.sleep_us;
+        (Doing::Handling(records, account.branch), until_us)
+    }
+
+    fn note(&mut self, outcome: Outcome) {
+        self.error = self.error.take().or(outcome.err());
+    }
+
+    /// Reports the handlers that have run side by side, and have ended.
+    fn end_handlers(&mut self, account: &mut Account, now: Time) {
+        while let Some((record, branch)) = self.handler.pop_ended(now.0 - CLOCK_US) {
+            if self.handler.fails(&mut self.rng, account, record) {
+                self.session.pause(now, record.0, RETRY_US / 10).unwrap();
+            } else {
+                account.handled(record, branch);
+                let outcome = self.session.handled(now, record.0, record.1).unwrap();
+                self.note(outcome);
+            }
+        }
+    }
+
+    /// Tells the reader what was handled.
     fn report(
         &mut self,
         account: &mut Account,
         now: Time,
-        mut records: &[(ShardId, Offset)],
-    ) -> Option<u64> {
-        if !self.plan.is_group || self.habit == Habit::NeverCommits {
-            return None;
+        records: &[Record],
+        branch: u32,
+    ) -> (Doing, u64) {
+        let goes_on = (Doing::Sleeping, now.0 - CLOCK_US);
+        if !self.plan.is_group || matches!(self.habit, Habit::NeverCommits | Habit::SideBySide) {
+            return goes_on;
         }
-        let fails = self.habit == Habit::Rewinds && self.rng.below(4) == 0;
-        if fails {
-            records = &records[..self.rng.index(records.len() + 1)];
+        let fails_at = (self.habit == Habit::Rewinds && self.rng.below(4) == 0)
+            .then(|| self.rng.index(records.len() + 1));
+        let says_each =
+            fails_at.is_some() || self.habit == Habit::Pauses || !account.always_fail.is_empty();
+        let mut paused = BTreeSet::new();
+        for (index, record) in records.iter().copied().enumerate() {
+            if paused.contains(&record.0) {
+                continue;
+            }
+            let fails = self.handler.fails(&mut self.rng, account, record);
+            if fails && self.habit == Habit::Pauses {
+                self.session.pause(now, record.0, RETRY_US).unwrap();
+                paused.insert(record.0);
+            } else if fails || fails_at == Some(index) {
+                self.session.rewind(now);
+                return (Doing::Sleeping, goes_on.1 + RETRY_US * u64::from(fails));
+            } else {
+                account.handled(record, branch);
+                if says_each {
+                    let outcome = self.session.done(now, Some(record)).unwrap();
+                    self.note(outcome);
+                }
+            }
         }
-        records
-            .iter()
-            .for_each(|(shard, offset)| account.handled(shard.0.into(), offset.0));
-        if fails {
-            records
-                .iter()
-                .for_each(|it| self.session.done(now, Some(*it)).unwrap().unwrap());
-            self.session.rewind(now);
-        } else if self.habit != Habit::Http && self.rng.below(4) == 0 {
-            return self.session.commit(now, None).ok();
-        } else if self.habit != Habit::Http {
-            self.session.done(now, None).unwrap().unwrap();
+        if says_each || self.habit == Habit::Http {
+            return goes_on;
         }
-        None
+        if self.rng.below(4) == 0 {
+            let ticket = self.session.commit(now, None).expect("it has a cursor");
+            return (Doing::Committing(ticket), u64::MAX);
+        }
+        let outcome = self.session.done(now, None).unwrap();
+        self.note(outcome);
+        goes_on
     }
 }

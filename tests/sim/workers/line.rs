@@ -1,7 +1,7 @@
 //! The connections of one real client session to the world's machines.
 //!
 //! It stands in for the client's driver and for the node's shell: it answers `Metadata`, and passes
-//! every other request to its log.
+//! every other request to its log. In a star, the addresses lead to the machines of the primary.
 
 use crate::set::client::ClientRequest;
 use crate::set::node::{Arrival, LOG};
@@ -18,6 +18,15 @@ use std::collections::{BTreeMap, VecDeque};
 
 pub fn address(machine: usize) -> String {
     format!("machine{machine}:7200")
+}
+
+fn machines(world: &World) -> std::ops::Range<usize> {
+    let site = if world.is_star() { world.primary() } else { 0 };
+    world.sites[site].machines.clone()
+}
+
+pub fn addresses(world: &World) -> Vec<String> {
+    (0..machines(world).len()).map(address).collect()
 }
 
 #[derive(Clone, Copy)]
@@ -89,9 +98,9 @@ impl Line {
                 connection,
                 address: to,
             } => {
-                let machine = world
-                    .machines()
-                    .find(|it| address(*it) == to)
+                let machine = machines(world)
+                    .enumerate()
+                    .find_map(|(place, it)| (address(place) == to).then_some(it))
                     .expect("a known address");
                 let (node, there) = (
                     machine * world.options.shards,
@@ -252,7 +261,7 @@ fn metadata(world: &World, link: Link) -> MetadataOk {
         default_level: 3,
         max_batch_bytes: world.options.max_batch_bytes as u32,
         max_batch_records: world.options.max_block_records,
-        nodes: world.machines().map(entry).collect(),
+        nodes: (0..machines(world).len()).map(entry).collect(),
         leaders: logs()
             .map(|it| it.and_then(|it| it.leader).unwrap_or_default())
             .collect(),

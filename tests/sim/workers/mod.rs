@@ -4,10 +4,13 @@
 //! failing ones, or all kinds amid faults and retention. Then only sound workers stay. They must
 //! handle every record, share the shards evenly, and move none again.
 //!
-//! `app.rs` is one application, `line.rs` its network, and `account.rs` the checker.
+//! `handlers.rs` has more plots. `app.rs` is one application, `handler.rs` its work, `line.rs` its
+//! network, and `account.rs` the checker.
 
 mod account;
 mod app;
+mod handler;
+pub mod handlers;
 pub mod line;
 
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
@@ -17,6 +20,7 @@ use crate::runs::report::Report;
 use crate::scenarios::Traced;
 use crate::set::options::{Fault, Options};
 use crate::set::world::World;
+use crate::star::operator::Operator;
 use account::Account;
 use app::{App, Habit};
 use millrace::client::Begin;
@@ -28,7 +32,12 @@ const SECOND: u64 = 1_000_000;
 const SOUND: [Habit; 4] = [Habit::Sound, Habit::Sound, Habit::Rewinds, Habit::Http];
 
 pub fn run(seed: u64, trace: Traced) -> Result<Report, Verdict> {
-    let mut it = Group::new(seed, seed % 3 == 2, trace)?;
+    let mut it = Group::new(
+        seed,
+        &[3],
+        if seed % 3 == 2 { may_trim } else { as_drawn },
+        trace,
+    )?;
     match seed % 3 {
         0 => it.join_and_leave()?,
         1 => it.fail_beside_sound_workers()?,
@@ -38,15 +47,32 @@ pub fn run(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     Ok(it.world.finish())
 }
 
+type Tune = fn(&mut Options, &mut Rng);
+
+fn as_drawn(_: &mut Options, _: &mut Rng) {}
+
+fn trim(options: &mut Options, _: &mut Rng) {
+    options.disk = DiskOptions::sound(64 << 10);
+    options.retention.trim_bytes = Some(128 << 10);
+}
+
+fn may_trim(options: &mut Options, rng: &mut Rng) {
+    if rng.flip() {
+        trim(options, rng);
+    }
+}
+
 struct Group {
     world: World,
     apps: Vec<App>,
     account: Account,
     added: u64,
+    /// The habits of the workers that do nothing wrong.
+    sound: &'static [Habit],
 }
 
 impl Group {
-    fn new(seed: u64, may_trim: bool, trace: Traced) -> Result<Group, Verdict> {
+    fn new(seed: u64, sites: &[usize], tune: Tune, trace: Traced) -> Result<Group, Verdict> {
         let (mut rng, mut options) = (Rng::new(seed), Options::quiet(3));
         options.shards = rng.between(2, 5) as usize;
         options.clients = options.shards;
@@ -66,21 +92,26 @@ impl Group {
             Fault::PowerLossOfAll,
         ];
         options.fault_every_us = 6 * SECOND;
-        if may_trim && rng.flip() {
-            options.disk = DiskOptions::sound(64 << 10);
-            options.retention.trim_bytes = Some(128 << 10);
-        }
-        let (mut world, mut account) = (World::new(options, rng, trace), Account::default());
+        tune(&mut options, &mut rng);
+        let mut world = World::of_sites(sites, 10_000, options, rng, trace);
+        let mut account = Account::default();
         account
             .shards
             .resize_with(world.options.shards, Default::default);
         world.start()?;
+        if world.is_star() {
+            let mut operator = Operator::new(world);
+            operator.apply(&[0, 1])?;
+            operator.wait("the mirrors", |it| it.is_complete(1))?;
+            world = operator.world;
+        }
         world.run_for(8 * SECOND)?;
         Ok(Group {
             world,
             apps: Vec::new(),
             account,
             added: 0,
+            sound: &SOUND,
         })
     }
 
@@ -96,6 +127,7 @@ impl Group {
                 .pick(&[Begin::First, Begin::End, Begin::Time(self.world.now_us)])
                 .clone();
         }
+        handlers::draw_window(&mut plan, self.world.now_us + self.added);
         tune(&mut plan);
         self.added += 1;
         // The order of the ids decides the ranks.
@@ -110,8 +142,9 @@ impl Group {
     }
 
     fn add_sound(&mut self) {
-        let habit = *self.world.rng.pick(&SOUND);
-        self.add(habit, |_| {});
+        let habit = *self.world.rng.pick(self.sound);
+        let fails = !self.account.is_clean && matches!(habit, Habit::SideBySide | Habit::Pauses);
+        self.add(habit, |_| {}).handler.fails_once_percent = 4 * u32::from(fails);
     }
 
     /// A confirmed reader without a cursor, which reads to the end again and again.
@@ -174,6 +207,7 @@ impl Group {
                     self.add(Habit::Sound, |it| {
                         (it.max_records, it.max_idle_us) = (Some(1), u64::MAX)
                     })
+                    .handler
                     .work_us = 3 * SECOND
                 }
                 None => self.add_sound(),
@@ -255,7 +289,7 @@ impl Group {
                         (vec![machine], rng.flip().then_some(false))
                 }
                 (Some(app), 4) => app.line.cut.clear(),
-                (Some(app), 5) => app.work_us = 500_000,
+                (Some(app), 5) => app.handler.work_us = 500_000,
                 (Some(app), _) => app.line.reset(&mut self.world),
                 (None, 0) => _ = self.add(Habit::NeverCommits, |_| {}),
                 (None, 1) => _ = self.add(Habit::Hangs, |_| {}),
@@ -274,14 +308,18 @@ impl Group {
     fn come_to_rest(&mut self) -> Checked {
         self.world.heal()?;
         for app in &mut self.apps {
-            if !SOUND.contains(&app.habit) || !app.plan.options.follow || !app.line.cut.is_empty() {
+            let is_sound = !matches!(app.habit, Habit::NeverCommits | Habit::Hangs);
+            if !is_sound || !app.plan.options.follow || !app.line.cut.is_empty() {
                 app.ends = Some((0, self.account.is_clean));
             }
-            app.work_us = 10;
+            (app.handler.work_us, app.handler.sleep_us) = (10, 0);
+            app.handler.fails_once_percent = 0;
         }
         self.add_sound();
         // The longest pause of handovers is 320 s.
-        let (since_us, until_us) = (self.world.now_us, self.world.now_us + 400 * SECOND);
+        let busy_us = self.apps.iter().map(App::busy_until_us);
+        let since_us = busy_us.fold(self.world.now_us, u64::max);
+        let until_us = since_us + 400 * SECOND;
         loop {
             self.pass(SECOND)?;
             let (account, now_us) = (&self.account, self.world.now_us);
@@ -314,7 +352,7 @@ impl Group {
 #[test]
 fn a_worker_that_can_read_but_not_renew_stops_returning_records() {
     let script = |seed, trace| {
-        let mut it = Group::new(seed, false, trace)?;
+        let mut it = Group::new(seed, &[3], as_drawn, trace)?;
         it.add(Habit::NeverCommits, |_| {});
         it.pass(3 * SECOND)?;
         let line = &mut it.apps[0].line;

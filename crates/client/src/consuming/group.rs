@@ -116,6 +116,7 @@ impl Shard {
     fn end_tenure(&mut self) {
         self.kept.tenures = self.kept.tenures.wrapping_add(1);
         self.kept.check_at = Time(0);
+        self.kept.silence_ms = 0;
         self.state = State::Foreign;
     }
 }
@@ -204,11 +205,13 @@ impl Worker {
             let held = reading.delivery.get(ShardId(shard));
             SavedShard {
                 given: held.and_then(|it| it.given()),
+                silence_ms: (self.silence_us(now, ShardId(shard), reading) / 1000) as u32,
                 committed: held.map_or(Offset(0), |it| it.committed()),
                 ..one.kept
             }
         };
         Saved {
+            answered: now,
             keeps_up: reading.has_given_all(),
             pause: self.pause,
             shards: (0..).zip(self.shards.iter().copied()).map(shard).collect(),
@@ -265,6 +268,14 @@ impl Worker {
             self.quota = 0;
             self.round_at = Time(0);
         }
+    }
+
+    /// For how long the shard's reads have gone unanswered, also in a saved worker's last requests.
+    fn silence_us(&self, now: Time, shard: ShardId, reading: &ReadingAll) -> u64 {
+        let one = self.at(shard);
+        let goes_on = one.is_read() && !reading.was_answered(shard);
+        let before_ms = if goes_on { one.kept.silence_ms } else { 0 };
+        u64::from(before_ms) * 1000 + reading.silence_us(now, shard)
     }
 
     fn at(&self, shard: ShardId) -> &Shard {
@@ -437,7 +448,7 @@ impl Worker {
                     self.at_mut(shard).state = State::Doubted;
                     reading.stop(shard);
                 }
-                State::Held { .. } if reading.silence_us(now, shard) >= LEASE_US => {
+                State::Held { .. } if self.silence_us(now, shard, reading) >= LEASE_US => {
                     self.at_mut(shard).kept.avoid_until = now.plus_us(AVOID_US);
                     self.steps.push_back((shard, Step::Unreadable));
                     self.drain(now, shard, reading);
@@ -456,6 +467,21 @@ impl Worker {
             self.has_attended = false;
             self.steps.push_back((ShardId(0), Step::Leave));
         }
+    }
+
+    /// Releases a shard that has failed, whatever was given of it.
+    pub fn abandon(&mut self, now: Time, shard: ShardId, avoids: bool) {
+        let holder = self.holder(shard);
+        let one = self.at_mut(shard);
+        // While the lease is in doubt, the failure is that of a renewal.
+        if !one.is_own() || avoids && one.state == State::Doubted {
+            return;
+        }
+        if avoids {
+            one.kept.avoid_until = now.plus_us(AVOID_US);
+        }
+        one.state = State::Releasing;
+        self.steps.push_back((shard, Step::Release(holder)));
     }
 
     /// Whether no other shard keeps the call from its end. Checks those that still do.

@@ -5,6 +5,7 @@
 
 use super::commits::{Commits, Outcome};
 use super::group::{Calls, Step, Worker};
+use super::lease::Lease;
 use super::plan::Plan;
 use super::saved::Saved;
 use crate::event::{Failure, Session};
@@ -103,6 +104,15 @@ pub(super) struct Holding {
     unopened: BTreeMap<ShardId, Time>,
     /// The records that were given and not committed when each shard was last given up.
     former: BTreeMap<ShardId, Range<Offset>>,
+    /// The end of all records that were ever given of each shard that was given up.
+    ever_given: BTreeMap<ShardId, Offset>,
+    pub lease: Lease,
+    /// How long a saved worker was away, until a loss has raised its lease.
+    away_us: Option<u64>,
+    /// The application's last call before the worker left for idleness.
+    idle_after: Option<Time>,
+    /// How often in a row `max_idle` has ended the work on the same record.
+    idle_repeats: u32,
     /// A log has answered a claim, so this worker has its rights.
     is_admitted: bool,
     /// The worker has taken or given up a shard.
@@ -124,6 +134,11 @@ impl Holding {
             worker: is_group.then(|| Worker::new(now, &Saved::new(id, shards.len()), false)),
             unopened: own.iter().map(|it| (*it, now)).collect(),
             former: BTreeMap::new(),
+            ever_given: BTreeMap::new(),
+            lease: Lease::default(),
+            away_us: None,
+            idle_after: None,
+            idle_repeats: 0,
             is_admitted: false,
             has_changed: false,
             is_restored: false,
@@ -155,6 +170,9 @@ impl Holding {
                 self.commits.pause_from(given_at.min(cx.now), shard);
             }
         }
+        self.away_us = (saved.answered.0 > 0).then(|| cx.now.since_us(saved.answered));
+        self.lease = saved.lease;
+        self.lease.came_back(cx.now, self.away_us.unwrap_or(0));
         (self.id, self.worker, self.is_restored) = (saved.worker, Some(worker), true);
     }
 
@@ -181,6 +199,20 @@ impl Holding {
 
     pub fn former(&self, shard: ShardId) -> Range<Offset> {
         self.former.get(&shard).cloned().unwrap_or_default()
+    }
+
+    pub fn ever_given_end(&self, shard: ShardId) -> Offset {
+        self.ever_given.get(&shard).copied().unwrap_or_default()
+    }
+
+    /// See [`Worker::abandon`].
+    pub fn abandon(&mut self, cx: &mut Context, shard: ShardId, avoids: bool) {
+        if let Some(worker) = &mut self.worker {
+            worker.abandon(cx.now, shard, avoids);
+        }
+        self.take_steps(cx);
+        // The client hears the failure instead.
+        self.troubles.lost.remove(&shard);
     }
 
     /// Commits what is done at once, and then releases all shards.
@@ -231,9 +263,8 @@ impl Holding {
                 self.open(cx, shard, false);
             }
         }
+        let is_idle = self.worker.is_some() && self.is_idle(cx);
         if let Some(worker) = &mut self.worker {
-            let is_calling = cx.calls.waiting > 0 || self.commits.has_tickets();
-            let is_idle = !is_calling && now.since_us(cx.calls.last_call) >= cx.plan.max_idle_us;
             worker.set_leaving(is_idle || self.is_closing || self.troubles.deleted.is_some());
             worker.decide(now, cx.calls, cx.reading, |it| {
                 self.commits.is_in_flight(it)
@@ -256,11 +287,34 @@ impl Holding {
         self.wake_at = times.iter().chain(self.unopened.values()).copied().min();
     }
 
+    /// A handler that always takes longer than `max_idle` would never commit. So that time doubles
+    /// whenever it has ended the work on the same record again.
+    fn is_idle(&mut self, cx: &Context) -> bool {
+        let last_call = cx.calls.last_call;
+        if cx.calls.waiting > 0 || self.commits.has_tickets() {
+            return false;
+        }
+        let most_us = cx.plan.max_idle_us.saturating_mul(1 << self.idle_repeats);
+        if cx.now.since_us(last_call) >= most_us && self.idle_after != Some(last_call) {
+            let is_repeat = cx.reading.delivery.iter().any(|(shard, held)| {
+                let former = self.former(shard);
+                held.uncommitted().is_some() && former.contains(&held.committed())
+            });
+            self.idle_repeats = if is_repeat {
+                (self.idle_repeats + 1).min(16)
+            } else {
+                0
+            };
+            self.idle_after = Some(last_call);
+        }
+        self.idle_after == Some(last_call)
+    }
+
     fn take_steps(&mut self, cx: &mut Context) {
         while let Some((shard, step)) = self.worker.as_mut().and_then(Worker::poll_step) {
             match step {
                 Step::Attend(holder) => {
-                    let claim = self.claim(ClaimKind::Attend, self.request(holder));
+                    let claim = self.claim(cx, ClaimKind::Attend, self.request(holder));
                     cx.send(
                         shard,
                         claim,
@@ -280,13 +334,13 @@ impl Holding {
                     self.give_up(cx, shard);
                     cx.send(
                         shard,
-                        self.claim(ClaimKind::Release, self.request(holder)),
+                        self.claim(cx, ClaimKind::Release, self.request(holder)),
                         Ask::Release,
                     );
                 }
                 Step::Leave => cx.send(
                     shard,
-                    self.claim(ClaimKind::Leave, self.request(0)),
+                    self.claim(cx, ClaimKind::Leave, self.request(0)),
                     Ask::Leave,
                 ),
                 Step::Unreadable => {
@@ -311,7 +365,8 @@ impl Holding {
         }
     }
 
-    fn claim(&self, kind: ClaimKind, request: Cursor) -> Claim {
+    fn claim(&self, cx: &Context, kind: ClaimKind, mut request: Cursor) -> Claim {
+        request.trim_after_s = self.lease.seconds(cx.plan.lease_s);
         Claim {
             kind,
             worker: self.id,
@@ -335,6 +390,8 @@ impl Holding {
         }
         self.former
             .insert(shard, held.committed()..end.max(self.former(shard).end));
+        let ever_given_end = held.ever_given_end().max(self.ever_given_end(shard));
+        self.ever_given.insert(shard, ever_given_end);
         let failure = cx.reading.failures().get(&shard).cloned();
         self.troubles.shards.extend(failure.map(|it| (shard, it)));
         cx.reading.remove(cx.now, shard);
@@ -342,6 +399,9 @@ impl Holding {
     }
 
     fn lose(&mut self, cx: &mut Context, shard: ShardId) {
+        if let Some(away_us) = self.away_us.take() {
+            self.lease.lost(cx.now, away_us, cx.plan.lease_s);
+        }
         self.give_up(cx, shard);
         self.worker.iter_mut().for_each(|it| it.released(shard));
     }
@@ -392,7 +452,7 @@ impl Holding {
             located,
         };
         match self.worker {
-            Some(_) => cx.send(shard, self.claim(ClaimKind::Take, request), ask),
+            Some(_) => cx.send(shard, self.claim(cx, ClaimKind::Take, request), ask),
             None => cx.send(shard, request, ask),
         }
     }

@@ -1,7 +1,7 @@
 //! Trouble that a reader has got over, or still waits out.
 
 use crate::event::Failure;
-use millrace_wire::types::ShardId;
+use millrace_wire::types::{Offset, ShardId};
 use std::fmt;
 
 /// What a reader reports without failing.
@@ -14,21 +14,27 @@ pub enum Notice {
     Missed(ShardId, u64),
     /// A shard has not answered within the timeout. The reader keeps trying.
     Unavailable(ShardId, Failure),
+    /// A shard has long waited for this record, while many later ones are `handled`.
+    Unhandled(ShardId, Offset),
 }
 
 impl Notice {
     /// The shard that it concerns.
     pub fn shard(&self) -> ShardId {
-        let (Notice::Lost(shard) | Notice::Missed(shard, _) | Notice::Unavailable(shard, _)) = self;
+        let (Notice::Lost(shard)
+        | Notice::Missed(shard, _)
+        | Notice::Unavailable(shard, _)
+        | Notice::Unhandled(shard, _)) = self;
         *shard
     }
 
-    /// `lost`, `missed` or `unavailable`.
+    /// `lost`, `missed`, `unavailable` or `unhandled`.
     pub fn kind(&self) -> &'static str {
         match self {
             Notice::Lost(_) => "lost",
             Notice::Missed(..) => "missed",
             Notice::Unavailable(..) => "unavailable",
+            Notice::Unhandled(..) => "unhandled",
         }
     }
 }
@@ -47,6 +53,11 @@ impl fmt::Display for Notice {
             Notice::Unavailable(shard, failure) => write!(
                 f,
                 "shard {shard} is unavailable, and the reader keeps trying: {failure}"
+            ),
+            Notice::Unhandled(shard, record) => write!(
+                f,
+                "shard {shard} waits for its record {record}; fix: call `handled` for that record, \
+                 or `pause` to receive it again"
             ),
         }
     }

@@ -5,6 +5,9 @@ use millrace_wire::types::Time;
 /// The limit doubles after a full list that took less than this, and falls after twice as long.
 const QUICK_US: u64 = 2_000_000;
 
+/// More than a batch's header. Each record may have a batch of its own.
+const BATCH_BYTES: u64 = 256;
+
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Pace {
@@ -12,6 +15,8 @@ pub(super) struct Pace {
     pub doublings: u32,
     /// When the application got the list that it handles now, and its length.
     pub list: Option<(Time, u64)>,
+    /// The last list's records had on average less than 2 to this power of bytes. 0 if not known.
+    pub size_doublings: u32,
 }
 
 impl Pace {
@@ -19,6 +24,19 @@ impl Pace {
 
     pub fn limit(&self) -> u64 {
         1 << self.doublings
+    }
+
+    /// The application gets a list.
+    pub fn give(&mut self, now: Time, records: u64, bytes: u64) {
+        self.list = Some((now, records));
+        self.size_doublings = (bytes / records.max(1)).max(1).ilog2() + 1;
+    }
+
+    /// About what a node must send for a list of so many records, with the batches' own bytes.
+    pub fn bytes_for(&self, records: u64) -> Option<u32> {
+        let each = (1_u64 << self.size_doublings) + BATCH_BYTES;
+        let bytes = u32::try_from(records.saturating_mul(each)).ok();
+        bytes.filter(|_| self.size_doublings > 0)
     }
 
     /// The application asks again.

@@ -4,7 +4,7 @@ use super::saved::Saved;
 use crate::reading::ReaderOptions;
 use crate::reading::begin::{Begin, Mark, Place};
 use millrace_wire::cursors::Name;
-use millrace_wire::limits::WORKER_IDLE_MS;
+use millrace_wire::limits::{UNHANDLED_WINDOW_RECORDS, WORKER_IDLE_MS};
 use millrace_wire::types::ShardId;
 use std::collections::BTreeMap;
 
@@ -35,6 +35,10 @@ pub struct Plan {
     pub saved: Option<Saved>,
     /// The saved worker takes and gives up no shard for balance.
     pub only_renews: bool,
+    /// The lease that the saved worker has chosen.
+    pub lease_s: Option<u32>,
+    /// How far a shard may get ahead of its first unhandled record.
+    pub window_records: u64,
 }
 
 impl Plan {
@@ -56,6 +60,8 @@ impl Plan {
             is_sparing: false,
             saved: None,
             only_renews: false,
+            lease_s: None,
+            window_records: UNHANDLED_WINDOW_RECORDS,
         }
     }
 

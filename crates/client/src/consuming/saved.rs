@@ -2,10 +2,14 @@
 //!
 //! The bytes are a list of numbers, seven bits to a byte. A client can make up any list. That harms
 //! only its own group, whose cursors it may set anyway: the logs check each take and commit.
+//!
+//! Gateways of two releases may serve one worker, so the list keeps its length. Later facts travel
+//! in the high bits of flags, of which an older gateway asks only whether they are 0.
 
+use super::lease::Lease;
 use super::pace::Pace;
 use crate::reading::begin::Mark;
-use millrace_wire::limits::{EPOCH_MAX, MAX_SHARDS};
+use millrace_wire::limits::{EPOCH_MAX, MAX_SHARDS, WORKER_LEASE_MOST_S};
 use millrace_wire::types::{Epoch, Offset, Time};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -17,6 +21,8 @@ pub(super) struct SavedShard {
     /// None unless the worker holds the shard.
     pub given: Option<Mark>,
     pub committed: Offset,
+    /// For how long the requests have waited in vain for a read of the held shard.
+    pub silence_ms: u32,
     /// The holder in the last list.
     pub last_holder: u64,
     pub check_at: Time,
@@ -31,12 +37,17 @@ pub(super) struct SavedShard {
 pub struct Saved {
     pub(super) worker: u64,
     pub(super) pace: Pace,
+    /// When the last answer was made; 0 if that is not known.
+    pub(super) answered: Time,
+    pub(super) lease: Lease,
     /// The last list had all records of its shards.
     pub(super) keeps_up: bool,
     /// The end and the length of the last pause of handovers.
     pub(super) pause: (Time, u64),
     pub(super) shards: Vec<SavedShard>,
 }
+
+const _: () = assert!(WORKER_LEASE_MOST_S <= 0xfff);
 
 fn put(out: &mut Vec<u8>, numbers: &[u64]) {
     for mut number in numbers.iter().copied() {
@@ -64,6 +75,8 @@ impl Saved {
         Saved {
             worker,
             pace: Pace::default(),
+            answered: Time(0),
+            lease: Lease::default(),
             keeps_up: false,
             pause: (Time(0), 0),
             shards: vec![SavedShard::default(); shards],
@@ -77,16 +90,15 @@ impl Saved {
 
     /// Appends its bytes.
     pub fn write(&self, out: &mut Vec<u8>) {
-        let (given_at, records) = self.pace.list.unwrap_or_default();
+        let (given_at, records) = self.pace.list.unwrap_or((self.answered, 0));
+        let flags = u64::from(self.keeps_up)
+            | u64::from(self.pace.size_doublings) << 1
+            | u64::from(self.lease.grown_s) << 6
+            | self.lease.until_s << 18;
         put(out, &[self.worker, self.pause.0.0, self.pause.1]);
         put(
             out,
-            &[
-                self.pace.doublings.into(),
-                given_at.0,
-                records,
-                self.keeps_up.into(),
-            ],
+            &[self.pace.doublings.into(), given_at.0, records, flags],
         );
         for it in &self.shards {
             let ((given, epoch), (gave_at, gave)) =
@@ -96,7 +108,7 @@ impl Saved {
             put(
                 out,
                 &[
-                    it.given.is_some().into(),
+                    it.given.map_or(0, |_| 1 + u64::from(it.silence_ms)),
                     given.0,
                     epoch.0.into(),
                     it.committed.0,
@@ -124,7 +136,7 @@ impl Saved {
             doublings,
             given_at,
             records,
-            keeps_up,
+            flags,
         ] = take(&mut bytes)?;
         let mut shards = Vec::new();
         while !bytes.is_empty() && shards.len() < MAX_SHARDS {
@@ -137,6 +149,7 @@ impl Saved {
                 has_seen: has_seen > 0,
                 given: (is_held > 0).then_some((Offset(given), Epoch(epoch))),
                 committed: Offset(committed),
+                silence_ms: is_held.saturating_sub(1) as u32,
                 last_holder,
                 check_at: Time(check_at),
                 free_since: (free_since > 0).then_some(Time(free_since)),
@@ -147,12 +160,19 @@ impl Saved {
         let pace = Pace {
             doublings: doublings.min(Pace::DOUBLINGS_MOST.into()) as u32,
             list: (records > 0).then_some((Time(given_at), records)),
+            size_doublings: (flags >> 1) as u32 & 0x1f,
+        };
+        let lease = Lease {
+            grown_s: (flags >> 6) as u32 & 0xfff,
+            until_s: flags >> 18,
         };
         let pause = (Time(pause_until), pause_us);
         (bytes.is_empty() && !shards.is_empty()).then_some(Saved {
             worker,
             pace,
-            keeps_up: keeps_up > 0,
+            answered: Time(given_at),
+            lease,
+            keeps_up: flags & 1 > 0,
             pause,
             shards,
         })

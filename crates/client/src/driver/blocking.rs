@@ -324,7 +324,17 @@ impl Reader {
         self.inner.done_through(shard, offset)
     }
 
-    /// Gives back all returned records that are neither done nor committed. They come again.
+    /// Says that this one record is handled. See [`super::tokio::Reader::handled`].
+    pub fn handled(&self, shard: ShardId, offset: Offset) -> Result<(), Error> {
+        self.inner.handled(shard, offset)
+    }
+
+    /// Rewinds one shard, and lets it wait. See [`super::tokio::Reader::pause`].
+    pub fn pause(&mut self, shard: ShardId, time: Duration) -> Result<(), Error> {
+        self.inner.pause(shard, time)
+    }
+
+    /// Gives back all returned records that are not done, handled or committed. They come again.
     pub fn rewind(&mut self) {
         self.inner.rewind();
     }

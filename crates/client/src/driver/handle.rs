@@ -7,7 +7,7 @@ use super::addresses::{Addresses, seeds};
 use super::engine::{Engine, Machine};
 use super::error::Error;
 use super::reader_config::{OnNotice, ReaderConfig};
-use super::setup::random_id;
+use super::setup::{random_id, us};
 use crate::consuming::{Consuming, Mark, Misuse, Outcome, Ready};
 use crate::{Begin, Failure, RecordBatch, Records};
 use millrace_wire::body::MetadataOk;
@@ -17,6 +17,7 @@ use std::fmt;
 use std::panic::AssertUnwindSafe;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 use tokio::sync::Semaphore;
 
 impl Machine for Consuming {
@@ -267,6 +268,21 @@ impl Handle {
         let outcome = self.call(|it, now| it.done(now, through));
         self.tell_notices();
         self.result(outcome.map_err(|it| misused("done", it))?)
+    }
+
+    /// See [`Consuming::handled`].
+    pub fn handled(&self, shard: ShardId, record: Offset) -> Result<(), Error> {
+        let outcome = self.call(|it, now| it.handled(now, shard, record));
+        self.tell_notices();
+        self.result(outcome.map_err(|it| misused("handled", it))?)
+    }
+
+    /// See [`Consuming::pause`].
+    pub fn pause(&self, shard: ShardId, time: Duration) -> Result<(), Error> {
+        // No clock can name the end of a longer pause.
+        let time_us = us(time.min(Duration::from_secs(u32::MAX.into())));
+        self.call(|it, now| it.pause(now, shard, time_us))
+            .map_err(|it| misused("pause", it))
     }
 
     /// See [`Consuming::commit`].

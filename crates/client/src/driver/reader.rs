@@ -10,6 +10,7 @@ use crate::{Begin, Bookmark, Ends, RecordBatch, Records, Start};
 use millrace_wire::body::MetadataOk;
 use millrace_wire::types::{Epoch, Offset, ShardId};
 use std::fmt;
+use std::time::Duration;
 
 /// Reads one shard or [all shards](ReaderConfig::all) of a stream, on tokio.
 ///
@@ -73,7 +74,20 @@ impl Reader {
         self.handle.done(Some((shard, offset)))
     }
 
-    /// Gives back all returned records that are neither done nor committed. They come again.
+    /// Says that this one record is handled, for handlers that run side by side. Commits stop at a
+    /// shard's first unhandled record, and the shard waits once it is 10,000 records ahead of that.
+    #[doc(alias("ack", "acknowledge"))]
+    pub fn handled(&self, shard: ShardId, offset: Offset) -> Result<(), Error> {
+        self.handle.handled(shard, offset)
+    }
+
+    /// As [`rewind`](Self::rewind) for one shard, which then returns nothing for `time`. The other
+    /// shards go on. A later call replaces the time, and a shard's next worker does not wait.
+    pub fn pause(&mut self, shard: ShardId, time: Duration) -> Result<(), Error> {
+        self.handle.pause(shard, time)
+    }
+
+    /// Gives back all returned records that are not done, handled or committed. They come again.
     pub fn rewind(&mut self) {
         self.handle.call(Consuming::rewind);
     }

@@ -105,18 +105,27 @@ impl ReaderConfig {
         self
     }
 
-    /// Reads the shard of `ack`, from the acknowledged record on. Set the [`stream`](Self::stream)
-    /// again.
+    /// Reads the shard of `ack`, from the acknowledged record on, in the stream `default`.
+    /// [`reader_at`](super::ProducerConfig::reader_at) keeps the producer's stream.
     pub fn at(ack: &Ack) -> ReaderConfig {
         ReaderConfig::new(ack.shard.0).from_offset(ack.offset.0)
     }
 
     /// Reads the shard of `message`, from the next record on. If the log has dropped `message`,
-    /// reading fails with `Truncated`. Set the [`stream`](Self::stream) again, and in a mesh the
-    /// [`origin`](Self::origin).
+    /// reading fails with `Truncated`. It reads the stream `default`, unlike
+    /// [`resume_after`](Self::resume_after).
     pub fn after(message: &Message) -> ReaderConfig {
-        let next = message.offset.0.saturating_add(1);
-        ReaderConfig::new(message.shard.0).resume(next, message.epoch)
+        ReaderConfig::new(0).resume_after(message)
+    }
+
+    /// As [`after`](Self::after), with the stream, the origin and the other settings of this
+    /// configuration. The new reader has no cursor and no group.
+    pub fn resume_after(&self, message: &Message) -> ReaderConfig {
+        let mut config = self.clone();
+        (config.plan.options.shard, config.plan.is_all) = (message.shard, false);
+        (config.cursor, config.plan.is_group) = (None, false);
+        config.plan.resumed.clear();
+        config.resume(message.offset.0.saturating_add(1), message.epoch)
     }
 
     /// Begin at the cursor of this name, and take it over from any earlier reader. A new cursor
@@ -172,7 +181,7 @@ impl ReaderConfig {
     }
 
     /// A worker gives up its shards after this long without any call, and joins again with its next
-    /// one. Default: five minutes.
+    /// one. Default: five minutes. The time doubles whenever the same record outlasts it again.
     pub fn max_idle(mut self, idle: Duration) -> ReaderConfig {
         self.plan.max_idle_us = us(idle);
         self
@@ -189,6 +198,13 @@ impl ReaderConfig {
     #[doc(hidden)]
     pub fn restore(mut self, saved: Saved, only_renews: bool) -> ReaderConfig {
         (self.plan.saved, self.plan.only_renews) = (Some(saved), only_renews);
+        self
+    }
+
+    /// The least lease of a saved worker.
+    #[doc(hidden)]
+    pub fn lease_s(mut self, seconds: Option<u32>) -> ReaderConfig {
+        self.plan.lease_s = seconds;
         self
     }
 

@@ -2,10 +2,10 @@
 //!
 //! The blocking client and the tokio client share them.
 
-use super::Credentials;
 use super::error::Error;
 use super::failures::Handler;
 use super::streams::Wanted;
+use super::{Credentials, ReaderConfig};
 use crate::{Codec, NewRecord, ProducerOptions, RecordBatch, Scope};
 use millrace_wire::record::Record;
 use millrace_wire::types::{Epoch, Level, Offset, ShardId, Time};
@@ -261,6 +261,13 @@ impl ProducerConfig {
     pub fn connect_timeout(mut self, timeout: Duration) -> ProducerConfig {
         self.connect_timeout = timeout;
         self
+    }
+
+    /// Reads from the acknowledged record on, with this producer's stream and credentials.
+    pub fn reader_at(&self, ack: &Ack) -> ReaderConfig {
+        let mut config = ReaderConfig::at(ack).credentials(self.credentials.clone());
+        config.stream = self.stream.clone();
+        config.connect_timeout(self.connect_timeout)
     }
 
     /// The settings for a new session, with a fresh producer id.

@@ -27,6 +27,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 /// After this long without room, shards with an empty queue fetch their equal part.
 const STARVED_US: u64 = 200_000;
 
+/// How often the application hears that a shard still waits for the same unhandled record.
+const STUCK_US: u64 = 30_000_000;
+
 /// A request waits this long for each shard of the stream, so an idle reader sends at most 200 a
 /// second.
 const WAIT_MS_PER_SHARD: u32 = 5;
@@ -69,6 +72,10 @@ enum Phase {
     Failed,
     /// It is held, but not read.
     Stopped,
+    /// The application has paused it.
+    Paused,
+    /// It is a whole window ahead of its first unhandled record, which was this one.
+    AtWindow(Offset),
 }
 
 #[derive(Debug)]
@@ -76,6 +83,7 @@ struct Slot {
     reader: ShardReader,
     phase: Phase,
     wake_at: Option<Time>,
+    paused_until: Option<Time>,
     /// Its next batch is larger than an equal part.
     needs_room: bool,
     /// The value of `asks_from`, and how many of its ends have come too late since.
@@ -97,6 +105,8 @@ pub(crate) struct Mode {
     pub is_sparing: bool,
     /// The first call fixes each shard's end, and so does the first call after `End`.
     pub fixes_ends: bool,
+    /// A request asks for no more than this, if that is less than `max_bytes`.
+    pub fetch_bytes: Option<u32>,
 }
 
 /// See the module. It begins without shards.
@@ -115,6 +125,10 @@ pub struct ReadingAll {
     with_room: BTreeSet<ShardId>,
     /// The shards that have a turn, and lack a connection or pause before a retry.
     unsent: BTreeSet<ShardId>,
+    /// The shards in the phase `AtWindow`.
+    at_window: BTreeSet<ShardId>,
+    /// Those of them that have long waited for this record.
+    pub(crate) stuck: BTreeMap<ShardId, Offset>,
     /// By correlation id.
     asked: BTreeMap<u64, ShardId>,
     /// The reads that removed shards have left at their nodes.
@@ -152,6 +166,8 @@ impl ReadingAll {
             starved_at: None,
             with_room: BTreeSet::new(),
             unsent: BTreeSet::new(),
+            at_window: BTreeSet::new(),
+            stuck: BTreeMap::new(),
             asked: BTreeMap::new(),
             left_waiting: BTreeMap::new(),
             timers: BTreeSet::new(),
@@ -293,6 +309,13 @@ impl ReadingAll {
         since.map_or(0, |at| now.since_us(at))
     }
 
+    /// Whether a node has answered a read of the shard since it was added.
+    pub(crate) fn was_answered(&self, shard: ShardId) -> bool {
+        self.slots
+            .get(&shard)
+            .is_some_and(|it| it.reader.was_answered())
+    }
+
     /// Whether a request for records that may exist already is in flight.
     pub(crate) fn is_fetching(&self) -> bool {
         !self.with_room.is_empty()
@@ -334,6 +357,7 @@ impl ReadingAll {
             reader,
             phase: Phase::Stopped,
             wake_at: None,
+            paused_until: None,
             needs_room: false,
             wasted_ends: (0, 0),
         };
@@ -380,7 +404,12 @@ impl ReadingAll {
         self.delivery.clear(shard);
         let next = self.delivery.get(shard).expect("it is held").next();
         self.slot(shard).reader.seek(next);
-        self.break_off(shard, Phase::Due);
+        self.resume(shard);
+    }
+
+    /// From its next seek on, the shard is not read until this time.
+    pub(crate) fn pause(&mut self, shard: ShardId, until: Time) {
+        self.slot(shard).paused_until = Some(until);
     }
 
     /// Forgets a cancelled call.
@@ -452,6 +481,9 @@ impl ReadingAll {
     }
 
     pub(crate) fn give_turns(&mut self, now: Time) {
+        if !self.delivery.at_window.is_empty() || !self.at_window.is_empty() {
+            self.keep_windows(now);
+        }
         while let Some(&shard) = self.due.front() {
             if self.slot(shard).reader.must_locate() {
                 self.due.pop_front();
@@ -553,6 +585,7 @@ impl ReadingAll {
     }
 
     fn begin_turn(&mut self, now: Time, shard: ShardId, waits: bool, max_bytes: u32) {
+        let max_bytes = max_bytes.min(self.mode.fetch_bytes.unwrap_or(u32::MAX));
         self.slot(shard).phase = Phase::Asking(self.call);
         self.slot(shard).reader.begin_turn(now, waits, max_bytes);
         self.advance(now, shard);
@@ -574,12 +607,44 @@ impl ReadingAll {
         self.slot(shard).reader.break_off();
         self.due.retain(|it| *it != shard);
         self.failures.remove(&shard);
+        self.at_window.remove(&shard);
+        self.stuck.remove(&shard);
         self.end_turn(shard, next);
+    }
+
+    fn resume(&mut self, shard: ShardId) {
+        let until = self.slot(shard).paused_until;
+        self.break_off(shard, until.map_or(Phase::Due, |_| Phase::Paused));
+        self.set_timer(shard, until);
+    }
+
+    /// Stops the shards that have used their window up, and reads those with half of it free.
+    fn keep_windows(&mut self, now: Time) {
+        for shard in std::mem::take(&mut self.delivery.at_window) {
+            let is_read = |it: &Slot| !matches!(it.phase, Phase::Stopped | Phase::AtWindow(_));
+            if self.slots.get(&shard).is_some_and(is_read) {
+                self.wait_at_window(now, shard);
+            }
+        }
+        let lead = |shard: &ShardId| self.delivery.get(*shard).map_or(0, |it| it.lead());
+        let is_free = |shard: &ShardId| lead(shard) <= self.delivery.window / 2;
+        for shard in Vec::from_iter(self.at_window.iter().copied().filter(is_free)) {
+            self.go_on(shard);
+        }
+    }
+
+    fn wait_at_window(&mut self, now: Time, shard: ShardId) {
+        let record = self.delivery.get(shard).expect("it is held").first_open();
+        let is_stuck = self.slot(shard).phase == Phase::AtWindow(record);
+        self.break_off(shard, Phase::AtWindow(record));
+        self.at_window.insert(shard);
+        self.stuck.extend(is_stuck.then_some((shard, record)));
+        self.set_timer(shard, Some(now.plus_us(STUCK_US)));
     }
 
     fn begin_anew(&mut self, shard: ShardId) {
         if self.slot(shard).phase != Phase::Stopped {
-            self.break_off(shard, Phase::Due);
+            self.resume(shard);
         }
     }
 
@@ -705,10 +770,15 @@ impl Session for ReadingAll {
             woken.extend(&self.unsent);
         }
         for shard in woken {
-            match self.slot(shard) {
-                it if it.phase == Phase::Failed && it.wake_at <= Some(now) => {
-                    self.end_turn(shard, Phase::Due);
+            let slot = self.slot(shard);
+            let is_due = slot.wake_at <= Some(now);
+            match slot.phase {
+                Phase::Failed if is_due => self.end_turn(shard, Phase::Due),
+                Phase::Paused if is_due => {
+                    slot.paused_until = None;
+                    self.go_on(shard);
                 }
+                Phase::AtWindow(_) if is_due => self.wait_at_window(now, shard),
                 _ => self.advance(now, shard),
             }
         }

@@ -3,13 +3,18 @@
 //! Each shard has a queue and three offsets: *given* to the application, *done* by it, and
 //! *committed*. Every read call takes its records from here as it returns, so a shard that is
 //! stopped or removed yields nothing more. The shards are served in turns.
+//!
+//! An application may also report single records. *Done* then stops at the first unhandled record,
+//! and the handled records beyond it are not given again.
 
 use super::begin::{Bookmark, Mark, Place};
+use super::handled::Handled;
 use super::records::{RecordBatch, Records};
 use millrace_wire::faults::{self, Fault};
 use millrace_wire::record::Record;
 use millrace_wire::types::{Epoch, Offset, ShardId};
 use std::collections::VecDeque;
+use std::ops::Range;
 
 /// One shard of the reader.
 #[derive(Debug)]
@@ -27,6 +32,19 @@ pub(crate) struct Held {
     has_given: bool,
     /// The first fetched offset of each epoch.
     epochs: Vec<(Offset, Epoch)>,
+    /// The offset of `back`, also if that is a time or the log's start.
+    first_open: Offset,
+    handled: Handled,
+    /// The application has reported a single record.
+    reports_each: bool,
+    /// The end of the records that were given since the last seek, and then taken back.
+    taken_back_end: Offset,
+    /// The same since the shard was added.
+    ever_given_end: Offset,
+    /// When it was first served since its last progress, by `Delivery::clock`.
+    served_at: Option<u64>,
+    /// When a rewind last blamed it, unless it has made progress since.
+    blamed_at: Option<u64>,
 }
 
 impl Held {
@@ -69,8 +87,98 @@ impl Held {
         if record >= self.given.max(self.done).map_or(self.committed, |it| it.0) {
             return None;
         }
+        Some((Offset(record.0 + 1), self.epoch_of(record)))
+    }
+
+    fn epoch_of(&self, record: Offset) -> Epoch {
         let epoch = self.epochs.iter().rfind(|(first, _)| *first <= record);
-        Some((Offset(record.0 + 1), epoch.map_or(Epoch(0), |it| it.1)))
+        epoch.map_or(Epoch(0), |it| it.1)
+    }
+
+    fn given_end(&self) -> Offset {
+        self.given.unwrap_or_default().0
+    }
+
+    /// The end of all records that the application has ever got.
+    pub fn ever_given_end(&self) -> Offset {
+        self.ever_given_end
+            .max(self.given_end())
+            .max(self.committed)
+    }
+
+    /// The first record that is neither done nor handled.
+    pub fn first_open(&self) -> Offset {
+        self.first_open
+    }
+
+    /// How far an application that reports single records has got beyond that one.
+    pub fn lead(&self) -> u64 {
+        if !self.reports_each || !self.has_given {
+            return 0;
+        }
+        self.given_end().0.saturating_sub(self.first_open.0)
+    }
+
+    /// Notes one record. It does not count if a seek has intervened.
+    pub fn note_handled(&mut self, record: Offset) {
+        self.reports_each = true;
+        let given_end = if self.has_given {
+            self.given_end()
+        } else {
+            Offset(0)
+        };
+        if (self.first_open..given_end.max(self.taken_back_end)).contains(&record) {
+            let covers_earlier = faults::active(Fault::HandledCoversEarlier);
+            let start = if covers_earlier {
+                self.first_open
+            } else {
+                record
+            };
+            self.handled.insert(start..Offset(record.0 + 1));
+        }
+    }
+
+    /// Lets the handled records up to the first unhandled one be done. Returns their end if it
+    /// lies beyond the application's next record, because a handler has ended after a rewind.
+    pub fn pass_handled(&mut self) -> Option<Mark> {
+        let end = self.handled.skip(self.first_open);
+        if !self.reports_each || end == self.first_open {
+            return None;
+        }
+        let epoch = self.epoch_of(Offset(end.0 - 1));
+        let is_ahead = !self.has_given || self.given_end() < end;
+        if is_ahead {
+            self.give_to((end, epoch));
+        }
+        self.note_done((end, epoch));
+        is_ahead.then_some((end, epoch))
+    }
+
+    /// The application skips these records, which retention has removed.
+    pub fn miss(&mut self, records: Range<Offset>) {
+        if !self.has_given {
+            self.first_open = records.start;
+        }
+        // A commit after them must not name the epoch of an older record.
+        self.epochs.retain(|it| it.0 < records.start);
+        self.epochs.push((records.start, Epoch(0)));
+        self.give_to((records.end, Epoch(0)));
+        self.handled.insert(records);
+    }
+
+    /// Keeps the epochs of later records, unless the log has replaced those records.
+    fn note_epoch(&mut self, batch: &RecordBatch) {
+        if self.epoch_of(batch.first) == batch.epoch
+            && self.epoch_of(Offset(batch.end.0 - 1)) == batch.epoch
+        {
+            return;
+        }
+        while self.epochs.pop_if(|it| it.0 >= batch.first).is_some() {}
+        if self.epochs.last().is_none_or(|it| it.1 != batch.epoch) {
+            self.epochs.push((batch.first, batch.epoch));
+        }
+        self.handled.forget_from(batch.first);
+        self.taken_back_end = self.taken_back_end.min(batch.first);
     }
 
     /// The shard's cursor stands here.
@@ -88,7 +196,20 @@ impl Held {
 
     /// The records that are not done no longer count as given.
     pub fn take_back(&mut self) {
+        if self.has_given {
+            self.taken_back_end = self.taken_back_end.max(self.given_end());
+        }
+        self.ever_given_end = self.ever_given_end();
         self.given = None;
+        self.served_at = None;
+    }
+
+    /// The application wants all records from its new place on, also those that it has handled.
+    pub fn forget_handled(&mut self) {
+        self.ever_given_end = self.ever_given_end();
+        self.handled = Handled::default();
+        self.taken_back_end = Offset(0);
+        self.blamed_at = None;
     }
 
     pub fn note_done(&mut self, mut mark: Mark) {
@@ -121,6 +242,9 @@ impl Held {
         let is_given = self.has_given && self.given.is_some_and(|it| mark.0 <= it.0);
         if is_given && self.back.mark().is_none_or(|back| back.0 < mark.0) {
             self.back = Place::Reached(mark);
+            self.first_open = self.first_open.max(mark.0);
+            self.handled.forget_below(mark.0);
+            (self.served_at, self.blamed_at) = (None, None);
         }
     }
 }
@@ -133,6 +257,12 @@ pub(crate) struct Delivery {
     /// The shards whose queue has records.
     turns: VecDeque<ShardId>,
     bytes: usize,
+    /// Counts the turns and the rewinds.
+    clock: u64,
+    /// A shard's longest lead.
+    pub window: u64,
+    /// The shards that have just used their window up, and must be fetched no further.
+    pub at_window: Vec<ShardId>,
 }
 
 impl Delivery {
@@ -150,6 +280,13 @@ impl Delivery {
             back: place,
             has_given: false,
             epochs: Vec::new(),
+            first_open: place.mark().unwrap_or_default().0,
+            handled: Handled::default(),
+            reports_each: false,
+            taken_back_end: Offset(0),
+            ever_given_end: Offset(0),
+            served_at: None,
+            blamed_at: None,
         }));
     }
 
@@ -187,31 +324,92 @@ impl Delivery {
         let held = self.get_mut(shard).expect("only a held shard is read");
         held.back = place;
         held.has_given = false;
+        if let Some((offset, _)) = place.mark() {
+            held.first_open = offset;
+        }
+    }
+
+    /// Of the shards that are rewound, the first that has made no progress most likely has the
+    /// record that has failed. It comes last from now on. Returns it if it was blamed before.
+    pub fn blame(&mut self, rewound: &[ShardId]) -> Option<ShardId> {
+        let served_at = |shard: &ShardId| self.get(*shard)?.served_at;
+        let shard = rewound
+            .iter()
+            .copied()
+            .min_by_key(|it| served_at(it).unwrap_or(u64::MAX))?;
+        if faults::active(Fault::FailedShardKeepsTurn) {
+            return None;
+        }
+        self.clock += 1;
+        let now = self.clock;
+        self.get_mut(shard)?.blamed_at.replace(now).map(|_| shard)
+    }
+
+    /// Serves the shards in order, from one that moves on with each given record.
+    pub fn take_turns_by_offsets(&mut self) {
+        let given = self.iter().map(|(_, it)| it.given_end().0);
+        let first = given
+            .fold(0, u64::wrapping_add)
+            .checked_rem(self.turns.len() as u64);
+        self.turns.make_contiguous().sort_unstable();
+        self.turns.rotate_left(first.unwrap_or(0) as usize);
     }
 
     /// Queues an answer's batches. A quiet shard does not wait behind the backlog of the others.
     pub fn push(&mut self, shard: ShardId, batches: Vec<RecordBatch>, is_quiet: bool) {
         let held = self.get_mut(shard).expect("only a held shard is read");
         let (is_new, mut added) = (held.queue.is_empty() && !batches.is_empty(), 0);
+        if is_new && !held.has_given {
+            held.first_open = batches[0].first;
+        }
         for batch in batches {
             let end = held.queue.back().map(|(it, _)| it.end);
             assert!(
                 end.is_none_or(|end| end == batch.first),
                 "a queue has no gap"
             );
-            while held.epochs.pop_if(|it| it.0 >= batch.first).is_some() {}
-            if held.epochs.last().is_none_or(|it| it.1 != batch.epoch) {
-                held.epochs.push((batch.first, batch.epoch));
-            }
+            held.note_epoch(&batch);
             let bytes = batch.body.len() + size_of::<RecordBatch>();
             added += bytes;
             held.queue.push_back((batch, bytes));
         }
+        let blamed_at = held.blamed_at;
         self.bytes += added;
-        if is_new && is_quiet {
+        if is_new && is_quiet && blamed_at.is_none() {
             self.turns.push_front(shard);
         } else if is_new {
-            self.turns.push_back(shard);
+            let is_later = |it: &&ShardId| self.get(**it).and_then(|it| it.blamed_at) > blamed_at;
+            let later = self.turns.iter().rev().take_while(is_later).count();
+            self.turns.insert(self.turns.len() - later, shard);
+        }
+        self.drop_handled(shard);
+    }
+
+    /// Lets the shard's queue begin with an unhandled record, and within the window.
+    pub fn drop_handled(&mut self, shard: ShardId) {
+        let window = self.window;
+        let Some(held) = self.get_mut(shard).filter(|it| it.reports_each) else {
+            return;
+        };
+        let mut freed = 0;
+        while let Some((batch, bytes)) = held.queue.front_mut() {
+            let (end, epoch) = (held.handled.skip(batch.first).min(batch.end), batch.epoch);
+            if end == batch.first {
+                break;
+            }
+            if batch.split_front(end.0 - batch.first.0).is_none() {
+                freed += *bytes;
+                held.queue.pop_front();
+            }
+            held.give_to((end, epoch));
+        }
+        let (is_at_window, is_empty) = (held.lead() >= window, held.queue.is_empty());
+        self.bytes -= freed;
+        if is_at_window && !self.at_window.contains(&shard) {
+            self.at_window.push(shard);
+        }
+        if is_at_window || is_empty {
+            self.clear(shard);
         }
     }
 
@@ -237,7 +435,7 @@ impl Delivery {
         let held = self.get_mut(*self.turns.front()?)?;
         let (batch, _) = held.queue.front_mut()?;
         let next = Offset(batch.first.0 + 1);
-        if next >= batch.end {
+        if next >= batch.end || held.reports_each {
             return None;
         }
         held.given = Some((next, batch.epoch));
@@ -246,14 +444,20 @@ impl Delivery {
     }
 
     /// Gives the next batch, or its first records.
-    pub fn give_batch(&mut self, max_records: u64) -> Option<RecordBatch> {
+    pub fn give_batch(&mut self, mut max_records: u64) -> Option<RecordBatch> {
         let shard = self.turns.pop_front()?;
+        self.clock += 1;
+        let now = self.clock;
         let held = self.get_mut(shard).expect("only a held shard has a turn");
+        held.served_at.get_or_insert(now);
         let (first, _) = held
             .queue
             .front_mut()
             .expect("a shard with a turn has records");
         let batch_end = first.end;
+        if let Some(handled) = held.handled.next_after(first.first) {
+            max_records = max_records.min(handled.0 - first.first.0);
+        }
         let (batch, freed) = match first.split_front(max_records) {
             Some(part) => (part, 0),
             None => held.queue.pop_front()?,
@@ -270,6 +474,7 @@ impl Delivery {
             held.queue = VecDeque::new();
         }
         self.bytes -= freed;
+        self.drop_handled(shard);
         Some(batch)
     }
 

@@ -102,6 +102,7 @@ pub(super) struct ShardReader {
     deadline: Time,
     /// Since when an answer is overdue, over all turns.
     silent_since: Option<Time>,
+    was_answered: bool,
     /// The end offsets from the last "no more records" response, if the node included them.
     ends: Option<Ends>,
     /// A failure that ends every turn until a seek.
@@ -143,6 +144,7 @@ impl ShardReader {
             left_waiting,
             deadline: Time(0),
             silent_since: None,
+            was_answered: false,
             ends: None,
             stuck: None,
             tries: 0,
@@ -196,6 +198,10 @@ impl ShardReader {
 
     pub fn silent_since(&self) -> Option<Time> {
         self.silent_since
+    }
+
+    pub fn was_answered(&self) -> bool {
+        self.was_answered
     }
 
     /// Whether the turn waits at the end of the log.
@@ -505,6 +511,7 @@ impl ShardReader {
     /// Resets the backoff after a successful response.
     fn answered(&mut self) {
         (self.tries, self.refusal) = (0, (None, [0; 2]));
+        self.was_answered = true;
         self.silent_since = None;
     }
 
