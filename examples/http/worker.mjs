@@ -7,7 +7,7 @@ let token;
 let isStopped = false;
 for (const signal of ["SIGTERM", "SIGINT"]) process.once(signal, () => (isStopped = true));
 
-// It must return within 10 s, or other workers take the shards over.
+// If it may take over 10 s, add lease_s to `receive`, or other workers repeat its records.
 async function handle(records) {
   const lines = records.map((record) => `${record.value}\n`).join("");
   await new Promise((done, fail) => process.stdout.write(lines, (error) => (error ? fail(error) : done())));
@@ -24,7 +24,7 @@ async function ask(action) {
     body.notices.forEach((notice) => console.error(notice.message));
     return body;
   }
-  if (body && answer.status !== 503) throw new Error(body.message);
+  if (body && answer.status < 500 && answer.status !== 429) throw new Error(body.message);
   if (body) console.error(body.message);
   await sleep(500);
 }

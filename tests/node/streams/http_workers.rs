@@ -247,3 +247,75 @@ fn the_fixes_for_missed_records_work_as_typed() {
     });
     assert!(notices.contains("missed"), "{notices}");
 }
+
+/// Works until an answer holds this record. Shard 1 has a new record for every request.
+fn work_until(http: &Http, writer: &Http, answer: &mut Value, wanted: &str) {
+    wait_until("the record comes", || {
+        writer.post("/v1/shards/1", "busy").ok();
+        let reply = http.post("/v1/groups/billing/receive?wait_s=1", body(answer));
+        if reply.status != 503 {
+            *answer = reply.json(200);
+        }
+        values_of(answer).iter().any(|it| it == wanted)
+    });
+}
+
+#[test]
+fn a_worker_that_has_read_a_lost_record_goes_on_at_the_cursor() {
+    let [mut a, mut b] = star(2);
+    let (at_a, mut answer) = (Gateway::start(&a), Value::Null);
+    at_a.http.post("/v1/shards/0", "kept").ok();
+    work_until(&at_a.http, &at_a.http, &mut answer, "kept");
+    // Shard 1 stays at a place that both clusters have.
+    let receive = |answer: &Value| {
+        let path = "/v1/groups/billing/receive?wait_s=1";
+        at_a.http.post(path, body(answer)).json(200)
+    };
+    wait_until("all is committed", || {
+        answer = receive(&answer);
+        values_of(&answer).is_empty()
+    });
+    b.wait_level_with(&a);
+    b.kill(1);
+    at_a.http.post("/v1/shards/0", "lost").ok();
+    wait_until("the record comes", || {
+        answer = receive(&answer);
+        values_of(&answer) == ["lost"]
+    });
+    a.kill(1);
+    b.start_node(1);
+    b.promote();
+    let at_b = Gateway::start(&b);
+    at_b.http.post("/v1/shards/0", "new").ok();
+    work_until(&at_b.http, &at_b.http, &mut answer, "new");
+}
+
+#[test]
+fn a_secondary_reads_from_the_end_while_its_primary_is_down() {
+    let [mut a, b] = star(1);
+    a.append(0..10);
+    b.wait_level_with(&a);
+    let before = Gateway::start(&b);
+    assert_eq!(before.http.get("/v1/shards/0?from=-1").records().len(), 1);
+    a.kill(1);
+    for gateway in [before, Gateway::start(&b)] {
+        let end = gateway.http.get("/v1/shards/0?from=end");
+        assert_eq!(end.headers["millrace-next"], "10");
+        assert_eq!(gateway.http.get("/v1/shards/0?from=-3").records().len(), 3);
+    }
+}
+
+#[test]
+fn a_lease_outside_its_limits_is_refused() {
+    let node = Cluster::new(1).started();
+    let gateway = Gateway::start(&node);
+    let ask = |lease| {
+        gateway
+            .http
+            .post(&format!("/v1/groups/g/receive?lease_s={lease}"), "{}")
+    };
+    for lease in ["9", "3601", "1m", ""] {
+        ask(lease).refused(400, "from 10 to 3600");
+    }
+    ask("3600").ok();
+}
