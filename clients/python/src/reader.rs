@@ -3,7 +3,7 @@
 //! `fetch` only waits until the session has records, and `__next__` and the `take` methods get them
 //! without waiting. So a cancelled read loses no record, and none is kept here.
 
-use crate::arguments::{Any, Settings, With, addresses, number, optional, text};
+use crate::arguments::{Any, Settings, With, addresses, number, optional, seconds, text};
 use crate::call::{Step, spawn, start};
 use crate::problem::{Problem, invalid};
 use crate::process::{CLOSED, Local, NOT_CONNECTED, Stage, lock};
@@ -216,6 +216,16 @@ impl Reader {
     fn done(&self, record: Option<&Record>) -> PyResult<()> {
         let through = record.map(|it| (ShardId(it.shard), Offset(it.offset)));
         Ok(self.handle()?.done(through).map_err(of_a_record)?)
+    }
+
+    fn handled(&self, record: &Record) -> PyResult<()> {
+        let (shard, offset) = (ShardId(record.shard), Offset(record.offset));
+        Ok(self.handle()?.handled(shard, offset).map_err(of_a_record)?)
+    }
+
+    fn pause(&self, shard: &Any<'_>, time: &Any<'_>) -> PyResult<()> {
+        let (shard, time) = (ShardId(number("shard", shard)?), seconds("seconds", time)?);
+        Ok(self.handle()?.pause(shard, time).map_err(Problem::from)?)
     }
 
     fn rewind(&self) -> PyResult<()> {

@@ -140,7 +140,7 @@ class Notice:
     """Trouble that a reader has got over, or still waits out."""
 
     kind: str
-    """`lost`, `missed` or `unavailable`."""
+    """`lost`, `missed`, `unavailable` or `unhandled`."""
     shard: int
     message: str
     records: int = 0
@@ -247,8 +247,23 @@ class Reader(Client):
         self._native.done(record)
         self._tell_notices()
 
+    def handled(self, record: native.Record) -> None:
+        """Says that this one record is handled, for handlers that run side by side.
+
+        Commits stop at a shard's first unhandled record, and the shard waits once it is 10,000
+        records ahead of that.
+        """
+        if isinstance(record, list):
+            raise TypeError("handled: it takes one record; fix: for the whole list, call done()")
+        self._native.handled(record)
+        self._tell_notices()
+
+    def pause(self, shard: int, seconds: Seconds) -> None:
+        """As `rewind` for one shard, which then returns nothing for so long. The others go on."""
+        self._native.pause(shard, seconds)
+
     def rewind(self) -> None:
-        """Gives back all returned records that are neither done nor committed. They come again."""
+        """Gives back the returned records that are not done, handled or committed."""
         self._native.rewind()
 
     def stop(self) -> None:
