@@ -196,7 +196,7 @@ fn refuse_while_workers_run(one: &One, cursors: &Cursors) -> Result<(), Failure>
         if Instant::now() >= until {
             return Err(Failure::Failed(format!(
                 "group {name} has {workers} running worker(s), so nothing was deleted; fix: stop \
-                 them, and repeat the command"
+                 them, and repeat the command once their leases have ended"
             )));
         }
         thread::sleep(POLL_INTERVAL);

@@ -50,8 +50,10 @@ const GRACE_US: u64 = 2_000_000;
 /// unless reads are confirmed. Otherwise an application that waits for less than a round trip would
 /// never hear of the end.
 const POLLS_AFTER: u64 = 20;
-/// How long a shard waits for the others, if its record has failed again and was rewound.
-const FAILED_AGAIN_US: u64 = 2_000_000;
+/// A shard whose record was rewound again waits for the others: this long for each such shard,
+/// because the application may sleep after each failure, but only briefly after an outage.
+const FAILED_AGAIN_US: u64 = 3_000_000;
+const FAILED_AGAIN_MOST_US: u64 = 10_000_000;
 
 /// A call does not fit what the reader has returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -678,7 +680,9 @@ impl Consuming {
             moved.len() > 1 || moved != [shard] && delivery.batches_of(shard) > 0
         });
         if let Some(shard) = delivery.blame(&moved).filter(|_| others_wait) {
-            self.reading.pause(shard, now.plus_us(FAILED_AGAIN_US));
+            let blamed = delivery.iter().filter(|(_, it)| it.is_blamed()).count() as u64;
+            let time_us = FAILED_AGAIN_MOST_US.min(blamed * FAILED_AGAIN_US);
+            self.reading.pause(shard, now.plus_us(time_us));
         }
         moved.into_iter().for_each(|it| self.take_back(it));
         self.pace.list = None;

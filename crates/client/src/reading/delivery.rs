@@ -106,6 +106,11 @@ impl Held {
             .max(self.committed)
     }
 
+    /// Whether it has made no progress since a rewind blamed it.
+    pub fn is_blamed(&self) -> bool {
+        self.blamed_at.is_some()
+    }
+
     /// The first record that is neither done nor handled.
     pub fn first_open(&self) -> Offset {
         self.first_open
