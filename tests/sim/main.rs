@@ -13,7 +13,7 @@
 //! | `corpora` | the inputs that the fuzzer has found |
 //! | `mutants` | which test catches which deliberate fault |
 //! | `set` | the one world: sites of nodes, their clients and faults. A set is a star of one site |
-//! | `workers` | applications with the real reader, against a set |
+//! | `workers` | applications with the real reader and drawn handlers, against a set |
 //! | `checks` | the invariants of every run |
 //! | `parts` | the simulated disk, network and memory |
 //! | `runs` | seeds, traces and reports |

@@ -7,6 +7,7 @@ use crate::support::{PATIENCE, die_with_us, fails, succeeds, text, wait_until};
 use loadgen::local::process::Process;
 use millrace::ReaderConfig;
 use millrace::blocking::Reader;
+use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
@@ -75,6 +76,41 @@ fn workers_share_a_million_records_and_outlive_a_dead_one() {
         found.len() == 1_001_000
     });
     load.finish(&rig);
+}
+
+#[test]
+fn a_short_list_over_http_fetches_little_of_a_long_backlog() {
+    let node = pooled(1, 1);
+    let orders = node.create("orders", 1);
+    let (gateway, mut answer) = (Gateway::start(&node), Value::Null);
+    let ten_values = format!("{:100}\n", orders.id).repeat(10);
+    (0..400).for_each(|_| {
+        _ = gateway
+            .http
+            .post("/v1/streams/orders/records", &ten_values)
+            .ok()
+    });
+    let mut receive = || {
+        let path = "/v1/streams/orders/groups/billing/receive?count=10";
+        let body = json!({ "token": answer["token"] }).to_string();
+        answer = gateway.http.post(path, body).json(200);
+        answer["records"] != json!([])
+    };
+    let received_bytes = || {
+        let mut sockets = Command::new("ss");
+        sockets.args(["-tinH", "dst", &node.address(1)]);
+        let words = succeeds(sockets);
+        let counts = words
+            .split(' ')
+            .filter_map(|it| it.strip_prefix("bytes_received:"));
+        counts.map(|it| it.parse::<i64>().unwrap()).sum::<i64>()
+    };
+    wait_until("the gateway knows the records' size", &mut receive);
+    let before = received_bytes();
+    (0..10).for_each(|_| wait_until("records come", &mut receive));
+    // The ten lists hold 10 kB of values, and the backlog 400 kB.
+    let bytes = received_bytes() - before;
+    assert!((10_000..200_000).contains(&bytes), "{bytes}");
 }
 
 mod counted {
