@@ -23,7 +23,7 @@ pub async fn side_by_side<Work>(
 where
     Work: Future<Output = io::Result<()>> + Send + 'static,
 {
-    let (mut tasks, mut running) = (JoinSet::new(), HashSet::new());
+    let (mut tasks, mut running, mut failing) = (JoinSet::new(), HashSet::new(), HashSet::new());
     let (moment, mut is_stopped) = (Duration::from_millis(100), false);
     while !is_stopped {
         // The timeout lets the loop report the handlers that have ended. It loses no record.
@@ -44,9 +44,13 @@ where
         } {
             let (shard, offset, outcome) = ended?;
             running.remove(&(shard, offset));
-            match outcome {
-                Ok(()) => reader.handled(shard, offset)?,
-                Err(_) => reader.pause(shard, moment)?,
+            if let Err(error) = outcome {
+                eprintln!("record {shard}:{offset}: {error}");
+                let is_first = failing.insert((shard, offset));
+                reader.pause(shard, if is_first { moment } else { 10 * moment })?;
+            } else {
+                failing.remove(&(shard, offset));
+                reader.handled(shard, offset)?;
             }
         }
     }
@@ -66,7 +70,8 @@ pub async fn three_tries(
             if paused.contains(&shard) {
                 continue;
             }
-            if handle(record.value).await.is_err() {
+            if let Err(error) = handle(record.value).await {
+                eprintln!("record {shard}:{offset}: {error}");
                 let count = failures.entry((shard, offset)).or_insert(0);
                 *count += 1;
                 if *count < 3 {
@@ -74,7 +79,10 @@ pub async fn three_tries(
                     paused.insert(shard);
                     continue;
                 }
-                let copy = NewRecord::new(record.value).key(record.key);
+                let mut copy = NewRecord::new(record.value).key(record.key);
+                for (name, value) in record.labels() {
+                    copy = copy.label(name, value);
+                }
                 failed.send(copy).await?.await?;
             }
             failures.remove(&(shard, offset));

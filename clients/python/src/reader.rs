@@ -332,7 +332,7 @@ fn of_a_record(error: Error) -> Problem {
     match error {
         Error::Setting(call, ..) => invalid(
             call,
-            "the reader has not returned this record",
+            "the reader has not returned this record, or `pause` or `rewind` has taken it back",
             "pass one of its own records",
         ),
         error => error.into(),

@@ -56,7 +56,10 @@ impl Answer {
     }
 
     fn note(&mut self, notice: &Notice) {
-        let (kind, shard, message) = (notice.kind(), notice.shard().0, notice.to_string());
+        let (kind, shard, mut message) = (notice.kind(), notice.shard().0, notice.to_string());
+        if let Notice::Lost(_) = notice {
+            message += "; fix: if the handler is slow, raise lease_s or lower count";
+        }
         let mut object = json!({ "kind": kind, "shard": shard, "message": message });
         if let Notice::Missed(_, records) = notice {
             object["records"] = (*records).into();

@@ -38,6 +38,8 @@ pub struct Account {
     /// The records on which every handler fails, or works so long.
     pub always_fail: BTreeSet<Record>,
     pub take_long_us: BTreeMap<Record, u64>,
+    /// The shards that a notice has called stuck behind an unhandled record.
+    pub called_stuck: BTreeSet<usize>,
 }
 
 impl Account {

@@ -347,6 +347,9 @@ impl App {
         for notice in notices {
             ensure(!account.is_clean, Name::Stuck, || notice.to_string())?;
             world.note(format_args!("application {}: {notice}", self.number));
+            if let Notice::Unhandled(shard, _) = notice {
+                account.called_stuck.insert(shard.0.into());
+            }
             if let Notice::Missed(shard, records) = notice {
                 self.next.entry(shard).and_modify(|it| *it += records);
                 account.missed(shard.0.into(), records * u64::from(self.plan.is_group));

@@ -206,3 +206,19 @@ impl Group {
         Ok(self)
     }
 }
+
+#[test]
+fn a_shard_behind_a_record_that_keeps_failing_does_not_wait_in_silence() {
+    let script = |seed, trace| {
+        let mut it = Group::new(seed, &[3], as_drawn, trace)?;
+        it.add(Habit::SideBySide, |it| it.window_records = 10);
+        it.pass(3 * SECOND)?;
+        it.account.always_fail.insert(it.next_record(0));
+        it.pass(45 * SECOND)?;
+        ensure(it.account.called_stuck == [0].into(), Name::Stuck, || {
+            format!("notices name the shards {:?}", it.account.called_stuck)
+        })?;
+        Ok(it.world.finish())
+    };
+    crate::runs::runs_exactly(script, "stuck_in_silence", 2);
+}

@@ -254,7 +254,7 @@ class Reader(Client):
         records ahead of that.
         """
         if isinstance(record, list):
-            raise TypeError("handled: it takes one record; fix: for the whole list, call done()")
+            raise TypeError("handled: it takes one record; fix: call it for each record")
         self._native.handled(record)
         self._tell_notices()
 

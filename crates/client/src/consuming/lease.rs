@@ -9,10 +9,12 @@ use millrace_wire::limits::{WORKER_LEASE_MOST_S, WORKER_LEASE_MS};
 use millrace_wire::types::Time;
 
 const SECOND_US: u64 = 1_000_000;
-/// An outage also makes a worker late, so one loss raises the lease at most by this factor.
+/// An outage also makes a worker late, so one loss raises the lease at most by this factor, or
+/// to this many seconds.
 const GROWTH_MOST: u64 = 4;
+const FIRST_MOST_S: u64 = 160;
 /// A grown lease ends after so many of its lengths in which the worker has not needed it.
-const KEPT_FOR: u64 = 20;
+const KEPT_FOR: u64 = 10;
 
 /// See the module.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -47,7 +49,7 @@ impl Lease {
         // The last renewal may be a second older than the answer.
         let away_s = away_us / SECOND_US + 2;
         if away_s >= had_s {
-            let needed_s = (2 * away_s).min(GROWTH_MOST * had_s);
+            let needed_s = (2 * away_s).min(FIRST_MOST_S.max(GROWTH_MOST * had_s));
             self.grown_s = needed_s.min(WORKER_LEASE_MOST_S.into()) as u32;
             self.keep(now);
         }
@@ -67,11 +69,11 @@ mod tests {
         let (mut lease, now) = (Lease::default(), Time(0));
         lease.lost(now, 3 * SECOND_US, None);
         assert_eq!(lease.seconds(None), None, "it was not late");
-        let grown = [(); 5].map(|()| {
+        let grown = [(); 4].map(|()| {
             lease.lost(now, 5_000 * SECOND_US, None);
             lease.grown_s
         });
-        assert_eq!(grown, [40, 160, 640, 2_560, 3_600]);
+        assert_eq!(grown, [160, 640, 2_560, 3_600]);
         let later = Time(KEPT_FOR * 3_600 * SECOND_US);
         lease.came_back(later, 60 * SECOND_US);
         lease.came_back(later, SECOND_US);

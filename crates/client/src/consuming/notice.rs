@@ -56,8 +56,8 @@ impl fmt::Display for Notice {
             ),
             Notice::Unhandled(shard, record) => write!(
                 f,
-                "shard {shard} waits for its record {record}; fix: call `handled` for that record, \
-                 or `pause` to receive it again"
+                "shard {shard} waits for its record {record}, whose handler hangs or keeps \
+                 failing; fix: handle it or set it aside, and then call `handled` for it"
             ),
         }
     }

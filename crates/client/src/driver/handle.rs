@@ -361,7 +361,7 @@ fn misused(call: &'static str, misuse: Misuse) -> Error {
             "name one with ReaderConfig::cursor",
         ),
         Misuse::NotGiven => (
-            "the reader has not returned the records before this offset",
+            "the reader has not returned the records before this offset, or has taken them back",
             "read them first",
         ),
         Misuse::NotHeld => (

@@ -74,8 +74,8 @@ enum Phase {
     Stopped,
     /// The application has paused it.
     Paused,
-    /// It is a whole window ahead of its first unhandled record, which was this one.
-    AtWindow(Offset),
+    /// It is a whole window ahead of its first unhandled record.
+    AtWindow,
 }
 
 #[derive(Debug)]
@@ -84,6 +84,8 @@ struct Slot {
     phase: Phase,
     wake_at: Option<Time>,
     paused_until: Option<Time>,
+    /// The record for which it last waited at its window, and when to report that.
+    awaited: Option<(Offset, Time)>,
     /// Its next batch is larger than an equal part.
     needs_room: bool,
     /// The value of `asks_from`, and how many of its ends have come too late since.
@@ -127,7 +129,7 @@ pub struct ReadingAll {
     unsent: BTreeSet<ShardId>,
     /// The shards in the phase `AtWindow`.
     at_window: BTreeSet<ShardId>,
-    /// Those of them that have long waited for this record.
+    /// The shards that have long waited there for this record.
     pub(crate) stuck: BTreeMap<ShardId, Offset>,
     /// By correlation id.
     asked: BTreeMap<u64, ShardId>,
@@ -358,6 +360,7 @@ impl ReadingAll {
             phase: Phase::Stopped,
             wake_at: None,
             paused_until: None,
+            awaited: None,
             needs_room: false,
             wasted_ends: (0, 0),
         };
@@ -420,6 +423,7 @@ impl ReadingAll {
     /// Removes all shards, but keeps the connections.
     pub(crate) fn clear(&mut self, now: Time) {
         (self.call, self.is_wanted, self.has_fixed_ends) = (0, false, false);
+        self.stuck.clear();
         self.due.clear();
         for shard in self.shards_in_turn() {
             self.remove(now, shard);
@@ -608,7 +612,6 @@ impl ReadingAll {
         self.due.retain(|it| *it != shard);
         self.failures.remove(&shard);
         self.at_window.remove(&shard);
-        self.stuck.remove(&shard);
         self.end_turn(shard, next);
     }
 
@@ -621,7 +624,7 @@ impl ReadingAll {
     /// Stops the shards that have used their window up, and reads those with half of it free.
     fn keep_windows(&mut self, now: Time) {
         for shard in std::mem::take(&mut self.delivery.at_window) {
-            let is_read = |it: &Slot| !matches!(it.phase, Phase::Stopped | Phase::AtWindow(_));
+            let is_read = |it: &Slot| !matches!(it.phase, Phase::Stopped | Phase::AtWindow);
             if self.slots.get(&shard).is_some_and(is_read) {
                 self.wait_at_window(now, shard);
             }
@@ -635,11 +638,19 @@ impl ReadingAll {
 
     fn wait_at_window(&mut self, now: Time, shard: ShardId) {
         let record = self.delivery.get(shard).expect("it is held").first_open();
-        let is_stuck = self.slot(shard).phase == Phase::AtWindow(record);
-        self.break_off(shard, Phase::AtWindow(record));
+        // A record that fails again and again ends this phase with each pause.
+        let before = self.slot(shard).awaited.filter(|it| it.0 == record);
+        let report_at = before.map(|it| it.1);
+        self.break_off(shard, Phase::AtWindow);
         self.at_window.insert(shard);
-        self.stuck.extend(is_stuck.then_some((shard, record)));
-        self.set_timer(shard, Some(now.plus_us(STUCK_US)));
+        if report_at.is_some_and(|at| at <= now) {
+            self.stuck.insert(shard, record);
+        }
+        let next_at = report_at
+            .filter(|at| *at > now)
+            .unwrap_or(now.plus_us(STUCK_US));
+        self.slot(shard).awaited = Some((record, next_at));
+        self.set_timer(shard, Some(next_at));
     }
 
     fn begin_anew(&mut self, shard: ShardId) {
@@ -778,7 +789,7 @@ impl Session for ReadingAll {
                     slot.paused_until = None;
                     self.go_on(shard);
                 }
-                Phase::AtWindow(_) if is_due => self.wait_at_window(now, shard),
+                Phase::AtWindow if is_due => self.wait_at_window(now, shard),
                 _ => self.advance(now, shard),
             }
         }
