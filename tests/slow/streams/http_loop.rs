@@ -17,7 +17,9 @@ const OWN_PART: &str = r#"
 import { setTimeout as sleep } from "node:timers/promises";
 const [real, statuses] = [fetch, [429, 502, 504]];
 globalThis.fetch = async (...request) =>
-  statuses.length ? new Response('{"message":"proxy"}', { status: statuses.pop() }) : real(...request);
+  statuses.length
+    ? new Response('{"message":"proxy"}', { status: statuses.pop() })
+    : real(...request);
 async function ship(record) {
   if (record.value.endsWith(" 7")) throw new Error("always");
   console.log(record.value);
