@@ -21,7 +21,7 @@ impl Contents {
     pub(super) fn read<'a>(files: impl Iterator<Item = (&'static str, &'a Path)>) -> Contents {
         let read = |path: &Path| {
             // Opening a FIFO would block.
-            if path.exists() && !path.is_file() {
+            if path.metadata().is_ok_and(|found| !found.is_file()) {
                 return Err(Unusable::new("it is not a regular file", "name a file"));
             }
             pem::read(path)
