@@ -38,6 +38,10 @@ pub enum Figure {
     UnrolledP99Ms,
     /// The length of that time.
     UnrolledS,
+    /// The median p50 of the timeline's slices in which every sample showed an unpacked segment.
+    PackingP50Ms,
+    /// The same for the slices in which no sample did.
+    NotPackingP50Ms,
     /// The part of the latency before the load generator sent the batch.
     LateP99Ms,
     FloorP50Ms,
@@ -102,8 +106,9 @@ pub enum Figure {
 }
 
 /// Ratios of two figures, reported for every variant that has both.
-pub const SHARES: [(Figure, Figure); 7] = [
+pub const SHARES: [(Figure, Figure); 8] = [
     (P99Ms, UnrolledP99Ms),
+    (PackingP50Ms, NotPackingP50Ms),
     (MbPerS, ReferenceMbPerS),
     (P50Ms, FloorP50Ms),
     (P99Ms, FloorP99Ms),
@@ -128,6 +133,8 @@ impl Figure {
             P999Ms => "append p99.9 ms",
             UnrolledP99Ms => "p99 ms before any roll",
             UnrolledS => "seconds before any roll",
+            PackingP50Ms => "p50 ms while packing",
+            NotPackingP50Ms => "p50 ms while not packing",
             LateP99Ms => "sent late, p99 ms",
             FloorP50Ms => "floor p50 ms",
             FloorP99Ms => "floor p99 ms",

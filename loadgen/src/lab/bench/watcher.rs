@@ -21,6 +21,7 @@ use super::figures::{Figures, Run};
 use super::limits::device_bytes;
 use crate::Failure;
 use crate::lab::cluster::Cluster;
+use crate::lab::median;
 use crate::load::report::Report;
 use crate::measure::progress::wall_us;
 use crate::net::exchange;
@@ -149,6 +150,7 @@ impl<'a> Watcher<'a> {
             return Err(Failure::failed("no node's metrics show its packing"));
         }
         figures.extend(before_any_roll(&samples, &run.report));
+        figures.extend(p50_by_packing(&samples, &run.report));
         figures.extend(in_measured_time(&samples, run));
         let (mut bytes, mut records) = (0, 0);
         for status in statuses(self.cluster)? {
@@ -220,6 +222,37 @@ fn before_any_roll(samples: &[Sample], report: &Report) -> Figures {
         Some(Figures::from([(UnrolledP99Ms, p99_ms), (UnrolledS, end_s)]))
     };
     find().unwrap_or_default()
+}
+
+/// The p50 while the nodes pack, and while they do not. A slice of the timeline counts only if all
+/// its samples agree, because a mixed slice would hide the difference.
+fn p50_by_packing(samples: &[Sample], report: &Report) -> Figures {
+    let Some(mut end_us) = measured_from_us(report) else {
+        return Figures::new();
+    };
+    let (mut packing_ms, mut not_packing_ms) = (Vec::new(), Vec::new());
+    for slice in &report.timeline {
+        let span = end_us..end_us + (slice.seconds * 1e6) as u64;
+        end_us = span.end;
+        let Some(latency_us) = slice.latency_us else {
+            continue;
+        };
+        let inside = samples.iter().filter(|it| span.contains(&it.at_us));
+        let packs = Vec::from_iter(inside.filter_map(|it| Some(it.packing?.unpacked > 0)));
+        let p50_ms = latency_us.p50 as f64 / 1000.0;
+        match (packs.contains(&true), packs.contains(&false)) {
+            (true, false) => packing_ms.push(p50_ms),
+            (false, true) => not_packing_ms.push(p50_ms),
+            _ => {}
+        }
+    }
+    if packing_ms.is_empty() || not_packing_ms.is_empty() {
+        return Figures::new();
+    }
+    Figures::from([
+        (PackingP50Ms, median(&packing_ms)),
+        (NotPackingP50Ms, median(&not_packing_ms)),
+    ])
 }
 
 /// The rolls and the device's writes between the first and the last sample of the measured time.

@@ -5,17 +5,21 @@ use std::fs;
 use millrace_wire::segment::file_name;
 
 use super::*;
+use crate::measure::stats::Latency;
 use crate::measure::timeline::Slice;
 
 const SECOND_US: u64 = 1_000_000;
 
-/// A load of 1 MB/s that begins at second 100, and is measured from 102 to 110. Its p99 so far
-/// grows by a millisecond with each slice of two seconds.
+/// A load of 1 MB/s that begins at second 100, and is measured from 102 to 110. Its p50 and its
+/// p99 so far grow by a millisecond with each slice of two seconds.
 fn run() -> Run {
     let slice = |ms: u64| Slice {
         seconds: 2.0,
         acked: 1,
-        latency_us: None,
+        latency_us: Some(Latency {
+            p50: 1000 * ms,
+            ..Latency::default()
+        }),
         p99_so_far_us: Some(1000 * ms),
     };
     let report = Report {
@@ -59,6 +63,25 @@ fn the_time_before_any_roll_ends_with_the_last_slice_that_has_none() {
     assert!(unrolled(&[&[104]]).is_empty(), "within the first slice");
     assert!(unrolled(&[&[101]]).is_empty(), "within the warm-up");
     assert!(unrolled(&[&[]]).is_empty(), "no roll");
+}
+
+#[test]
+fn the_p50_while_packing_leaves_out_slices_that_packed_only_in_part() {
+    let packing_in = |seconds: std::ops::Range<u64>| {
+        let mut samples = samples(&[]);
+        for sample in &mut samples {
+            sample.packing = Some(Packing {
+                unpacked: seconds.contains(&(sample.at_us / SECOND_US)).into(),
+                has_waited: false,
+            });
+        }
+        p50_by_packing(&samples, &run().report)
+    };
+    // The second and the fourth slice are mixed.
+    let expected = [(PackingP50Ms, 3.0), (NotPackingP50Ms, 1.0)];
+    assert_eq!(packing_in(105..109), expected.into());
+    assert!(packing_in(105..107).is_empty(), "no whole slice");
+    assert!(packing_in(0..200).is_empty(), "nothing to compare with");
 }
 
 #[test]
