@@ -7,6 +7,7 @@ use crate::cluster::topics::{Finder, Topic, stream_of};
 use crate::errors::{Error, Refusal};
 use crate::lock;
 use crate::port::{Shared, Worker};
+use crate::throttle::Kind;
 use kafka_protocol::protocol::StrBytes;
 use millrace_node::security::{Need, Pass, Session};
 use millrace_wire::code::Code;
@@ -69,6 +70,11 @@ impl Caller {
         match pass.check(self.worker.shared.board.security(), Need::Any) {
             Ok(()) => Ok(()),
             Err(denial) if denial.on_wire().0 == Code::TokensUnknown => Err(Rejection::TooEarly),
+            Err(denial) if denial.on_wire().0 == Code::WrongToken => Err(Rejection::Wrong(
+                "WrongToken: the token is unknown, revoked or expired; fix: use the whole token \
+                 as the SASL password, or make another with `millrace token new`"
+                    .to_owned(),
+            )),
             Err(denial) => Err(Rejection::Wrong(denial.to_string())),
         }
     }
@@ -92,7 +98,8 @@ impl Asked {
 
     /// Logs a refusal that a person must act on, and returns it.
     pub fn refuse(&self, refusal: Refusal) -> Refusal {
-        if !refusal.why.is_empty() && self.shared().may_log(refusal.error.code()) {
+        let kind = Kind::Refused(refusal.error.code());
+        if !refusal.why.is_empty() && self.shared().may_log(kind, &refusal.why) {
             let (address, client) = (self.caller.address, &*self.client_id);
             let client = String::from_iter(client.chars().take(100));
             let (error, why) = (refusal.error, refusal.why.replace(char::is_control, " "));
@@ -138,7 +145,12 @@ impl Asked {
         match right {
             _ if self.has(right, stream, partition) => Ok(()),
             Right::Append => self.need(Need::AppendTo(stream), Error::TopicAuthorizationFailed),
-            _ => self.need(Need::ReadFrom(stream), Error::TopicAuthorizationFailed),
+            Right::Read => self.need(Need::ReadFrom(stream), Error::TopicAuthorizationFailed),
+            // Producers and consumers both begin with such a request.
+            Right::See => self.caller.check(Need::ReadFrom(stream)).map_err(|why| {
+                let why = format!("{why}; a producer's token needs --append={stream} instead");
+                self.refuse(Refusal::new(Error::TopicAuthorizationFailed, why))
+            }),
         }
     }
 

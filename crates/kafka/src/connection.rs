@@ -15,6 +15,7 @@ use crate::limits::{
 };
 use crate::port::{Memory, Worker};
 use crate::requests::{self, Answer, Close, login, produce};
+use crate::throttle::Kind;
 use bytes::Bytes;
 use futures_lite::future::or;
 use kafka_protocol::messages::{ApiKey, RequestHeader};
@@ -66,7 +67,7 @@ pub async fn serve(
         Err(Close::Quietly)
     };
     if let Err(Close::Because(why)) = or(converse(worker, socket, address), closing).await
-        && shared.may_log(0)
+        && shared.may_log(Kind::Closed, &why)
     {
         tracing::warn!(%address, "closed the connection of a Kafka client: {why}");
     }

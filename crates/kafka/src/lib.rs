@@ -28,6 +28,7 @@ pub mod records;
 mod requests;
 mod sequences;
 mod settings;
+mod throttle;
 
 pub use errors::Refusal;
 pub use port::start;

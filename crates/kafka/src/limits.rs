@@ -72,3 +72,10 @@ pub const REPORTED_GROUPS: usize = 1_000;
 
 /// What a new topic keeps, as in Kafka.
 pub const TOPIC_AGE: Duration = Duration::from_secs(7 * 86_400);
+
+/// Clients retry several times a second, so the node logs each cause at most once in this time.
+pub const QUIET_TIME: Duration = Duration::from_secs(10);
+
+/// Different causes of one kind that are logged within `QUIET_TIME`. Further ones are left out, so
+/// that no client can fill the disk.
+pub const LOGGED_CAUSES: usize = 8;

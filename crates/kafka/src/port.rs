@@ -13,6 +13,7 @@ use crate::limits::SHORT_ANSWER_BYTES;
 use crate::records::Translator;
 use crate::sequences::FailedSequences;
 use crate::settings::Promises;
+use crate::throttle::{Kind, Throttle};
 use crate::{connection, lock};
 use millrace_client::driver::Credentials;
 use millrace_http::room::Room;
@@ -21,7 +22,6 @@ use millrace_node::runtime::preflight;
 use millrace_node::security::member;
 use millrace_node::status::{Board, KAFKA_THREADS};
 use rustix::thread::{CpuSet, sched_setaffinity};
-use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::sync::atomic::Ordering::Relaxed;
@@ -34,8 +34,6 @@ use tokio::time::sleep;
 
 /// The pause after a task has panicked, or the port could not be opened.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Each kind of refusal is logged at most once in this time.
-const QUIET_TIME: Duration = Duration::from_secs(10);
 /// Connections that the kernel holds until they are accepted. All clients return at once.
 const BACKLOG: i32 = 4096;
 
@@ -53,7 +51,7 @@ pub struct Shared {
     pub coordinator: Coordinator,
     pub failed: Mutex<FailedSequences>,
     pub memory: Memory,
-    logged_at: Mutex<BTreeMap<i16, Instant>>,
+    throttle: Mutex<Throttle>,
     /// The start, and the wall clock's milliseconds at that time.
     started: (Instant, u64),
 }
@@ -105,19 +103,14 @@ impl Shared {
         self.started.1 + self.started.0.elapsed().as_millis() as u64
     }
 
-    /// Whether a refusal with this code should be logged now.
-    pub fn may_log(&self, code: i16) -> bool {
-        let mut logged_at = lock(&self.logged_at);
-        let is_due = logged_at
-            .get(&code)
-            .is_none_or(|at| at.elapsed() >= QUIET_TIME);
-        logged_at.extend(is_due.then(|| (code, Instant::now())));
-        is_due
+    /// Whether this cause should be logged now.
+    pub fn may_log(&self, kind: Kind, why: &str) -> bool {
+        lock(&self.throttle).admits(kind, why, Instant::now())
     }
 
     /// Makes `status` warn of a refusal that only an operator can help with.
     pub fn note_trouble(&self, why: String) {
-        if self.may_log(i16::MIN) {
+        if self.may_log(Kind::Trouble, &why) {
             tracing::warn!("the Kafka port has refused a client: {why}");
         }
         *lock(&self.board.kafka().trouble) = Some((Instant::now(), why));
@@ -147,7 +140,7 @@ pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<(), ConfigError> 
         catalog: Arc::new(catalog),
         leaders: watch::Sender::default(),
         failed: Mutex::default(),
-        logged_at: Mutex::default(),
+        throttle: Mutex::default(),
         started: (Instant::now(), since_epoch.as_millis() as u64),
         kafka,
         board,

@@ -76,6 +76,15 @@ fn a_token_gives_only_its_rights_and_its_revocation_ends_a_waiting_fetch() {
         assert!(text(&output.stderr).contains(said), "{words}: {output:?}");
         assert!(!output.status.success(), "{words}");
     }
+    // These clients came within seconds, and the log has the fix for each.
+    for fix in [
+        "--append=default",
+        "--cursors=other",
+        "as the SASL password",
+        "this node requires TLS",
+    ] {
+        cluster.wait_until_logged(1, fix);
+    }
     assert_eq!(finish(cluster.command("read --shard 0")).stdout, b"");
 
     let words = format!("-C -u -t orders.v1 -X fetch.wait.max.ms=30000 {shop}");
