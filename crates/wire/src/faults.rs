@@ -395,6 +395,8 @@ pub enum Fault {
     ReuseLiveHeader,
     /// Take the leftovers of a packed segment for blocks of the file that they lie in.
     SearchBelowBase,
+    /// Zero a file only up to its length, even if it was cut within a page.
+    ZeroPartOfPage,
     /// Reuse a file whose leftovers lie past the end of the log.
     ReuseAhead,
     /// Write a block where zeros are still being written.
@@ -592,6 +594,7 @@ impl Fault {
         (Fault::OutrunPacking, "outrun_packing"),
         (Fault::ReuseLiveHeader, "reuse_live_header"),
         (Fault::SearchBelowBase, "search_below_base"),
+        (Fault::ZeroPartOfPage, "zero_part_of_page"),
         (Fault::ReuseOnlyWithLimit, "reuse_only_with_limit"),
         (Fault::ZeroOnlyAtRoll, "zero_only_at_roll"),
         (Fault::ZeroTwice, "zero_twice"),

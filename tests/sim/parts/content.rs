@@ -95,6 +95,8 @@ pub struct Content {
     durable: Pages,
     /// Sectors whose current and durable contents may differ.
     dirty: BTreeSet<u64>,
+    /// Where damage has cut the file, or 0. Reads end at the last whole page.
+    cut_at: u64,
 }
 
 impl Content {
@@ -104,7 +106,21 @@ impl Content {
             current: Pages::zeros(len),
             durable: Pages::zeros(len),
             dirty: BTreeSet::new(),
+            cut_at: 0,
         }
+    }
+
+    /// What is left of a file that is cut at any byte.
+    pub fn cut(file: &Pages, len: u64) -> Content {
+        let mut rest = Content::zeros(0);
+        rest.write_durably(0, &file.read(0, len as usize));
+        rest.cut_at = len;
+        rest
+    }
+
+    /// The length that its directory shows.
+    pub fn listed_len(&self) -> u64 {
+        self.current.len().max(self.cut_at)
     }
 
     /// What a reader sees.

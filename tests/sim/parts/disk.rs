@@ -160,7 +160,7 @@ impl Disk {
     fn entries(&self, names: &BTreeMap<FileName, Node>) -> Vec<FileEntry> {
         let entry = |(name, node): (&FileName, &Node)| FileEntry {
             name: *name,
-            len: self.nodes[node].current().len(),
+            len: self.nodes[node].listed_len(),
         };
         names.iter().map(entry).collect()
     }

@@ -7,6 +7,7 @@
 use super::election::electing;
 use super::{FIRST, LEADER, SECOND, Traced, world};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
+use crate::parts::rng::Chance;
 use crate::runs::report::{AFTERMATH, Report};
 use crate::runs::{runs, runs_exactly, scaled};
 use crate::set::node::node_id;
@@ -30,7 +31,7 @@ const BODY: u64 = 140;
 pub fn options(seed: u64) -> Options {
     let mut options = electing(seed, 3);
     options.disk.segment_bytes = 2 << 20;
-    (options.producers, options.large_append) = (0, crate::parts::rng::Chance::NEVER);
+    (options.producers, options.large_append) = (0, Chance::NEVER);
     options
 }
 
@@ -167,6 +168,22 @@ fn damaged_tail(seed: u64, trace: Traced) -> Ran {
 #[test]
 fn a_damaged_voter_waits_for_the_other_holder() {
     runs_exactly(damaged_tail, "damaged_tail", scaled(4, 32));
+}
+
+/// The newest file ends in the middle of a block, and of a page.
+fn cut_within_a_page(seed: u64, trace: Traced) -> Ran {
+    let mut options = options(seed);
+    options.large_append = Chance::percent(100);
+    let mut world = idle(seed, options, trace)?;
+    let first = behind_then_crashed(&mut world, 2)?;
+    world.damage_block(FIRST, Damage::Shortened, first, 4096 + BODY);
+    world.start_all(&[LEADER, FIRST, SECOND])?;
+    world.rests()
+}
+
+#[test]
+fn a_file_that_ends_within_a_page_is_repaired() {
+    runs_exactly(cut_within_a_page, "cut_within_a_page", 2);
 }
 
 /// The first block of an epoch is damaged. The node that is behind has it, but not the next one.

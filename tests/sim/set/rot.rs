@@ -452,8 +452,7 @@ impl World {
             if cut == 0 || !at.disk.is_packed(name) {
                 at.rot.note_gap(&at.disk, &at.image, name, cut);
             }
-            let mut rest = Content::zeros(0);
-            rest.write_durably(0, &file.read(0, (page * PAGE) as usize));
+            let rest = Content::cut(&file, position);
             at.disk
                 .put_file(name, (damage == Damage::Shortened).then_some(rest));
             at.rot.keep_within(&at.disk);

@@ -11,7 +11,7 @@ use core::ops::Range;
 use millrace_wire::batch;
 use millrace_wire::block::{self, BlockHeader};
 use millrace_wire::checkpoint::History;
-use millrace_wire::limits::SECTOR;
+use millrace_wire::limits::{DISK_ALIGNMENT, SECTOR};
 use millrace_wire::record::{BatchBuilder, Record};
 use millrace_wire::types::{
     BlockNo, BufferId, Epoch, FileId, LogId, NodeId, OriginId, ShardId, Time,
@@ -301,6 +301,8 @@ impl Rig {
                 len,
                 ..
             } => {
+                let is_aligned = (position as usize | start | len).is_multiple_of(DISK_ALIGNMENT);
+                assert!(is_aligned, "{op:?}: not aligned");
                 self.pool.hold(buffer);
                 bytes = self.pool.bytes(buffer)[start..start + len].to_vec();
                 self.writes.push((file, position, len));

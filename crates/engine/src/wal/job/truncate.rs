@@ -418,9 +418,13 @@ pub(crate) fn erase(
     steps
 }
 
-/// The steps that zero a range of a file.
+/// The steps that zero a range of a file, in whole pages. A damaged file may end within a page.
 pub(crate) fn zero_range(file: FileId, range: Range<u64>) -> impl Iterator<Item = Step> {
-    let end = range.end;
+    let end = if faults::active(Fault::ZeroPartOfPage) {
+        range.end
+    } else {
+        range.end.next_multiple_of(DISK_ALIGNMENT as u64)
+    };
     let zero = move |at| Step::Zero(file, at, SWEEP_BYTES.min((end - at) as usize));
     range.step_by(SWEEP_BYTES).map(zero)
 }

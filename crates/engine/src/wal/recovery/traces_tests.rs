@@ -179,3 +179,27 @@ fn after_any_crash_and_damage_a_voter_holds_or_doubts_what_it_acknowledged() {
         "only {doubts} seeds lost an acknowledged block"
     );
 }
+
+/// Direct I/O refuses a write of part of a page, and so does the rig.
+#[test]
+fn a_file_that_ends_within_a_page_takes_new_blocks() {
+    let mut written = Rig::created(replicated());
+    for number in 0..8 {
+        written.append_durably(&value(number, 9_000));
+    }
+    // Five blocks of three pages fill the first file, and three lie in the second.
+    for base in [0, 5] {
+        for len in (PAGE + 1..16 * PAGE).step_by(1_531) {
+            let mut disk = written.disk.clone();
+            disk.segment(base).truncate(len);
+            let mut rig = Rig::recovered(replicated(), disk);
+            assert_eq!(rig.log.state(), State::Open, "{base}, {len}");
+            let end = rig.report().log_end;
+            for number in 0..6 {
+                rig.append_durably(&value(number, 9_000));
+            }
+            let grown = rig.restart().report().log_end;
+            assert_eq!(grown, BlockNo(end.0 + 6), "{base}, {len}");
+        }
+    }
+}
