@@ -17,7 +17,6 @@ use millrace_wire::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT};
 use millrace_wire::segment;
 use millrace_wire::types::{BlockNo, LogId, OriginId, ShardId};
 use rustix::fs::{CWD, FallocateFlags, RenameFlags, renameat_with};
-use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Read};
 use std::os::unix::fs::DirBuilderExt;
@@ -456,42 +455,30 @@ fn fallocate(file: &File, mode: FallocateFlags, bytes: u64) -> io::Result<()> {
     Ok(rustix::io::retry_on_intr(call)?)
 }
 
-/// Memory at a 4096-aligned address, outside every pool: for zeros and probes.
+/// Memory at a 4096-aligned address, outside every pool: for zeros, copies and probes.
+///
+/// It is cut from a plain allocation. Glibc's aligned allocation asks for a page more than it later
+/// frees, so it cannot use the same place again, and a thread's heap would grow with each file.
 #[derive(Debug)]
 pub(crate) struct AlignedBytes {
-    memory: std::ptr::NonNull<u8>,
-    layout: Layout,
+    memory: Vec<u8>,
+    start: usize,
 }
 
 impl AlignedBytes {
     pub(crate) fn zeroed(len: usize) -> AlignedBytes {
-        assert!(len > 0, "memory has a size");
-        let layout = Layout::from_size_align(len, DISK_ALIGNMENT).expect("a small size");
-        // SAFETY: the size is not zero.
-        let memory = unsafe { alloc_zeroed(layout) };
-        let Some(memory) = std::ptr::NonNull::new(memory) else {
-            handle_alloc_error(layout)
-        };
-        AlignedBytes { memory, layout }
+        let mut memory = vec![0; len + DISK_ALIGNMENT];
+        let address = memory.as_ptr().addr();
+        let start = address.next_multiple_of(DISK_ALIGNMENT) - address;
+        memory.truncate(start + len);
+        AlignedBytes { memory, start }
     }
 
     pub(crate) fn bytes(&self) -> &[u8] {
-        // SAFETY: the memory is ours, zeroed, of that size, and borrowed with `self`.
-        unsafe { std::slice::from_raw_parts(self.memory.as_ptr(), self.layout.size()) }
+        &self.memory[self.start..]
     }
 
     pub(crate) fn bytes_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as above, and `self` is borrowed for changes.
-        unsafe { std::slice::from_raw_parts_mut(self.memory.as_ptr(), self.layout.size()) }
-    }
-}
-
-// SAFETY: the memory belongs to the value alone.
-unsafe impl Send for AlignedBytes {}
-
-impl Drop for AlignedBytes {
-    fn drop(&mut self) {
-        // SAFETY: allocated above with this layout, and nobody borrows it any more.
-        unsafe { dealloc(self.memory.as_ptr(), self.layout) };
+        &mut self.memory[self.start..]
     }
 }
