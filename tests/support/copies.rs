@@ -2,8 +2,11 @@
 
 use super::{finish, wait_until};
 use loadgen::verify::reader::{Progress, Reader};
+use millrace::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
+use millrace::wire::{block, checkpoint, segment};
 use std::collections::BTreeMap;
 use std::fs;
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -84,7 +87,7 @@ pub fn padded(path: &Path) -> std::io::Result<Vec<u8>> {
 }
 
 /// The segment files in a log's folder, by name, in their padded form, without the zeros after
-/// the last block.
+/// the last block. The newest one may lie in a reused file, whose leftovers are cut off too.
 pub fn segments(log: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut found = BTreeMap::new();
     for entry in fs::read_dir(log).expect("the log's folder") {
@@ -93,18 +96,45 @@ pub fn segments(log: &Path) -> BTreeMap<String, Vec<u8>> {
             .file_name()
             .into_string()
             .expect("a name");
-        if millrace::wire::segment::base_of(&name).is_some() {
-            let mut bytes = match padded(&log.join(&name)) {
+        if segment::base_of(&name).is_some() {
+            let bytes = match padded(&log.join(&name)) {
                 // A running node has trimmed it.
                 Err(error) if error.kind() == std::io::ErrorKind::NotFound => continue,
                 read => read.expect("readable"),
             };
-            let last = bytes.iter().rposition(|byte| *byte != 0);
-            bytes.truncate(last.map_or(0, |last| last + 1));
             found.insert(name, bytes);
         }
     }
+    if let Some(newest) = found.values_mut().next_back()
+        && has_leftovers(log)
+        && let Some((last, _)) = blocks(newest).last()
+    {
+        newest.truncate(last.end.next_multiple_of(DISK_ALIGNMENT));
+    }
+    for bytes in found.values_mut() {
+        let last = bytes.iter().rposition(|byte| *byte != 0);
+        bytes.truncate(last.map_or(0, |last| last + 1));
+    }
     found
+}
+
+fn has_leftovers(log: &Path) -> bool {
+    let bytes = fs::read(log.join("checkpoint")).unwrap_or_default();
+    let mut copies = bytes.chunks_exact(CHECKPOINT_COPY);
+    copies.any(|copy| checkpoint::read(copy).is_some_and(|it| it.has_leftovers))
+}
+
+/// The bytes of each block of a segment, without padding, and the block's first offset.
+pub fn blocks(bytes: &[u8]) -> Vec<(Range<usize>, u64)> {
+    let (mut blocks, mut at) = (Vec::new(), SEGMENT_HEADER);
+    let mut crc = segment::read(bytes).map(|it| it.prev_crc);
+    while let Some(Ok(header)) = bytes.get(at..).map(block::read_header)
+        && crc.replace(header.header_crc) == Some(header.prev_header_crc)
+    {
+        blocks.push((at..at + header.used_len as usize, header.base_offset.0));
+        at += header.padded_len();
+    }
+    blocks
 }
 
 /// Unpacks a folder of `tests/data` whose files are compressed with zstd.

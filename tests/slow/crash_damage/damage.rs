@@ -1,8 +1,9 @@
 //! Damages one file of a stopped node's log, and says whether that leaves a trace.
 
 use super::Dice;
-use millrace::limits::{BLOCK_HEADER, CHECKPOINT_COPY, SEGMENT_HEADER};
-use millrace::wire::{block, checkpoint, segment};
+use crate::support::copies::blocks;
+use millrace::limits::{BLOCK_HEADER, CHECKPOINT_COPY};
+use millrace::wire::{checkpoint, segment};
 use std::fs;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
@@ -156,17 +157,4 @@ fn newest_segment(log: &Path) -> PathBuf {
         .filter_map(|name| segment::base_of(name.to_str()?))
         .max();
     log.join(segment::file_name(newest.expect("a segment")))
-}
-
-/// The bytes of each block of a segment, without padding, and the block's first offset.
-fn blocks(bytes: &[u8]) -> Vec<(Range<usize>, u64)> {
-    let (mut blocks, mut at) = (Vec::new(), SEGMENT_HEADER);
-    let mut crc = segment::read(bytes).map(|it| it.prev_crc);
-    while let Some(Ok(header)) = bytes.get(at..).map(block::read_header)
-        && crc.replace(header.header_crc) == Some(header.prev_header_crc)
-    {
-        blocks.push((at..at + header.used_len as usize, header.base_offset.0));
-        at += header.padded_len();
-    }
-    blocks
 }
