@@ -367,7 +367,7 @@ impl Disk {
                 let aligned = position.is_multiple_of(DISK_ALIGNMENT as u64)
                     && len.is_multiple_of(DISK_ALIGNMENT)
                     && len > 0;
-                assert!(aligned, "{op:?}: not aligned");
+                require(aligned, op, "not aligned");
                 for other in &self.in_flight {
                     if let DiskOp::Write {
                         position: at,
