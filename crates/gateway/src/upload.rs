@@ -23,7 +23,7 @@ const UPLOAD: Duration = Duration::from_secs(120);
 const LAG: Duration = Duration::from_secs(2);
 /// About half of what a connection receives at once.
 const FULL_PIECE_BYTES: usize = 32 << 10;
-/// How long the rest of a refused body is read.
+/// How long a refused body may be silent, and how long one above the limit is read.
 const DISCARD: Duration = Duration::from_secs(10);
 
 /// The body of a request, not read yet.
@@ -176,12 +176,20 @@ impl Upload {
     }
 
     /// Discards the rest of the body while the response goes out. Otherwise a client that is still
-    /// sending would miss the response.
+    /// sending would miss the response. A body within the limit has no deadline while it moves,
+    /// because a slow line or a busy gateway may take any time.
     pub(super) fn discard(mut self) {
-        if !self.waits && !self.stream.is_end_stream() {
-            let all = async move { while let Some(Ok(_)) = self.stream.next().await {} };
-            tokio::spawn(timeout(DISCARD, all));
+        if self.waits || self.stream.is_end_stream() {
+            return;
         }
+        tokio::spawn(async move {
+            let (began, mut bytes) = (Instant::now(), 0);
+            while (bytes <= GATEWAY_BODY_BYTES || began.elapsed() < DISCARD)
+                && let Ok(Some(Ok(piece))) = timeout(DISCARD, self.stream.next()).await
+            {
+                bytes += piece.len();
+            }
+        });
     }
 }
 

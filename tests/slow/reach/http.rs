@@ -1,11 +1,12 @@
-//! The HTTP examples as they are written, and the gateway's memory.
+//! The HTTP examples as they are written, and the gateway with large and slow bodies.
 
 use super::sharing::peak_mib;
 use crate::support::gateway::{Gateway, gzip};
-use crate::support::{Cluster, succeeds};
-use std::io::Write;
+use crate::support::{Cluster, PATIENCE, succeeds};
+use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::process::Command;
+use std::time::Duration;
 use std::{fs, thread};
 
 const EXAMPLES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/examples/http");
@@ -40,6 +41,42 @@ fn four_languages_read_back_what_they_appended() {
         assert_eq!(succeeds(command), "10000 records are equal\n");
     }
     assert_eq!(gateway.http.get("/v1/shards").json(200)[0]["end"], 40_000);
+}
+
+/// Announces a body for a shard that does not exist, and sends pieces of 1 MiB, one a second.
+/// Like many clients, it reads the answer only afterwards.
+fn send_refused_body(address: &str, announced_mib: usize, sent_mib: usize) -> io::Result<String> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    let length = announced_mib << 20;
+    write!(
+        stream,
+        "POST /v1/shards/9 HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
+         content-length: {length}\r\n\r\n"
+    )?;
+    for _ in 0..sent_mib {
+        thread::sleep(Duration::from_secs(1));
+        stream.write_all(&vec![b'x'; 1 << 20])?;
+    }
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    Ok(answer)
+}
+
+#[test]
+fn a_refused_body_is_read_while_it_moves_and_is_within_the_limit() {
+    let set = set_of_three("");
+    let gateway = Gateway::start(&set);
+    let address = &gateway.http.address;
+    let [slow, silent, endless] = thread::scope(|scope| {
+        [(16, 16), (16, 1), (60, 60)]
+            .map(|(all, sent)| scope.spawn(move || send_refused_body(address, all, sent)))
+            .map(|client| client.join().unwrap())
+    });
+    for answer in [slow.unwrap(), silent.unwrap()] {
+        assert!(answer.starts_with("HTTP/1.1 404"), "{answer}");
+    }
+    endless.expect_err("the gateway hangs up");
 }
 
 /// Loads a gateway with stalled readers, a gzip bomb, and eight bodies that get this status.
