@@ -100,10 +100,14 @@ fn assert_memory_is_bounded(retention: &str, timeout_ms: u32, status: u16) {
     };
     let stalled: Vec<TcpStream> = (0..200).map(stall).collect();
     let (empty, bomb) = (vec![b'\n'; 16 << 20], gzip(&[0; 1 << 20]).repeat(1000));
-    // A body waits two minutes for memory. On a slow machine the bodies before it take longer.
+    // On a busy machine, a body waits too long for memory, or arrives too slowly to keep it.
+    let no_memory = [
+        "other bodies use all memory",
+        "too many bodies arrive slowly",
+    ];
     let post = || {
         let mut replies = (0..8).map(|_| http.post(SHARD, &empty));
-        let admitted = replies.find(|it| !it.body.contains("other bodies use all memory"));
+        let admitted = replies.find(|it| !no_memory.iter().any(|why| it.body.contains(why)));
         admitted.expect("the body gets its turn")
     };
     thread::scope(|scope| {
