@@ -286,6 +286,11 @@ fn a_former_holder_keeps_its_copy_until_the_leader_has_a_majority() {
 }
 
 #[test]
+fn the_operator_stays_while_a_machine_without_power_seems_connected() {
+    runs_exactly(|_, trace| run(5550511, trace), "half_open", 1);
+}
+
+#[test]
 fn a_move_may_end_on_nodes_that_run_without_their_volumes() {
     const SEEDS: [u64; 2] = [1798945001596, 1798945003791];
     runs_exactly(|at, trace| run(SEEDS[at as usize], trace), "hidden", 2);

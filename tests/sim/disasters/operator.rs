@@ -57,7 +57,9 @@ pub fn attend(site: &mut Site) -> Result<bool, Verdict> {
         lines = Vec::from_iter(found.iter().map(Problem::to_string));
         site.world.note(format_args!("status says {lines:?}"));
         let Some(next) = found.iter().filter_map(advice).min() else {
-            let is_well = site.append(5)?;
+            // A machine without power seems connected until TCP's keepalive has missed it.
+            let is_unclear = |it| matches!(it, &Problem::NodeUnreachable { .. });
+            let is_well = site.append(5)? && !found.iter().any(is_unclear);
             if is_well && was_well {
                 return Ok(followed.contains_key(&Advice::Recover));
             }
