@@ -105,6 +105,13 @@ pinned! {
     a_roll_waits_for_the_zeros_that_are_written_ahead: 1798969222650,
 }
 
+#[test]
+#[ignore = "scripts/check runs it"]
+fn a_position_from_before_a_lost_disk_tells_the_leader_nothing_of_it() {
+    let script = |_, trace| seed::run(long::WANTED, 5550547, trace);
+    runs_exactly(script, "old_position", 1);
+}
+
 pinned! {
     workers::run;
     a_worker_that_waits_for_a_free_shard_keeps_its_place: 5122,

@@ -221,6 +221,12 @@ impl Network {
         pair.open[*side].then_some(nodes)
     }
 
+    /// Whether the process at the other end still has this connection.
+    pub fn is_open_at_peer(&self, connection: ConnectionId) -> bool {
+        let end = self.ends.get(&connection);
+        end.is_some_and(|(key, side)| self.pairs.get(key).is_some_and(|it| it.open[1 - side]))
+    }
+
     /// A node sends a frame. The bytes may be changed on the way.
     pub fn send(&mut self, now_us: u64, connection: ConnectionId, outgoing: Outgoing) {
         let Some((key, side)) = self.ends.get(&connection).copied() else {

@@ -659,10 +659,11 @@ impl World {
         let is_from_member = end.is_none_or(|it| it.2 != body::Channel::Star);
         if let (Body::Position(_), Some((_, peer, _)), true) = (&decoded.body, end, is_from_member)
         {
-            // The leader now knows of the loss. A candidate does not count acks, so it does not
-            // matter.
+            // The leader now knows of the loss, unless the frame is older than that. A candidate
+            // does not count acks, so it does not matter.
             let (site, shard) = (self.nodes[peer].site, self.nodes[peer].shard);
-            if !self.leaders_change() || node == self.leader_in(site, shard) {
+            let is_leader = !self.leaders_change() || node == self.leader_in(site, shard);
+            if is_leader && self.net.is_open_at_peer(connection) {
                 self.nodes[peer].before_loss = None;
             }
         }
