@@ -291,6 +291,11 @@ fn the_operator_stays_while_a_machine_without_power_seems_connected() {
 }
 
 #[test]
+fn a_leader_from_a_snapshot_steps_down_for_a_roster_of_its_epoch_without_it() {
+    runs_exactly(|_, trace| run(5552803, trace), "same_epoch", 1);
+}
+
+#[test]
 fn a_move_may_end_on_nodes_that_run_without_their_volumes() {
     const SEEDS: [u64; 2] = [1798945001596, 1798945003791];
     runs_exactly(|at, trace| run(SEEDS[at as usize], trace), "hidden", 2);

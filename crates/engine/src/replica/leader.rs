@@ -476,10 +476,11 @@ impl Leader {
     /// Acts on a new roster. Unless it is this leader's own, the leadership or candidacy ends.
     pub fn follow_roster(&mut self, state: &mut State, log: &dyn LogView) {
         let (config, roster) = (state.config(), state.rosters().current());
+        let may_lead = config.is_candidate(config.node);
         let mut peers = roster.map(Roster::holders).unwrap_or_default();
         peers.retain(|peer| {
             let gets_blocks = roster.is_some_and(|it| it.replicates_to(*peer));
-            gets_blocks && *peer != config.node && config.is_candidate(config.node)
+            gets_blocks && *peer != config.node && may_lead
         });
         for mut gone in self.members.extract_if(.., |it| !peers.contains(&it.id())) {
             gone.reset(state);
@@ -494,7 +495,8 @@ impl Leader {
             self.members.push(member);
         }
         self.members.sort_by_key(Member::id);
-        if self.is_open() && state.rosters().stamp().epoch == self.epoch() {
+        // After a majority has lost its votes, a roster of this epoch may be another leader's.
+        if self.is_open() && may_lead && state.rosters().stamp().epoch == self.epoch() {
             self.moves.adopted(log);
             (self.heartbeat_at, self.tell_idle_at) = (state.now(), state.now());
             self.commit(state, log);
