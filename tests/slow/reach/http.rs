@@ -43,17 +43,22 @@ fn four_languages_read_back_what_they_appended() {
     assert_eq!(gateway.http.get("/v1/shards").json(200)[0]["end"], 40_000);
 }
 
+fn announce_body(address: &str, path: &str, mib: usize) -> io::Result<TcpStream> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(PATIENCE))?;
+    let length = mib << 20;
+    write!(
+        stream,
+        "POST {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
+         content-length: {length}\r\n\r\n"
+    )?;
+    Ok(stream)
+}
+
 /// Announces a body for a shard that does not exist, and sends pieces of 1 MiB, one a second.
 /// Like many clients, it reads the answer only afterwards.
 fn send_refused_body(address: &str, announced_mib: usize, sent_mib: usize) -> io::Result<String> {
-    let mut stream = TcpStream::connect(address)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    let length = announced_mib << 20;
-    write!(
-        stream,
-        "POST /v1/shards/9 HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\
-         content-length: {length}\r\n\r\n"
-    )?;
+    let mut stream = announce_body(address, "/v1/shards/9", announced_mib)?;
     for _ in 0..sent_mib {
         thread::sleep(Duration::from_secs(1));
         stream.write_all(&vec![b'x'; 1 << 20])?;
@@ -77,6 +82,30 @@ fn a_refused_body_is_read_while_it_moves_and_is_within_the_limit() {
         assert!(answer.starts_with("HTTP/1.1 404"), "{answer}");
     }
     endless.expect_err("the gateway hangs up");
+}
+
+#[test]
+fn one_of_three_stalled_bodies_gives_its_memory_to_a_body_that_waits() {
+    let set = set_of_three("");
+    let gateway = Gateway::with(&set, "--timeout-ms 60000");
+    let http = &gateway.http;
+    let mib = format!("{}\n", "x".repeat(1023)).repeat(1024);
+    // They take all memory, and are too far ahead to be refused for their pace.
+    let stalled = [0; 3].map(|_| {
+        let mut stream = announce_body(&http.address, SHARD, 16).unwrap();
+        stream.write_all(mib.repeat(15).as_bytes()).unwrap();
+        stream
+    });
+    http.post(SHARD, &mib).ok();
+    let mut answers = stalled.map(|mut stream| {
+        stream.write_all(mib.as_bytes()).unwrap();
+        io::read_to_string(stream).unwrap()
+    });
+    answers.sort();
+    let statuses = answers.each_ref().map(|it| &it[9..12]);
+    assert_eq!(statuses, ["200", "200", "503"], "{answers:?}");
+    assert!(answers[2].contains("too many bodies arrive slowly"));
+    assert_eq!(http.get("/v1/shards").json(200)[0]["end"], 33 * 1024);
 }
 
 /// Loads a gateway with stalled readers, a gzip bomb, and eight bodies that get this status.
