@@ -367,8 +367,6 @@ pub enum Fault {
     OnlyVotersCount,
     /// A node that has forgotten its acks keeps its vote.
     TrustOldCopy,
-    /// A leader stays in office under a roster of its epoch that leaves it out.
-    LeadWhenLeftOut,
     /// A start drops the intact blocks behind damage, and keeps no copy.
     DropUnkept,
     /// A missing or short segment closes a replicated log.
@@ -582,7 +580,6 @@ impl Fault {
         (Fault::RecoverIgnoresDamage, "recover_ignores_damage"),
         (Fault::OnlyVotersCount, "only_voters_count"),
         (Fault::TrustOldCopy, "trust_old_copy"),
-        (Fault::LeadWhenLeftOut, "lead_when_left_out"),
         (Fault::DropUnkept, "drop_unkept"),
         (Fault::CloseAtMissingFile, "close_at_missing_file"),
         (Fault::TrimLargeSegment, "trim_large_segment"),

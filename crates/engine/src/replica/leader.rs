@@ -496,8 +496,7 @@ impl Leader {
         }
         self.members.sort_by_key(Member::id);
         // After a majority has lost its votes, a roster of this epoch may be another leader's.
-        let stays = may_lead || active(Fault::LeadWhenLeftOut);
-        if self.is_open() && stays && state.rosters().stamp().epoch == self.epoch() {
+        if self.is_open() && may_lead && state.rosters().stamp().epoch == self.epoch() {
             self.moves.adopted(log);
             (self.heartbeat_at, self.tell_idle_at) = (state.now(), state.now());
             self.commit(state, log);
