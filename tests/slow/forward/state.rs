@@ -257,7 +257,9 @@ fn a_backfill_says_why_it_does_not_finish() {
     crate::support::die_with_us(&mut command);
     let mut backfill = command.spawn().unwrap();
     wait_until("it names the cause", || {
+        let has_ended = backfill.try_wait().unwrap().is_some();
         let said = fs::read_to_string(&said).unwrap();
+        assert!(!has_ended, "{said}");
         said.contains("waiting for copy, which is disconnected")
     });
     site.central.start_all();
@@ -266,6 +268,31 @@ fn a_backfill_says_why_it_does_not_finish() {
     wait_until("it ends", || backfill.try_wait().unwrap().is_some());
     assert!(backfill.wait().unwrap().success());
     site.assert_arrive("a", 1..=3);
+}
+
+/// The queue is too short for the backfill, so a paused task never gets all of it queued.
+#[test]
+fn a_backfill_can_be_repeated_while_it_still_queues() {
+    let mut site = Site::new(1);
+    site.edge.start_all();
+    site.append("a", 1..=300);
+    site.edge.stop(1);
+    site.set_task(&format!("{PAUSED}\ncapacity = 100"));
+    site.edge.start_all();
+    wait_until("the backfill has begun", || {
+        let (_, said) = site.run("forward backfill copy");
+        said.contains("copy is paused")
+    });
+    wait_until("some are queued", || site.task()["pending"] != 0);
+    let (code, said) = site.run("forward backfill copy");
+    assert!(code == 1 && said.contains("copy is paused"), "{said}");
+    let (code, said) = site.run("forward backfill copy --entries b");
+    assert!(code == 1 && said.contains("of other records"), "{said}");
+
+    site.resume();
+    let (code, said) = site.run("forward backfill copy");
+    assert!(code == 0 && said.contains("of 300 records"), "{said}");
+    assert_eq!(site.arrived("a"), Vec::from_iter(1..=300));
 }
 
 #[test]

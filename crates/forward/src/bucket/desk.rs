@@ -415,19 +415,24 @@ fn backfill(bucket: &Bucket, name: &str, entries: &[String], from: u64, to: u64)
     thread::sleep(PUBLISHED);
     let logs = store.base.logs().into_iter();
     let committed = logs.map(|(shard, (_, end))| (shard, end)).collect();
+    let (entries, times) = ((!entries.is_empty()).then_some(parsed), (from, to));
     let mut copies = lock(&store.copies);
     let before = copies.iter().find(|copying| copying.task == task);
-    if before.is_some_and(|copying| !copying.is_queued) {
+    // A repeat starts over, however far the earlier request has come.
+    if before.is_some_and(|it| !it.is_queued && (&it.entries, it.times) != (&entries, times)) {
         return Err(format!(
-            "{name} is still queueing an earlier backfill; fix: wait for it"
+            "{name} is still queueing an earlier backfill of other records; fix: repeat that \
+             command, which waits for it"
         ));
     }
+    let number = before.map_or(0, |it| it.number + 1);
     lock(&store.marks).backfill(name, from, to);
     copies.retain(|copying| copying.task != task);
     copies.push(Copying {
         task,
-        entries: (!entries.is_empty()).then_some(parsed),
-        times: (from, to),
+        number,
+        entries,
+        times,
         committed,
         lost_before: lost(&lock(&store.rings[task])),
         ..Copying::default()

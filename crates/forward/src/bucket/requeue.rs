@@ -29,6 +29,8 @@ const STEP: usize = 4_096;
 #[derive(Clone, Debug, Default)]
 pub(super) struct Copying {
     pub(super) task: usize,
+    /// Tells it from the task's earlier backfill, which may be in the middle of a step.
+    pub(super) number: u64,
     pub(super) entries: Option<Entries>,
     /// First and last time.
     pub(super) times: (u64, u64),
@@ -329,7 +331,8 @@ impl Requeue<'_> {
 
     fn publish(&self, copying: &Copying) {
         let mut copies = lock(&self.store.copies);
-        if let Some(known) = copies.iter_mut().find(|known| known.task == copying.task) {
+        let is_same = |it: &&mut Copying| (it.task, it.number) == (copying.task, copying.number);
+        if let Some(known) = copies.iter_mut().find(is_same) {
             known.clone_from(copying);
         }
     }

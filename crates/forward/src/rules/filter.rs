@@ -72,7 +72,7 @@ impl Filter {
 /// position in the list. A list with only exclusions matches all other entries.
 ///
 /// In ReductStore `cam-*` also matches `cam-1/left`; here `cam-*/**` does.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Entries {
     wanted: Vec<Vec<String>>,
     excluded: Vec<Vec<String>>,
