@@ -25,6 +25,8 @@ const LAG: Duration = Duration::from_secs(2);
 const FULL_PIECE_BYTES: usize = 32 << 10;
 /// How long a refused body may be silent, and how long one above the limit is read.
 const DISCARD: Duration = Duration::from_secs(10);
+/// How long a refused body within the limit is read: as long as an accepted one may take in all.
+const DISCARD_MOST: Duration = UPLOAD.saturating_mul(2);
 
 /// The body of a request, not read yet.
 pub(super) struct Upload {
@@ -176,15 +178,18 @@ impl Upload {
     }
 
     /// Discards the rest of the body while the response goes out. Otherwise a client that is still
-    /// sending would miss the response. A body within the limit has no deadline while it moves,
-    /// because a slow line or a busy gateway may take any time.
+    /// sending would miss the response.
     pub(super) fn discard(mut self) {
         if self.waits || self.stream.is_end_stream() {
             return;
         }
         tokio::spawn(async move {
             let (began, mut bytes) = (Instant::now(), 0);
-            while (bytes <= GATEWAY_BODY_BYTES || began.elapsed() < DISCARD)
+            let most = |bytes| match bytes {
+                ..=GATEWAY_BODY_BYTES => DISCARD_MOST,
+                _ => DISCARD,
+            };
+            while began.elapsed() < most(bytes)
                 && let Ok(Some(Ok(piece))) = timeout(DISCARD, self.stream.next()).await
             {
                 bytes += piece.len();

@@ -163,6 +163,23 @@ fn the_gateway_stays_below_256_mib_until_the_log_is_full() {
     assert_memory_is_bounded("hard", 10_000, 503);
 }
 
+mod soak {
+    use super::*;
+
+    #[test]
+    fn a_refused_body_that_trickles_loses_its_connection_after_four_minutes() {
+        let set = set_of_three("");
+        let gateway = Gateway::start(&set);
+        let mut stream = announce_body(&gateway.http.address, "/v1/shards/9", 1).unwrap();
+        let sent = (0..300).take_while(|_| {
+            thread::sleep(Duration::from_secs(1));
+            stream.write_all(b"x").is_ok()
+        });
+        let seconds = sent.count();
+        assert!((200..300).contains(&seconds), "{seconds} s");
+    }
+}
+
 mod counted {
     use super::*;
 
