@@ -30,6 +30,8 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::ReuseOnlyWithLimit,
     Fault::ZeroOnlyAtRoll,
     Fault::VouchBeforeCommit,
+    Fault::SearchForNobody,
+    Fault::RejoinTakesVote,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {
@@ -42,9 +44,10 @@ const WITH_WHOLE_FILES: seed::Wanted = seed::Wanted {
     ..PINNED
 };
 
-/// For a seed that was found with the first nine of those fixes.
-fn without_newest_fixes(number: u64, trace: Traced) -> Result<Report, Verdict> {
-    millrace::faults::set_for_thread(&LATER_FIXES[9..]);
+/// For a seed that was found with the fixes before this one.
+fn found_before(fix: Fault, number: u64, trace: Traced) -> Result<Report, Verdict> {
+    let at = LATER_FIXES.iter().position(|it| *it == fix);
+    millrace::faults::set_for_thread(&LATER_FIXES[at.expect("it is listed")..]);
     seed::run(long::WANTED, number, trace)
 }
 
@@ -87,28 +90,30 @@ pinned! {
 }
 
 pinned! {
-    without_newest_fixes;
+    |number, trace| found_before(Fault::CloseAtMissingFile, number, trace);
     a_sealed_segment_keeps_no_block_of_a_dropped_end: 1798909000000,
 }
 
 pinned! {
-    |number, trace| seed::run(long::WANTED, number, trace);
+    |number, trace| found_before(Fault::SearchForNobody, number, trace);
     a_promoted_cluster_goes_on_once_its_only_copy_of_a_block_is_sound: 1798949000245,
     a_leader_that_plans_a_hand_over_ends_its_rest_at_once: 1798951000029,
 }
 
 pinned! {
-    |number, trace| {
-        millrace::faults::set_for_thread(&[Fault::ZeroOnlyAtRoll, Fault::VouchBeforeCommit]);
-        seed::run(long::WANTED, number, trace)
-    };
+    |number, trace| found_before(Fault::ZeroOnlyAtRoll, number, trace);
     a_roll_waits_for_the_zeros_that_are_written_ahead: 1798969222650,
+}
+
+pinned! {
+    |number, trace| seed::run(long::WANTED, number, trace);
+    no_search_waits_for_those_of_clients_that_have_left: 1799057993736,
 }
 
 #[test]
 #[ignore = "scripts/check runs it"]
 fn a_position_from_before_a_lost_disk_tells_the_leader_nothing_of_it() {
-    let script = |_, trace| seed::run(long::WANTED, 5550547, trace);
+    let script = |_, trace| found_before(Fault::SearchForNobody, 5550547, trace);
     runs_exactly(script, "old_position", 1);
 }
 

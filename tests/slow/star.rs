@@ -523,8 +523,13 @@ fn a_switch_waits_until_every_node_has_rejoined() {
         b.command("star switch 1 --yes"),
         &["its node 1 could not vote", "star rejoin"],
     );
-    a.stop(1);
+    // Node 1 has learnt of the promotion, so it needs no word from the others to vote.
+    a.stop_all();
     rejoin(&mut a, 1);
+    wait_until("node 1 can vote", || {
+        a.status(1)["shards"][0]["star"]["can_vote"] == true
+    });
+    [2, 3].into_iter().for_each(|node| a.start_node(node));
     b.switch_to(&a);
 }
 

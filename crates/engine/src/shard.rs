@@ -502,7 +502,7 @@ impl ReplicatedLog {
     fn forget_client(&mut self, connection: ConnectionId) {
         self.appends.forget(&mut self.cx, connection);
         self.reads.forget(connection);
-        self.cx.loads.forget(connection);
+        self.cx.loads.forget(connection, &mut self.cx.log);
         self.cx.unconfirmed.forget(connection);
         self.cx.users.forget(connection);
     }

@@ -361,6 +361,10 @@ pub enum Fault {
     VouchBeforeCommit,
     /// The short path also skips the requests that wait for room.
     SkipWaitingAppends,
+    /// A search by time goes on after its client has left.
+    SearchForNobody,
+    /// `star rejoin` takes the vote of a secondary's node too.
+    RejoinTakesVote,
     /// A recovery ends once each log has a leader, even one that cannot commit.
     RecoverIgnoresDamage,
     /// A recovery ignores the copies of a move's learners.
@@ -600,6 +604,8 @@ impl Fault {
         (Fault::ZeroTwice, "zero_twice"),
         (Fault::VouchBeforeCommit, "vouch_before_commit"),
         (Fault::SkipWaitingAppends, "skip_waiting_appends"),
+        (Fault::SearchForNobody, "search_for_nobody"),
+        (Fault::RejoinTakesVote, "rejoin_takes_vote"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),
         (Fault::RecoverKeepsNumber, "recover_keeps_number"),

@@ -6,6 +6,7 @@ use crate::checks::facts::BlockFacts;
 use crate::parts::content::Content;
 use crate::set::image::Image;
 use crate::set::world::World;
+use millrace::faults::{Fault, active};
 use millrace::limits::CHECKPOINT_COPY;
 use millrace::shard::rejoined::{self, Chain, Fork};
 use millrace::types::{BlockNo, Epoch, Offset};
@@ -46,9 +47,15 @@ impl World {
             Fork::At(index) => boundaries[index].block,
             Fork::Unknown => known.log_start.block,
         };
-        let mut known = rejoined::checkpoint_after_cut(known, from, true);
+        let cluster = self.sites[self.nodes[node].site].cluster;
+        let is_whole = fork.takes_whole_log(from, known.log_start.block);
+        let is_lost = !rejoined::keeps_vote(&known, cluster, is_whole);
+        // The manual's promise. Pinned seeds need their old course, so they go without it.
+        let is_secondary = known.topology.iter().any(|it| it.primary != cluster);
+        let is_new_disk = is_whole || !is_secondary || active(Fault::RejoinTakesVote);
+        let mut known = rejoined::checkpoint_after_cut(known, from, is_lost);
         self.keep_disk_aside(node);
-        if fork.takes_whole_log(from, known.log_start.block) {
+        if is_whole {
             let trimmed = FileName::Segment(BlockNo(0))
                 ..FileName::Segment(rejoined::forget_start(&mut known));
             let disk = &mut self.nodes[node].disk;
@@ -63,9 +70,11 @@ impl World {
         at.disk.overwrite(FileName::Checkpoint, 0, &bytes.repeat(2));
         at.image = Image::scan(&at.disk, &at.rot);
         at.harm.truncated(at.image.end());
-        at.blank = true;
+        at.blank |= is_new_disk;
         at.status = None;
-        self.disk_checker(node).history_lost(node);
+        if is_new_disk {
+            self.disk_checker(node).history_lost(node);
+        }
     }
 
     fn cut_files(&mut self, node: usize, from: BlockNo) {

@@ -420,6 +420,34 @@ fn the_loser_of_two_promotions_does_not_reuse_its_epoch() {
     runs(script, "loser_leads_again", 2);
 }
 
+/// Two of A's nodes cannot reach each other from before they rejoin until A is the primary.
+#[test]
+fn nodes_of_a_secondary_vote_after_they_rejoin() {
+    let script = |seed, trace| {
+        let mut it = found(sites(&[3, 3], seed, trace))?;
+        it.world.isolate_site(A, true);
+        it.pass(SECOND)?;
+        it.force(B)?;
+        it.await_acks(B)?;
+        it.world.net.heal(it.world.now_us);
+        it.wait("divergence", |it| it.logs(A).iter().all(is_diverged))?;
+        for (one, other) in logs_of(1..2).zip(logs_of(2..3)) {
+            let now_us = it.world.now_us;
+            it.world.net.set_blocked(now_us, one, other, true);
+            it.world.net.set_blocked(now_us, other, one, true);
+        }
+        it.repairs = true;
+        it.wait("the rejoin", |it| !it.logs(A).iter().any(is_diverged))?;
+        it.pass(2 * SECOND)?;
+        it.begin_switch(A)?;
+        it.pass(2 * SECOND)?;
+        it.world.net.heal(it.world.now_us);
+        it.await_acks(A)?;
+        it.finish()
+    };
+    runs(script, "vote_after_rejoin", 2);
+}
+
 /// A and C learn of B's promotion while B cannot feed them. A is ahead of C, with a stale tail.
 #[test]
 fn an_old_primary_keeps_its_tail_and_feeds_it_to_nobody() {

@@ -69,7 +69,7 @@ impl DiskWatch {
 
     pub fn on_time(&mut self, cx: &mut Context, now: Time) {
         if loads_overdue_at(cx).is_some_and(|at| at <= now) {
-            for request in cx.loads.abandon() {
+            for request in cx.loads.abandon(&mut cx.log) {
                 cx.refuse(request, Refusal::Plain(Code::NotReady));
             }
         }

@@ -5,7 +5,9 @@
 
 use super::event::{BlocksWanted, Request};
 use super::reads::Read;
+use crate::faults::{Fault, active};
 use crate::replica::{SendRun, ServeFetch};
+use crate::wal::log::Log;
 use millrace_wire::body::HasBlock;
 use millrace_wire::types::{ConnectionId, Offset};
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,15 +68,11 @@ impl Loading {
     }
 
     /// Lets the loads of a closed connection end without an answer.
-    pub fn forget(&mut self, connection: ConnectionId) {
-        if !self.reads_of.contains_key(&connection) {
+    pub fn forget(&mut self, connection: ConnectionId, log: &mut Log) {
+        if !self.reads_of.contains_key(&connection) && self.finds == 0 {
             return;
         }
-        let own = self.purposes.iter();
-        let own = own.filter(|(_, purpose)| reader(purpose) == Some(connection));
-        for id in Vec::from_iter(own.map(|(id, _)| *id)) {
-            self.disown(id);
-        }
+        self.disown(log, |request| request.connection == connection);
     }
 
     /// Whether a client waits for a load.
@@ -83,16 +81,23 @@ impl Loading {
     }
 
     /// Lets the loads of all clients end without an answer. Returns their requests.
-    pub fn abandon(&mut self) -> Vec<Request> {
-        let all = self.purposes.iter();
-        let own = Vec::from_iter(all.filter_map(|(id, purpose)| Some((*id, request(purpose)?))));
-        own.iter().for_each(|(id, _)| self.disown(*id));
-        own.into_iter().map(|(_, request)| request).collect()
+    pub fn abandon(&mut self, log: &mut Log) -> Vec<Request> {
+        self.disown(log, |_| true)
     }
 
-    fn disown(&mut self, id: u64) {
-        let purpose = self.end(id).expect("it is in flight");
-        self.begin(id, Purpose::Ahead(offset(&purpose)));
+    /// A search may have a whole segment left to read while other loads wait, so it is cut short.
+    fn disown(&mut self, log: &mut Log, is_meant: impl Fn(&Request) -> bool) -> Vec<Request> {
+        let all = self.purposes.iter();
+        let all = all.filter_map(|(id, purpose)| Some((*id, request(purpose)?)));
+        let own = BTreeMap::from_iter(all.filter(|(_, request)| is_meant(request)));
+        if !active(Fault::SearchForNobody) {
+            log.end_searches(|id| own.contains_key(&id));
+        }
+        for id in own.keys() {
+            let purpose = self.end(*id).expect("it is in flight");
+            self.begin(*id, Purpose::Ahead(offset(&purpose)));
+        }
+        own.into_values().collect()
     }
 
     /// Records a load under an id from [`Loading::next_id`].

@@ -3,8 +3,9 @@
 //!
 //! The command moves the files (`offline/salvage/tails.rs`), and the simulator moves its own.
 
+use crate::faults::{Fault, active};
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
-use millrace_wire::types::BlockNo;
+use millrace_wire::types::{BlockNo, OriginId};
 
 /// What the primary knows of the block before some position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -71,6 +72,19 @@ pub fn fork<E>(
         Chain::Crc(crc) if crc != next.prev_crc => Fork::At(at),
         _ => Fork::None,
     })
+}
+
+/// Whether a log of `cluster` still votes once its tail is cut, given its checkpoint from before.
+///
+/// A log that has saved another cluster as the primary votes only in later reigns. Without a tail
+/// that the primary never had, it is like any mirror that lags. A log that loses all its blocks is
+/// like a new disk instead.
+pub fn keeps_vote(known: &Checkpoint, cluster: OriginId, takes_whole_log: bool) -> bool {
+    let primary = known.topology.as_ref().map(|it| it.primary);
+    known.history == History::Whole
+        && primary.is_some_and(|it| it != cluster)
+        && !takes_whole_log
+        && !active(Fault::RejoinTakesVote)
 }
 
 /// The checkpoint of a log that ends at `from` now.

@@ -991,6 +991,12 @@ impl Log {
         }
     }
 
+    /// Lets the searches with these requests begin no further read. `Output::Found` still follows,
+    /// but its result means nothing.
+    pub fn end_searches(&mut self, is_meant: impl Fn(u64) -> bool) {
+        self.loads.end_searches(is_meant);
+    }
+
     /// Drops durable blocks from `block` on from memory, so that they are read from the disk.
     pub fn forget_recent(&mut self, block: BlockNo) {
         let forgotten = self.files.recent.forget(block, self.durable_end());

@@ -103,6 +103,15 @@ impl Loads {
         true
     }
 
+    /// See `Log::end_searches`.
+    pub(crate) fn end_searches(&mut self, is_meant: impl Fn(u64) -> bool) {
+        for job in self.jobs.values_mut() {
+            if matches!(job.goal, Goal::Time(_)) && is_meant(job.request) {
+                job.end = BlockNo(0);
+            }
+        }
+    }
+
     /// Queues a load of blocks below `end`, which must not exceed the durable end.
     fn push(&mut self, request: u64, goal: Goal, end: BlockNo, max_bytes: usize) {
         self.last += 1;

@@ -85,6 +85,31 @@ fn find(rig: &mut Rig, timestamp: u64) -> Option<Offset> {
     }
 }
 
+#[test]
+fn searches_that_were_ended_read_no_more_and_leave_another_alone() {
+    let last = 1000 + BLOCKS as u64 - 1;
+    let mut alone = cold();
+    let before = alone.read_bytes;
+    find(&mut alone, last);
+    let needed = alone.read_bytes - before;
+
+    let mut rig = cold();
+    let before = rig.read_bytes;
+    for request in 10..30 {
+        rig.log.find(request, last, rig.log.log_end());
+    }
+    rig.log.find(5, last, rig.log.log_end());
+    rig.log.end_searches(|request| request >= 10);
+    rig.run();
+    assert_eq!(rig.read_bytes - before, needed);
+    let found = Vec::from_iter(rig.outputs.iter().filter_map(|output| match output {
+        Output::Found { request, result } => Some((*request, result.ok().flatten())),
+        _ => None,
+    }));
+    assert_eq!(found.len(), 21);
+    assert!(found.contains(&(5, Some(Offset(last - 1000)))));
+}
+
 /// A search skips segments known to hold only earlier times. It learns a segment's times once.
 #[test]
 fn a_search_by_time_reads_one_segment_once_all_are_known() {

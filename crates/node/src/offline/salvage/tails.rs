@@ -2,8 +2,8 @@
 //!
 //! Each block's CRC covers the CRC before it, so a binary search finds the first difference. Before
 //! any log changes, all tails are listed in `salvaged/rejoin.json`. After an interruption, the next
-//! run reads each tail's original range and target directory from that file. Its report and its
-//! files are then the same as without the interruption. The caller holds the lock of the data
+//! run reads each tail's original range and target directory from that file. Its report and the
+//! moved files are then the same as without the interruption. The caller holds the lock of the data
 //! directory.
 
 use super::folder::read_blocks;
@@ -15,7 +15,7 @@ use crate::offline::scan::{Headers, Segment, after, search, segments, walk};
 pub use millrace_engine::shard::rejoined::Chain;
 use millrace_engine::shard::rejoined::{self, Fork, fork, shared};
 use millrace_wire::block::BlockHeader;
-use millrace_wire::checkpoint::LogStart;
+use millrace_wire::checkpoint::{History, LogStart};
 use millrace_wire::sealed::{self, Contents};
 use millrace_wire::streams::Tag;
 use millrace_wire::topology::Topology;
@@ -214,7 +214,8 @@ impl<'a> Tails<'a> {
     }
 
     /// Moves each log's tail into a directory under `salvaged/`, and returns those directories.
-    /// This node may have acknowledged the removed blocks, so it loses its vote in those logs.
+    /// This node may have acknowledged the removed blocks, so it may lose its vote in those
+    /// logs; see [`rejoined::keeps_vote`].
     pub fn move_aside(&self) -> io::Result<Vec<PathBuf>> {
         let (salvaged, mut asides) = (self.salvaged(), Vec::new());
         if self.found.is_empty() && self.begun.is_empty() {
@@ -227,18 +228,19 @@ impl<'a> Tails<'a> {
         for tail in &self.found {
             let (log, start) = (self.log(tail), self.start_before(tail)?);
             let (directory, aside) = (self.directory(log), self.aside(log, tail.number));
-            if tail.is_whole_log {
+            let (cluster, is_whole) = (self.config.cluster.id, tail.is_whole_log);
+            let keeps_vote = read_checkpoint(&directory)?
+                .is_some_and(|known| rejoined::keeps_vote(&known, cluster, is_whole));
+            // The cut takes the vote, so that a log which is left half cut has none.
+            if is_whole {
                 cut(&directory, log, start, start.block, true, &aside)?;
                 forget_start(&directory)?;
             } else {
-                cut(
-                    &directory,
-                    log,
-                    start,
-                    BlockNo(tail.blocks.start),
-                    true,
-                    &aside,
-                )?;
+                let from = BlockNo(tail.blocks.start);
+                cut(&directory, log, start, from, true, &aside)?;
+            }
+            if keeps_vote {
+                restore_vote(&directory)?;
             }
             asides.push(aside);
         }
@@ -291,6 +293,13 @@ fn starts(first: LogStart, files: &[Segment]) -> Vec<LogStart> {
         .filter_map(|it| it.start)
         .filter(|it| it.block > first.block);
     [first].into_iter().chain(later).collect()
+}
+
+fn restore_vote(directory: &Path) -> io::Result<()> {
+    let mut known = read_checkpoint(directory)?.ok_or(io::ErrorKind::NotFound)?;
+    known.sequence += 1;
+    known.history = History::Whole;
+    write_checkpoint(directory, &known)
 }
 
 /// See [`rejoined::forget_start`].
