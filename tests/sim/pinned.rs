@@ -32,6 +32,8 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::VouchBeforeCommit,
     Fault::SearchForNobody,
     Fault::RejoinTakesVote,
+    Fault::VouchAlone,
+    Fault::VouchDespiteDamage,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {
@@ -106,7 +108,7 @@ pinned! {
 }
 
 pinned! {
-    |number, trace| seed::run(long::WANTED, number, trace);
+    |number, trace| found_before(Fault::VouchAlone, number, trace);
     no_search_waits_for_those_of_clients_that_have_left: 1799057993736,
 }
 

@@ -419,9 +419,7 @@ impl Replica {
             return self.act_on_outdated();
         }
         if let (Body::HasBlock(question), Some(_)) = (body, peer) {
-            // Until a majority has caught up, this copy may be the only one, and may be damaged.
-            let is_alone = self.leader.awaits_first_commit(state);
-            if self.leader.is_open() && (!is_alone || active(Fault::VouchBeforeCommit)) {
+            if self.leader.may_vouch(state) {
                 let question = question.clone();
                 state.push(Output::LookUp {
                     connection,
@@ -682,6 +680,11 @@ impl Replica {
             self.leader
                 .on_unrepairable(block, self.repairs.is_unproven(block), state, log);
         }
+    }
+
+    /// Whether every node that could be asked has failed to repair the damaged blocks.
+    pub fn has_failed_to_repair(&self) -> bool {
+        self.repairs.has_failed()
     }
 
     /// Reports the result of the last [`Verdict::Repair`].

@@ -365,6 +365,10 @@ pub enum Fault {
     SearchForNobody,
     /// `star rejoin` takes the vote of a secondary's node too.
     RejoinTakesVote,
+    /// A leader without a connected majority lets a former holder delete its copy.
+    VouchAlone,
+    /// A leader with damaged blocks lets a former holder delete its copy.
+    VouchDespiteDamage,
     /// A recovery ends once each log has a leader, even one that cannot commit.
     RecoverIgnoresDamage,
     /// A recovery ignores the copies of a move's learners.
@@ -606,6 +610,8 @@ impl Fault {
         (Fault::SkipWaitingAppends, "skip_waiting_appends"),
         (Fault::SearchForNobody, "search_for_nobody"),
         (Fault::RejoinTakesVote, "rejoin_takes_vote"),
+        (Fault::VouchAlone, "vouch_alone"),
+        (Fault::VouchDespiteDamage, "vouch_despite_damage"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),
         (Fault::RecoverKeepsNumber, "recover_keeps_number"),

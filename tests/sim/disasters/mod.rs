@@ -286,6 +286,16 @@ fn a_former_holder_keeps_its_copy_until_the_leader_has_a_majority() {
 }
 
 #[test]
+fn a_former_holder_keeps_its_copy_while_the_leader_has_lost_its_majority() {
+    runs_exactly(|_, trace| run(7001036, trace), "alone", 1);
+}
+
+#[test]
+fn a_former_holder_keeps_the_last_good_copy_of_a_block() {
+    runs_exactly(|_, trace| run(7001112, trace), "last_good", 1);
+}
+
+#[test]
 fn the_operator_stays_while_a_machine_without_power_seems_connected() {
     runs_exactly(|_, trace| run(5550511, trace), "half_open", 1);
 }

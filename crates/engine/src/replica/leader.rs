@@ -636,6 +636,17 @@ impl Leader {
         self.is_open() && state.high_watermark() <= self.epoch_block
     }
 
+    /// Whether a former holder may rely on this log. Unless a majority has caught up and is still
+    /// connected, this copy may be the only one, and may have damage that nobody has found.
+    pub fn may_vouch(&self, state: &State) -> bool {
+        let is_there = |it: &&Member| it.counts(self.epoch()) && it.stage() == Stage::Promised;
+        let (config, there) = (state.config(), self.members.iter().filter(is_there));
+        let has_majority = config.has_majority(|it| it == config.node || has(there.clone(), it));
+        self.is_open()
+            && (!self.awaits_first_commit(state) || active(Fault::VouchBeforeCommit))
+            && (has_majority || active(Fault::VouchAlone) || active(Fault::VouchBeforeCommit))
+    }
+
     /// The epoch that is open or being opened.
     pub fn epoch(&self) -> Epoch {
         self.opening.epoch()

@@ -214,6 +214,11 @@ impl Repairs {
         timeout.into_iter().chain(self.retry_at).min()
     }
 
+    /// Whether a whole round has ended, and damage is left.
+    pub fn has_failed(&self) -> bool {
+        self.retry_at.is_some()
+    }
+
     /// What the repair waits for, for operators.
     pub fn status(&self) -> String {
         let text = match (self.request, self.retry_at, self.logged) {

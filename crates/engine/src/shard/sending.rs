@@ -8,6 +8,7 @@
 use super::loading::Purpose;
 use super::{Context, Part};
 use crate::buffers::Buffers;
+use crate::faults::{Fault, active};
 use crate::replica::{self, SendRun, ServeFetch};
 use crate::wal::{self, Load, Loaded};
 use millrace_wire::block;
@@ -110,17 +111,23 @@ pub(super) fn look_up(cx: &mut Context, connection: ConnectionId, question: HasB
     }
 }
 
-/// `crc` is that of this log's block with the same number, if it has one.
+/// `crc` is that of this log's block with the same number, if it has one. The asker may have the
+/// last good copy of a damaged block, so it gets no answer during a repair, and a no after a failed
+/// one.
 pub(super) fn answer_look_up(
     cx: &mut Context,
     connection: ConnectionId,
     &HasBlock { block, header_crc }: &HasBlock,
     crc: Option<u32>,
 ) {
+    let is_damaged = cx.log.has_damage() && !active(Fault::VouchDespiteDamage);
+    if is_damaged && !cx.replica.has_failed_to_repair() {
+        return;
+    }
     let answer = HasBlockOk {
         block,
         header_crc,
-        is_held: block < cx.log.log_start().block || crc == Some(header_crc),
+        is_held: !is_damaged && (block < cx.log.log_start().block || crc == Some(header_crc)),
     };
     cx.send(connection, answer.into(), Vec::new());
 }
