@@ -112,6 +112,11 @@ pinned! {
     no_search_waits_for_those_of_clients_that_have_left: 1799057993736,
 }
 
+pinned! {
+    |number, trace| seed::run(long::WANTED, number, trace);
+    a_record_ages_during_a_pause_before_its_write: 6100825,
+}
+
 #[test]
 #[ignore = "scripts/check runs it"]
 fn a_position_from_before_a_lost_disk_tells_the_leader_nothing_of_it() {

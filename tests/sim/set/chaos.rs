@@ -702,6 +702,8 @@ impl World {
         match plan {
             Some((0, lasting_us)) if self.chaos.active => {
                 self.report.count("pause_between_calls", 1);
+                let at_us = self.now_us + self.chaos.leaps_us;
+                self.process(node).event_at_us = Some(at_us);
                 self.pause_for(node, lasting_us);
                 return true;
             }

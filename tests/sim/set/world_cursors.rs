@@ -241,6 +241,19 @@ impl World {
         )
     }
 
+    /// The blocks of an event that a pause has interrupted are as old as that event.
+    pub fn note_late_growth(&mut self, node: usize) {
+        let time = self.nodes[node].time(self.now_us);
+        let process = self.process(node);
+        let (at_us, end) = (
+            process.event_at_us.take(),
+            process.shard.status(time).log_end,
+        );
+        if self.options.is_in_pool(self.nodes[node].shard) {
+            self.growth.backdate(end.0, at_us.expect("it was paused"));
+        }
+    }
+
     /// Notes what the newest committed limits of the node's branch allow now.
     fn apply_limits(&mut self, node: usize, status: &LogStatus) {
         let (shard, branch) = (self.nodes[node].shard, self.nodes[node].branch);
