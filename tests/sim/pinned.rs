@@ -115,6 +115,7 @@ pinned! {
 pinned! {
     |number, trace| seed::run(long::WANTED, number, trace);
     a_record_ages_during_a_pause_before_its_write: 6100825,
+    damage_that_is_drawn_for_an_empty_file_does_nothing: 6101241,
 }
 
 #[test]

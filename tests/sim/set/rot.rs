@@ -382,8 +382,13 @@ impl World {
     }
 
     /// The bytes of a file that is about to be damaged, and the place in them. A packed file has
-    /// other positions, so its place is drawn anew.
-    fn place_of_damage(&mut self, node: usize, name: FileName, position: u64) -> (Pages, u64) {
+    /// other positions, so its place is drawn anew. An empty file has no place.
+    fn place_of_damage(
+        &mut self,
+        node: usize,
+        name: FileName,
+        position: u64,
+    ) -> Option<(Pages, u64)> {
         let at = &mut self.nodes[node];
         if at.disk.is_half_swapped(name) {
             // The kernel has written the directory by now.
@@ -393,14 +398,14 @@ impl World {
         }
         if !at.disk.is_packed(name) {
             let file = at.disk.durable_content(name).expect("it is there");
-            return (file.clone(), position.min(file.len() - 1));
+            return Some((file.clone(), position.min(file.len().checked_sub(1)?)));
         }
         self.report.count("damaged_packed_file", 1);
         at.rot.note_packed(&at.disk, name);
         let file = at.disk.stored(name).expect("it is there").current().clone();
         let among_last = *self.chaos.rng.pick(&[64, file.len(), file.len()]);
-        let drawn = file.len() - 1 - self.chaos.rng.below(among_last);
-        (file, if position < PAGE { position } else { drawn })
+        let drawn = file.len().checked_sub(1)? - self.chaos.rng.below(among_last);
+        Some((file, if position < PAGE { position } else { drawn }))
     }
 
     /// Damages a file at this byte, and enters that in the account.
@@ -414,7 +419,9 @@ impl World {
             // Nobody copies what a promotion has left behind, so this may be its last disk.
             self.keep_disk_aside(node);
         }
-        let (file, position) = self.place_of_damage(node, name, position);
+        let Some((file, position)) = self.place_of_damage(node, name, position) else {
+            return;
+        };
         let at = &mut self.nodes[node];
         let (page, within) = (position / PAGE, (position % PAGE) as usize);
         let mut bytes = file.page(page as usize).to_vec();
