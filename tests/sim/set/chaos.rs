@@ -521,6 +521,7 @@ impl World {
             };
             let whole = is_spare || at.remembers() && at.image.end() >= needed;
             self.nodes[node].blank = !whole;
+            self.nodes[node].is_rejoining &= !whole;
         }
     }
 

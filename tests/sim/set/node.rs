@@ -194,6 +194,8 @@ pub struct Node {
     pub ages: Ages,
     /// Whether it got a blank disk and has not caught up yet.
     pub blank: bool,
+    /// It is blank because `star rejoin` has cut it while its site was the primary.
+    pub is_rejoining: bool,
     /// The contents of its replaced disk, kept until the leader learns of the loss. Until then, its
     /// earlier acks may count towards a majority.
     pub before_loss: Option<Image>,
@@ -257,6 +259,7 @@ impl Node {
             summary: Summary::default(),
             ages: Ages::default(),
             blank: false,
+            is_rejoining: false,
             before_loss: None,
             failed_since_us: None,
             boot: 1,

@@ -124,7 +124,8 @@ impl Operator {
 
     /// Whether a shard of the primary has no leader, one damaged replica, and another that the
     /// promotion left behind: a former primary's with a gap, one that skipped beyond the
-    /// promotion, or one with blocks that the primary lacks.
+    /// promotion, or one with blocks that the primary lacks. That one may have rejoined, if it has
+    /// not caught up yet.
     fn has_lost_two_ways(&self) -> bool {
         self.world.shards().any(|shard| {
             let set = self.world.set(self.world.primary(), shard);
@@ -140,9 +141,11 @@ impl Operator {
                 }
                 _ => false,
             };
+            let lost = || logs().filter(|it| it.has_lost_blocks() && !is_left(it));
+            let is_refilled = logs().any(|it| it.is_rejoining);
             self.leader(shard).is_none()
-                && logs().any(is_left)
-                && logs().any(|it| it.has_lost_blocks() && !is_left(it))
+                && (logs().any(is_left) && lost().next().is_some()
+                    || is_refilled && lost().any(|it| !it.is_rejoining))
         })
     }
 

@@ -71,6 +71,7 @@ impl World {
         at.image = Image::scan(&at.disk, &at.rot);
         at.harm.truncated(at.image.end());
         at.blank |= is_new_disk;
+        at.is_rejoining = !is_secondary;
         at.status = None;
         if is_new_disk {
             self.disk_checker(node).history_lost(node);
