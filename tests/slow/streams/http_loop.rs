@@ -14,7 +14,6 @@ const PAGE: &str = include_str!("../../../docs/clients/http.md");
 
 /// What the manual leaves to its reader. The first answers are those of a proxy in trouble.
 const OWN_PART: &str = r#"
-import { setTimeout as sleep } from "node:timers/promises";
 const [real, statuses] = [fetch, [429, 502, 504]];
 globalThis.fetch = async (...request) =>
   statuses.length
