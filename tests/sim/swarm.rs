@@ -119,7 +119,8 @@ fn swarm_of_stars() {
     if let Some(sum) = swarm(script, "swarm_of_stars", 1, 20) {
         let mut missing = sum.missing_among(&OF_STARS);
         // Too rare for so few seeds. Each has a scenario, and the long swarm requires them.
-        missing.retain(|kind| !["new_address", "blank_disk_in_pair"].contains(kind));
+        let rare = ["new_address", "blank_disk_in_pair", "restore_alone"];
+        missing.retain(|kind| !rare.contains(kind));
         assert_none(&missing);
     }
 }
