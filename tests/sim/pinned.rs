@@ -116,6 +116,7 @@ pinned! {
     |number, trace| seed::run(long::WANTED, number, trace);
     a_record_ages_during_a_pause_before_its_write: 6100825,
     damage_that_is_drawn_for_an_empty_file_does_nothing: 6101241,
+    a_rejoin_cuts_a_packed_file_with_a_damaged_header: 1799071283726,
 }
 
 #[test]

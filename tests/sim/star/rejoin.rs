@@ -85,11 +85,14 @@ impl World {
             let pages = at.disk.content(name).expect("it holds the block");
             let mut rest = Content::zeros(pages.len());
             rest.write_durably(0, &pages.read(0, position as usize));
+            let zeroed = (pages.len() - position) as usize;
             at.disk.put_file(name, Some(rest));
+            at.rot.written(&at.disk, name, position, zeroed);
         }
         for file in at.disk.files() {
             if file.name == FileName::Next || file.name >= FileName::Segment(from) {
                 at.disk.put_file(file.name, None);
+                at.rot.freed(&at.disk, file.name);
             }
         }
     }
