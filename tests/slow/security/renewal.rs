@@ -104,6 +104,35 @@ impl Star {
 }
 
 #[test]
+fn a_task_that_refuses_the_targets_certificate_says_what_to_change() {
+    let mut star = Star::start();
+    let trusting = star.plans[1].more.clone();
+    let who = millrace::Credentials::tls(star.site.file("trusted.pem")).unwrap();
+    pki::authority(star.site.path(), "other");
+    let mistakes = [
+        ("\nca_file = \"trusted", "\nca_file = \"other", "ca_file"),
+        ("https://127.0.0.1", "https://localhost", "the host in"),
+    ];
+    for (right, wrong, fix) in mistakes {
+        star.plans[1].more = trusting.replace(right, wrong);
+        star.restart(1);
+        wait_until("a record waits", || {
+            let write = "POST /api/v1/b/edge/a?ts=1";
+            std::net::TcpStream::connect(&star.apis[0]).is_ok()
+                && matches!(http(&who, &star.apis[0], write, "", "a").0, 200 | 409)
+        });
+        wait_until(&format!("the fix has `{fix}`"), || {
+            let status = star.site.status(&star.plans[1], FLAGS);
+            let said = status["bucket"]["tasks"][0]["fix"].to_string();
+            said.contains(fix)
+        });
+    }
+    star.plans[1].more = trusting;
+    star.restart(1);
+    star.carries("a");
+}
+
+#[test]
 fn certificates_and_their_ca_are_changed_in_a_star_with_a_bucket() {
     let mut star = Star::start();
     star.carries("first");

@@ -13,7 +13,7 @@ use super::follow::News;
 use super::index::Row;
 use super::records::{At, Labels, Records};
 use super::store::{Run, Store, Task, Trouble, lock};
-use super::target::{Heard, Target, Unready, fix_of_proxy};
+use super::target::{Heard, Target, Unready, fix_of};
 use crate::rules::http::{Answer, Attempt, Batch, Head, has_single_address, query, read_lengths};
 use crate::rules::ring::Operation;
 use crate::rules::sender::{
@@ -203,7 +203,7 @@ impl Sending<'_> {
     /// Publishes the state of the link, and logs each new status or cause.
     fn tell(&mut self) {
         let mut status = self.sender.status().clone();
-        status.fix = fix_of_proxy(&status.cause).unwrap_or(status.fix);
+        status.fix = fix_of(&status.cause).unwrap_or(status.fix);
         if let Err(unready) = &self.target
             && status.word != LinkStatus::Paused
         {

@@ -176,11 +176,24 @@ impl Target {
     }
 }
 
-/// The fix for a cause that lies with the proxy.
-pub(super) fn fix_of_proxy(cause: &str) -> Option<&'static str> {
-    let fix = "check that the proxy runs and allows CONNECT to the target, or name the target in \
-               no_proxy";
-    cause.starts_with(OF_PROXY).then_some(fix)
+/// The fix for a cause that lies with the proxy, or with the target's certificate.
+pub(super) fn fix_of(cause: &str) -> Option<&'static str> {
+    let is_of_certificate = cause.contains("invalid peer certificate");
+    Some(if cause.starts_with(OF_PROXY) {
+        "check that the proxy runs and allows CONNECT to the target, or name the target in no_proxy"
+    } else if is_of_certificate && is_untrusted(cause) {
+        "set the task's ca_file to a file with the CA that signed the target's certificate"
+    } else if is_of_certificate {
+        "give the target a current certificate for the host in the task's url, and check this \
+         machine's clock"
+    } else {
+        return None;
+    })
+}
+
+/// Two CAs may have the same name. The wrong one then makes the signature look bad.
+fn is_untrusted(cause: &str) -> bool {
+    cause.contains("UnknownIssuer") || cause.contains("BadSignature")
 }
 
 fn reason(error: &Error) -> String {
