@@ -143,3 +143,12 @@ fn a_problem_is_counted_under_its_kind() {
         assert!(page.contains(line), "no {line} in {page}");
     }
 }
+
+#[test]
+fn a_paused_task_has_no_time_to_catch_up() {
+    let mut task = bucket_with_a_task().tasks.remove(0);
+    task.rates = (2.0, 1.0);
+    assert_eq!(task.caught_up_in_s(), Some(1.0));
+    task.status = LinkStatus::Paused;
+    assert_eq!(task.caught_up_in_s(), None);
+}

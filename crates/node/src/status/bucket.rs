@@ -103,6 +103,8 @@ impl TaskReport {
         match self.pending() {
             0 if self.requeues => None,
             0 => Some(0.0),
+            // The rates still remember the time before the pause.
+            _ if self.status == LinkStatus::Paused => None,
             pending => (sent > new).then(|| pending as f64 / (sent - new)),
         }
     }
