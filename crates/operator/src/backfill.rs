@@ -51,7 +51,7 @@ fn next(survey: &Survey, to: &Recipient, name: &str, said: &str) -> Next<Backfil
     };
     if progress.paused && !progress.done {
         let text = format!(
-            "{name} is paused: the records are queued, but not sent; fix: `millrace forward resume \
+            "{name} is paused, so the backfill waits at the node; fix: `millrace forward resume \
              {name}`"
         );
         Err(text.into())
