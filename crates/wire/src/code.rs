@@ -291,7 +291,8 @@ codes! {
         "set node.admin_control = true on every node; with an access file, also set control = \
          true under the caller's name";
     NoSuchStream 87 Final "the stream does not exist, or was deleted",
-        "see `millrace stream list`; if it was created anew, connect again";
+        "see `millrace stream list`, or make it with `millrace stream create NAME`; if it was \
+         created anew, connect again";
     StreamExists 88 Final "a stream of this name exists with other settings",
         "compare shards and retention in `millrace stream list`; `millrace stream set` changes the \
          retention, and another number of shards needs another name";
