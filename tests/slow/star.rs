@@ -10,14 +10,17 @@ use crate::support::star::{mirror, plain_star, record, star, value};
 use crate::support::{Cluster, copies, fails, finish, millrace, succeeds, text, wait_until};
 use millrace::client::driver::ReaderConfig;
 use millrace::client::driver::blocking::Reader;
+use millrace::limits::CHECKPOINT_COPY;
 use millrace::types::{Epoch, Offset};
 use millrace::wire::body::{Body, Read};
+use millrace::wire::checkpoint::{self, History};
 use millrace::wire::code::Code;
 use serde_json::Value;
+use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Range;
 use std::os::unix::process::ExitStatusExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -116,6 +119,15 @@ fn is_killed_at(command: &Command, step: u32) -> bool {
     is_killed
 }
 
+fn undo_rejoin(cluster: &mut Cluster, before: &BTreeMap<PathBuf, Vec<u8>>) {
+    cluster.erase(1);
+    fs::remove_file(cluster.file("dump")).unwrap();
+    for (path, bytes) in before {
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(path, bytes).unwrap();
+    }
+}
+
 /// The tail spans two segments.
 #[test]
 fn patroni_3685_milvus_53512_rejoin_survives_a_kill_at_each_step() {
@@ -127,12 +139,7 @@ fn patroni_3685_milvus_53512_rejoin_survives_a_kill_at_each_step() {
     assert!(said.contains("records 10 up to 1100 were not"), "{said}");
     let rejoined = a.segments(1, "1-0");
     for step in 1.. {
-        a.erase(1);
-        fs::remove_file(a.file("dump")).unwrap();
-        for (path, bytes) in &before {
-            fs::create_dir_all(path.parent().unwrap()).unwrap();
-            fs::write(path, bytes).unwrap();
-        }
+        undo_rejoin(&mut a, &before);
         let was_killed = is_killed_at(&a.rejoin_command(&b), step);
         println!("step {step}: {}", succeeds(a.rejoin_command(&b)));
         assert!(a.segments(1, "1-0") == rejoined);
@@ -151,6 +158,37 @@ fn patroni_3685_milvus_53512_rejoin_survives_a_kill_at_each_step() {
             break;
         }
     }
+}
+
+#[test]
+fn a_log_that_rejoin_leaves_half_cut_has_no_vote() {
+    need_strace();
+    let (mut a, b, _) = failed_over(1100);
+    a.start_all();
+    a.wait_state("diverged");
+    a.stop_all();
+    let has_vote = |a: &Cluster| {
+        let bytes = fs::read(a.data(1).join("1-0/checkpoint")).unwrap();
+        let copies = bytes.chunks(CHECKPOINT_COPY).filter_map(checkpoint::read);
+        copies.max_by_key(|it| it.sequence).unwrap().history == History::Whole
+    };
+    let (before, whole) = (copies::files(&a.data(1)), a.segments(1, "1-0"));
+    succeeds(a.rejoin_command(&b));
+    assert!(has_vote(&a), "it was cut in one run");
+    let (cut, mut half_cut) = (a.segments(1, "1-0"), 0);
+    for step in 1.. {
+        undo_rejoin(&mut a, &before);
+        if !is_killed_at(&a.rejoin_command(&b), step) {
+            break;
+        }
+        let left = a.segments(1, "1-0");
+        let is_half_cut = left != whole && left != cut;
+        assert!(!is_half_cut || !has_vote(&a), "step {step}");
+        succeeds(a.rejoin_command(&b));
+        assert!(!is_half_cut || !has_vote(&a), "step {step}, repeated");
+        half_cut += u32::from(is_half_cut);
+    }
+    assert!(half_cut > 0);
 }
 
 #[test]
