@@ -117,6 +117,7 @@ pinned! {
     a_record_ages_during_a_pause_before_its_write: 6100825,
     damage_that_is_drawn_for_an_empty_file_does_nothing: 6101241,
     a_rejoin_cuts_a_packed_file_with_a_damaged_header: 1799071283726,
+    a_log_diverges_at_a_block_that_waits_for_room: 1799082048445,
 }
 
 #[test]

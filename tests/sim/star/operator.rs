@@ -393,7 +393,9 @@ impl Operator {
         };
         let is_clean = self.is_clean(log);
         if matches!(state, MirrorState::Diverged(_)) {
-            if at.disk.in_flight().len() > 0 {
+            // The block that differs may still wait for room. It is judged once the disk has it.
+            let is_unwritten = at.live().is_some_and(|it| it.log_end.0 > at.image.end());
+            if at.disk.in_flight().len() > 0 || is_clean && is_unwritten {
                 return Ok(());
             }
             ensure(
