@@ -102,8 +102,8 @@ pub fn refusal(error: &CertificateError) -> Unusable {
     // rustls has no variants for these errors of webpki.
     let is = |name| matches!(error, Other(other) if format!("{other:?}").contains(name));
     if is("CaUsedAsEndEntity") {
-        let fix = "issue the node's certificate with `-addext basicConstraints=CA:FALSE`, and put \
-                   it before those of CAs";
+        let fix = "issue that certificate with `-addext basicConstraints=CA:FALSE`, and put it \
+                   before those of CAs";
         return Unusable::new("it is marked as a CA", fix);
     }
     if is("EndEntityUsedAsCa") {
@@ -112,8 +112,8 @@ pub fn refusal(error: &CertificateError) -> Unusable {
     }
     let fix = match error {
         Expired | ExpiredContext { .. } => {
-            "renew the node's certificate or its intermediate; if this machine's clock is wrong, \
-             set the clock"
+            "renew that certificate or its intermediate; if this machine's clock is wrong, set the \
+             clock"
         }
         NotValidYet | NotValidYetContext { .. } => {
             "wait until it begins; if this machine's clock is wrong, set the clock"

@@ -69,7 +69,7 @@ fn a_certificate_that_expires_is_a_warning_and_then_a_problem() {
     // Clients without TLS are still served.
     assert_eq!((probe("/readyz").0, probe("/livez").0), (200, 200));
     assert_eq!(status("").code, 1);
-    status("--ca-file ca.pem").refused(1, &["expired", "renew the node's certificate"]);
+    status("--ca-file ca.pem").refused(1, &["expired", "renew that certificate"]);
     check(&site, &plan, 2, "has expired at");
 
     install(&site, "node", &[&Dated::holder(-DAY..YEAR, &ca)]);

@@ -111,7 +111,8 @@ fn a_task_that_refuses_the_targets_certificate_says_what_to_change() {
     pki::authority(star.site.path(), "other");
     let mistakes = [
         ("\nca_file = \"trusted", "\nca_file = \"other", "ca_file"),
-        ("https://127.0.0.1", "https://localhost", "the host in"),
+        ("https://127.0.0.1", "https://localhost", "subjectAltName"),
+        ("\nca_file = \"trusted", "\n# \"trusted", "ca_file"),
     ];
     for (right, wrong, fix) in mistakes {
         star.plans[1].more = trusting.replace(right, wrong);

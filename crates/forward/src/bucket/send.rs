@@ -20,6 +20,7 @@ use crate::rules::sender::{
     Action, Kind, Lost, Next, Reference, Reply, Report, Request, Sender, Settings,
 };
 use crate::rules::verdict::Loss;
+use millrace_client::transport::pem::Unusable;
 use millrace_engine::faults::{self, Fault};
 use millrace_engine::link::LinkStatus;
 use millrace_wire::limits::BUCKET_STOP_S;
@@ -55,6 +56,8 @@ struct Sending<'a> {
     sender: Sender,
     records: Records,
     target: Result<Target, Unready>,
+    /// The last refusal of the target's certificate.
+    refused: Option<Unusable>,
     news: &'a SyncSender<News>,
     /// Shards that the indexer has caught up on. References queued for them from now on are new.
     shards: BTreeSet<u16>,
@@ -84,6 +87,7 @@ pub(super) fn run(store: &Store, place: usize, news: &SyncSender<News>) -> Resul
         sender: Sender::new(settings, seed, 0),
         records: store.base.records(),
         target: Target::new(&task.config),
+        refused: None,
         news,
         shards: BTreeSet::new(),
         unlogged: 0,
@@ -173,6 +177,8 @@ impl Sending<'_> {
             Next::Send(request) => {
                 let report = self.carry(&request)?;
                 self.count(&report);
+                let refused = self.target.as_ref().ok().and_then(Target::take_refusal);
+                self.refused = refused.or(self.refused.take());
                 if matches!(report.reply, Reply::Nothing(_)) && self.task.config.ca_file.is_some() {
                     // The target may have a certificate of a CA that the file has gained since.
                     self.target = Target::new(&self.task.config);
@@ -203,7 +209,7 @@ impl Sending<'_> {
     /// Publishes the state of the link, and logs each new status or cause.
     fn tell(&mut self) {
         let mut status = self.sender.status().clone();
-        status.fix = fix_of(&status.cause).unwrap_or(status.fix);
+        status.fix = fix_of(&status.cause, self.refused.as_ref()).unwrap_or(status.fix);
         if let Err(unready) = &self.target
             && status.word != LinkStatus::Paused
         {

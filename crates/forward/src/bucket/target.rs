@@ -11,9 +11,10 @@ mod proxy;
 use crate::rules::http::{ENCODED, HEAD_MOST, status_of};
 use line::{Dialer, Silence, Unreachable};
 use millrace_client::transport::pem::{self, Unusable};
+use millrace_client::transport::refusal;
 use millrace_node::config::Forward;
 use proxy::Proxy;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io::Read;
 use std::path::Path;
 use std::time::Duration;
@@ -71,6 +72,7 @@ pub(super) struct Target {
     proxy: Option<Proxy>,
     silence: Silence,
     decodes: Cell<bool>,
+    refused: RefCell<Option<Unusable>>,
 }
 
 impl Target {
@@ -106,6 +108,7 @@ impl Target {
             proxy,
             silence,
             decodes: Cell::new(false),
+            refused: RefCell::new(None),
         })
     }
 
@@ -161,7 +164,13 @@ impl Target {
         })
     }
 
+    /// Why the last failed request has refused the target's certificate, if it has.
+    pub(super) fn take_refusal(&self) -> Option<Unusable> {
+        self.refused.take()
+    }
+
     fn reason(&self, error: &Error) -> String {
+        self.refused.replace(refused_certificate(error));
         let Some(proxy) = &self.proxy else {
             return reason(error);
         };
@@ -176,27 +185,46 @@ impl Target {
     }
 }
 
-/// The fix for a cause that lies with the proxy, or with the target's certificate.
-pub(super) fn fix_of(cause: &str) -> Option<&'static str> {
-    let is_of_certificate = cause.contains("invalid peer certificate");
-    Some(if cause.starts_with(OF_PROXY) {
-        "check that the proxy runs and allows CONNECT to the target, or name the target in no_proxy"
-    } else if is_of_certificate && is_untrusted(cause) {
-        "set the task's ca_file to a file with the CA that signed the target's certificate"
-    } else if is_of_certificate {
-        "give the target a current certificate for the host in the task's url, and check this \
-         machine's clock"
-    } else {
-        return None;
-    })
+/// The fix for a cause that lies with the proxy, or with the `refused` certificate of the target.
+pub(super) fn fix_of(cause: &str, refused: Option<&Unusable>) -> Option<&'static str> {
+    if cause.starts_with(OF_PROXY) {
+        return Some(
+            "check that the proxy runs and allows CONNECT to the target, or name the target in \
+             no_proxy",
+        );
+    }
+    refused
+        .filter(|it| cause.contains(&it.why))
+        .map(|it| it.fix)
 }
 
-/// Two CAs may have the same name. The wrong one then makes the signature look bad.
-fn is_untrusted(cause: &str) -> bool {
-    cause.contains("UnknownIssuer") || cause.contains("BadSignature")
+/// Why the target's certificate is refused, if that is the error.
+fn refused_certificate(error: &Error) -> Option<Unusable> {
+    use rustls::CertificateError::{BadSignature, UnknownIssuer};
+    let error = match error {
+        Error::Rustls(error) => error,
+        Error::Io(error) => error.get_ref()?.downcast_ref()?,
+        _ => return None,
+    };
+    let rustls::Error::InvalidCertificate(error) = error else {
+        return None;
+    };
+    let Unusable { why, fix } = refusal(error);
+    let fix = match error {
+        // Two CAs may have the same name. The wrong one then makes the signature look bad.
+        UnknownIssuer | BadSignature => {
+            "set the task's ca_file to a file with the CA that signed the target's certificate"
+        }
+        _ => fix,
+    };
+    let why = format!("the target's certificate is refused: {why}");
+    Some(Unusable { why, fix })
 }
 
 fn reason(error: &Error) -> String {
+    if let Some(refused) = refused_certificate(error) {
+        return refused.why;
+    }
     match error {
         Error::Io(error) => error.to_string(),
         Error::Other(error) => error.to_string(),
