@@ -73,6 +73,15 @@ fn the_commands_change_nothing_without_yes_and_name_each_fix() {
     assert!(says("stream list").contains("free logs for streams: 4"));
 }
 
+#[test]
+fn the_fix_for_a_missing_stream_works_as_printed() {
+    let node = pooled(1, 1);
+    let append = || node.command("append --stream orders");
+    fails(append(), &["`millrace stream create NAME`"]);
+    succeeds(node.command("stream create orders"));
+    assert_appended(&feed(append(), "a\n"));
+}
+
 /// The Python tests hold the same keys against the same formula.
 #[test]
 fn the_command_rust_and_http_agree_on_the_shards_of_keys() {
