@@ -34,6 +34,8 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::RejoinTakesVote,
     Fault::VouchAlone,
     Fault::VouchDespiteDamage,
+    Fault::DivergeOnlyWithSource,
+    Fault::RejoinNeedsLeader,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {
@@ -113,11 +115,16 @@ pinned! {
 }
 
 pinned! {
-    |number, trace| seed::run(long::WANTED, number, trace);
+    |number, trace| found_before(Fault::DivergeOnlyWithSource, number, trace);
     a_record_ages_during_a_pause_before_its_write: 6100825,
     damage_that_is_drawn_for_an_empty_file_does_nothing: 6101241,
     a_rejoin_cuts_a_packed_file_with_a_damaged_header: 1799071283726,
     a_log_diverges_at_a_block_that_waits_for_room: 1799082048445,
+}
+
+pinned! {
+    |number, trace| seed::run(long::WANTED, number, trace);
+    an_emptied_node_of_a_promoted_pair_copies_the_old_primary: 1799082049838,
 }
 
 #[test]

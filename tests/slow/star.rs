@@ -285,6 +285,37 @@ fn assert_dump_names_bad_folders(salvaged: &Path) {
     }
 }
 
+/// While node 2 is down, the emptied node 1 copies more from the old primary than node 2 holds.
+#[test]
+fn a_node_that_copied_the_old_primary_rejoins_without_a_leader() {
+    let mut old = Cluster::of_star(1, 1, 1).founded();
+    let mut new = old.secondary(2, 2).started();
+    old.apply(&[&new]);
+    old.append(0..10);
+    new.assert_holds(0..10);
+    old.stop_all();
+    new.promote();
+    new.append(10..12);
+    new.stop_all();
+    new.erase(1);
+    old.start_all();
+    (10..40).for_each(|offset| old.append(offset..offset + 1));
+    new.start_node(1);
+    new.wait_level_with(&old);
+    old.stop_all();
+    new.start_node(2);
+    wait_until("divergence", || mirror(&new.shard())["state"] == "diverged");
+    new.stop(1);
+    let mut rejoin = new.command_on(1, "star rejoin --yes");
+    rejoin.args(["--node", &new.address(2), "--dump"]);
+    rejoin.arg(new.file("dump"));
+    succeeds(rejoin);
+    assert_dumped(&new, 10..40);
+    new.start_node(1);
+    new.append(12..15);
+    new.assert_holds(0..15);
+}
+
 #[test]
 fn a_log_without_a_leader_does_not_hold_up_the_rejoin_of_the_others() {
     let [mut old, mut new] = plain_star(2);

@@ -369,6 +369,10 @@ pub enum Fault {
     VouchAlone,
     /// A leader with damaged blocks lets a former holder delete its copy.
     VouchDespiteDamage,
+    /// A mirror that has committed other blocks says so only once a source has compared them.
+    DivergeOnlyWithSource,
+    /// A log that a promotion has left behind cannot rejoin while its set has no leader.
+    RejoinNeedsLeader,
     /// A recovery ends once each log has a leader, even one that cannot commit.
     RecoverIgnoresDamage,
     /// A recovery ignores the copies of a move's learners.
@@ -612,6 +616,8 @@ impl Fault {
         (Fault::RejoinTakesVote, "rejoin_takes_vote"),
         (Fault::VouchAlone, "vouch_alone"),
         (Fault::VouchDespiteDamage, "vouch_despite_damage"),
+        (Fault::DivergeOnlyWithSource, "diverge_only_with_source"),
+        (Fault::RejoinNeedsLeader, "rejoin_needs_leader"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),
         (Fault::RecoverKeepsNumber, "recover_keeps_number"),

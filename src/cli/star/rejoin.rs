@@ -10,7 +10,7 @@ use millrace::datadir::identity;
 use millrace::offline::salvage::tails::{self, Tail, Tails};
 use millrace::operator;
 use millrace::operator::star::rejoin::{self, Request, StoppedNode};
-use millrace::types::LogId;
+use millrace::types::{BlockNo, LogId};
 use millrace::wire::streams::{Label, LogKind};
 use std::collections::BTreeMap;
 use std::io::{self, Write};
@@ -75,11 +75,16 @@ struct Files<'a> {
 }
 
 impl StoppedNode for Files<'_> {
-    fn find_tail(&mut self, log: LogId, leader: &str) -> Result<Option<Tail>, operator::Failure> {
-        let (_, mut source) = backup::connect(leader).map_err(Failure::from)?;
+    fn find_tail(&mut self, log: LogId, address: &str) -> Result<Option<Tail>, operator::Failure> {
+        let (_, mut source) = backup::connect(address).map_err(Failure::from)?;
         let chain = |end| rejoin::chain(&mut Sockets::new(), &mut *source, log, end);
         let tail = self.tails.find(log, chain);
         tail.map_err(at(&self.config.node.data_dir.join(log.to_string())))
+    }
+
+    fn needs_no_leader(&self, log: LogId, committed: BlockNo) -> Result<bool, operator::Failure> {
+        let answer = self.tails.needs_no_leader(log, committed);
+        answer.map_err(at(&self.config.node.data_dir.join(log.to_string())))
     }
 
     fn has_tails(&self) -> bool {

@@ -194,7 +194,7 @@ pub struct Node {
     pub ages: Ages,
     /// Whether it got a blank disk and has not caught up yet.
     pub blank: bool,
-    /// It is blank because `star rejoin` has cut it while its site was the primary.
+    /// It is blank because it was left behind by its own site, the primary, and was then repaired.
     pub is_rejoining: bool,
     /// The contents of its replaced disk, kept until the leader learns of the loss. Until then, its
     /// earlier acks may count towards a majority.

@@ -11,7 +11,7 @@ use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::runs::report::Report;
 use crate::set::node::Node;
 use crate::set::world::World;
-use millrace::shard::{LogStatus, Role};
+use millrace::shard::{LogStatus, Role, rejoined};
 use millrace::star::MirrorState;
 use millrace::star::change::{Order, Plan, Planned};
 use millrace::trouble::MirrorCause;
@@ -254,6 +254,7 @@ impl Operator {
             })?;
             if waited_us >= CALM_AFTER_US {
                 self.world.set_calm(true);
+                self.repair_leaderless()?;
             }
             self.pass(LOOK_US)?;
         }
@@ -375,7 +376,30 @@ impl Operator {
         Ok(())
     }
 
-    /// Follows the runbook for a log that cannot heal by itself, once the primary works.
+    /// An operator who has long waited for a leader does what the primary's nodes ask for.
+    fn repair_leaderless(&mut self) -> Checked {
+        for log in self.world.nodes_of(self.world.primary()) {
+            if self.leader(self.world.nodes[log].shard).is_none() {
+                self.repair(log)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The node that `star rejoin` compares a log with.
+    fn source_for(&self, at: &Node) -> Option<&LogStatus> {
+        self.leader(at.shard).or_else(|| {
+            let set = self.world.set(self.world.primary(), at.shard).into_iter();
+            let others = set.filter(|log| *log != at.index);
+            let live = others.filter_map(|log| self.world.nodes[log].live());
+            let holders = live.filter(|it| it.star.held == self.world.version());
+            let best = holders.max_by_key(|it| it.high_watermark)?;
+            let (known, cluster) = (at.checkpoint()?, self.world.sites[at.site].cluster);
+            rejoined::needs_no_leader(&known, cluster, best.high_watermark).then_some(best)
+        })
+    }
+
+    /// Follows the runbook for a log that cannot heal by itself.
     fn repair(&mut self, log: usize) -> Checked {
         let at = &self.world.nodes[log];
         if excuses::LAST_COPY_DAMAGED.covers(self.has_only_copy_damaged(at)) {
@@ -388,7 +412,7 @@ impl Operator {
         if at.version() != version {
             return Ok(());
         }
-        let Some(leader) = self.leader(shard) else {
+        let Some(source) = self.source_for(at) else {
             return Ok(());
         };
         let is_clean = self.is_clean(log);
@@ -404,7 +428,7 @@ impl Operator {
                 || format!("log {log}:{}", self.describe()),
             )?;
         } else if !excuses::GAP
-            .covers(self.is_former_primary(at) && (!is_clean || leader.log_start.0 > kept_end(at)))
+            .covers(self.is_former_primary(at) && (!is_clean || source.log_start.0 > kept_end(at)))
         {
             return Ok(());
         } else if at.site == self.world.primary() {
@@ -430,14 +454,17 @@ impl Operator {
         ensure(names_rejoin, Name::Stuck, || {
             format!("log {log} does not point to `star rejoin`: {mirror:?}")
         })?;
-        let (is_damaged, primary_start) = (at.harm.is_harmed(), leader.log_start);
+        let (is_damaged, primary_start) = (at.harm.is_harmed(), source.log_start);
+        let primary_end = (source.role != Role::Leader).then_some(source.high_watermark);
         self.world.report.count(state.name(), 1);
         if is_damaged {
             // The command refuses a damaged log.
-            return self.rebuild(log);
+            self.rebuild(log)?;
+            self.world.nodes[log].is_rejoining |= primary_end.is_some();
+            return Ok(());
         }
         self.world.crash_node(log, true);
-        self.world.rejoin(log, primary_start);
+        self.world.rejoin(log, primary_start, primary_end);
         self.world.nodes[log].joins = true;
         self.world.start_node(log)
     }

@@ -25,13 +25,15 @@ fn after(facts: &BlockFacts) -> LogStart {
 
 impl World {
     /// Cuts the tail of a stopped, undamaged log. The primary's log begins at `primary_start`.
-    pub fn rejoin(&mut self, node: usize, primary_start: BlockNo) {
+    /// A node that does not lead may show only the blocks below `primary_end`.
+    pub fn rejoin(&mut self, node: usize, primary_start: BlockNo, primary_end: Option<BlockNo>) {
         let at = &self.nodes[node];
         let committed = self.checker.branch(at.shard, self.version().branch());
         let mut primary = |end: BlockNo| {
             let last = end.previous().map(|it| committed.committed_block(it.0));
             Ok::<_, Infallible>(match last {
                 _ if end < primary_start => Chain::Trimmed,
+                _ if primary_end.is_some_and(|it| end > it) => Chain::NotCommitted,
                 None => Chain::Crc(0),
                 Some(Some(facts)) => Chain::Crc(facts.header_crc),
                 Some(None) => Chain::NotCommitted,

@@ -420,6 +420,32 @@ fn the_loser_of_two_promotions_does_not_reuse_its_epoch() {
     runs(script, "loser_leads_again", 2);
 }
 
+/// While its partner is down, an emptied node of B copies more from A than the partner holds.
+#[test]
+fn a_node_that_copied_the_old_primary_rejoins_without_a_leader() {
+    let script = |seed, trace| {
+        let mut it = found(sites(&[1, 2], seed, trace))?;
+        it.world.isolate_site(A, true);
+        it.force(B)?;
+        it.await_acks(B)?;
+        it.pass(SECOND)?;
+        it.world.crash_machines(1..3, false);
+        it.world.replace(2, false);
+        it.world.net.heal(it.world.now_us);
+        it.world.start_machines(2..3)?;
+        it.wait("a longer copy of A", |it| {
+            logs_of(1..2).zip(logs_of(2..3)).all(|(partner, log)| {
+                let copied = it.world.nodes[log].live().map(|it| it.high_watermark.0);
+                copied > Some(it.world.nodes[partner].image.end())
+            })
+        })?;
+        it.world.start_machines(1..2)?;
+        it.await_acks(B)?;
+        it.finish()
+    };
+    runs(script, "rejoin_without_leader", 2);
+}
+
 /// Two of A's nodes cannot reach each other from before they rejoin until A is the primary.
 #[test]
 fn nodes_of_a_secondary_vote_after_they_rejoin() {

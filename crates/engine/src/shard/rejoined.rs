@@ -74,6 +74,18 @@ pub fn fork<E>(
     })
 }
 
+/// Whether a log of `cluster` may be compared with a node of the primary that does not lead. That
+/// node holds the newest topology, and has committed the blocks below `committed`.
+///
+/// The primary may get no leader before its own logs have rejoined. Those that are outside its
+/// reign have no vote to lose. A log that starts later would seem to share no block with the node.
+pub fn needs_no_leader(known: &Checkpoint, cluster: OriginId, committed: BlockNo) -> bool {
+    let topology = known.topology.as_ref();
+    topology.is_some_and(|it| it.primary == cluster && it.reign.0 != known.config_epoch)
+        && known.log_start.block <= committed
+        && !active(Fault::RejoinNeedsLeader)
+}
+
 /// Whether a log of `cluster` still votes once its tail is cut, given its checkpoint from before.
 ///
 /// A log that has saved another cluster as the primary votes only in later reigns. Without a tail

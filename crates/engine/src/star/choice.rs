@@ -130,12 +130,22 @@ impl<'a> Choice<'a> {
                 None => MirrorState::Gap(log.end_offset_of(committed).unwrap_or_default(), to),
             }
         } else if self.skip == Skip::Forbidden
-            && let Some(at) = self.standing.fork_below(log.log_start(), log)
+            && let Some(at) = self.standing.fork_below(self.uncompared_end(), log)
         {
             MirrorState::Diverged(at)
         } else {
             MirrorState::NoSource
         }
+    }
+
+    /// The end of the blocks that no feed will compare. Those are the trimmed ones, or all
+    /// committed ones if no source turns up: without a leader, only a node that is ahead is one.
+    fn uncompared_end(&self) -> BlockNo {
+        let awaits_feed = self.is_patient || self.mirror.source().is_some();
+        if awaits_feed || active(Fault::DivergeOnlyWithSource) {
+            return self.log.log_start();
+        }
+        self.log.log_start().max(self.replica.high_watermark())
     }
 
     /// Why the mirror has this `state`, unless it replicates.

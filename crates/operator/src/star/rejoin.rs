@@ -1,9 +1,11 @@
 //! `millrace star rejoin`: moves aside the blocks of a stopped node that the primary does not have.
 //!
 //! Those blocks are a log's *tail*. The command finds the primary, and compares each log with its
-//! leader there. The `--dump` file with the tails' records is durable before any log is changed.
+//! leader there. A log of the primary itself may be what keeps its set from electing one, so it
+//! can do with any node that holds the newest topology. The `--dump` file with the tails' records
+//! is durable before any log is changed.
 
-use super::watch::{GRACE, PATIENCE, Watch};
+use super::watch::{GRACE, PATIENCE, Seen, Watch};
 use crate::backup::{self, Source};
 use crate::{Failure, Step, World, stage};
 use millrace_node::config::Config;
@@ -38,8 +40,10 @@ pub struct Request {
 
 /// The files of a stopped node.
 pub trait StoppedNode {
-    /// Compares a log with its leader at this address, and remembers the tail.
-    fn find_tail(&mut self, log: LogId, leader: &str) -> Result<Option<Tail>, Failure>;
+    /// Compares a log with the primary's node at this address, and remembers the tail.
+    fn find_tail(&mut self, log: LogId, address: &str) -> Result<Option<Tail>, Failure>;
+    /// Whether a log may be compared with a node that does not lead, and has committed this far.
+    fn needs_no_leader(&self, log: LogId, committed: BlockNo) -> Result<bool, Failure>;
     /// Whether any tail was found.
     fn has_tails(&self) -> bool;
     /// Whether an earlier run has ended while it moved tails.
@@ -112,12 +116,12 @@ fn find_tails(
     let (mut unled, mut in_pool) = (None, BTreeMap::new());
     for &(log, kind) in logs {
         let shard = log.shard.0;
-        let Some(leader) = watch.current_leader(shard) else {
+        let Some(source) = source_for(log, node, watch)? else {
             say!(world, "log {log}: left as it is, because it has no leader")?;
             unled.get_or_insert(shard);
             continue;
         };
-        let tail = node.find_tail(log, &leader.address)?;
+        let tail = node.find_tail(log, &source.address)?;
         match (kind, tail.clone().filter(|it| !it.records.is_empty())) {
             (LogKind::Default, _) => say!(world, "shard {shard}: {}", describe(tail))?,
             (LogKind::Catalog, Some(_)) => {
@@ -131,6 +135,26 @@ fn find_tails(
         say!(world, "shard {shard} of {name}: {}", describe(Some(tail)))?;
     }
     Ok(unled)
+}
+
+/// The node to compare a log with.
+fn source_for<'a>(
+    log: LogId,
+    node: &dyn StoppedNode,
+    watch: &'a Watch,
+) -> Result<Option<&'a Seen>, Failure> {
+    let shard = log.shard.0;
+    if let Some(leader) = watch.current_leader(shard) {
+        return Ok(Some(leader));
+    }
+    let holders = watch
+        .nodes(watch.primary())
+        .filter(|it| it.held(shard) >= watch.version());
+    let ends = holders.filter_map(|it| Some((it, BlockNo(it.shard(shard)?.high_watermark))));
+    match ends.max_by_key(|(_, committed)| *committed) {
+        Some((best, committed)) if node.needs_no_leader(log, committed)? => Ok(Some(best)),
+        _ => Ok(None),
+    }
 }
 
 fn describe(tail: Option<Tail>) -> String {
@@ -200,15 +224,15 @@ pub fn find_primary(
     )))
 }
 
-/// Asks a leader for the CRC of the committed block before `end`.
+/// Asks a node of the primary for the CRC of the committed block before `end`.
 pub fn chain(
     world: &mut dyn World,
-    leader: &mut dyn Source,
+    source: &mut dyn Source,
     log: LogId,
     end: BlockNo,
 ) -> io::Result<Chain> {
     let last = end.previous().unwrap_or(end);
-    let asked = stage::retrying(world, SERVING, |_| match leader.blocks(log, last, 1) {
+    let asked = stage::retrying(world, SERVING, |_| match source.blocks(log, last, 1) {
         Err(error) if backup::is_later(&error) => Err(Failure::temporary(error.to_string()).into()),
         answer => Ok(Step::Done(answer.map_err(|it| it.to_string())?)),
     });

@@ -93,6 +93,14 @@ impl<'a> Tails<'a> {
         !self.begun.is_empty()
     }
 
+    /// See [`rejoined::needs_no_leader`].
+    pub fn needs_no_leader(&self, log: LogId, committed: BlockNo) -> io::Result<bool> {
+        let (directory, cluster) = (self.directory(log), self.config.cluster.id);
+        Ok(directory.try_exists()?
+            && read_checkpoint(&directory)?
+                .is_some_and(|known| rejoined::needs_no_leader(&known, cluster, committed)))
+    }
+
     /// Whether no tail was found.
     pub fn is_empty(&self) -> bool {
         self.found.is_empty()
