@@ -125,6 +125,7 @@ pinned! {
 pinned! {
     |number, trace| seed::run(long::WANTED, number, trace);
     an_emptied_node_of_a_promoted_pair_copies_the_old_primary: 1799082049838,
+    damage_takes_both_copies_of_an_unmirrored_block: 8800484,
 }
 
 #[test]

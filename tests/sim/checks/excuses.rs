@@ -87,7 +87,8 @@ rules! {
     GAP = "operating/star.md":
         "a former primary that lacks the promotion may hold records that were never mirrored";
     /// The operator rebuilds a mirror whose damaged block is on no other disk. Before the last
-    /// scrub, the world undoes such damage on any node of a star.
+    /// scrub, the world undoes such damage on any node of a star. If a promotion has left that
+    /// block behind, it need not be on any disk.
     LAST_COPY_DAMAGED = "operating/star.md":
         "If the only copy of a block is damaged, that node keeps logging";
     /// Such a mirror rejoins, if it really holds a block that the primary lacks.

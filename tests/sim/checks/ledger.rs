@@ -275,6 +275,11 @@ impl Ledger {
         self.kept.extend(abandoned);
     }
 
+    /// The world has damaged the last copy of a block that a promotion has left behind.
+    pub fn destroyed(&mut self, key: Key) {
+        self.kept.insert(key);
+    }
+
     /// The world is at rest, and `found` has seen all disks. `logs` are the copies of a shard.
     pub fn at_rest(&mut self, shard: usize, logs: &[NodeLog]) -> Result<Outcome, Verdict> {
         let branches = Vec::from_iter(self.branches(shard).map(|(branch, _)| branch));

@@ -7,16 +7,19 @@
 //! meanwhile, and are never retried. Read `log_checks.rs` for what is checked of the logs.
 
 use super::client::Client;
+use super::node::Node;
 use super::producer::ProducerSide;
 use super::world::World;
 use crate::checks::checker::{books_agree, credit_at_rest, done_in_time, memory_held};
 use crate::checks::excuses;
+use crate::checks::ledger::Key;
 use crate::checks::log_checks::NodeLog;
 use crate::checks::verdict::{Checked, Name, Verdict};
 use crate::parts::rng::Chance;
 use millrace::shard::Event;
 use millrace::shard::status::{LinkStatus, LogStatus, Role};
 use millrace::types::Level;
+use millrace::wal::op::FileName;
 
 /// Virtual time in which the set must come to rest, microseconds.
 pub const REST_WITHIN_US: u64 = 20_000_000;
@@ -267,6 +270,25 @@ impl World {
         }
         if let Some(last) = self.last_block(node) {
             self.checker.found(last);
+        }
+    }
+
+    /// Nobody copies what a promotion has left behind. So damage to this file may take the last
+    /// copy of such a block, or of a later one that recovery drops with it.
+    pub fn note_damaged_tail(&mut self, node: usize, name: FileName) {
+        let (at, branch) = (&self.nodes[node], self.version().branch());
+        let FileName::Segment(first) = name else {
+            return;
+        };
+        let is_other = |it: &&Node| it.shard == at.shard && it.index != node;
+        for facts in (first.0..at.image.end()).filter_map(|it| at.image.chained(it)) {
+            let (key, others) = (Key::of(at.shard, facts), self.nodes.iter().filter(is_other));
+            let mut copies = others.filter_map(|it| it.image.chained(facts.block));
+            let is_last = !self.checker.is_in(branch, key)
+                && !copies.any(|it| it.header_crc == facts.header_crc);
+            if excuses::LAST_COPY_DAMAGED.covers(is_last) {
+                self.checker.destroyed(key);
+            }
         }
     }
 

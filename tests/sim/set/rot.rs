@@ -418,6 +418,8 @@ impl World {
         if matches!(damage, Damage::Shortened | Damage::Missing) && self.is_star() {
             // Nobody copies what a promotion has left behind, so this may be its last disk.
             self.keep_disk_aside(node);
+        } else if self.version().branch() > 0 {
+            self.note_damaged_tail(node, name);
         }
         let Some((file, position)) = self.place_of_damage(node, name, position) else {
             return;
