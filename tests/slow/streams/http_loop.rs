@@ -12,13 +12,15 @@ use std::time::{Duration, Instant};
 
 const PAGE: &str = include_str!("../../../docs/clients/http.md");
 
-/// What the manual leaves to its reader. The first answers are those of a proxy in trouble.
+/// What the manual leaves to its reader. The first answers to the loop and to the handler are those
+/// of a proxy in trouble. With 0, none comes.
 const OWN_PART: &str = r#"
-const [real, statuses] = [fetch, [429, 502, 504]];
-globalThis.fetch = async (...request) =>
-  statuses.length
-    ? new Response('{"message":"proxy"}', { status: statuses.pop() })
-    : real(...request);
+const [real, ofLoop, ofHandler] = [fetch, [0, 429, 502, 504], [0, 429, 503]];
+globalThis.fetch = async (url, request) => {
+  const status = (url.includes("failed") ? ofHandler : ofLoop).pop();
+  if (status === 0) throw new TypeError("fetch failed");
+  return status ? new Response('{"message":"proxy"}', { status }) : real(url, request);
+};
 async function ship(record) {
   if (record.value.endsWith(" 7")) throw new Error("always");
   console.log(record.value);
