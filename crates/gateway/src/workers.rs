@@ -4,9 +4,9 @@
 //! was given with, renews, checks and reads. The client's `consuming/exchange.rs` decides the steps
 //! and the answer. This file waits for them, and prints.
 
-use super::order::{self, From};
+use super::order;
 use super::printer::{PIECE_BYTES, print_object};
-use super::query::Query;
+use super::query::{Query, whole};
 use super::read::given_up;
 use super::readers::{Kind, Lent};
 use super::token::Token;
@@ -149,17 +149,21 @@ pub(super) async fn leave(
     Ok(answer.with(&new))
 }
 
+/// Where a new group begins.
+fn begin(query: &Query) -> Result<Begin, HttpError> {
+    query.at_most_one(&["from", "from_time"])?;
+    let rule = "must be start, end, or -N for the last N records of each shard";
+    let from = query.word("from", rule, |text| match text {
+        "start" => Some(Begin::First),
+        "end" => Some(Begin::Last(0)),
+        _ => whole(text.strip_prefix('-')?).map(Begin::Last),
+    })?;
+    let time = query.time_us("from_time", order::now_us())?;
+    Ok(from.or(time.map(Begin::Time)).unwrap_or(Begin::First))
+}
+
 fn settings(query: &Query, count: Option<u64>) -> Result<ReaderConfig, HttpError> {
-    let mut config = ReaderConfig::all().begin(match From::of_one(query)? {
-        From::Start => Begin::First,
-        From::BeforeEnd(records) => Begin::Last(records),
-        From::Time(time_us) => Begin::Time(time_us),
-        _ => {
-            return Err(HttpError::bad(
-                "each shard has its own offsets; fix: set `from` to start, end or -N",
-            ));
-        }
-    });
+    let mut config = ReaderConfig::all().begin(begin(query)?);
     if query.flag("skip_missed")? == Some(true) {
         config = config.skip_missed();
     }

@@ -109,7 +109,7 @@ fn a_wrong_token_is_refused() {
     http.post(&receive, token.replace("token", "tokn"))
         .refused(400, "tokn");
     http.post(&format!("{receive}&from=3"), &token)
-        .refused(400, "own offsets");
+        .refused(400, "must be start, end, or -N");
     for path in [
         "/v1/groups/billing/receive",
         "/v1/streams/orders/groups/other/leave",
