@@ -44,7 +44,7 @@ impl fmt::Display for Notice {
         match self {
             Notice::Lost(shard) => write!(
                 f,
-                "another worker has taken shard {shard}, and may repeat records"
+                "another worker has taken shard {shard}, or its cursor was set; records may repeat"
             ),
             Notice::Missed(shard, records) => write!(
                 f,
