@@ -392,7 +392,8 @@ impl Operator {
             let set = self.world.set(self.world.primary(), at.shard).into_iter();
             let others = set.filter(|log| *log != at.index);
             let live = others.filter_map(|log| self.world.nodes[log].live());
-            let holders = live.filter(|it| it.star.held == self.world.version());
+            let holders =
+                live.filter(|it| it.star.held == self.world.version() && it.role != Role::Idle);
             let best = holders.max_by_key(|it| it.high_watermark)?;
             let (known, cluster) = (at.checkpoint()?, self.world.sites[at.site].cluster);
             rejoined::needs_no_leader(&known, cluster, best.high_watermark).then_some(best)

@@ -10,6 +10,7 @@ use crate::backup::{self, Source};
 use crate::{Failure, Step, World, stage};
 use millrace_node::config::Config;
 use millrace_node::offline::salvage::tails::{Chain, Tail};
+use millrace_node::status_json::Role;
 use millrace_wire::block;
 use millrace_wire::code::Code;
 use millrace_wire::streams::{Label, LogKind};
@@ -147,9 +148,10 @@ fn source_for<'a>(
     if let Some(leader) = watch.current_leader(shard) {
         return Ok(Some(leader));
     }
+    // A node that keeps no copy of the log reports the topology that it knows, without any block.
     let holders = watch
         .nodes(watch.primary())
-        .filter(|it| it.held(shard) >= watch.version());
+        .filter(|it| it.held(shard) >= watch.version() && !it.has_role(shard, Role::Idle));
     let ends = holders.filter_map(|it| Some((it, BlockNo(it.shard(shard)?.high_watermark))));
     match ends.max_by_key(|(_, committed)| *committed) {
         Some((best, committed)) if node.needs_no_leader(log, committed)? => Ok(Some(best)),
