@@ -245,8 +245,11 @@ fn unanswered_appends_of_one_client_leave_places_for_others() {
         wire.ask_still_there();
         (wire.until_still_there().0, wire)
     };
-    let greedy = Vec::from_iter((0..PENDING_APPENDS / 1_000 + 2).map(flood));
-    assert_eq!(greedy.last().unwrap().0[0].name(), Code::Overloaded.name());
+    let mut greedy = Vec::from_iter((0..PENDING_APPENDS / 1_000 + 2).map(flood));
+    // The question does not pass through the shard, so its answer may overtake the refusals.
+    let (early, wire) = greedy.last_mut().unwrap();
+    let refusal = early.pop().or_else(|| wire.next());
+    assert_eq!(refusal.unwrap().name(), Code::Overloaded.name());
     assert!(
         set.status(1)["problems"]
             .to_string()
