@@ -36,6 +36,8 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::VouchDespiteDamage,
     Fault::DivergeOnlyWithSource,
     Fault::RejoinNeedsLeader,
+    Fault::DoubtBySetting,
+    Fault::ForgetDoubtUntold,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {
@@ -123,9 +125,15 @@ pinned! {
 }
 
 pinned! {
-    |number, trace| seed::run(long::WANTED, number, trace);
+    |number, trace| found_before(Fault::DoubtBySetting, number, trace);
     an_emptied_node_of_a_promoted_pair_copies_the_old_primary: 1799082049838,
     damage_takes_both_copies_of_an_unmirrored_block: 8800484,
+}
+
+pinned! {
+    |number, trace| seed::run(long::WANTED, number, trace);
+    a_short_file_is_doubted_after_the_segment_size_was_lowered: 8805608,
+    an_added_log_keeps_its_doubt_until_it_is_told_its_role: 8805844,
 }
 
 #[test]

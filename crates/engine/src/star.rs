@@ -752,7 +752,9 @@ impl Star {
 
     fn advance_mirror(&mut self, replica: &mut Replica, log: &dyn LogView) {
         assert!(!replica.is_member(), "a mirror neither votes nor leads");
-        if !self.standing.is_primary() {
+        // A log without a topology may be a mirror only until shard 0 tells it its role.
+        let is_told = self.standing.known().is_some() || active(Fault::ForgetDoubtUntold);
+        if is_told && !self.standing.is_primary() {
             replica.forget_crash();
         }
         // This node may have forgotten votes and acks. They matter only while some node of this

@@ -373,6 +373,10 @@ pub enum Fault {
     DivergeOnlyWithSource,
     /// A log that a promotion has left behind cannot rejoin while its set has no leader.
     RejoinNeedsLeader,
+    /// Recovery takes today's `segment_bytes` for the length that a short file has had.
+    DoubtBySetting,
+    /// An added log forgets its doubt while it waits to be told its role in the star.
+    ForgetDoubtUntold,
     /// A recovery ends once each log has a leader, even one that cannot commit.
     RecoverIgnoresDamage,
     /// A recovery ignores the copies of a move's learners.
@@ -618,6 +622,8 @@ impl Fault {
         (Fault::VouchDespiteDamage, "vouch_despite_damage"),
         (Fault::DivergeOnlyWithSource, "diverge_only_with_source"),
         (Fault::RejoinNeedsLeader, "rejoin_needs_leader"),
+        (Fault::DoubtBySetting, "doubt_by_setting"),
+        (Fault::ForgetDoubtUntold, "forget_doubt_untold"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),
         (Fault::RecoverKeepsNumber, "recover_keeps_number"),

@@ -51,6 +51,9 @@ pub const EPOCH_MAX: u32 = 1 << 31;
 /// Default for `segment_bytes`.
 pub const SEGMENT_BYTES: u64 = 64 << 20;
 
+/// The most that `segment_bytes` may be.
+pub const SEGMENT_BYTES_MOST: u64 = 16 << 30;
+
 /// With an age limit, a segment ends after this part of the limit, even if it is not full.
 pub const SEGMENTS_PER_AGE: u64 = 4;
 

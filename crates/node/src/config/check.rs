@@ -434,7 +434,7 @@ fn log(file: &file::Log, link: &file::Link) -> Checked<Log> {
         &file.segment_bytes,
         limits::SEGMENT_BYTES,
         1 << 20,
-        1 << 34,
+        limits::SEGMENT_BYTES_MOST,
     )?;
     let block = or(
         "log.max_block_bytes",

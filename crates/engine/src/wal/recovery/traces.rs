@@ -8,7 +8,7 @@
 //! | a sound header | its block | its own |
 //! | a page that no header explains | one block | the promised one |
 //! | a named segment without a block | its first block | the promised one |
-//! | the missing end of a short file | one block for each page | the promised one |
+//! | the missing end of a short file | all blocks that the largest file holds | the promised one |
 //!
 //! After a clean stop the checkpoint knows of every block, so only headers count. Among leftovers
 //! (`segments.rs`), pages count only if the first looks damaged. `scan.rs` finds the traces.
@@ -21,7 +21,7 @@ use crate::wal::op::FileName;
 use crate::wal::read::index::Tail;
 use millrace_wire::checkpoint::{Checkpoint, History};
 use millrace_wire::doubt::Doubt;
-use millrace_wire::limits::{DISK_ALIGNMENT, POSITION_MAX, SEGMENT_HEADER};
+use millrace_wire::limits::{DISK_ALIGNMENT, POSITION_MAX, SEGMENT_BYTES_MOST, SEGMENT_HEADER};
 use millrace_wire::types::BlockNo;
 
 const PAGE: u64 = DISK_ALIGNMENT as u64;
@@ -83,8 +83,8 @@ impl<'a> Traces<'a> {
             written = written.max(origin + PAGE);
         }
         // Without a free page after the last trace, the file may have been cut off among blocks.
-        if written + PAGE > one.entry.len && one.entry.len < self.config.segment_bytes {
-            written = written.max(self.config.segment_bytes);
+        if written + PAGE > one.entry.len {
+            written = written.max(self.length_before_cut(one).unwrap_or_default());
         }
         if written > position || stray_end.is_some() {
             let end = (next.0 + (written - position) / PAGE).min(POSITION_MAX);
@@ -92,6 +92,16 @@ impl<'a> Traces<'a> {
             let newest = self.saved.promised.max(self.tail.epoch);
             self.doubt.epoch = self.doubt.epoch.max(newest);
         }
+    }
+
+    /// How long the file may have been, unless it has the length of a whole one. The setting may
+    /// have been higher when the file was made.
+    fn length_before_cut(&self, one: &Found) -> Option<u64> {
+        let (len, usual) = (one.entry.len, self.config.segment_bytes);
+        if faults::active(Fault::DoubtBySetting) {
+            return (len < usual).then_some(usual);
+        }
+        (len != usual && one.packed_len.is_none()).then_some(SEGMENT_BYTES_MOST)
     }
 
     /// Whether the log could have had this block there. A record can imitate any header.

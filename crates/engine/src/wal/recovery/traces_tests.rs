@@ -6,9 +6,11 @@ use crate::wal::output::State;
 use crate::wal::rig::{Random, Rig, config, value};
 use millrace_wire::body::ReplicaHistory;
 use millrace_wire::doubt::Doubt;
+use millrace_wire::limits::SEGMENT_BYTES_MOST;
 use millrace_wire::types::{BlockNo, Epoch};
 
 const PAGE: usize = 4096;
+const MOST_BLOCKS: u64 = SEGMENT_BYTES_MOST / PAGE as u64 - 1;
 const PROMISED: Epoch = Epoch(5);
 
 fn replicated() -> Config {
@@ -70,7 +72,7 @@ fn each_trace_stands_for_the_most_that_it_can() {
         (
             "a short file",
             |it| it.truncate(5 * PAGE),
-            doubt(PROMISED, 15, 0),
+            doubt(PROMISED, MOST_BLOCKS, 0),
         ),
     ];
     for (what, harm, expected) in cases {
@@ -80,6 +82,17 @@ fn each_trace_stands_for_the_most_that_it_can() {
         assert_eq!(rig.report().doubt, expected, "{what}");
         assert_eq!(rig.report().history, ReplicaHistory::Whole, "{what}");
         assert_eq!(rig.restart().report().doubt, expected, "{what}, again");
+    }
+}
+
+#[test]
+fn a_short_file_leaves_a_doubt_after_the_segment_size_was_lowered() {
+    for pages_left in [9, 11] {
+        let mut rig = crashed_after(13, replicated());
+        rig.segment(0).truncate(pages_left * PAGE);
+        rig.config.segment_bytes = 10 * PAGE as u64;
+        let doubt = rig.restart().report().doubt;
+        assert!(doubt.is_some_and(|it| it.end.0 >= 13), "{doubt:?}");
     }
 }
 
