@@ -519,6 +519,7 @@ impl World {
             self.shards()
                 .map(|it| self.checker.current(it).committed_end()),
         );
+        let holders = self.scrubbed();
         self.end_running_scrubs()?;
         for pass in 0..3 {
             let before = self.scrubs()?;
@@ -543,6 +544,11 @@ impl World {
                         && passes.iter().all(|(_, open, _)| *open == 0))
                 },
             )?;
+            if self.scrubbed() != holders {
+                // A node has only now learned that its site chose it while it was down.
+                self.wait_for("a new holder to catch up", World::at_rest)?;
+                return self.scrub_all();
+            }
             // The second pass may have begun before the last repair.
             let scrubs = self.scrubs()?;
             let is_clean = pass > 0 && scrubs.iter().all(|(.., found)| *found == 0);
