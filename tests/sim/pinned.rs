@@ -134,6 +134,8 @@ pinned! {
     |number, trace| seed::run(long::WANTED, number, trace);
     a_short_file_is_doubted_after_the_segment_size_was_lowered: 8805608,
     an_added_log_keeps_its_doubt_until_it_is_told_its_role: 8805844,
+    an_answered_mark_waits_in_the_open_block_of_a_full_disk: 8811576,
+    a_mirror_learns_late_that_it_is_a_holder: 1799095048099,
 }
 
 #[test]

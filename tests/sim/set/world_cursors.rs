@@ -37,6 +37,8 @@ pub struct Model {
     released: u64,
     /// The furthest that clients have asked to move each cursor.
     asked: BTreeMap<cursors::Name, u64>,
+    /// The answer that is being judged. Its change may wait in a block that no status shows.
+    answered: Vec<Entry>,
     tag: Option<Tag>,
     /// Each tag by its block.
     tags: BTreeMap<u64, Tag>,
@@ -196,8 +198,9 @@ impl World {
             let marked = status.cursors.iter().filter(|it| it.trim_after_s.is_some());
             let model = self.cursors.entry((shard, 0)).or_default();
             let asked = |it: &Entry| model.asked.get(&it.name).copied().unwrap_or(0);
+            let answered = |it| model.answered.iter().find(|new| new.name == it);
             let held = marked
-                .map(|it| it.offset.0.min(asked(it)))
+                .map(|it| answered(it.name).unwrap_or(it).offset.0.min(asked(it)))
                 .min()
                 .unwrap_or(0);
             model.released = model.released.max(held);
@@ -297,7 +300,12 @@ impl World {
 
     /// A node answers a request about cursors.
     pub fn cursor_answered(&mut self, node: usize, body: &Body) -> Checked {
+        let key = (self.nodes[node].shard, 0);
+        if let Body::CursorOk(ok) = body {
+            self.cursors.entry(key).or_default().answered = ok.entries.clone();
+        }
         self.observe(node)?;
+        self.cursors.entry(key).or_default().answered.clear();
         self.last_cursor_answer = Some(body.clone());
         let Body::CursorOk(ok) = body else {
             return ensure(matches!(body, Body::Error(_)), Name::Stuck, || {
