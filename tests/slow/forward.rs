@@ -9,6 +9,7 @@ mod clients;
 mod damaged;
 mod edge;
 mod exact;
+mod forgotten;
 mod kit;
 mod kit_checks;
 mod others;

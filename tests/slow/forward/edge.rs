@@ -1,7 +1,7 @@
 //! An edge node with a bucket and forward tasks, as a real process, and access to its status.
 
 use crate::forward::kit::store::Store;
-use crate::support::{Node, Place, finish, millrace, text, wait_up_to};
+use crate::support::{Node, PATIENCE, Place, finish, millrace, text, wait_up_to};
 use millrace::client::NewRecord;
 use millrace::client::driver::ProducerConfig;
 use millrace::client::driver::blocking::Producer;
@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::process::Output;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// An entry with records of 15 KB on average, instead of 1.5 KB. The store's time depends on the
 /// number of records, so this entry fills a log sooner.
@@ -164,6 +164,22 @@ pub fn value(entry: &str, time: u64) -> Vec<u8> {
     let size = scale * (10 + time as usize * 37 % 3000);
     let text = format!("{entry} {time} ");
     text.bytes().cycle().take(size).collect()
+}
+
+/// Waits a while for `count` whole records of an entry. A node with nothing pending may still be
+/// finding out what a killed target has forgotten. [`assert_has`] then names what is missing.
+pub fn wait_for_whole(store: &Store, entry: &str, count: u64) {
+    let whole = || {
+        let places = [entry.to_owned(), format!("{entry}/resent")];
+        let stored = places.iter().flat_map(|it| store.records("central", it));
+        stored
+            .filter(|it| it.value == value(entry, it.time))
+            .count() as u64
+    };
+    let until = Instant::now() + 5 * PATIENCE;
+    while whole() < count && Instant::now() < until {
+        std::thread::sleep(Duration::from_secs(1));
+    }
 }
 
 /// Asserts that the store has exactly these records of an entry, each complete, in the entry or

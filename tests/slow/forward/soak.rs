@@ -4,7 +4,7 @@
 //!
 //! Each prints its figures. `MILLRACE_TARGET=millrace` runs them against a second millrace.
 
-use crate::forward::edge::{Edge, assert_has, record, task, value};
+use crate::forward::edge::{Edge, assert_has, record, task, value, wait_for_whole};
 use crate::forward::kit::proxy::Proxy;
 use crate::forward::kit::store::Store;
 use crate::support::{PATIENCE, wait_until};
@@ -156,17 +156,14 @@ fn fifty_kills_of_either_side_lose_nothing() {
             store.restart();
         }
     }
-    crate::support::wait_up_to(HOUR, "everything arrives", || {
-        std::thread::sleep(SECOND);
-        edge.task("copy")["pending"] == 0
-            && store.records("central", "camera-1").len() as u64 + resent(&store) >= last
-    });
+    wait_until_all_are_sent(&edge, last / 2);
+    wait_for_whole(&store, "camera-1", last);
     assert_has(&store, "camera-1", 1..=last);
-    eprintln!("{last} records, 50 kills of the edge, 50 of the target: 0 lost, 0 twice");
-}
-
-fn resent(store: &Store) -> u64 {
-    store.records("central", "camera-1/resent").len() as u64
+    let dropped = store.log().matches("Failed to read WAL").count();
+    eprintln!(
+        "{last} records, 50 kills of the edge, 50 of the target, which dropped {dropped} journals: \
+         0 lost, 0 twice"
+    );
 }
 
 #[test]

@@ -31,8 +31,10 @@ pub(super) enum News {
     Batch(RecordBatch),
     /// The reader has read all records that this shard had committed when the bucket was opened.
     Reached(u16),
-    /// References to queue again.
-    Again(Again),
+    /// References to queue again, and where to say whether they did fit into the ring.
+    Again(Again, SyncSender<bool>),
+    /// What a task's target has acknowledged for an entry, and may have forgotten.
+    Forgotten(usize, Arc<str>, Vec<Reference>),
     /// A ring is damaged: recreate it and requeue its references.
     Damaged(usize, Arc<str>),
     /// From these places on, the logs no longer have the records that were indexed.
@@ -53,8 +55,6 @@ pub(super) struct Again {
     pub(super) moves: Option<(u64, u64)>,
     /// Records between these two offsets that retention has removed.
     pub(super) trimmed: u64,
-    /// Receives true once the references are in the ring, false if they did not fit.
-    pub(super) done: SyncSender<bool>,
 }
 
 /// Reads a shard until the store is closed. Starts at offset `from`, or else at the log start.

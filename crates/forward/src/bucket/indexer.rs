@@ -189,7 +189,14 @@ impl Indexer<'_> {
                 }
                 Ok(())
             }
-            News::Again(again) => self.queue_again(&again),
+            News::Again(again, done) => {
+                // The requesting thread may have ended.
+                let _ = done.send(self.queue_again(&again)?);
+                Ok(())
+            }
+            News::Forgotten(task, entry, references) => {
+                self.queue_forgotten(task, entry, references)
+            }
             News::Damaged(task, entry) => {
                 self.flush()?;
                 self.renew(task, &entry)
@@ -406,7 +413,46 @@ impl Indexer<'_> {
         Ok(())
     }
 
-    fn queue_again(&mut self, again: &Again) -> Result<(), Trouble> {
+    /// Queues references that had been delivered. If the ring has no room, they wait in its gap.
+    fn queue_forgotten(
+        &mut self,
+        task: usize,
+        entry: Arc<str>,
+        forgotten: Vec<Reference>,
+    ) -> Result<(), Trouble> {
+        // The sweep may be about to delete their rows.
+        self.flush()?;
+        let start = self.sweep.start(self.store.shard_of(&entry));
+        let (mut references, mut oldest, mut trimmed) = (Vec::new(), u64::MAX, 0);
+        for reference in forgotten {
+            let time = reference.time_us;
+            let rows = self.snapshot()?.rows(&entry, time, time, usize::MAX)?;
+            let offsets = rows.iter().map(|row| row.place.offset);
+            if let Some(offset) = offsets.filter(|offset| *offset >= start).min() {
+                references.push(reference);
+                oldest = oldest.min(offset);
+            } else {
+                trimmed += u64::from(reference.operation == Operation::Write);
+            }
+        }
+        lock(&self.store.rings[task]).count(&entry, |it| it.lose(Loss::Trimmed, trimmed));
+        let again = Again {
+            task,
+            entry,
+            references,
+            oldest,
+            moves: None,
+            trimmed: 0,
+        };
+        if !self.queue_again(&again)? {
+            self.lose(task, &again.entry, &again.references)?;
+        }
+        // A replay of the log would not bring them back.
+        self.commit_durably()
+    }
+
+    /// Returns whether the references did fit.
+    fn queue_again(&mut self, again: &Again) -> Result<bool, Trouble> {
         // Flush first, so that earlier references stay ahead.
         self.flush()?;
         let (task, entry) = (again.task, &again.entry);
@@ -435,9 +481,7 @@ impl Indexer<'_> {
             lock(&self.store.rings[task]).queue_again(entry, count as u64);
             self.is_dirty = true;
         }
-        // The requesting thread may have ended.
-        let _ = again.done.send(fits);
-        Ok(())
+        Ok(fits)
     }
 
     /// Commits the rows, and appends what is queued to the rings.

@@ -215,16 +215,17 @@ impl Requeue<'_> {
         }
         let oldest = rows.iter().map(|row| row.place.offset).min();
         let (done, told) = mpsc::sync_channel(1);
-        let again = News::Again(Again {
+        let again = Again {
             task,
             entry: entry.clone(),
             references,
             oldest: oldest.unwrap_or(0),
             moves,
             trimmed,
-            done,
-        });
-        self.news.send(again).map_err(|_| Trouble::Closed)?;
+        };
+        self.news
+            .send(News::Again(again, done))
+            .map_err(|_| Trouble::Closed)?;
         let fits = told.recv().map_err(|_| Trouble::Closed)?;
         Ok(fits.then_some(count))
     }

@@ -15,7 +15,7 @@ use super::records::{At, Labels, Records};
 use super::store::{Run, Store, Task, Trouble, lock};
 use super::target::{Heard, Target, Unready, fix_of};
 use crate::rules::http::{Answer, Attempt, Batch, Head, has_single_address, query, read_lengths};
-use crate::rules::ring::Operation;
+use crate::rules::ring::{self, Operation};
 use crate::rules::sender::{
     Action, Kind, Lost, Next, Reference, Reply, Report, Request, Sender, Settings,
 };
@@ -254,7 +254,7 @@ impl Sending<'_> {
                     *told.errors.entry(error.code).or_default() += 1;
                 }
             }
-            Reply::Listed { .. } | Reply::Unsent | Reply::Unread(_) => {}
+            Reply::Listed { .. } | Reply::Uptime(_) | Reply::Unsent | Reply::Unread(_) => {}
         }
     }
 
@@ -301,9 +301,31 @@ impl Sending<'_> {
                 self.rings().count(&entry, |tally| tally.lose(cause, 1));
                 lock(&self.task.told).last_loss = format!("{name}: {why}");
             }
+            Action::Requeue {
+                entry,
+                times,
+                update,
+            } => self.requeue(&entry, &times, update)?,
             Action::ReadToken => self.target = Target::new(&self.task.config),
         }
         Ok(())
+    }
+
+    /// Asks the indexer to queue again what the target may have forgotten.
+    fn requeue(&self, entry: &str, times: &[u64], update: bool) -> Result<(), Trouble> {
+        let operation = if update {
+            Operation::Update
+        } else {
+            let task = &self.task.config.name;
+            tracing::warn!(id = "ForwardForgotten", %task, %entry, records = times.len(),
+                "the target has restarted without records that it had acknowledged; they are sent \
+                 again");
+            Operation::Write
+        };
+        let reference = |time_us| ring::Reference { operation, time_us };
+        let references = times.iter().copied().map(reference).collect();
+        let news = News::Forgotten(self.place, entry.into(), references);
+        self.news.send(news).map_err(|_| Trouble::Closed)
     }
 
     /// Does a request, and reports what came of it.
@@ -320,6 +342,20 @@ impl Sending<'_> {
             }
             (Ok(target), Kind::Ask) => match self.list(target, request) {
                 Ok(listing) => self.compare(request, &listing)?,
+                Err(reply) => reply,
+            },
+            // A millrace has made durable what it acknowledges, so its restarts do not matter.
+            (Ok(target), Kind::Uptime) if target.decodes() => Reply::Uptime(u64::MAX),
+            (Ok(target), Kind::Uptime) => {
+                let uptime = target.uptime(self.time_out(0));
+                uptime.map_or_else(Reply::Nothing, Reply::Uptime)
+            }
+            (Ok(target), Kind::Check) => match self.list(target, request) {
+                Ok(Listing { found, through }) => Reply::Listed {
+                    times: found.into_iter().map(|(time, _)| time).collect(),
+                    others: Vec::new(),
+                    through,
+                },
                 Err(reply) => reply,
             },
             (Ok(_), Kind::Write | Kind::Update) => return self.write(request),

@@ -67,6 +67,8 @@ impl From<String> for Unready {
 #[derive(Debug)]
 pub(super) struct Target {
     agent: Agent,
+    /// The address of the target's API.
+    api: String,
     bucket: String,
     token: Option<String>,
     proxy: Option<Proxy>,
@@ -103,7 +105,8 @@ impl Target {
         let url = config.url.trim_end_matches('/');
         Ok(Target {
             agent: Agent::with_parts(settings, connector, DefaultResolver::default()),
-            bucket: format!("{url}/api/v1/b/{}", config.bucket),
+            api: format!("{url}/api/v1"),
+            bucket: config.bucket.clone(),
             token: token(config.token_file.as_deref())?,
             proxy,
             silence,
@@ -127,9 +130,29 @@ impl Target {
         body: Vec<u8>,
         time_out: Duration,
     ) -> Result<Heard, String> {
+        let path = format!("/b/{}{path}", self.bucket);
+        self.ask_api(method, &path, headers, body, time_out)
+    }
+
+    /// For how many seconds the target has been running.
+    pub(super) fn uptime(&self, time_out: Duration) -> Result<u64, String> {
+        let heard = self.ask_api("GET", "/info", &[], Vec::new(), time_out)?;
+        let info: serde_json::Value = serde_json::from_slice(&heard.body).unwrap_or_default();
+        let uptime = info["uptime"].as_u64();
+        uptime.ok_or_else(|| format!("{}: the target does not tell its uptime", heard.status))
+    }
+
+    fn ask_api(
+        &self,
+        method: &str,
+        path: &str,
+        headers: &[(String, String)],
+        body: Vec<u8>,
+        time_out: Duration,
+    ) -> Result<Heard, String> {
         let mut request = Request::builder()
             .method(method)
-            .uri(format!("{}{path}", self.bucket));
+            .uri(format!("{}{path}", self.api));
         for (name, value) in headers {
             request = request.header(name, value);
         }

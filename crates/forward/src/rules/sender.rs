@@ -10,10 +10,12 @@
 //! Times are microseconds; `now` comes from any monotonic clock. After a start or a failure, a
 //! request carries one record. That number doubles as long as requests are fast. Before it resends
 //! an unanswered record, the sender asks whether the target has it (`sender/queue.rs`).
-//! `verdict.rs` interprets the responses.
+//! After an outage it checks what the target had acknowledged (`sender/recent.rs`). `verdict.rs`
+//! interprets the responses.
 
 mod messages;
 mod queue;
+mod recent;
 
 pub use messages::{
     Action, Counts, Kind, Lost, Next, Reference, Reply, Report, Request, Settings, Status,
@@ -23,7 +25,8 @@ use super::http::{Attempt, BYTES_MOST, RECORDS_MOST};
 use super::verdict::{Link, judge};
 use millrace_engine::link::LinkStatus;
 use queue::{Outcome, Pause, Queue, Sent};
-use std::collections::{BTreeMap, BTreeSet};
+use recent::Recent;
+use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 const SECOND: u64 = 1_000_000;
@@ -77,6 +80,9 @@ pub struct Sender {
     /// The earliest time at which `max_bytes_per_s` allows the next request.
     free_at: u64,
     bucket: Bucket,
+    recent: Recent,
+    /// Whether `recent` chose the last request.
+    has_checked: bool,
 }
 
 impl Sender {
@@ -101,6 +107,8 @@ impl Sender {
             arrived: 0,
             free_at: 0,
             bucket: Bucket::Unknown,
+            recent: Recent::default(),
+            has_checked: false,
         }
     }
 
@@ -169,10 +177,16 @@ impl Sender {
         if self.flight.is_some() || self.status.word == LinkStatus::Paused {
             return Next::Wait(now + POLL_INTERVAL_US);
         }
-        let Some((request, newest)) = self.choose(now) else {
+        let chosen = self.choose(now);
+        let has_turn = !self.has_checked || chosen.is_none();
+        let check = has_turn.then(|| self.recent.next(now)).flatten();
+        self.has_checked = check.is_some();
+        let Some((request, newest)) = check.map(|check| (check, 0)).or(chosen) else {
             return Next::Wait(now + POLL_INTERVAL_US);
         };
-        self.served.clone_from(&request.entry);
+        if !self.has_checked {
+            self.served.clone_from(&request.entry);
+        }
         self.flight = Some(Flight {
             request: request.clone(),
             started: now,
@@ -226,7 +240,19 @@ impl Sender {
             Kind::CreateBucket => self.created(&report.reply, &mut outcome),
             Kind::Ask => self.listed(&flight, &report.reply, &mut outcome),
             Kind::Write | Kind::Update => self.sent(now, &flight, &report, &mut outcome),
+            Kind::Uptime => {
+                let factor = self.factor();
+                return self.recent.uptime(now, &report.reply, factor);
+            }
+            Kind::Check => return self.checked(now, flight.request, &report.reply),
         }
+        if outcome.link == Link::Away {
+            self.recent.away(flight.started);
+        } else if report.reply != Reply::Unsent {
+            self.recent.back();
+        }
+        let arrived = std::mem::take(&mut outcome.arrived);
+        self.recent.arrived(now, &flight.request, arrived);
         if let Reply::Nothing(why) = &report.reply {
             outcome.cause.clone_from(why);
             if now.saturating_sub(flight.started) >= TIME_OUT {
@@ -237,6 +263,24 @@ impl Sender {
             self.follow_link(now, &flight, &report, &outcome);
         }
         actions(flight.request.entry, outcome)
+    }
+
+    fn checked(&mut self, now: u64, request: Request, reply: &Reply) -> Vec<Action> {
+        let factor = self.factor();
+        let times = self.recent.check(now, &request, reply, factor);
+        if times.is_empty() {
+            return Vec::new();
+        }
+        if request.resent > 0 {
+            let queue = self.queues.entry(request.entry.clone());
+            let queue = queue.or_insert_with(|| Queue::new(self.started, &[]));
+            queue.broken.extend(&times);
+        }
+        vec![Action::Requeue {
+            entry: request.entry,
+            times,
+            update: false,
+        }]
     }
 
     fn unread(&mut self, now: u64, entry: &str, why: String) -> Vec<Action> {
@@ -274,29 +318,14 @@ impl Sender {
         let Some(queue) = self.queues.get_mut(&flight.request.entry) else {
             return;
         };
-        let asked = &flight.request.times[..];
-        let set = |times: &[u64]| times.iter().copied().collect::<BTreeSet<u64>>();
-        let (listed, others, through) = match reply {
-            Reply::Listed {
-                times,
-                others,
-                through,
-            } => (set(times), set(others), *through),
-            Reply::Answer(answer) if answer.status == 404 => (set(&[]), set(&[]), u64::MAX),
-            Reply::Answer(answer) => {
-                let (_, link) = judge(Some(answer.status), None, Attempt::Write);
-                let link = if link == Link::Open { Link::Away } else { link };
-                return outcome.fail(link, answer);
-            }
-            Reply::Nothing(_) | Reply::Unsent | Reply::Unread(_) => {
-                outcome.link = Link::Away;
-                return;
-            }
-        };
-        // Each query covers at least its first record, so no record is queried forever.
-        let covered = asked.partition_point(|time| *time <= through).max(1);
-        let covered = &asked[..covered.min(asked.len())];
-        queue.listed(covered, [&listed, &others], flight.newest, outcome);
+        if let Some((covered, [same, others])) = reply.listing(&flight.request.times) {
+            queue.listed(covered, [&same, &others], flight.newest, outcome);
+        } else if let Reply::Answer(answer) = reply {
+            let (_, link) = judge(Some(answer.status), None, Attempt::Write);
+            outcome.fail(if link == Link::Open { Link::Away } else { link }, answer);
+        } else {
+            outcome.link = Link::Away;
+        }
     }
 
     fn sent(&mut self, now: u64, flight: &Flight, report: &Report, outcome: &mut Outcome) {

@@ -3,6 +3,7 @@
 use super::*;
 use crate::rules::http::Answer;
 use crate::rules::verdict::Loss;
+use std::collections::BTreeSet;
 
 const API: (&str, &str) = ("x-reduct-api", "1.21");
 const START: u64 = 100 * SECOND;
@@ -117,6 +118,8 @@ fn requests_grow_on_a_fast_link_and_shrink_on_a_slow_one() {
     now += 2 * SECOND;
     assert_eq!(request(&mut sender, now).kind, Kind::Ask);
     sender.finish(now, answer(404));
+    assert_eq!(request(&mut sender, now).kind, Kind::Uptime);
+    sender.finish(now, report(Reply::Uptime(1_000), 0));
     assert_eq!(request(&mut sender, now).times.len(), 1);
 }
 

@@ -48,7 +48,8 @@ impl Store {
         Store::start_as(true)
     }
 
-    fn start_as(is_millrace: bool) -> Store {
+    /// The same with the given kind of server, whatever `MILLRACE_TARGET` says.
+    pub fn start_as(is_millrace: bool) -> Store {
         let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"));
         let directory = directory.expect("a temporary directory");
         let port = ports::reserve(2);
@@ -136,6 +137,21 @@ impl Store {
         let blocks = blocks.filter(|path| path.extension().is_some_and(|end| end == "blk"));
         let emptied = blocks.map(|path| File::create(path).expect("the file is ours"));
         assert!(emptied.count() > 0, "no blocks");
+    }
+
+    /// Leaves the journals of an entry as a kill in the middle of a write does: without their end
+    /// mark. The server must be down.
+    pub fn tear_journals(&self, bucket: &str, entry: &str) {
+        let place = self.directory.path().join("data").join(bucket).join(entry);
+        let files = fs::read_dir(place.join(".wal")).expect("the entry has journals");
+        let torn = files.map(|file| {
+            let path = file.expect("listed").path();
+            let mut bytes = fs::read(&path).expect("the file is ours");
+            let mark = bytes.iter().rposition(|byte| *byte != 0);
+            bytes[mark.expect("it is not empty")] = 0;
+            fs::write(path, bytes).expect("the file is ours");
+        });
+        assert!(torn.count() > 0, "no journals");
     }
 
     /// `kill -9`; returns when the process is gone.

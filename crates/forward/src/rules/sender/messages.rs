@@ -5,6 +5,7 @@
 use super::super::http::Answer;
 use super::super::verdict::Loss;
 use millrace_engine::link::LinkStatus;
+use std::collections::BTreeSet;
 
 /// A pending reference of a ring.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +40,10 @@ pub enum Kind {
     Update,
     /// Create the bucket. There are no times.
     CreateBucket,
+    /// Ask how long the target has been running. There are no times.
+    Uptime,
+    /// Ask whether the target still lists records: as [`Kind::Ask`], but compare no values.
+    Check,
 }
 
 /// A request for records of one entry.
@@ -91,11 +96,33 @@ pub enum Reply {
         /// Later records are asked about again.
         through: u64,
     },
+    /// The reply to [`Kind::Uptime`], in whole seconds.
+    Uptime(u64),
     /// The request was not sent: each of its records is in [`Report::lost`].
     Unsent,
     /// The request was not sent, because a record is currently unreadable on this node. Holds the
     /// reason. The record's entry waits.
     Unread(String),
+}
+
+impl Reply {
+    /// If this answers a query for the `asked` times: those that it covers, and the times at which
+    /// the target has the same value and another one.
+    pub(super) fn listing<'a>(&self, asked: &'a [u64]) -> Option<(&'a [u64], [BTreeSet<u64>; 2])> {
+        let (lists, through) = match self {
+            Reply::Listed {
+                times,
+                others,
+                through,
+            } => ([&times[..], others], *through),
+            Reply::Answer(answer) if answer.status == 404 => ([&[][..]; 2], u64::MAX),
+            _ => return None,
+        };
+        // Each query covers at least its first record, so no record is queried forever.
+        let covered = asked.partition_point(|time| *time <= through).max(1);
+        let sets = lists.map(|times| times.iter().copied().collect());
+        Some((&asked[..covered.min(asked.len())], sets))
+    }
 }
 
 /// What became of a request.
@@ -158,6 +185,15 @@ pub enum Action {
         entry: String,
         /// The record and the cause.
         lost: Lost,
+    },
+    /// Queue again what the target has acknowledged and may have forgotten.
+    Requeue {
+        /// The entry of the records.
+        entry: String,
+        /// The times of the records.
+        times: Vec<u64>,
+        /// Their label updates; otherwise the records.
+        update: bool,
     },
     /// Read the token file again before the next request.
     ReadToken,

@@ -1,5 +1,6 @@
 //! A model of ReductStore for `model_tests.rs`. It covers only behaviour that a sender can observe.
 
+use super::SECOND;
 use crate::rules::http::{Head, RecordError};
 use std::collections::BTreeMap;
 
@@ -17,12 +18,34 @@ pub(super) struct Stored {
 pub(super) struct Target {
     pub(super) bucket: bool,
     pub(super) entries: BTreeMap<String, BTreeMap<u64, Stored>>,
+    pub(super) started: u64,
+    /// The records and updates of each entry that are not saved yet, with what they replaced.
+    journals: BTreeMap<String, Vec<(u64, Option<Stored>)>>,
+    saved: u64,
 }
 
 impl Target {
     pub(super) fn has(&self, entry: &str, time: u64, now: u64) -> Option<&Stored> {
         let stored = self.entries.get(entry)?.get(&time)?;
         (stored.whole_at <= now && stored.sound).then_some(stored)
+    }
+
+    /// Saves the journals, once a minute.
+    pub(super) fn save(&mut self, now: u64) {
+        if now >= self.saved + 60 * SECOND {
+            self.saved = now;
+            self.journals.clear();
+        }
+    }
+
+    /// Drops the journal of an entry, as after a kill in the middle of a write to it.
+    pub(super) fn drop_journal(&mut self, entry: &str) {
+        let journal = self.journals.remove(entry).unwrap_or_default();
+        for (time, before) in journal.into_iter().rev() {
+            let records = self.entries.get_mut(entry).expect("it has a journal");
+            records.remove(&time);
+            records.extend(before.map(|before| (time, before)));
+        }
     }
 
     /// Starts again after a kill.
@@ -58,6 +81,8 @@ impl Target {
             sound,
             head,
         };
+        let journal = self.journals.entry(entry.to_owned()).or_default();
+        journal.push((stored.head.time, None));
         records.insert(stored.head.time, stored);
         None
     }
@@ -71,6 +96,8 @@ impl Target {
             let message = "Record not found".to_owned();
             return Some(RecordError { code: 404, message });
         };
+        let journal = self.journals.entry(entry.to_owned()).or_default();
+        journal.push((head.time, Some(stored.clone())));
         stored.head.labels.extend(head.labels.clone());
         None
     }

@@ -11,9 +11,12 @@ use crate::rules::http::{
     Answer, Batch, Carrier, Head, Header, RecordError, read_batch, read_lengths, write_page,
 };
 use crate::rules::verdict::Loss;
+use std::collections::BTreeSet;
 
 const ENTRIES: [&str; 3] = ["a", "b", "c/d"];
 const HOUR: u64 = 3_600 * SECOND;
+/// The time that a sender gets after the last fault, although nothing is pending.
+const CHECKS: u64 = 300 * SECOND;
 
 /// Random numbers below a bound (xorshift).
 struct Random(u64);
@@ -43,7 +46,7 @@ enum Fault {
     /// The server stores everything, and the answer is lost.
     NoAnswer,
     /// The server is killed while it writes a record. After the restart it may list that record as
-    /// complete, but with the wrong bytes.
+    /// complete, but with the wrong bytes. It may also lack what it acknowledged last.
     Killed,
     /// The whole request gets this status.
     Status(u16),
@@ -108,6 +111,8 @@ struct World {
     /// Read positions when the index was last made durable.
     durable: BTreeMap<&'static str, usize>,
     restarts: u32,
+    /// Whether a killed target may forget records. The node must not restart then.
+    forgets: bool,
 }
 
 impl World {
@@ -131,6 +136,7 @@ impl World {
             lost: Vec::new(),
             durable: BTreeMap::new(),
             restarts: 0,
+            forgets: false,
             random,
             now,
             settings,
@@ -233,8 +239,10 @@ impl World {
             Next::Send(request) => request,
         };
         let fault = self.fault();
+        self.target.save(self.now);
         let report = match request.kind {
-            Kind::Ask => self.ask(&request, fault),
+            Kind::Ask | Kind::Check => self.ask(&request, fault),
+            Kind::Uptime => self.uptime(fault),
             Kind::CreateBucket => self.create(fault),
             Kind::Write | Kind::Update => self.send(&request, fault),
         };
@@ -262,7 +270,36 @@ impl World {
                 self.counts.updated += counts.updated;
             }
             Action::Lose { entry, lost } => self.lost.push((entry, lost.time, lost.cause)),
+            Action::Requeue {
+                entry,
+                times,
+                update,
+            } => {
+                let ring = self.rings.get_mut(&entry[..]).expect("a ring");
+                ring.changed = true;
+                let sequences = ring.references.len() as u64..;
+                let source = |(sequence, time)| Source {
+                    sequence,
+                    time,
+                    update,
+                    settled: false,
+                };
+                ring.references.extend(sequences.zip(times).map(source));
+            }
             Action::ReadToken => {}
+        }
+    }
+
+    fn uptime(&self, fault: Fault) -> Report {
+        let reply = match fault {
+            Fault::None => Reply::Uptime((self.now - self.target.started) / SECOND),
+            _ => Reply::Nothing("connection reset".to_owned()),
+        };
+        Report {
+            reply,
+            taken: 0,
+            lost: Vec::new(),
+            bytes: 0,
         }
     }
 
@@ -399,8 +436,8 @@ impl World {
             };
             errors.extend(error.map(|error| (head.time, error)));
         }
-        if fault == Fault::Killed && self.random.one_in(2) {
-            self.target.recover(self.now);
+        if fault == Fault::Killed {
+            self.kill_target(entry);
         }
         if !matches!(fault, Fault::None | Fault::Quota) {
             return Reply::Nothing("connection reset".to_owned());
@@ -416,6 +453,17 @@ impl World {
             }
         }
         Reply::Answer(Answer::read(status, texts(&headers), batch.single()))
+    }
+
+    /// The target dies while it writes to an entry, and starts again.
+    fn kill_target(&mut self, entry: &str) {
+        self.target.started = self.now;
+        if self.forgets && self.random.one_in(2) {
+            self.target.drop_journal(entry);
+        }
+        if self.random.one_in(2) {
+            self.target.recover(self.now);
+        }
     }
 
     /// The node dies: the rings are as they were when the index was last durable.
@@ -483,7 +531,8 @@ impl World {
             return Err(format!("{quietly} records are missing and not counted"));
         }
         let counted = self.counts.delivered + self.lost.len() as u64;
-        let once = self.restarts > 0 || counted == self.log.len() as u64;
+        let may_repeat = self.restarts > 0 || self.forgets && counted > self.log.len() as u64;
+        let once = may_repeat || counted == self.log.len() as u64;
         if !once || self.counts.conflicts > 0 && self.restarts == 0 {
             return Err(format!(
                 "wrong counters: {:?}, {} lost",
@@ -499,16 +548,26 @@ fn texts(headers: &[Header]) -> impl Iterator<Item = (&str, &str)> {
     headers.iter().map(|(name, value)| (&name[..], &value[..]))
 }
 
-fn run(seed: u64, trust_409: bool, restarts: bool) -> Result<Counts, String> {
+/// What happens in a run besides the faults of requests.
+#[derive(Clone, Copy, PartialEq)]
+enum Trial {
+    Plain,
+    NodeRestarts,
+    TargetForgets,
+}
+
+fn run(seed: u64, trust_409: bool, trial: Trial) -> Result<Counts, String> {
     let mut world = World::new(seed, trust_409);
+    let restarts = trial == Trial::NodeRestarts;
+    world.forgets = trial == Trial::TargetForgets;
     let end = world.now + 24 * HOUR;
     let mut rounds = 0_u64;
-    while world.now < world.faults_until || world.pending() {
+    while world.now < world.faults_until + CHECKS || world.pending() {
         if world.now < world.faults_until && rounds.is_multiple_of(8) {
             let count = world.random.below(100);
             world.append(count);
         }
-        if world.now >= world.faults_until && rounds.is_multiple_of(16) {
+        if world.now >= world.faults_until && world.pending() && rounds.is_multiple_of(16) {
             // A failure can be blamed on specific records only if other records arrive.
             ENTRIES.iter().for_each(|entry| world.append_to(entry));
         }
@@ -534,7 +593,8 @@ fn run(seed: u64, trust_409: bool, restarts: bool) -> Result<Counts, String> {
 fn every_record_arrives_or_is_counted() {
     let (mut resent, mut updated) = (0, 0);
     for seed in 0..200 {
-        let counts = run(seed, false, false).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        let counts =
+            run(seed, false, Trial::Plain).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         resent += counts.resent;
         updated += counts.updated;
     }
@@ -550,14 +610,24 @@ fn every_record_arrives_or_is_counted() {
 #[ignore = "scripts/check runs it"]
 fn every_record_arrives_though_the_node_restarts() {
     for seed in 0..200 {
-        run(seed, false, true).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        run(seed, false, Trial::NodeRestarts)
+            .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
     }
 }
 
-/// Shows that the test above can fail: treating 409 as delivered loses records.
+#[test]
+fn every_record_arrives_though_a_killed_target_forgets_some() {
+    for seed in 0..200 {
+        run(seed, false, Trial::TargetForgets)
+            .unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+    }
+}
+
+/// Shows that the tests above can fail: treating 409 as delivered loses records.
 #[test]
 fn records_are_missing_if_409_is_trusted() {
-    let missing = |seed| run(seed, true, false).is_err_and(|error| error.contains("missing"));
+    let missing =
+        |seed| run(seed, true, Trial::Plain).is_err_and(|error| error.contains("missing"));
     let noticed = (0..20).filter(|seed| missing(*seed)).count();
     assert!(noticed >= 5, "only {noticed} of 20 runs noticed");
 }

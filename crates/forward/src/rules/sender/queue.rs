@@ -100,6 +100,8 @@ struct Record {
 #[derive(Debug, Default)]
 pub(super) struct Outcome {
     pub(super) settled: Vec<u64>,
+    /// The times of the records or updates that the target has now.
+    pub(super) arrived: Vec<u64>,
     pub(super) counts: Counts,
     pub(super) lost: Vec<Lost>,
     pub(super) link: Link,
@@ -122,6 +124,9 @@ pub(super) struct Queue {
     references: BTreeMap<u64, Reference>,
     records: BTreeMap<u64, Record>,
     pub(super) pause: Pause,
+    /// Times of records that are being queued again, and whose first copy at the target is broken.
+    /// That copy is not another device's record.
+    pub(super) broken: BTreeSet<u64>,
     /// When a request to write was last left without an answer; initially the sender's start.
     failed_at: u64,
     /// References before this sequence may have been sent before this sender started.
@@ -142,6 +147,7 @@ impl Queue {
             references: BTreeMap::new(),
             records: BTreeMap::new(),
             pause: Pause::default(),
+            broken: BTreeSet::new(),
             failed_at: started,
             ask_before: references
                 .first()
@@ -157,6 +163,7 @@ impl Queue {
         for reference in references.iter().take(RECORDS_MOST) {
             let record = self.records.entry(reference.time).or_default();
             record.whole |= !reference.update;
+            record.unknown |= !reference.update && self.broken.remove(&reference.time);
             if reference.sequence < old && !known.contains_key(&reference.sequence) {
                 record.unknown = true;
                 record.ask_at = Some(0);
@@ -298,6 +305,7 @@ impl Queue {
             if is_conflict {
                 outcome.counts.conflicts += 1;
             } else {
+                outcome.arrived.push(*time);
                 outcome.counts.delivered += 1;
                 outcome.counts.resent += u64::from(record.resent > 0);
             }
@@ -386,6 +394,7 @@ impl Queue {
                 .values_mut()
                 .for_each(|record| record.aside_until = 0);
         }
+        outcome.arrived.push(time);
         let counts = &mut outcome.counts;
         match sent.attempt {
             Attempt::Write => counts.delivered += 1,
