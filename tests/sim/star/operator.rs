@@ -124,8 +124,8 @@ impl Operator {
 
     /// Whether a shard of the primary has no leader, one damaged replica, and another that the
     /// promotion left behind: a former primary's with a gap, one that skipped beyond the
-    /// promotion, or one with blocks that the primary lacks. That one may have rejoined, if it has
-    /// not caught up yet.
+    /// promotion, or one with blocks that the primary lacks. That one may have rejoined or been
+    /// emptied, if it has not caught up yet.
     fn has_lost_two_ways(&self) -> bool {
         self.world.shards().any(|shard| {
             let set = self.world.set(self.world.primary(), shard);
