@@ -9,7 +9,7 @@ mod clients;
 mod damaged;
 mod edge;
 mod exact;
-mod forgotten;
+mod journal;
 mod kit;
 mod kit_checks;
 mod others;

@@ -175,3 +175,7 @@ impl Recent {
         });
     }
 }
+
+#[cfg(test)]
+#[path = "recent_tests.rs"]
+mod tests;
