@@ -38,6 +38,7 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::RejoinNeedsLeader,
     Fault::DoubtBySetting,
     Fault::ForgetDoubtUntold,
+    Fault::JoinDuringSkip,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {
@@ -131,11 +132,16 @@ pinned! {
 }
 
 pinned! {
-    |number, trace| seed::run(long::WANTED, number, trace);
+    |number, trace| found_before(Fault::JoinDuringSkip, number, trace);
     a_short_file_is_doubted_after_the_segment_size_was_lowered: 8805608,
     an_added_log_keeps_its_doubt_until_it_is_told_its_role: 8805844,
     an_answered_mark_waits_in_the_open_block_of_a_full_disk: 8811576,
     a_mirror_learns_late_that_it_is_a_holder: 1799095048099,
+}
+
+pinned! {
+    |number, trace| seed::run(long::WANTED, number, trace);
+    a_node_that_has_skipped_a_gap_can_feed_its_emptied_partner: 9100814,
 }
 
 #[test]

@@ -837,6 +837,10 @@ impl Star {
         if !self.standing.is_primary() || log.is_truncating() {
             return false;
         }
+        // Without a committed block it could not feed an emptied node, whose vote it may need.
+        if self.mirror.is_skipping(log) && !active(Fault::JoinDuringSkip) {
+            return false;
+        }
         let differs = self.mirror.diverged_at().is_some();
         let (reign, nodes) = (self.standing.reign(), self.nodes.len());
         let own = self

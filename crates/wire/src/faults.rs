@@ -377,6 +377,10 @@ pub enum Fault {
     DoubtBySetting,
     /// An added log forgets its doubt while it waits to be told its role in the star.
     ForgetDoubtUntold,
+    /// A mirror joins its set before the block that it has skipped to counts as committed.
+    JoinDuringSkip,
+    /// A leader ignores a roster that has the stamp of its own, and other nodes.
+    IgnoreTwinRoster,
     /// A recovery ends once each log has a leader, even one that cannot commit.
     RecoverIgnoresDamage,
     /// A recovery ignores the copies of a move's learners.
@@ -624,6 +628,8 @@ impl Fault {
         (Fault::RejoinNeedsLeader, "rejoin_needs_leader"),
         (Fault::DoubtBySetting, "doubt_by_setting"),
         (Fault::ForgetDoubtUntold, "forget_doubt_untold"),
+        (Fault::JoinDuringSkip, "join_during_skip"),
+        (Fault::IgnoreTwinRoster, "ignore_twin_roster"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),
         (Fault::RecoverKeepsNumber, "recover_keeps_number"),

@@ -306,6 +306,11 @@ fn a_leader_from_a_snapshot_steps_down_for_a_roster_of_its_epoch_without_it() {
 }
 
 #[test]
+fn a_former_holder_learns_of_a_roster_that_has_the_stamp_of_its_own() {
+    runs_exactly(|_, trace| run(9203487, trace), "twin", 1);
+}
+
+#[test]
 fn a_move_may_end_on_nodes_that_run_without_their_volumes() {
     const SEEDS: [u64; 2] = [1798945001596, 1798945003791];
     runs_exactly(|at, trace| run(SEEDS[at as usize], trace), "hidden", 2);

@@ -46,6 +46,9 @@ pub struct Rosters {
     is_saved: bool,
     /// A higher one that waits to be saved.
     seen: Option<Roster>,
+    /// A peer has a different roster with the current one's stamp. Two leaders can have had the
+    /// same epoch if a majority has lost its votes.
+    has_twin: bool,
     /// The nodes of a resized cluster.
     cluster_nodes: Option<ClusterNodes>,
     peers: BTreeMap<NodeId, Peer>,
@@ -106,6 +109,7 @@ impl Rosters {
 
     /// A checkpoint was saved, with `roster` or else with the current one.
     pub fn saved(&mut self, roster: Option<Roster>) {
+        self.has_twin &= roster.is_none();
         self.current = roster.or(self.current.take());
         self.is_saved = self.current.is_some();
     }
@@ -118,6 +122,11 @@ impl Rosters {
     /// Whether votes must wait for a roster to be saved, or for a deletion.
     pub fn is_busy(&self) -> bool {
         self.is_deleting || self.seen.as_ref().is_some_and(|it| self.is_newer(it))
+    }
+
+    /// Whether only a higher stamp can bring this roster to all peers.
+    pub fn has_twin(&self) -> bool {
+        self.has_twin && !active(Fault::IgnoreTwinRoster)
     }
 
     fn is_newer(&self, roster: &Roster) -> bool {
@@ -159,6 +168,9 @@ impl Rosters {
                 promised: body.promised,
                 history: body.history,
             });
+        }
+        if let Some((own, other)) = self.current.as_ref().zip(body.saved.as_ref()) {
+            self.has_twin |= own.stamp == other.stamp && own != other && !own.stamp.is_first();
         }
         let seen = self.seen.as_ref().map(|it| it.stamp);
         if let Some(roster) = body.saved.as_ref().filter(|it| Some(it.stamp) > seen) {

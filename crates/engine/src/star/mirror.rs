@@ -142,6 +142,11 @@ impl Mirror {
         out.send(connection, position);
     }
 
+    /// Whether the log has skipped a gap, and its first block does not count as committed yet.
+    pub fn is_skipping(&self, log: &dyn LogView) -> bool {
+        self.after_gap == Some(log.log_start())
+    }
+
     /// The feed's connection is gone.
     pub fn stop(&mut self) {
         self.intake = None;

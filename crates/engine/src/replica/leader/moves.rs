@@ -98,6 +98,8 @@ impl Moves {
         log: &dyn LogView,
     ) {
         let rosters = state.rosters();
+        let has_twin = rosters.has_twin();
+        self.is_done &= !has_twin;
         // One change at a time: the next roster builds on the saved one.
         if self.is_done || state.is_saving() || rosters.is_busy() {
             return;
@@ -113,10 +115,11 @@ impl Moves {
         };
         let is_own = roster.stamp.epoch == self.epoch;
         let skips = active(Fault::ChangeWithoutStamp) && roster.step != Step::Stable;
-        let next = if is_own || skips {
+        let next = if (is_own || skips) && !has_twin {
             self.next(&scene)
         } else {
-            // A new leader first rewrites the roster unchanged, under its own epoch.
+            // A new leader first rewrites the roster unchanged, under its own epoch. A higher stamp
+            // also replaces a twin.
             Ok(Some((roster.voters.clone(), roster.step.clone())))
         };
         let stamp = RosterStamp {
