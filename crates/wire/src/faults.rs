@@ -379,7 +379,7 @@ pub enum Fault {
     ForgetDoubtUntold,
     /// A mirror joins its set before the block that it has skipped to counts as committed.
     JoinDuringSkip,
-    /// A leader ignores a roster that has the stamp of its own, and other nodes.
+    /// A leader ignores a roster that has the same stamp as its own, but different nodes.
     IgnoreTwinRoster,
     /// A recovery ends once each log has a leader, even one that cannot commit.
     RecoverIgnoresDamage,

@@ -111,6 +111,7 @@ impl Rosters {
     pub fn saved(&mut self, roster: Option<Roster>) {
         self.has_twin &= roster.is_none();
         self.current = roster.or(self.current.take());
+        self.has_twin |= self.is_twin(self.seen.as_ref());
         self.is_saved = self.current.is_some();
     }
 
@@ -127,6 +128,11 @@ impl Rosters {
     /// Whether only a higher stamp can bring this roster to all peers.
     pub fn has_twin(&self) -> bool {
         self.has_twin && !active(Fault::IgnoreTwinRoster)
+    }
+
+    fn is_twin(&self, other: Option<&Roster>) -> bool {
+        let both = self.current().zip(other);
+        both.is_some_and(|(own, it)| own.stamp == it.stamp && own != it && !own.stamp.is_first())
     }
 
     fn is_newer(&self, roster: &Roster) -> bool {
@@ -169,9 +175,7 @@ impl Rosters {
                 history: body.history,
             });
         }
-        if let Some((own, other)) = self.current.as_ref().zip(body.saved.as_ref()) {
-            self.has_twin |= own.stamp == other.stamp && own != other && !own.stamp.is_first();
-        }
+        self.has_twin |= self.is_twin(body.saved.as_ref());
         let seen = self.seen.as_ref().map(|it| it.stamp);
         if let Some(roster) = body.saved.as_ref().filter(|it| Some(it.stamp) > seen) {
             self.seen = Some(roster.clone());
