@@ -226,6 +226,10 @@ fn kills_of_either_side_lose_nothing() {
             store.restart();
         }
     }
+    if store.dropped_journals() > 0 {
+        // The manual asks for this if both sides have restarted.
+        edge.run(&["forward", "backfill", "copy"]);
+    }
     // After a kill a ReductStore may leave records that it has out of its listings.
     let places = ["camera-1", "camera-1/resent"];
     let mut missing: Vec<u64> = (1..=end).collect();

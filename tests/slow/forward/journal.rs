@@ -1,6 +1,6 @@
 //! A killed ReductStore forgets records that it has acknowledged.
 
-use crate::forward::edge::{Edge, assert_has, task};
+use crate::forward::edge::{Edge, assert_has, task, wait_for_whole};
 use crate::forward::kit::store::Store;
 use crate::support::wait_until;
 
@@ -23,14 +23,11 @@ fn forget(settings: &str, sent: u64, more: u64) {
         edge.task("copy")["status"] == "disconnected"
     });
     store.restart();
-    assert!(
-        store.log().contains("Failed to read WAL"),
-        "{}",
-        store.log()
-    );
-    wait_until("all are there again", || {
-        store.records("central", "camera-1").len() as u64 == last
+    wait_until("the target drops its journal", || {
+        store.dropped_journals() > 0
     });
+    edge.wait_until_sent("copy", last);
+    wait_for_whole(&store, "camera-1", last);
     assert_has(&store, "camera-1", 1..=last);
 }
 

@@ -145,6 +145,10 @@ fn fifty_kills_of_either_side_lose_nothing() {
     let mut edge = Edge::start("", &task("copy", &store.url(), &store, ""));
     let mut last = 0;
     for round in 0..100_u64 {
+        if round == 50 {
+            // The target saves its journal, because a node cannot check what it sent before a kill.
+            store.restart();
+        }
         edge.append("camera-1", last + 1..=last + 100);
         last += 100;
         std::thread::sleep(Duration::from_millis(37 * round % 900));
@@ -159,7 +163,7 @@ fn fifty_kills_of_either_side_lose_nothing() {
     wait_until_all_are_sent(&edge, last / 2);
     wait_for_whole(&store, "camera-1", last);
     assert_has(&store, "camera-1", 1..=last);
-    let dropped = store.log().matches("Failed to read WAL").count();
+    let dropped = store.dropped_journals();
     eprintln!(
         "{last} records, 50 kills of the edge, 50 of the target, which dropped {dropped} journals: \
          0 lost, 0 twice"

@@ -31,7 +31,7 @@ pub(super) enum News {
     Batch(RecordBatch),
     /// The reader has read all records that this shard had committed when the bucket was opened.
     Reached(u16),
-    /// References to queue again, and where to say whether they did fit into the ring.
+    /// References to queue again, and where to say whether they fit into the ring.
     Again(Again, SyncSender<bool>),
     /// What a task's target has acknowledged for an entry, and may have forgotten.
     Forgotten(usize, Arc<str>, Vec<Reference>),

@@ -451,7 +451,7 @@ impl Indexer<'_> {
         self.commit_durably()
     }
 
-    /// Returns whether the references did fit.
+    /// Returns whether the references fit.
     fn queue_again(&mut self, again: &Again) -> Result<bool, Trouble> {
         // Flush first, so that earlier references stay ahead.
         self.flush()?;

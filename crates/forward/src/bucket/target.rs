@@ -139,7 +139,12 @@ impl Target {
         let heard = self.ask_api("GET", "/info", &[], Vec::new(), time_out)?;
         let info: serde_json::Value = serde_json::from_slice(&heard.body).unwrap_or_default();
         let uptime = info["uptime"].as_u64();
-        uptime.ok_or_else(|| format!("{}: the target does not tell its uptime", heard.status))
+        if uptime.is_none() {
+            tracing::warn!(id = "ForwardUptime", bucket = %self.bucket, status = heard.status,
+                "the target does not tell its uptime, so records that it has forgotten in a crash \
+                 are not sent again; fix: if this persists, let its proxy pass /api/v1/info");
+        }
+        uptime.ok_or_else(|| "the target does not tell its uptime".to_owned())
     }
 
     fn ask_api(

@@ -154,6 +154,11 @@ impl Store {
         assert!(torn.count() > 0, "no journals");
     }
 
+    /// How many torn journals the server has dropped, with the records that they held.
+    pub fn dropped_journals(&self) -> usize {
+        self.log().matches("Failed to read WAL").count()
+    }
+
     /// `kill -9`; returns when the process is gone.
     pub fn kill(&mut self) {
         let mut server = self.server.take().expect("the server runs");

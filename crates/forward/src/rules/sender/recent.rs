@@ -6,8 +6,7 @@
 //! recent records. Missing records are queued again. So are all recent label updates, because
 //! repeating one costs no more than checking it.
 //!
-//! These requests never hold up a record: they take turns with the others, and have their own
-//! pause.
+//! These requests take turns with the others. Their failures pause no other request.
 
 use super::queue::Pause;
 use super::{Action, Kind, Reply, Request, SECOND};
