@@ -55,6 +55,9 @@ rules! {
     VANISHED_WRITES = "concepts/guarantees.md":
         "**The last writes vanish from a disk without a trace, and the other holder is late.** The \
          records are then lost.";
+    /// The same for a set that waits, after a lost disk, a damaged one and a torn write.
+    MAY_BE_COMMITTED = "concepts/guarantees.md":
+        "It also waits if the damaged, emptied and torn logs together are a majority";
 
     // Checks that are waived.
 

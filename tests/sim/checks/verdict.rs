@@ -56,8 +56,8 @@ pub enum Name {
     RosterBroken,
     /// A node deleted a copy that is still needed.
     VoterDeleted,
-    /// A committed block is lost in the one way that the manual excuses (`harm.rs`). The run ends
-    /// here, and is counted.
+    /// A committed block is lost, or a set waits, in a way that the manual excuses (`harm.rs`). The
+    /// run ends here, and is counted.
     Undecidable,
     /// A promoted cluster has no majority: one node has a gap, and another a damaged disk. The run
     /// ends here, and is counted.

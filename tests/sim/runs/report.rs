@@ -144,7 +144,7 @@ pub const KINDS: [&str; 45] = [
     OF_FIVE,
 ];
 
-/// Runs that ended in the loss that the manual excuses.
+/// Runs that ended in a loss or a wait that the manual excuses.
 pub const UNDECIDABLE: &str = "undecidable";
 
 /// Runs that ended because a promoted cluster had lost its majority.

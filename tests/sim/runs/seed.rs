@@ -135,11 +135,14 @@ pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> 
     });
     it.world.note(format_args!("{:?}", it.world.options));
     it.world.begin_faults();
-    match shape {
-        Shape::Star => change_the_star(&mut it)?,
-        Shape::Set | Shape::Mesh => perhaps_restore(&mut it)?,
-    }
-    prolong_faults(&mut it, wanted.least_acked)?;
+    let mut run = || {
+        match shape {
+            Shape::Star => change_the_star(&mut it)?,
+            Shape::Set | Shape::Mesh => perhaps_restore(&mut it)?,
+        }
+        prolong_faults(&mut it, wanted.least_acked)
+    };
+    run().map_err(|verdict| it.world.excuse_wait(verdict))?;
     it.finish()
 }
 

@@ -669,6 +669,9 @@ impl World {
         for node in self.beside(node) {
             self.note(format_args!("n{node} crashes, power lost: {power_lost}"));
             let cut = self.nodes[node].crash(power_lost, &mut self.chaos.rng);
+            if cut.lost + cut.torn + cut.reordered > 0 {
+                self.nodes[node].harm.torn_at = Some(self.nodes[node].image.end());
+            }
             self.report.count("lost_write", cut.lost);
             self.report.count("torn_write", cut.torn);
             self.report.count("reordered_write", cut.reordered);

@@ -1,4 +1,4 @@
-//! The world's own account of what it did to each disk, and of the one loss that it must excuse.
+//! The world's own account of what it did to each disk, and of what it must excuse.
 //!
 //! Nothing here asks a node what it knows. A disk counts as harmed from a damage until it holds a
 //! block that was committed later. `rot.rs` does the damage.
@@ -14,6 +14,8 @@ use crate::checks::excuses;
 use crate::checks::facts::BlockFacts;
 use crate::checks::verdict::{Checked, Name, Verdict};
 use crate::parts::rng::Chance;
+use millrace::shard::FileName;
+use millrace::types::BlockNo;
 use std::collections::{BTreeSet, VecDeque};
 
 /// The checkpoint records a block within a second, if the node and its disk work. The rest is for
@@ -35,6 +37,8 @@ pub struct Harm {
     pub is_traceless: bool,
     /// The machine has lost power since the last recovery.
     pub has_rebooted: bool,
+    /// Where the log ended after the last loss of power that cut off a write.
+    pub torn_at: Option<u64>,
     /// The starts after such damage.
     vanished: Vec<Vanished>,
     /// The end of the blocks that were undamaged at its last start.
@@ -162,6 +166,34 @@ impl World {
         if !is_calm {
             self.chaos.disturbed_us = self.now_us;
         }
+    }
+
+    /// A set must wait if a damaged block may be committed. It may, if most voters are its only
+    /// holder, an emptied node, or a node whose log a loss of power has torn before it.
+    pub fn excuse_wait(&self, mut verdict: Verdict) -> Verdict {
+        let is_undecidable = |shard| {
+            let set = self.set(self.primary(), shard);
+            let logs = || set.iter().map(|it| &self.nodes[*it]);
+            let has_only_copy_damaged = |at: &Node| {
+                let others = logs().filter(|it| it.index != at.index);
+                let shared = others.map(|it| it.image.end()).max().unwrap_or(0);
+                let lone = shared.max(self.checker.current(shard).committed_end())..at.image.end();
+                let mut bases = lone.filter_map(|block| Some(BlockNo(at.image.place_of(block)?.0)));
+                bases.any(|it| {
+                    at.rot.is_in(FileName::Segment(it)) || at.rot.gaps().contains_key(&it)
+                })
+            };
+            let is_torn = |it: &Node| it.harm.torn_at == Some(it.image.end());
+            let unsure = logs().filter(|it| it.blank || is_torn(it) || has_only_copy_damaged(it));
+            logs().any(has_only_copy_damaged)
+                && logs().any(|it| it.blank)
+                && 2 * unsure.count() > set.len()
+        };
+        let waits = verdict.name == Name::Stuck && !self.options.mesh;
+        if excuses::MAY_BE_COMMITTED.covers(waits && self.shards().any(is_undecidable)) {
+            verdict.name = Name::Undecidable;
+        }
+        verdict
     }
 
     /// Checks that the newest leader holds every committed block.

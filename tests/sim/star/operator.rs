@@ -483,11 +483,16 @@ impl Operator {
 impl Operator {
     /// Ends all faults. Every cluster must reach the primary's bytes, with nothing lost or leaked.
     pub fn finish(mut self) -> Result<Report, Verdict> {
+        let rested = self.come_to_rest();
+        rested.map_err(|verdict| self.world.excuse_wait(verdict))?;
+        Ok(self.world.finish())
+    }
+
+    fn come_to_rest(&mut self) -> Checked {
         if self.world.is_star() {
             self.reunite()?;
         }
-        self.world.come_to_rest()?;
-        Ok(self.world.finish())
+        self.world.come_to_rest()
     }
 
     /// Brings all sites back into the star, and replaces the logs that cannot follow.
