@@ -74,6 +74,19 @@ def forgotten() -> None:
     assert send(1, 2) == (0, 1200)
 
 
+def hasty() -> None:
+    to = Connection(ADDRESS)
+    create(to, "t")
+    for length in [10, 20_000, 100_000] * 30:
+        body = produce_body("t", batch([(1, None, random.randbytes(length), [])]))
+        for haste in [{"MaxWaitMs": 0}, {"MaxWaitMs": 500, "MinBytes": 0}] * 3:
+            offset = partition_of(to.ask("Produce", 9, **body))["BaseOffset"]
+            got = partition_of(to.ask("Fetch", 12, **fetch_body("t", offset) | haste))
+            assert got["HighWatermark"] == offset + 1 and got["Records"], (offset, haste)
+            # A consumer that has caught up makes the port follow the end.
+            to.ask("Fetch", 12, **fetch_body("t", offset + 1))
+
+
 def greedy() -> None:
     _, most_files = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (most_files, most_files))
@@ -174,4 +187,4 @@ def resumed() -> None:
 
 
 if __name__ == "__main__":
-    {it.__name__: it for it in [forgotten, greedy, damaged, commits, resumed]}[CASE]()
+    {it.__name__: it for it in [forgotten, hasty, greedy, damaged, commits, resumed]}[CASE]()

@@ -61,6 +61,11 @@ fn forgotten_producers_go_on() {
     endures("forgotten", 0);
 }
 
+#[test]
+fn a_fetch_that_does_not_wait_finds_what_was_just_acknowledged() {
+    endures("hasty", 0);
+}
+
 mod alone {
     #[test]
     fn bombs_and_stalled_consumers_stay_within_the_budget() {

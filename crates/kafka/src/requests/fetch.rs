@@ -33,6 +33,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 struct Wanted<'a> {
     shard: Result<Shard, Error>,
     of: &'a FetchPartition,
+    /// A tail can hear of a record later than its producer does. A fetch that may wait gets the
+    /// record when the bell rings. Any other must ask the core.
+    may_wait: bool,
 }
 
 /// Where one partition's part of the answer comes from.
@@ -100,6 +103,7 @@ pub async fn answer(asked: &Asked, head: Head, request: FetchRequest) -> Result<
         return head.answer(&FetchResponse::default().with_error_code(code));
     }
     let (mut finder, mut wanted) = (asked.shared().catalog.finder(), Vec::new());
+    let may_wait = request.max_wait_ms > 0 && request.min_bytes > 0;
     for topic in &request.topics {
         let found = asked
             .topic(&mut finder, &topic.topic, Right::Read)
@@ -108,7 +112,11 @@ pub async fn answer(asked: &Asked, head: Head, request: FetchRequest) -> Result<
         for of in &topic.partitions {
             let shard = found.as_ref().map_err(|it| *it);
             let shard = shard.and_then(|it| Shard::new(asked.worker(), it, of.partition));
-            wanted.push(Wanted { shard, of });
+            wanted.push(Wanted {
+                shard,
+                of,
+                may_wait,
+            });
         }
     }
     let mut gathered = gather(asked, &request, &wanted).await;
@@ -229,7 +237,11 @@ fn source(asked: &Asked, wanted: &Wanted<'_>, bell: &Arc<Notify>) -> Source {
         allowed.map_err(|it| it.error)?;
         positions::led_epoch(shard, wanted.of.current_leader_epoch).map(|_| shard)
     });
-    match checked.map(|shard| shard.worker.tails.look(shard, wanted.offset(), bell)) {
+    let look = |shard: &Shard| match wanted.may_wait {
+        true => shard.worker.tails.look(shard, wanted.offset(), bell),
+        false => Known::Nothing,
+    };
+    match checked.map(look) {
         Err(error) => Source::Refused(error),
         Ok(Known::End) => Source::End(wanted.offset()),
         Ok(Known::Records(found)) => Source::Tail(found),
