@@ -10,7 +10,7 @@ use super::rest::REST_WITHIN_US;
 use super::world::World;
 use crate::checks::excuses;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
-use crate::parts::content::{Content, Pages};
+use crate::parts::content::{Content, Pages, is_zero};
 use crate::parts::disk::Disk;
 use millrace::faults::{Fault, active};
 use millrace::limits::{DISK_ALIGNMENT, SECTOR};
@@ -206,7 +206,7 @@ impl Rot {
             for (number, sector) in (position / SECTOR as u64..).zip(bytes.chunks(SECTOR)) {
                 whole.set_sector(number, sector);
             }
-            if !lacks_pages(file, whole) && !active(Fault::CloseAtMissingFile) {
+            if !lacks_sectors(file, whole) && !active(Fault::CloseAtMissingFile) {
                 self.gaps.remove(&base);
             }
         }
@@ -243,7 +243,7 @@ impl Rot {
             let is_held = newest_checkpoint(disk)
                 .map_or(has(Ordering::Less), |it| it.log_start.block <= *base);
             let durable = file.and(disk.durable_content(FileName::Segment(*base)));
-            has_successor && is_held && durable.is_none_or(|it| lacks_pages(it, whole))
+            has_successor && is_held && durable.is_none_or(|it| lacks_sectors(it, whole))
         });
     }
 
@@ -280,12 +280,18 @@ impl Rot {
     }
 }
 
-/// Whether a file is still empty somewhere, where it once had data.
-fn lacks_pages(file: &Pages, whole: &Pages) -> bool {
-    let has_data = |pages: &Pages, page: u64| {
-        page * PAGE < pages.len() && pages.page(page as usize).iter().any(|it| *it != 0)
-    };
-    (0..whole.len() / PAGE).any(|page| has_data(whole, page) && !has_data(file, page))
+/// Whether a file is still empty somewhere, where it once had data. A torn repair may have filled
+/// only some sectors of a page.
+fn lacks_sectors(file: &Pages, whole: &Pages) -> bool {
+    (0..whole.len() / PAGE).any(|page| {
+        let once = whole.page(page as usize);
+        if page * PAGE >= file.len() {
+            return !is_zero(once);
+        }
+        let now = file.page(page as usize).chunks(SECTOR);
+        let mut sectors = once.chunks(SECTOR).zip(now);
+        sectors.any(|(once, now)| is_zero(now) && !is_zero(once))
+    })
 }
 
 impl World {
