@@ -272,17 +272,10 @@ fn an_output_that_nobody_reads_is_a_failure() {
 #[test]
 fn a_node_that_stands_still_is_said_not_to_answer() {
     let case = Case::new();
-    // SAFETY: the child is ours and was not waited for, so its number is not another process's.
-    let signal = |signal| unsafe { libc::kill(case.node.pid(), signal) };
-    signal(libc::SIGSTOP);
-    // Its threads stop one after another; until the last did, it may answer.
-    let mut state = 0;
-    // SAFETY: as above; a child that stopped stays one to be waited for.
-    let stopped = unsafe { libc::waitpid(case.node.pid(), &raw mut state, libc::WUNTRACED) };
-    assert!(stopped == case.node.pid() && libc::WIFSTOPPED(state));
+    case.node.freeze();
     let read = case.command("read", &["--timeout-ms", "1500"]).output();
     let status = case.command("status", &[]).output();
-    signal(libc::SIGCONT);
+    case.node.signal(libc::SIGCONT);
     let words = ["within 1500 ms: it is connected, but does not answer; fix: "];
     ends(&read.unwrap(), 1, &words);
     ends(&status.unwrap(), 1, &["no answer within 5000 ms"]);

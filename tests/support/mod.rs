@@ -38,7 +38,7 @@ pub use command::{
 pub use founding::SMALL_POOL;
 pub use network::Network;
 pub use node::{Node, Place};
-pub use wait::{PATIENCE, wait_until, wait_up_to};
+pub use wait::{PATIENCE, wait_until, wait_until_stopped, wait_up_to};
 
 /// Fails the test on a machine that cannot pin two cores.
 #[track_caller]

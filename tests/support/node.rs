@@ -1,7 +1,7 @@
 //! One node as a real process, and the files of a cluster of one.
 
 use super::founding::{self, SMALL_POOL};
-use super::{PATIENCE, millrace, ports, succeeds, wait_until};
+use super::{PATIENCE, millrace, ports, succeeds, wait_until, wait_until_stopped};
 use loadgen::local::config::Config;
 use loadgen::local::init::Home;
 use loadgen::local::process::{Process, serve};
@@ -167,15 +167,16 @@ impl Node {
         self.process.pid() as i32
     }
 
+    /// Sends a signal. After SIGSTOP, it waits until the node stands still.
     pub fn signal(&self, signal: i32) {
         self.process.signal(signal);
+        if signal == libc::SIGSTOP {
+            wait_until_stopped(self.process.pid());
+        }
     }
 
-    /// Suspends the node, and waits until all its threads stand still.
     pub fn freeze(&self) {
         self.signal(libc::SIGSTOP);
-        // SAFETY: the child is ours, and a null pointer asks for no status.
-        unsafe { libc::waitpid(self.pid(), std::ptr::null_mut(), libc::WUNTRACED) };
     }
 
     /// Sets how many files the node may have open. Returns the previous limit.

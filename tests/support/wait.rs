@@ -20,3 +20,16 @@ pub fn wait_up_to(limit: Duration, what: &str, mut holds: impl FnMut() -> bool) 
         std::thread::sleep(Duration::from_millis(20));
     }
 }
+
+/// Waits until all threads of a child stand still after a SIGSTOP, or until the child has ended.
+/// They stop one after another, some time after the signal, and until then the child may answer.
+pub fn wait_until_stopped(pid: u32) {
+    let mut report = std::mem::MaybeUninit::<libc::siginfo_t>::zeroed();
+    // WNOWAIT keeps the report, so a second call returns too, and so does the child's owner.
+    let events = libc::WSTOPPED | libc::WEXITED | libc::WNOWAIT;
+    // SAFETY: the kernel writes into `report`, which is large enough.
+    while unsafe { libc::waitid(libc::P_PID, pid, report.as_mut_ptr(), events) } != 0 {
+        let error = std::io::Error::last_os_error();
+        assert_eq!(error.kind(), std::io::ErrorKind::Interrupted, "{error}");
+    }
+}

@@ -79,6 +79,7 @@ fn a_run_that_retention_overtakes_is_incomplete() {
         sizes.map(|it| it.len()).sum::<u64>() > (before + LARGE) as u64
     });
     run.signal(libc::SIGSTOP);
+    crate::support::wait_until_stopped(run.pid());
     append(&cluster, ORDERS, 60..200, LARGE);
     wait_until("the trim", || start_of(&cluster, "orders") > Some(60));
     run.signal(libc::SIGCONT);

@@ -8,11 +8,10 @@
 //! same tests run against both kinds of target.
 
 use super::api::{Api, Stored};
-use crate::support::{millrace, ports, wait_until};
+use crate::support::{millrace, ports, wait_until, wait_until_stopped};
 use serde_json::json;
 use std::fs::{self, File};
 use std::io::Write;
-use std::mem::MaybeUninit;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -183,7 +182,7 @@ impl Store {
     /// Stops every thread of the server; its connections stay open. Returns when all have stopped.
     pub fn freeze(&mut self) {
         self.signal(libc::SIGSTOP);
-        wait_until("ReductStore stands still", || has_stopped(self.running()));
+        wait_until_stopped(self.running().id());
     }
 
     /// Lets a frozen server go on.
@@ -293,18 +292,4 @@ fn program() -> PathBuf {
         "ReductStore is missing: {shown}; run `scripts/setup`, or name the program in {PROGRAM}"
     );
     path
-}
-
-/// Whether all threads of a child have stopped since the last call. Reports each stop once.
-fn has_stopped(child: &Child) -> bool {
-    let mut report = MaybeUninit::<libc::siginfo_t>::zeroed();
-    let events = libc::WSTOPPED | libc::WNOHANG;
-    // SAFETY: the kernel writes into `report`, which is large enough and valid when zero. Without
-    // WEXITED the call leaves a child that has ended to `Child`.
-    let (result, pid) = unsafe {
-        let result = libc::waitid(libc::P_PID, child.id(), report.as_mut_ptr(), events);
-        (result, report.assume_init().si_pid())
-    };
-    assert_eq!(result, 0, "{}", std::io::Error::last_os_error());
-    pid != 0
 }
