@@ -338,6 +338,11 @@ fn doomed_load(cluster: &Cluster) -> Child {
     child
 }
 
+/// Until a mirror holds the promotion, a trim at its source can still leave it at `gap`.
+fn has_rejoined(log: &serde_json::Value) -> bool {
+    mirror(log)["state"] == "replicating" && log["star"]["held"] == log["star"]["version"]
+}
+
 fn promote_by_force(nodes: usize, rounds: u64) {
     let [mut primary, mut secondary] = star_of([nodes; 2], POOL);
     primary.join = secondary.addresses();
@@ -397,10 +402,7 @@ fn promote_by_force(nodes: usize, rounds: u64) {
                     rejoin(&secondary, node, &primary);
                     secondary.start_node(node);
                 }
-                logs.iter()
-                    .filter(|it| mirror(it)["state"] == "replicating")
-                    .count()
-                    == LOGS
+                logs.iter().filter(|it| has_rejoined(it)).count() == LOGS
             })
         });
         wait_for_mirrors(&secondary, "replicating");
