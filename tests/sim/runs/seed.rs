@@ -28,6 +28,12 @@ const LONGER_BY_US: u64 = 250_000;
 const FAULT_EVERY_US: u64 = 2_000_000;
 /// Mean time between two requests of a client, at most, microseconds.
 const CLIENT_EVERY_US: u64 = 30_000;
+/// The same after a third of `ACKED_WITHIN_US`. A link with credit for one block may carry hardly
+/// more than the clients send.
+const LATE_CLIENT_EVERY_US: u64 = 60_000;
+/// The same while such a late run gets no ack at `quorum`. That link may carry even less than the
+/// clients send, and only a pause lets it catch up.
+const WAITING_CLIENT_EVERY_US: u64 = 500_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Shape {
@@ -213,16 +219,18 @@ fn prolong_faults(it: &mut Operator, least_acked: u64) -> Checked {
         ensure(it.world.now_us < until_us, Name::Stuck, || {
             format!("{} batches acknowledged at quorum", acked(it))
         })?;
+        let acked_before = acked(it);
         it.pass(LONGER_BY_US)?;
-        // A link with credit for one block may carry hardly more than the clients send.
         let is_late = it.world.now_us + ACKED_WITHIN_US * 2 / 3 > until_us;
+        let client_every_us = match is_late {
+            false => CLIENT_EVERY_US,
+            true if acked(it) > acked_before => LATE_CLIENT_EVERY_US,
+            true => WAITING_CLIENT_EVERY_US,
+        };
         let (options, net) = (&mut it.world.options, &mut it.world.net);
         let rarer = |every_us: u64, longest_us: u64| (every_us + every_us / 4).min(longest_us);
         options.fault_every_us = rarer(options.fault_every_us, FAULT_EVERY_US);
-        options.client_every_us = rarer(
-            options.client_every_us,
-            CLIENT_EVERY_US << u8::from(is_late),
-        );
+        options.client_every_us = rarer(options.client_every_us, client_every_us);
         let late = options.network.spike;
         options.network.spike = Chance(late.0 - late.0 / 4);
         if net.options.spike == late {
