@@ -145,6 +145,7 @@ pinned! {
     five_nodes_wait_after_a_damaged_an_emptied_and_a_torn_log: 9113112,
     a_torn_repair_leaves_a_shortened_file_damaged: 1799120357023,
     a_link_that_is_slower_than_its_clients_catches_up_in_their_pause: 1799147172645,
+    a_record_ages_during_a_pause_in_an_open_block: 9406132,
 }
 
 #[test]

@@ -706,8 +706,6 @@ impl World {
         match plan {
             Some((0, lasting_us)) if self.chaos.active => {
                 self.report.count("pause_between_calls", 1);
-                let at_us = self.now_us + self.chaos.leaps_us;
-                self.process(node).event_at_us = Some(at_us);
                 self.pause_for(node, lasting_us);
                 return true;
             }
@@ -725,6 +723,7 @@ impl World {
         let until_us = self.now_us + lasting_us;
         for node in self.beside(node) {
             self.process(node).paused_until_us = Some(until_us);
+            self.process(node).paused_at_us = self.now_us + self.chaos.leaps_us;
             self.nodes[node].paused_us += lasting_us;
             self.net.set_paused(self.now_us, node, true);
             if !self.options.is_pinned {

@@ -100,8 +100,8 @@ pub struct Process {
     pub starved: VecDeque<Arrival>,
     /// When its pause ends.
     pub paused_until_us: Option<u64>,
-    /// When the event began that a pause has interrupted, with all leaps of time until then.
-    pub event_at_us: Option<u64>,
+    /// When its last pause began, with all leaps of time until then.
+    pub paused_at_us: u64,
     /// It will pause after so many polls of its log, and for so long.
     pub pauses_after: Option<(u32, u64)>,
     /// Whether its recovery has ended.
@@ -388,7 +388,7 @@ impl Node {
             inbox: VecDeque::new(),
             starved: VecDeque::new(),
             paused_until_us: None,
-            event_at_us: None,
+            paused_at_us: 0,
             pauses_after: None,
             has_recovered: false,
             stopped: false,

@@ -244,16 +244,13 @@ impl World {
         )
     }
 
-    /// The blocks of an event that a pause has interrupted are as old as that event.
+    /// The blocks that a node closes as its pause ends hold only records from before the pause.
     pub fn note_late_growth(&mut self, node: usize) {
         let time = self.nodes[node].time(self.now_us);
         let process = self.process(node);
-        let (at_us, end) = (
-            process.event_at_us.take(),
-            process.shard.status(time).log_end,
-        );
+        let (at_us, end) = (process.paused_at_us, process.shard.status(time).log_end);
         if self.options.is_in_pool(self.nodes[node].shard) {
-            self.growth.backdate(end.0, at_us.expect("it was paused"));
+            self.growth.backdate(end.0, at_us);
         }
     }
 

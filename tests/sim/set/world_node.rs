@@ -709,7 +709,7 @@ impl World {
         self.net.set_paused(self.now_us, node, false);
         // The pause may have come between an event and its actions.
         self.pump(node)?;
-        if self.runs(node, run) && self.process(node).event_at_us.is_some() {
+        if self.runs(node, run) {
             self.note_late_growth(node);
         }
         let came = std::mem::take(&mut self.process(node).inbox);
