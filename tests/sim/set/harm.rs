@@ -211,12 +211,15 @@ impl World {
         };
         let first = (0..=last.block).find(lacks).unwrap_or(last.block);
         let is_undecidable = |at: &Node, start: &Vanished| {
-            let waited_us = self.now_us - start.started_us + (at.clock_ahead_us - start.ahead_us);
+            // A node measures both waits by its own clock, which may have jumped since.
+            let jumped_us = at.clock_ahead_us - start.ahead_us;
+            let waited_us = self.now_us - start.started_us + jumped_us;
             let must_wait = start.has_rebooted
                 && !self.options.mesh
                 && waited_us < self.options.link.crash_wait_us;
+            let disturbed_us = self.chaos.disturbed_us.checked_sub(start.started_us);
             let is_late =
-                self.chaos.disturbed_us > start.started_us + self.options.link.gather_us / 2;
+                disturbed_us.is_some_and(|us| us + jumped_us > self.options.link.gather_us / 2);
             first >= start.recorded_end && is_late && !must_wait
         };
         let mut set = self.set_of(node).into_iter().map(|it| &self.nodes[it]);
