@@ -147,6 +147,7 @@ pinned! {
     a_link_that_is_slower_than_its_clients_catches_up_in_their_pause: 1799147172645,
     a_record_ages_during_a_pause_in_an_open_block: 9406132,
     a_jump_of_the_clock_makes_the_other_holder_late: 9406624,
+    five_nodes_wait_after_a_torn_log_has_caught_up_in_part: 9408858,
 }
 
 #[test]

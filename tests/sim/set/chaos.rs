@@ -668,9 +668,12 @@ impl World {
     pub fn crash_node(&mut self, node: usize, power_lost: bool) {
         for node in self.beside(node) {
             self.note(format_args!("n{node} crashes, power lost: {power_lost}"));
-            let cut = self.nodes[node].crash(power_lost, &mut self.chaos.rng);
+            let at = &mut self.nodes[node];
+            let (process, time) = (at.process.as_ref(), at.time(self.now_us));
+            let taken_end = process.map_or(0, |it| it.shard.status(time).log_end.0);
+            let cut = at.crash(power_lost, &mut self.chaos.rng);
             if cut.lost + cut.torn + cut.reordered > 0 {
-                self.nodes[node].harm.torn_at = Some(self.nodes[node].image.end());
+                at.harm.tear(at.image.end(), taken_end);
             }
             self.report.count("lost_write", cut.lost);
             self.report.count("torn_write", cut.torn);

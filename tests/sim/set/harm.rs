@@ -17,6 +17,7 @@ use crate::parts::rng::Chance;
 use millrace::shard::FileName;
 use millrace::types::BlockNo;
 use std::collections::{BTreeSet, VecDeque};
+use std::ops::Range;
 
 /// The checkpoint records a block within a second, if the node and its disk work. The rest is for
 /// the save itself.
@@ -37,8 +38,8 @@ pub struct Harm {
     pub is_traceless: bool,
     /// The machine has lost power since the last recovery.
     pub has_rebooted: bool,
-    /// Where the log ended after the last loss of power that cut off a write.
-    pub torn_at: Option<u64>,
+    /// The blocks that may have been on their way to the disk when a loss of power cut off a write.
+    torn: Range<u64>,
     /// The starts after such damage.
     vanished: Vec<Vanished>,
     /// The end of the blocks that were undamaged at its last start.
@@ -92,6 +93,11 @@ impl Harm {
                 has_rebooted: self.has_rebooted,
             });
         }
+    }
+
+    /// A loss of power has cut off a write. The log had `taken_end` blocks, and now ends at `end`.
+    pub fn tear(&mut self, end: u64, taken_end: u64) {
+        self.torn = end..self.torn.end.max(taken_end).max(end + 1);
     }
 
     pub fn recovered(&mut self) {
@@ -169,7 +175,7 @@ impl World {
     }
 
     /// A set must wait if a damaged block may be committed. It may, if most voters are its only
-    /// holder, an emptied node, or a node whose log a loss of power has torn before it.
+    /// holder, an emptied node, or a node whose write of it a loss of power has torn.
     pub fn excuse_wait(&self, mut verdict: Verdict) -> Verdict {
         let is_undecidable = |shard| {
             let set = self.set(self.primary(), shard);
@@ -183,7 +189,7 @@ impl World {
                     at.rot.is_in(FileName::Segment(it)) || at.rot.gaps().contains_key(&it)
                 })
             };
-            let is_torn = |it: &Node| it.harm.torn_at == Some(it.image.end());
+            let is_torn = |it: &Node| it.harm.torn.contains(&it.image.end());
             let unsure = logs().filter(|it| it.blank || is_torn(it) || has_only_copy_damaged(it));
             logs().any(has_only_copy_damaged)
                 && logs().any(|it| it.blank)
