@@ -39,6 +39,7 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::DoubtBySetting,
     Fault::ForgetDoubtUntold,
     Fault::JoinDuringSkip,
+    Fault::RepairAcrossBranches,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {
@@ -140,7 +141,7 @@ pinned! {
 }
 
 pinned! {
-    |number, trace| seed::run(long::WANTED, number, trace);
+    |number, trace| found_before(Fault::RepairAcrossBranches, number, trace);
     a_node_that_has_skipped_a_gap_can_feed_its_emptied_partner: 9100814,
     five_nodes_wait_after_a_damaged_an_emptied_and_a_torn_log: 9113112,
     a_torn_repair_leaves_a_shortened_file_damaged: 1799120357023,
@@ -148,6 +149,11 @@ pinned! {
     a_record_ages_during_a_pause_in_an_open_block: 9406132,
     a_jump_of_the_clock_makes_the_other_holder_late: 9406624,
     five_nodes_wait_after_a_torn_log_has_caught_up_in_part: 9408858,
+}
+
+pinned! {
+    |number, trace| seed::run(long::WANTED, number, trace);
+    a_former_primary_takes_no_repair_from_a_lower_epoch_of_the_new_one: 9409294,
 }
 
 #[test]

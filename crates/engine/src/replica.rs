@@ -835,10 +835,18 @@ impl Replica {
         }
     }
 
-    /// As [`Replica::repair`], for a mirror.
-    pub fn repair_mirror(&mut self, damaged: &[Damaged], sources: &[(NodeId, ConnectionId)]) {
+    /// As [`Replica::repair`], for a mirror. Until its blocks are known to match the primary's
+    /// (`is_sound`), it may be on another branch than its sources. So they count as outsiders.
+    pub fn repair_mirror(
+        &mut self,
+        damaged: &[Damaged],
+        sources: &[(NodeId, ConnectionId)],
+        is_sound: bool,
+    ) {
+        let is_trusted = is_sound || active(Fault::RepairAcrossBranches);
+        let (sources, outsiders) = sources.split_at(if is_trusted { sources.len() } else { 0 });
         self.repairs
-            .advance(damaged, sources, &[], false, &mut self.state);
+            .advance(damaged, sources, outsiders, false, &mut self.state);
     }
 
     /// Answers a fetch on a connection of the star with blocks below `end`. It calls them committed

@@ -891,7 +891,8 @@ impl Star {
         }
     }
 
-    fn is_sound(&self, replica: &Replica, log: &dyn LogView) -> bool {
+    /// Whether the committed blocks of this log are known to match the primary's.
+    pub fn is_sound(&self, replica: &Replica, log: &dyn LogView) -> bool {
         let committed = replica.high_watermark();
         let verified = self.is_mirror() && self.mirror.verified_end() >= committed;
         let may_be = self.mirror.diverged_at().is_none() && !replica.is_idle();

@@ -379,6 +379,8 @@ pub enum Fault {
     ForgetDoubtUntold,
     /// A mirror joins its set before the block that it has skipped to counts as committed.
     JoinDuringSkip,
+    /// A mirror that may be on an old branch fills damage with what the new one has committed.
+    RepairAcrossBranches,
     /// A leader ignores a roster that has the same stamp as its own, but different nodes.
     IgnoreTwinRoster,
     /// A recovery ends once each log has a leader, even one that cannot commit.
@@ -629,6 +631,7 @@ impl Fault {
         (Fault::DoubtBySetting, "doubt_by_setting"),
         (Fault::ForgetDoubtUntold, "forget_doubt_untold"),
         (Fault::JoinDuringSkip, "join_during_skip"),
+        (Fault::RepairAcrossBranches, "repair_across_branches"),
         (Fault::IgnoreTwinRoster, "ignore_twin_roster"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),

@@ -133,7 +133,7 @@ impl Repairs {
         }
         self.retry_at = Some(now.plus_us(REPAIR_RETRY_MS * 1000));
         let first = damaged[0].first;
-        if !sources.is_empty() && self.logged.replace(first) != Some(first) {
+        if nodes.count() > 0 && self.logged.replace(first) != Some(first) {
             let text = format!("no reachable node has a good copy of block {first}; will retry");
             state.notice(Message::DamageStays, text);
         }

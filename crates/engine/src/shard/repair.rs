@@ -56,7 +56,9 @@ impl Repair {
         if !wanted.is_empty() || self.fetching {
             self.fetching = !wanted.is_empty();
             if cx.star.is_mirror() {
-                cx.replica.repair_mirror(&wanted, &cx.star.repair_sources());
+                let is_sound = cx.star.is_sound(&cx.replica, &View(&cx.log));
+                cx.replica
+                    .repair_mirror(&wanted, &cx.star.repair_sources(), is_sound);
             } else {
                 let outsiders = cx.star.outsiders_with(&wanted);
                 cx.replica.repair(now, &wanted, &outsiders, &View(&cx.log));
