@@ -40,6 +40,7 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::ForgetDoubtUntold,
     Fault::JoinDuringSkip,
     Fault::RepairAcrossBranches,
+    Fault::FollowerAsksNoOutsider,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {
@@ -50,6 +51,11 @@ const PINNED: seed::Wanted = seed::Wanted {
 const WITH_WHOLE_FILES: seed::Wanted = seed::Wanted {
     saves_space: Some(false),
     ..PINNED
+};
+
+const STAR: seed::Wanted = seed::Wanted {
+    shape: Some(seed::Shape::Star),
+    ..long::WANTED
 };
 
 /// For a seed that was found with the fixes before this one.
@@ -152,8 +158,13 @@ pinned! {
 }
 
 pinned! {
-    |number, trace| seed::run(long::WANTED, number, trace);
+    |number, trace| found_before(Fault::FollowerAsksNoOutsider, number, trace);
     a_former_primary_takes_no_repair_from_a_lower_epoch_of_the_new_one: 9409294,
+}
+
+pinned! {
+    |number, trace| seed::run(STAR, number, trace);
+    a_promoted_follower_repairs_from_another_cluster: 9600063,
 }
 
 #[test]

@@ -666,12 +666,15 @@ impl Replica {
     ) {
         self.advance_time(now);
         let follows = self.leader.phase() == Phase::Idle;
-        let (sources, outsiders) = if follows {
-            (Vec::from_iter(self.follower.followed()), &[][..])
+        let sources = if follows {
+            Vec::from_iter(self.follower.followed())
         } else {
-            (self.leader.repair_sources(), outsiders)
+            self.leader.repair_sources()
         };
         let to_leader = follows && self.follower.reported().is_open;
+        // Before its epoch is open, a leader may itself wait for this follower's damaged block.
+        let stays_inside = to_leader || follows && active(Fault::FollowerAsksNoOutsider);
+        let outsiders = if stays_inside { &[] } else { outsiders };
         let state = &mut self.state;
         if let Some(block) = self
             .repairs

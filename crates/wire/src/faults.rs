@@ -381,6 +381,8 @@ pub enum Fault {
     JoinDuringSkip,
     /// A mirror that may be on an old branch fills damage with what the new one has committed.
     RepairAcrossBranches,
+    /// A follower asks no other cluster for a damaged block, even while its leader waits for it.
+    FollowerAsksNoOutsider,
     /// A leader ignores a roster that has the same stamp as its own, but different nodes.
     IgnoreTwinRoster,
     /// A recovery ends once each log has a leader, even one that cannot commit.
@@ -632,6 +634,7 @@ impl Fault {
         (Fault::ForgetDoubtUntold, "forget_doubt_untold"),
         (Fault::JoinDuringSkip, "join_during_skip"),
         (Fault::RepairAcrossBranches, "repair_across_branches"),
+        (Fault::FollowerAsksNoOutsider, "follower_asks_no_outsider"),
         (Fault::IgnoreTwinRoster, "ignore_twin_roster"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),

@@ -1,9 +1,11 @@
 //! Fetches good copies of damaged blocks from other members, and serves such fetches.
 //!
 //! A follower asks its leader. A leader asks its followers in turn, and then the *outsiders*: the
-//! nodes of other clusters in its star. One request is in flight at a time. A node whose copy is
-//! damaged or trimmed answers `BlocksDamaged`. Once every node has failed, the round is repeated
-//! after a delay. The log itself checks that the fetched blocks are the ones it lost.
+//! nodes of other clusters in its star. A follower asks those too while no epoch is open.
+//!
+//! One request is in flight at a time. A node whose copy is damaged or trimmed answers
+//! `BlocksDamaged`. Once every node has failed, the round is repeated after a delay. The log itself
+//! checks that the fetched blocks are the ones it lost.
 
 use super::{LogView, Output, ServeFetch, State};
 use millrace_wire::body::{Fetch, FetchOk};
