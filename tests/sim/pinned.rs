@@ -165,6 +165,7 @@ pinned! {
 pinned! {
     |number, trace| seed::run(STAR, number, trace);
     a_promoted_follower_repairs_from_another_cluster: 9600063,
+    a_paused_resized_leader_counts_an_ack_from_before_the_promotion: 9601226,
 }
 
 #[test]

@@ -277,7 +277,7 @@ impl World {
         let first = self.rosters_of(node)?.first();
         let at = &self.nodes[node];
         let status = at.process.as_ref()?.shard.status(at.time(self.now_us));
-        let holds = |id| self.nodes[self.peer_of(node, id)].holds(facts);
+        let holds = |id| self.counts_as_holder(self.peer_of(node, id), node, facts);
         Some(has_majority(status.roster.as_ref().unwrap_or(first), holds))
     }
 

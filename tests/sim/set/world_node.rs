@@ -440,13 +440,18 @@ impl World {
         let set = self.set_of(node);
         let holding = set
             .iter()
-            .filter(|it| self.nodes[**it].holds(facts) || self.has_left_ack(**it, node, facts))
+            .filter(|it| self.counts_as_holder(**it, node, facts))
             .count();
         if self.is_star() {
             self.nodes.len() * usize::from(2 * holding > set.len())
         } else {
             holding
         }
+    }
+
+    /// Whether `leader` may count `peer` towards the majority for this block.
+    pub fn counts_as_holder(&self, peer: usize, leader: usize, facts: &BlockFacts) -> bool {
+        self.nodes[peer].holds(facts) || self.has_left_ack(peer, leader, facts)
     }
 
     /// Whether `peer` acknowledged this block, and then followed a forced promotion that its
@@ -560,9 +565,7 @@ impl World {
                 continue;
             };
             let peer = self.peer_of(node, link.peer);
-            let holds = self.nodes[peer].holds(last)
-                || self.nodes[peer].has_deleted
-                || self.has_left_ack(peer, node, last);
+            let holds = self.counts_as_holder(peer, node, last) || self.nodes[peer].has_deleted;
             self.checker.matched(peer, last, holds)?;
         }
         Ok(())
