@@ -41,6 +41,7 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::JoinDuringSkip,
     Fault::RepairAcrossBranches,
     Fault::FollowerAsksNoOutsider,
+    Fault::DamageHidesFork,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {
@@ -60,9 +61,19 @@ const STAR: seed::Wanted = seed::Wanted {
 
 /// For a seed that was found with the fixes before this one.
 fn found_before(fix: Fault, number: u64, trace: Traced) -> Result<Report, Verdict> {
+    undo_from(fix);
+    seed::run(long::WANTED, number, trace)
+}
+
+/// The same for a seed of `--star`.
+fn star_found_before(fix: Fault, number: u64, trace: Traced) -> Result<Report, Verdict> {
+    undo_from(fix);
+    seed::run(STAR, number, trace)
+}
+
+fn undo_from(fix: Fault) {
     let at = LATER_FIXES.iter().position(|it| *it == fix);
     millrace::faults::set_for_thread(&LATER_FIXES[at.expect("it is listed")..]);
-    seed::run(long::WANTED, number, trace)
 }
 
 macro_rules! pinned {
@@ -151,7 +162,7 @@ pinned! {
     a_node_that_has_skipped_a_gap_can_feed_its_emptied_partner: 9100814,
     five_nodes_wait_after_a_damaged_an_emptied_and_a_torn_log: 9113112,
     a_torn_repair_leaves_a_shortened_file_damaged: 1799120357023,
-    a_link_that_is_slower_than_its_clients_catches_up_in_their_pause: 1799147172645,
+    a_link_that_is_slower_than_its_clients_catches_up_when_they_slow_down: 1799147172645,
     a_record_ages_during_a_pause_in_an_open_block: 9406132,
     a_jump_of_the_clock_makes_the_other_holder_late: 9406624,
     five_nodes_wait_after_a_torn_log_has_caught_up_in_part: 9408858,
@@ -163,9 +174,14 @@ pinned! {
 }
 
 pinned! {
-    |number, trace| seed::run(STAR, number, trace);
+    |number, trace| star_found_before(Fault::DamageHidesFork, number, trace);
     a_promoted_follower_repairs_from_another_cluster: 9600063,
     a_paused_resized_leader_counts_an_ack_from_before_the_promotion: 9601226,
+}
+
+pinned! {
+    |number, trace| seed::run(STAR, number, trace);
+    damage_does_not_hide_that_a_former_primary_has_diverged: 9602175,
 }
 
 #[test]

@@ -360,7 +360,8 @@ impl Star {
         if self.is_intake(connection) && !replica.is_idle() {
             let keeps_records = !self.standing.is_on_branch(replica.high_watermark(), log);
             let may_reset = self.choice(replica, log).skips_to(body.log_start);
-            let place = match self.standing.fork_below(log.log_start(), log) {
+            let uncompared_end = Mirror::uncompared_end(body, replica, log);
+            let place = match self.standing.fork_below(uncompared_end, log) {
                 Some(at) => Place::Diverged(at),
                 None => Mirror::place(body, headers, keeps_records, may_reset, replica, log),
             };

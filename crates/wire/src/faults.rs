@@ -383,6 +383,8 @@ pub enum Fault {
     RepairAcrossBranches,
     /// A follower asks no other cluster for a damaged block, even while its leader waits for it.
     FollowerAsksNoOutsider,
+    /// A mirror takes its damaged blocks for the primary's, although it is known to have diverged.
+    DamageHidesFork,
     /// A leader ignores a roster that has the same stamp as its own, but different nodes.
     IgnoreTwinRoster,
     /// A recovery ends once each log has a leader, even one that cannot commit.
@@ -635,6 +637,7 @@ impl Fault {
         (Fault::JoinDuringSkip, "join_during_skip"),
         (Fault::RepairAcrossBranches, "repair_across_branches"),
         (Fault::FollowerAsksNoOutsider, "follower_asks_no_outsider"),
+        (Fault::DamageHidesFork, "damage_hides_fork"),
         (Fault::IgnoreTwinRoster, "ignore_twin_roster"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),

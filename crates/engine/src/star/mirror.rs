@@ -9,6 +9,7 @@
 //! epochs and producers are the same in every cluster, and the log itself is the mirror's position.
 
 use super::output::{Outputs, Peer};
+use crate::faults::{Fault, active};
 use crate::link::Pace;
 use crate::link::credit::Receiver;
 use crate::replica::admit::{self, Place, Run};
@@ -152,6 +153,19 @@ impl Mirror {
         self.intake = None;
         self.credit.disconnect();
         self.pace = Pace::new(self.pace.bytes_per_s());
+    }
+
+    /// The end of the local blocks that this run cannot be compared with, and that would count as
+    /// equal: the trimmed ones, or all committed ones if damage hides one that the run touches.
+    pub fn uncompared_end(body: &Replicate, replica: &Replica, log: &dyn LogView) -> BlockNo {
+        let (start, committed) = (log.log_start(), replica.high_watermark());
+        let first = body.first.previous().unwrap_or_default().max(start);
+        let mut touched = first.0..Run::replicated(body).end().min(committed).0;
+        let is_hidden = touched.any(|block| log.epoch_of(BlockNo(block)).is_none());
+        if is_hidden && !active(Fault::DamageHidesFork) {
+            return committed;
+        }
+        start
     }
 
     /// Places a run in the log. With `keeps_records`, no record may be truncated.
