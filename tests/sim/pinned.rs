@@ -42,6 +42,7 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::RepairAcrossBranches,
     Fault::FollowerAsksNoOutsider,
     Fault::DamageHidesFork,
+    Fault::CopyFromEmptyVoter,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {
@@ -182,6 +183,7 @@ pinned! {
 pinned! {
     |number, trace| seed::run(STAR, number, trace);
     damage_does_not_hide_that_a_former_primary_has_diverged: 9602175,
+    a_fixed_leader_takes_the_start_of_a_voter_that_holds_no_block: 9602320,
 }
 
 #[test]

@@ -58,7 +58,7 @@ use millrace_wire::doubt::Doubt;
 use millrace_wire::message::Message;
 use millrace_wire::roster::{ClusterNodes, Group, Roster};
 use millrace_wire::topology::Version;
-use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
+use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Offset, Time};
 use repair::Repairs;
 use roster::Change;
 use state::State;
@@ -682,6 +682,13 @@ impl Replica {
         {
             self.leader
                 .on_unrepairable(block, self.repairs.is_unproven(block), state, log);
+        }
+    }
+
+    /// A node of this cluster has told its star where its log starts.
+    pub fn note_log_start(&mut self, peer: NodeId, block: BlockNo, offset: Offset) {
+        if let Some(member) = self.leader.member_mut(peer) {
+            member.note_log_start(block, offset);
         }
     }
 

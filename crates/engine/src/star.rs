@@ -338,7 +338,10 @@ impl Star {
         }
         if peer.cluster != self.config.cluster {
             self.contact.renew_lease(self.now);
-        } else if !report.member
+            return Ok(());
+        }
+        replica.note_log_start(peer.node, report.log_start, report.start_offset);
+        if !report.member
             && let Part::Mirror(mirroring) = &mut self.part
         {
             mirroring.fellows.insert(peer.node, report.committed_end);

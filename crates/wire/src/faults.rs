@@ -385,6 +385,8 @@ pub enum Fault {
     FollowerAsksNoOutsider,
     /// A mirror takes its damaged blocks for the primary's, although it is known to have diverged.
     DamageHidesFork,
+    /// A candidate asks forever for blocks of a voter that is ahead, but holds none.
+    CopyFromEmptyVoter,
     /// A leader ignores a roster that has the same stamp as its own, but different nodes.
     IgnoreTwinRoster,
     /// A recovery ends once each log has a leader, even one that cannot commit.
@@ -638,6 +640,7 @@ impl Fault {
         (Fault::RepairAcrossBranches, "repair_across_branches"),
         (Fault::FollowerAsksNoOutsider, "follower_asks_no_outsider"),
         (Fault::DamageHidesFork, "damage_hides_fork"),
+        (Fault::CopyFromEmptyVoter, "copy_from_empty_voter"),
         (Fault::IgnoreTwinRoster, "ignore_twin_roster"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),

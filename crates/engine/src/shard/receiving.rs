@@ -49,6 +49,13 @@ impl Receiving {
         };
         let damaged = headers.is_none() || verdict == Verdict::Refuse(Code::BadCrc);
         cx.counters.crc_failures += u64::from(damaged);
+        if let Verdict::Reset { start } = verdict
+            && !cx.star.uses(connection)
+        {
+            announce_reset(cx, start);
+            cx.log.reset(start);
+            keep_if_marked(cx, start.block);
+        }
         let Some((buffer, _)) = payload else {
             return;
         };
@@ -74,18 +81,13 @@ impl Receiving {
                 keep_if_marked(cx, from);
             }
             Verdict::Reset { start } if cx.star.uses(connection) => {
-                let keeps = cx.star.keeps_skipped(&cx.replica, &view);
+                let keeps = cx.star.keeps_skipped(&cx.replica, &View(&cx.log));
                 if !keeps {
                     announce_reset(cx, start);
                 }
                 return cx.log.skip(start, buffer, headers[0], keeps, buffers);
             }
-            Verdict::Reset { start } => {
-                announce_reset(cx, start);
-                cx.log.reset(start);
-                keep_if_marked(cx, start.block);
-            }
-            Verdict::AckAgain | Verdict::Refuse(_) | Verdict::Ignore => {}
+            Verdict::Reset { .. } | Verdict::AckAgain | Verdict::Refuse(_) | Verdict::Ignore => {}
         }
         cx.release(buffer);
     }

@@ -126,6 +126,14 @@ impl Copying {
         }
         source.link_mut().heard(state.now(), self.connection);
         source.link_mut().await_answer(None);
+        // An empty log has only its start to copy. The blocks before that were committed.
+        if let Some(start) = source.start_of_empty_log()
+            && start.block > state.high_watermark().max(log.log_start())
+            && !active(Fault::CopyFromEmptyVoter)
+        {
+            (self.next, self.progress) = (start.block, Progress::Ready);
+            return Verdict::Reset { start };
+        }
         if run.count == 0 {
             self.progress = Progress::Failed;
             return Verdict::AckAgain;

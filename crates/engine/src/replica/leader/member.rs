@@ -13,9 +13,10 @@ use millrace_wire::body::{
     Marked, Ping, Pong, Position, Reign, ReplicaHistory, Rest, Sealed, Stopped, Where,
 };
 use millrace_wire::capability::{Capabilities, Capability};
+use millrace_wire::checkpoint::LogStart;
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
-use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
+use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Offset, Time};
 
 /// `Stopped::why`: an operator paused the link at the leader.
 pub const STOPPED_BY_OPERATOR: u8 = 1;
@@ -50,7 +51,9 @@ pub struct Member {
     capabilities: Capabilities,
     stage: Stage,
     position: Option<Position>,
-    /// What came with that position.
+    /// The block and offset at which its log starts. Only the nodes of a star report the offset.
+    log_start: Option<(BlockNo, Offset)>,
+    /// What came with its position.
     tail: TailReport,
     /// What will belong to the next position.
     next_tail: TailReport,
@@ -104,7 +107,22 @@ impl Member {
         self.position.as_ref()
     }
 
-    /// What the member reported together with that position.
+    pub fn note_log_start(&mut self, block: BlockNo, offset: Offset) {
+        self.log_start = Some((block, offset));
+    }
+
+    /// Where its log starts, if it holds no block: it has skipped a gap, and then lost its source.
+    pub fn start_of_empty_log(&self) -> Option<LogStart> {
+        let (at, (block, offset)) = self.position().zip(self.log_start)?;
+        (at.log_start == block && at.next == block).then_some(LogStart {
+            block,
+            offset,
+            prev_epoch: at.last_epoch,
+            prev_crc: at.last_crc,
+        })
+    }
+
+    /// What the member reported together with its position.
     pub fn tail(&self) -> TailReport {
         self.position().map(|_| self.tail).unwrap_or_default()
     }
