@@ -43,6 +43,7 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::FollowerAsksNoOutsider,
     Fault::DamageHidesFork,
     Fault::CopyFromEmptyVoter,
+    Fault::RepairNeedsTwoCommits,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {
@@ -184,6 +185,7 @@ pinned! {
     |number, trace| seed::run(STAR, number, trace);
     damage_does_not_hide_that_a_former_primary_has_diverged: 9602175,
     a_fixed_leader_takes_the_start_of_a_voter_that_holds_no_block: 9602320,
+    a_leader_repairs_from_a_voter_that_has_not_heard_of_the_commit: 9603084,
 }
 
 #[test]

@@ -503,9 +503,11 @@ impl Replica {
         let verdict = match admit::agree(&run, headers, state.config().log) {
             Ok([]) => Verdict::AckAgain,
             Ok(_) => {
-                return Verdict::Repair {
-                    committed_end: self.repairs.trusted_end(committed_end),
+                let committed_end = match self.leader.holds_all_committed(connection, state, log) {
+                    true => committed_end.max(state.high_watermark()),
+                    false => self.repairs.trusted_end(committed_end),
                 };
+                return Verdict::Repair { committed_end };
             }
             Err(code) => Verdict::Refuse(code),
         };

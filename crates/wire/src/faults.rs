@@ -387,6 +387,8 @@ pub enum Fault {
     DamageHidesFork,
     /// A candidate asks forever for blocks of a voter that is ahead, but holds none.
     CopyFromEmptyVoter,
+    /// A leader repairs a committed block only from a voter that knows of the commit.
+    RepairNeedsTwoCommits,
     /// A leader ignores a roster that has the same stamp as its own, but different nodes.
     IgnoreTwinRoster,
     /// A recovery ends once each log has a leader, even one that cannot commit.
@@ -641,6 +643,7 @@ impl Fault {
         (Fault::FollowerAsksNoOutsider, "follower_asks_no_outsider"),
         (Fault::DamageHidesFork, "damage_hides_fork"),
         (Fault::CopyFromEmptyVoter, "copy_from_empty_voter"),
+        (Fault::RepairNeedsTwoCommits, "repair_needs_two_commits"),
         (Fault::IgnoreTwinRoster, "ignore_twin_roster"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),

@@ -914,6 +914,41 @@ impl Leader {
         }
     }
 
+    /// Whether the voter on `connection` is sure to hold every committed block that it has not
+    /// trimmed, even if it has not heard of the commit. As in an election, the best log does, among
+    /// enough voters to meet every majority.
+    pub fn holds_all_committed(
+        &self,
+        connection: ConnectionId,
+        state: &State,
+        log: &dyn LogView,
+    ) -> bool {
+        let (config, committed) = (state.config(), state.high_watermark());
+        // A block that came from another cluster may be committed on this node alone. A commit in
+        // this reign has put it on a majority.
+        let reign = state.membership().map(|it| it.reign).unwrap_or_default();
+        let is_on_majority = match log.topology() {
+            Some(logged) => logged.reign == reign && logged.block.next() < committed,
+            None => reign.0 == 0,
+        };
+        // The positions say nothing about the commits of this epoch.
+        let is_current = log.first_of_epoch(self.epoch()) >= Some(committed);
+        let is_witness = |it: &&Member| {
+            let has_promised = it.stage() == Stage::Promised && it.counts(self.epoch());
+            has_promised && config.is_voter(it.id()) && it.tail().doubt.is_none()
+        };
+        let mut witnesses = self.members.iter().filter(is_witness);
+        let end = |it: &Member| it.position().map(|at| (at.last_epoch, at.next));
+        let best = witnesses.clone().map(end).max();
+        self.is_open()
+            && !config.mesh
+            && is_on_majority
+            && is_current
+            && config.meets_every_majority(|node| witnesses.clone().any(|it| it.id() == node))
+            && witnesses.any(|it| it.uses(connection) && Some(end(it)) == best)
+            && !active(Fault::RepairNeedsTwoCommits)
+    }
+
     /// Whether a fixed leader may drop its blocks from this damaged one on, as if it had lost them.
     /// No other node can take over, and the others hold all that is committed.
     fn may_copy_again(&self, block: BlockNo, state: &State, log: &dyn LogView) -> bool {

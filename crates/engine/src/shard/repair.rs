@@ -67,7 +67,7 @@ impl Repair {
         shrunk
     }
 
-    /// Offers fetched blocks to the WAL. Their sender has committed the blocks below `committed`.
+    /// Offers fetched blocks to the WAL. Those below `committed` are known to be committed.
     pub fn on_run(cx: &mut Context, buffer: BufferId, headers: &[BlockHeader], committed: BlockNo) {
         let result = cx.log.repair(buffer, headers, committed);
         let outcome = match result {
