@@ -44,6 +44,7 @@ pub const LATER_FIXES: &[Fault] = &[
     Fault::DamageHidesFork,
     Fault::CopyFromEmptyVoter,
     Fault::RepairNeedsTwoCommits,
+    Fault::FormerPrimaryTrims,
 ];
 
 const PINNED: seed::Wanted = seed::Wanted {
@@ -186,6 +187,7 @@ pinned! {
     damage_does_not_hide_that_a_former_primary_has_diverged: 9602175,
     a_fixed_leader_takes_the_start_of_a_voter_that_holds_no_block: 9602320,
     a_leader_repairs_from_a_voter_that_has_not_heard_of_the_commit: 9603084,
+    a_restarted_former_primary_keeps_the_records_that_only_it_has: 9603400,
 }
 
 #[test]

@@ -1078,9 +1078,13 @@ impl Star {
 
     /// The highest log start of the primary's nodes, and of the nodes that pass its blocks on here.
     /// It says nothing about the blocks that a forced promotion has left only on this side.
-    pub fn trimmed_elsewhere(&self, log: &dyn LogView) -> Option<BlockNo> {
+    pub fn trimmed_elsewhere(&self, replica: &Replica, log: &dyn LogView) -> Option<BlockNo> {
         let fork = self.standing.fork_below(log.log_end(), log);
-        if self.mirror.diverged_at().or(fork).is_some() && !active(Fault::DivergedMirrorTrims) {
+        let may_differ = self.skip(replica, log) == Skip::Forbidden
+            && !self.is_sound(replica, log)
+            && !active(Fault::FormerPrimaryTrims);
+        let differs = self.mirror.diverged_at().or(fork).is_some();
+        if (differs || may_differ) && !active(Fault::DivergedMirrorTrims) {
             return None;
         }
         let branch = self.standing.version().branch();

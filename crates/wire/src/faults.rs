@@ -389,6 +389,8 @@ pub enum Fault {
     CopyFromEmptyVoter,
     /// A leader repairs a committed block only from a voter that knows of the commit.
     RepairNeedsTwoCommits,
+    /// A former primary trims as far as the new one has, before their logs were compared.
+    FormerPrimaryTrims,
     /// A leader ignores a roster that has the same stamp as its own, but different nodes.
     IgnoreTwinRoster,
     /// A recovery ends once each log has a leader, even one that cannot commit.
@@ -644,6 +646,7 @@ impl Fault {
         (Fault::DamageHidesFork, "damage_hides_fork"),
         (Fault::CopyFromEmptyVoter, "copy_from_empty_voter"),
         (Fault::RepairNeedsTwoCommits, "repair_needs_two_commits"),
+        (Fault::FormerPrimaryTrims, "former_primary_trims"),
         (Fault::IgnoreTwinRoster, "ignore_twin_roster"),
         (Fault::ReuseAhead, "reuse_ahead"),
         (Fault::WriteUnderZeros, "write_under_zeros"),

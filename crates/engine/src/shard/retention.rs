@@ -257,7 +257,7 @@ impl Trimming {
             Some(tag) if tag.label.is_some() => Some(tag.start.block),
             _ => cx.log.retention_point(now, None, cx.star.needed()),
         };
-        Some(due).min(certain.max(cx.star.trimmed_elsewhere(&View(&cx.log))))
+        Some(due).min(certain.max(cx.star.trimmed_elsewhere(&cx.replica, &View(&cx.log))))
     }
 
     /// When the oldest segment is old enough to go. For a mirror, and for a leader that waits for
