@@ -186,6 +186,7 @@ pinned! {
     |number, trace| seed::run(STAR, number, trace);
     damage_does_not_hide_that_a_former_primary_has_diverged: 9602175,
     a_fixed_leader_takes_the_start_of_a_voter_that_holds_no_block: 9602320,
+    an_operator_repairs_a_leaderless_primary_while_faults_go_on: 9602372,
     a_leader_repairs_from_a_voter_that_has_not_heard_of_the_commit: 9603084,
     a_restarted_former_primary_keeps_the_records_that_only_it_has: 9603400,
 }

@@ -7,7 +7,7 @@
 
 use super::report::Report;
 use crate::checks::excuses;
-use crate::checks::verdict::{Checked, Name, Verdict, ensure};
+use crate::checks::verdict::{Checked, Verdict};
 use crate::parts::rng::{Chance, Rng};
 use crate::scenarios::Traced;
 use crate::set::options::Options;
@@ -32,7 +32,7 @@ const CLIENT_EVERY_US: u64 = 30_000;
 /// more than the clients send.
 const LATE_CLIENT_EVERY_US: u64 = 60_000;
 /// The same while such a late run gets no ack at `quorum`. That link may carry even less than the
-/// clients send, and only a pause lets it catch up.
+/// clients send, and catches up only if they slow down.
 const WAITING_CLIENT_EVERY_US: u64 = 500_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -216,12 +216,15 @@ fn prolong_faults(it: &mut Operator, least_acked: u64) -> Checked {
     let until_us = it.world.now_us + ACKED_WITHIN_US;
     let acked = |it: &Operator| it.world.report.acked[usize::from(Level::Quorum.number()) - 1];
     while acked(it) < least_acked {
-        ensure(it.world.now_us < until_us, Name::Stuck, || {
-            format!("{} batches acknowledged at quorum", acked(it))
-        })?;
+        if it.world.now_us >= until_us {
+            return Err(it.give_up(&format!("{} batches acknowledged at quorum", acked(it))));
+        }
         let acked_before = acked(it);
         it.pass(LONGER_BY_US)?;
         let is_late = it.world.now_us + ACKED_WITHIN_US * 2 / 3 > until_us;
+        if is_late {
+            it.repair_leaderless()?;
+        }
         let client_every_us = match is_late {
             false => CLIENT_EVERY_US,
             true if acked(it) > acked_before => LATE_CLIENT_EVERY_US,

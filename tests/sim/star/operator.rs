@@ -242,16 +242,9 @@ impl Operator {
                 (since_us, has_mended) = (self.world.now_us, true);
             }
             let waited_us = self.world.now_us - since_us;
-            let is_excused =
-                waited_us >= STUCK_US && defects::LEFT_BEHIND.covers(self.has_lost_two_ways());
-            let name = if is_excused {
-                Name::LeftBehind
-            } else {
-                Name::Stuck
-            };
-            ensure(waited_us < STUCK_US, name, || {
-                format!("waiting for {what} since {since_us}:{}", self.describe())
-            })?;
+            if waited_us >= STUCK_US {
+                return Err(self.give_up(&format!("waiting for {what} since {since_us}")));
+            }
             if waited_us >= CALM_AFTER_US {
                 self.world.set_calm(true);
                 self.repair_leaderless()?;
@@ -260,6 +253,17 @@ impl Operator {
         }
         self.world.set_calm(false);
         Ok(())
+    }
+
+    /// The verdict on a wait that has lasted too long.
+    pub fn give_up(&self, why: &str) -> Verdict {
+        Verdict {
+            name: match defects::LEFT_BEHIND.covers(self.has_lost_two_ways()) {
+                true => Name::LeftBehind,
+                false => Name::Stuck,
+            },
+            details: format!("{why}:{}", self.describe()),
+        }
     }
 
     pub fn wait(&mut self, what: &str, is_done: impl Fn(&Operator) -> bool) -> Checked {
@@ -377,7 +381,7 @@ impl Operator {
     }
 
     /// An operator who has long waited for a leader does what the primary's nodes ask for.
-    fn repair_leaderless(&mut self) -> Checked {
+    pub fn repair_leaderless(&mut self) -> Checked {
         for log in self.world.nodes_of(self.world.primary()) {
             if self.leader(self.world.nodes[log].shard).is_none() {
                 self.repair(log)?;
