@@ -477,7 +477,7 @@ impl World {
         let at = &mut self.nodes[node];
         at.disk.lose_everything();
         (at.rot, at.status, at.saved) = (Rot::default(), None, Version(0));
-        at.harm.truncated(0);
+        at.harm.wiped();
         at.before_loss = Some(std::mem::take(&mut at.image));
         at.blank = true;
         self.disk_checker(node).history_lost(node);
@@ -669,8 +669,7 @@ impl World {
         for node in self.beside(node) {
             self.note(format_args!("n{node} crashes, power lost: {power_lost}"));
             let at = &mut self.nodes[node];
-            let (process, time) = (at.process.as_ref(), at.time(self.now_us));
-            let taken_end = process.map_or(0, |it| it.shard.status(time).log_end.0);
+            let taken_end = at.image.end() + at.pages_in_flight();
             let cut = at.crash(power_lost, &mut self.chaos.rng);
             if cut.lost + cut.torn + cut.reordered > 0 {
                 at.harm.tear(at.image.end(), taken_end);

@@ -16,6 +16,7 @@ use crate::checks::verdict::{Checked, Name, Verdict};
 use crate::parts::rng::Chance;
 use millrace::shard::FileName;
 use millrace::types::BlockNo;
+use millrace::wal::op::{CHECKPOINT_FILE, DiskOp};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
@@ -95,7 +96,8 @@ impl Harm {
         }
     }
 
-    /// A loss of power has cut off a write. The log had `taken_end` blocks, and now ends at `end`.
+    /// A loss of power has cut off a write. The disk was given `taken_end` blocks at most, and
+    /// the log now ends at `end`.
     pub fn tear(&mut self, end: u64, taken_end: u64) {
         self.torn = end..self.torn.end.max(taken_end).max(end + 1);
     }
@@ -115,6 +117,11 @@ impl Harm {
         }
     }
 
+    pub fn wiped(&mut self) {
+        self.truncated(0);
+        self.torn = 0..0;
+    }
+
     /// The blocks from `end` on are gone, so their successors are new.
     pub fn truncated(&mut self, end: u64) {
         self.recorded_end = self.recorded_end.min(end);
@@ -123,6 +130,15 @@ impl Harm {
 }
 
 impl Node {
+    /// The pages that its disk is writing, outside the checkpoint. A block fills one at least.
+    pub fn pages_in_flight(&self) -> u64 {
+        let pages = |op: &DiskOp| match *op {
+            DiskOp::Write { file, len, .. } if file != CHECKPOINT_FILE => len as u64 / 4096,
+            _ => 0,
+        };
+        self.disk.in_flight().map(pages).sum()
+    }
+
     /// Whether the node runs, has recovered, and has a disk that is neither slow nor full.
     fn works(&mut self) -> bool {
         let has_recovered = self.process.as_ref().is_some_and(|it| it.has_recovered);
