@@ -189,6 +189,7 @@ pinned! {
     an_operator_repairs_a_leaderless_primary_while_faults_go_on: 9602372,
     a_leader_repairs_from_a_voter_that_has_not_heard_of_the_commit: 9603084,
     a_restarted_former_primary_keeps_the_records_that_only_it_has: 9603400,
+    a_record_of_a_plain_log_ages_during_a_pause_in_an_open_block: 9603688,
 }
 
 #[test]

@@ -725,7 +725,6 @@ impl World {
         let until_us = self.now_us + lasting_us;
         for node in self.beside(node) {
             self.process(node).paused_until_us = Some(until_us);
-            self.process(node).paused_at_us = self.now_us + self.chaos.leaps_us;
             self.nodes[node].paused_us += lasting_us;
             self.net.set_paused(self.now_us, node, true);
             if !self.options.is_pinned {

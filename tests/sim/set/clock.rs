@@ -2,10 +2,10 @@
 //!
 //! The wall clock may step at any time. As in the runtime, a process reads it once, at its start.
 
+use super::limits::Growth;
 use crate::checks::excuses;
 use crate::checks::verdict::{Checked, Name, ensure};
 use millrace::shard::{LogStatus, Retention, Role};
-use std::collections::BTreeMap;
 
 /// How far a wrong clock is ahead or behind.
 pub const WRONG_US: i64 = 30 * 86_400_000_000;
@@ -30,8 +30,7 @@ impl WallClock {
 pub struct Ages {
     /// The settings of the running process.
     retention: Retention,
-    /// When the log first reached each end.
-    reached_us: BTreeMap<u64, u64>,
+    pub growth: Growth,
     /// Log start and high watermark at the last look, if the node decided on trims then.
     last: Option<(u64, u64)>,
     /// Whether a client has asked to mark a cursor.
@@ -41,13 +40,6 @@ pub struct Ages {
 impl Ages {
     pub fn started(&mut self, retention: Retention) {
         (self.retention, self.last) = (retention, None);
-    }
-
-    /// The log has reached this end by now.
-    pub fn reached(&mut self, now_us: u64, end: u64) {
-        if self.reached_us.range(end..).next().is_none() {
-            self.reached_us.insert(end, now_us);
-        }
     }
 
     /// Checks the node's status after an event.
@@ -66,15 +58,14 @@ impl Ages {
 
     fn check_ends(&mut self, now_us: u64, decides: bool, ends: [u64; 3]) -> Checked {
         let [start, committed, end] = ends;
-        self.reached(now_us, end);
+        self.growth.note(end, now_us);
         let last = std::mem::replace(&mut self.last, decides.then_some((start, committed)));
         // A start at or beyond the committed blocks may come from a reset.
         let trims = last.is_some_and(|(before, committed)| before < start && start < committed);
         if !(decides && trims) || self.retention.trim_bytes.is_some() {
             return Ok(());
         }
-        let (_, got_us) = self.reached_us.range(start..).next().expect("just noted");
-        let (age_us, limit_us) = (now_us - got_us, self.retention.age_us);
+        let (age_us, limit_us) = (self.growth.age_us(start, now_us), self.retention.age_us);
         let is_old = limit_us.is_some_and(|limit_us| age_us >= limit_us);
         ensure(is_old, Name::TrimmedEarly, || {
             format!("the block before {start} was trimmed after {age_us} us, not {limit_us:?}")

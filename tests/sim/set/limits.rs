@@ -42,7 +42,7 @@ impl Segment {
     }
 }
 
-/// When a log first reached each end, on any node.
+/// When a log first reached each end.
 #[derive(Clone, Debug, Default)]
 pub struct Growth(BTreeMap<u64, u64>);
 
@@ -62,7 +62,7 @@ impl Growth {
             .for_each(|(_, at)| *at = at_us);
     }
 
-    fn age_us(&self, end: u64, now_us: u64) -> u64 {
+    pub fn age_us(&self, end: u64, now_us: u64) -> u64 {
         self.0.range(end..).next().map_or(0, |(_, at)| now_us - at)
     }
 }

@@ -100,8 +100,8 @@ pub struct Process {
     pub starved: VecDeque<Arrival>,
     /// When its pause ends.
     pub paused_until_us: Option<u64>,
-    /// When its last pause began, with all leaps of time until then.
-    pub paused_at_us: u64,
+    /// When it took its last event: with all leaps of time until then, and by its own clock.
+    pub last_event_us: Option<(u64, u64)>,
     /// It will pause after so many polls of its log, and for so long.
     pub pauses_after: Option<(u32, u64)>,
     /// Whether its recovery has ended.
@@ -372,8 +372,8 @@ impl Node {
         self.disk.set_segment_bytes(config.wal.segment_bytes);
         self.wall_clock.at_start_us = self.wall_clock.error_us;
         self.ages.started(config.wal.retention);
-        self.ages
-            .reached(now_us + self.clock_ahead_us, self.image.end());
+        let own_us = now_us + self.clock_ahead_us;
+        self.ages.growth.note(self.image.end(), own_us);
         let mut shard = ReplicatedLog::new(config, self.disk.files(), self.time(now_us));
         shard.set_summary(self.summary.clone());
         shard.audit_short_path();
@@ -388,7 +388,7 @@ impl Node {
             inbox: VecDeque::new(),
             starved: VecDeque::new(),
             paused_until_us: None,
-            paused_at_us: 0,
+            last_event_us: None,
             pauses_after: None,
             has_recovered: false,
             stopped: false,

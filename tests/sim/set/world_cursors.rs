@@ -244,12 +244,17 @@ impl World {
         )
     }
 
-    /// The blocks that a node closes as its pause ends hold only records from before the pause.
+    /// The blocks that a node closes as its pause ends hold only records of earlier events.
     pub fn note_late_growth(&mut self, node: usize) {
         let time = self.nodes[node].time(self.now_us);
         let process = self.process(node);
-        let (at_us, end) = (process.paused_at_us, process.shard.status(time).log_end);
-        if self.options.is_in_pool(self.nodes[node].shard) {
+        let Some((at_us, own_us)) = process.last_event_us else {
+            return;
+        };
+        let end = process.shard.status(time).log_end;
+        let at = &mut self.nodes[node];
+        at.ages.growth.backdate(end.0, own_us);
+        if self.options.is_in_pool(at.shard) {
             self.growth.backdate(end.0, at_us);
         }
     }

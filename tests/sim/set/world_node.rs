@@ -41,7 +41,10 @@ impl World {
             return Ok(());
         }
         self.detail(node, format_args!("<- {event:?}"));
+        let own_us = self.now_us + self.nodes[node].clock_ahead_us;
+        let now_us = (self.now_us + self.chaos.leaps_us, own_us);
         let process = self.process(node);
+        process.last_event_us = Some(now_us);
         // Even after a send that needs no poll, the event follows, so that seeds keep their course.
         let event = match event {
             Event::Sent { connection, bytes }
