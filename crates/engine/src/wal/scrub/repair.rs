@@ -7,8 +7,9 @@
 //!    intact block header). The CRC chain proves the fetched blocks up to it, so they are written.
 //! 2. A fetched block contradicts such a CRC, or has a later epoch than this log's last block:
 //!    nothing is written.
-//! 3. No CRC is known: the damage reaches past the fetched blocks. Write those known to be committed
-//!    on both members, and those with the locally known epoch: epoch and number identify a block.
+//! 3. No CRC is known: the damage reaches past the fetched blocks. Write those that are surely
+//!    committed on both members, and those with the locally known epoch, since epoch and number
+//!    identify a block.
 
 use super::damage::Site;
 use crate::faults::{Fault, active};
