@@ -15,8 +15,8 @@ use std::process::Command;
 
 #[test]
 fn the_root_holds_what_it_should() {
-    let expected = "Cargo.lock Cargo.toml LICENSE README.md benches clients crates docs examples \
-                    loadgen scripts src tests";
+    let expected = "CHANGELOG.md Cargo.lock Cargo.toml LICENSE README.md benches clients crates \
+                    docs examples loadgen scripts src tests";
     let tracked = tracked();
     let tops = tracked.iter().filter_map(|path| path.split('/').next());
     let tops = BTreeSet::from_iter(tops.filter(|top| !top.starts_with('.')));

@@ -7,12 +7,12 @@ use std::path::Path;
 
 use crate::{files, read, root};
 
-/// The paths of the README and of every page of the manual.
+/// The paths of the README, the changelog and every page of the manual.
 fn pages() -> Vec<String> {
     let mut pages = files("docs", |path| {
         path.extension().is_some_and(|end| end == "md")
     });
-    pages.push("README.md".to_owned());
+    pages.extend(["README.md", "CHANGELOG.md"].map(str::to_owned));
     pages
 }
 
