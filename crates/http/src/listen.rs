@@ -255,6 +255,11 @@ pub struct Bounded {
 }
 
 impl Bounded {
+    /// The address of the client.
+    pub fn peer_addr(&self) -> io::Result<std::net::SocketAddr> {
+        self.stream.peer_addr()
+    }
+
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if !self.evicted.is_terminated() {
             // An error means that the port was closed. The connection may finish its request.
