@@ -74,10 +74,10 @@ struct One {
     name: String,
     #[command(flatten)]
     place: Place,
-    /// The shard; default: 0 in the stream `default`, and all shards in any other.
+    /// Only this shard; default: all shards.
     #[arg(long, value_parser = whole(0, u16::MAX))]
     shard: Option<u16>,
-    /// All shards, as a group needs.
+    /// All shards, even if only shard 0 has this cursor so far.
     #[arg(long, conflicts_with = "shard")]
     all: bool,
 }
@@ -86,7 +86,8 @@ struct One {
 struct Set {
     #[command(flatten)]
     one: One,
-    /// The next record to read: an offset, `start`, `end`, or -N (N records before the end).
+    /// The next record to read: `start`, `end`, -N (N records before the end of each shard), or an
+    /// offset of one shard.
     #[arg(long, allow_negative_numbers = true, value_parser = position)]
     #[arg(required_unless_present = "from_time")]
     from: Option<Position>,
@@ -150,10 +151,7 @@ impl One {
     fn shards(&self, cursors: &Cursors) -> Range<u16> {
         match self.shard {
             Some(shard) => shard..shard + 1,
-            None if self.all || self.place.stream() != DEFAULT => {
-                0..cursors.cluster().leaders.len() as u16
-            }
-            None => 0..1,
+            None => 0..cursors.cluster().leaders.len() as u16,
         }
     }
 
@@ -220,13 +218,39 @@ fn delete(one: &One) -> Result<(), Failure> {
 }
 
 fn set(arguments: &Set) -> Result<(), Failure> {
-    let cursors = arguments.one.connect()?;
-    let mut shards = arguments.one.shards(&cursors);
-    if shards.len() > 1 && matches!(arguments.from, Some(Position::Offset(1..))) {
+    let one = &arguments.one;
+    let cursors = one.connect()?;
+    let mut shards = one.shards(&cursors);
+    if shards.len() > 1 && matches!(arguments.from, Some(Position::Offset(_))) {
         let text = "an offset in --from belongs to one shard; fix: name it with --shard";
         return Err(Failure::Input(text.to_owned()));
     }
+    if shards.len() > 1 && !one.all && one.place.stream() == DEFAULT {
+        refuse_if_only_on_first_shard(&cursors, &one.name)?;
+    }
     shards.try_for_each(|shard| set_at(arguments, &cursors, shard))
+}
+
+/// For a stream of several shards. The owner of such a cursor may know of no other shard, and would
+/// get all their old records, or let them be trimmed.
+pub(super) fn refuse_if_only_on_first_shard(cursors: &Cursors, name: &str) -> Result<(), Failure> {
+    let is_on = |shard| match cursors.get(shard, name) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(false),
+        found => found.map(|_| true),
+    };
+    if !is_on(0)? {
+        return Ok(());
+    }
+    let shards = cursors.cluster().leaders.len() as u16;
+    for shard in 1..shards {
+        if is_on(shard)? {
+            return Ok(());
+        }
+    }
+    Err(Failure::Input(format!(
+        "cursor {name} exists only on shard 0, but the stream has {shards} shards; fix: add \
+         --shard 0 to stay with that shard, or --all to extend the cursor to all shards"
+    )))
 }
 
 fn set_at(arguments: &Set, cursors: &Cursors, shard: u16) -> Result<(), Failure> {

@@ -1,11 +1,13 @@
-//! `millrace read`: records of one shard or of all, one line each.
+//! `millrace read`: the records of all shards or of one, one line each.
 //!
 //! It starts at the given position or time. It stops at `--to`, after `--count` records, or without
-//! `--follow` at the log's end. With one node it reads that node's copy; with several it reads at
-//! the leader. On a follower it waits for all records that were committed when the command began
-//! (`committed.rs`). All shards are read at their leaders. `read/output.rs` prints and commits.
+//! `--follow` at the log's end. Several shards are read at their leaders, and so is one shard if
+//! several nodes are named. Otherwise it reads the named node's copy. On a follower it waits for
+//! all records that were committed when the command began (`committed.rs`). `read/output.rs` prints
+//! and commits.
 
 mod output;
+mod sink;
 
 use super::append::{INTERRUPTED_CODE, catch_signals, is_interrupted};
 use super::committed::{Committed, EMPTY, behind, committed_end, readable_end};
@@ -15,6 +17,7 @@ use super::nodes::Nodes;
 use super::print::Format;
 use super::times::{milliseconds, time_us};
 use super::{Failure, MS_MOST};
+use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use millrace::client::Failure::OutOfRange;
 use millrace::client::driver::blocking::{Cursors, Reader};
@@ -34,7 +37,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const WAKE_EVERY: Duration = Duration::from_millis(250);
 /// The flags that only a read of a shard takes. clap waives `requires` beside a flag that excludes
 /// the required one, so whatever requires `--entry` must exclude them too.
-const OF_SHARD: [&str; 12] = [
+const OF_SHARD: [&str; 13] = [
+    "exec",
     "skip_missed",
     "stream",
     "all",
@@ -50,19 +54,22 @@ const OF_SHARD: [&str; 12] = [
 ];
 
 /// Arguments of `read`.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: Nodes,
-    /// The stream; default: `default`. Without --shard, all its shards are read.
+    /// The stream; default: `default`.
     #[arg(long, value_name = "NAME", value_parser = super::stream::name)]
     stream: Option<String>,
-    /// The shard; default: 0, unless --stream, --all or --group is given.
+    /// Only this shard; default: all shards, in turns. Order holds within each shard.
     #[arg(long, value_parser = whole(0, u16::MAX))]
     shard: Option<u16>,
-    /// Read all shards, in turns. Order holds within each shard.
+    /// Read all shards, even with a cursor that only shard 0 has so far.
     #[arg(long, conflicts_with = "shard")]
     all: bool,
+    /// No shard is named, but the stream has only one.
+    #[arg(skip)]
+    is_only_shard: bool,
     /// Divide all shards with the other readers of this group, and commit as with --cursor.
     #[arg(long, value_name = "NAME", value_parser = cursor::name)]
     #[arg(conflicts_with_all = ["shard", "cursor"])]
@@ -71,8 +78,8 @@ pub(super) struct Arguments {
     /// read. Not needed in a set, which has only one log per shard.
     #[arg(long, value_parser = whole(0, u32::MAX))]
     origin: Option<u32>,
-    /// Where to begin: an offset, `start` (the oldest record kept), `end` (only new records), or -N
-    /// (the last N records).
+    /// Where to begin: `start` (the oldest record kept), `end` (only new records), -N (the last N
+    /// records of each shard), or an offset of one shard.
     #[arg(long, default_value = "start", allow_negative_numbers = true, value_parser = position)]
     from: Position,
     /// Begin at the first record at or after this time: a date such as 2026-12-24T18:00:00Z, an
@@ -80,10 +87,14 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "TIME", conflicts_with = "from", value_parser = time_us)]
     #[arg(allow_hyphen_values = true)]
     from_time: Option<u64>,
-    /// Begin at the cursor of this name, and move it past the printed records.
-    /// A new cursor begins at --from or --from-time.
+    /// Begin at the cursor of this name, and move it past the printed records; in a pipe, once the
+    /// next program has read them. A new cursor begins at --from or --from-time.
     #[arg(long, value_name = "NAME", value_parser = cursor::name)]
     cursor: Option<String>,
+    /// Run this shell command for each list of records, with their lines as its input. The cursor
+    /// or group moves past a list only if the command exits with 0. Otherwise `read` fails.
+    #[arg(long, value_name = "COMMAND", value_parser = NonEmptyStringValueParser::new())]
+    exec: Option<String>,
     /// Print only the records with this key (an entry of the node's bucket), in time order, with
     /// their current labels. Needs node.admin.
     #[arg(long, value_name = "NAME", conflicts_with_all = OF_SHARD)]
@@ -119,7 +130,22 @@ pub(super) struct Arguments {
 
 impl Arguments {
     fn reads_all(&self) -> bool {
-        self.shard.is_none() && (self.all || self.stream.is_some() || self.group.is_some())
+        self.shard.is_none() && !self.is_only_shard
+    }
+
+    /// Asks whether the stream has only one shard, whose offsets then need no `--shard`.
+    fn with_shards_counted(&self) -> Result<Arguments, Failure> {
+        let mut arguments = self.clone();
+        let may_read_one = self.names_offset() || !self.all && self.stream.is_none();
+        if may_read_one && self.shard.is_none() && self.group.is_none() {
+            let cursors = Cursors::connect(&self.nodes.addresses, &self.cursors())?;
+            arguments.is_only_shard = cursors.cluster().leaders.len() == 1;
+        }
+        Ok(arguments)
+    }
+
+    fn names_offset(&self) -> bool {
+        self.to.is_some() || matches!(self.from, Position::Offset(_))
     }
 
     fn shard(&self) -> u16 {
@@ -221,6 +247,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
             patience,
         );
     }
+    let arguments = &arguments.with_shards_counted()?;
     let mut config = config(arguments);
     if arguments.follow {
         config = config.follow();
@@ -236,15 +263,15 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         open_one
     };
     let (mut reader, first, mut committed) = open(arguments, config)?;
-    if arguments.cursor().is_some() {
+    if arguments.cursor().is_some() || arguments.exec.is_some() {
         catch_signals();
         // SAFETY: sets no handler. A closed pipe must not end a worker that still holds shards.
         unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
     }
-    let mut output = Output::new(arguments);
+    let mut output = Output::new(arguments)?;
     let ended = print_all(arguments, first, &mut reader, &mut committed, &mut output);
     // What was read before a failure is printed too.
-    let flushed = output.flush(&reader);
+    let flushed = output.flush();
     let finished = match reader.finish() {
         Err(error) if error.kind() == ErrorKind::CursorTaken && arguments.group.is_some() => {
             eprintln!(
@@ -272,13 +299,25 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
 type Opened = (Reader, u64, Committed);
 
 fn open_all(arguments: &Arguments, config: ReaderConfig) -> Result<Opened, Failure> {
-    if arguments.to.is_some() || arguments.from.offset() > 0 {
+    if arguments.names_offset() {
         let fix = match arguments.group {
             Some(_) => "use --from-time and --count, or move the group with `millrace cursor set`",
             None => "name it with --shard, or use --from-time and --count",
         };
         let text = format!("an offset in --from or --to belongs to one shard; fix: {fix}");
         return Err(Failure::Input(text));
+    }
+    if let Some(name) = &arguments.cursor
+        && !arguments.all
+        && arguments.stream() == DEFAULT
+    {
+        let config = arguments.cursors();
+        let config = match arguments.origin {
+            Some(origin) => config.origin(origin),
+            None => config,
+        };
+        let cursors = Cursors::connect(&arguments.nodes.addresses, &config)?;
+        cursor::refuse_if_only_on_first_shard(&cursors, name)?;
     }
     let config = config.begin(match (arguments.from_time, arguments.from) {
         (Some(time_us), _) => Begin::Time(time_us),

@@ -124,7 +124,13 @@ fn a_read_at_a_follower_has_all_that_was_committed_before() {
         let address = set.address(node);
         prints(
             set,
-            &["read", "--node", &address, "--timeout-ms", "30000"],
+            &[
+                "read",
+                "--shard=0",
+                "--node",
+                &address,
+                "--timeout-ms=30000",
+            ],
             0,
         )
     };

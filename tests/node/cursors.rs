@@ -3,6 +3,7 @@
 //! `cursors/storage.rs` follows the table through segments, restarts and trims.
 //! `cursors/requests.rs` has requests that are repeated, late or refused.
 
+mod commands;
 mod requests;
 mod storage;
 
@@ -154,8 +155,11 @@ fn the_commands_read_list_set_and_delete() {
     assert_eq!(run("read --cursor billing"), "c\n");
     assert_eq!(run("read --cursor billing"), "");
     assert_eq!(run("read --cursor late --from -1"), "c\n");
-    run("cursor set billing --from 1");
-    fails(node.command("cursor set billing --from 4"), &["OutOfRange"]);
+    run("cursor set billing --shard 0 --from 1");
+    fails(
+        node.command("cursor set billing --shard 0 --from 4"),
+        &["OutOfRange"],
+    );
     fails(
         node.command("cursor set billing --shard 2 --from 0"),
         &["--shard"],
@@ -203,16 +207,20 @@ fn changes_need_the_right_cursors_and_marks_need_control() {
             node.file(name).display()
         ))
     };
-    succeeds(by(&node, "billing", "read --cursor billing"));
+    succeeds(by(&node, "billing", "read --cursor billing --shard 0"));
     assert!(succeeds(by(&node, "viewer", "cursor list")).contains("billing"));
     for (name, words, right) in [
-        ("viewer", "read --cursor billing", "`cursors`"),
-        ("viewer", "cursor delete billing", "`cursors`"),
-        ("billing", "cursor set other --from 0", "`cursors`"),
+        ("viewer", "read --cursor billing --shard 0", "`cursors`"),
+        ("viewer", "cursor delete billing --shard 0", "`cursors`"),
+        (
+            "billing",
+            "cursor set other --shard 0 --from 0",
+            "`cursors`",
+        ),
         ("billing", "cursor set billing --shard 1 --from 0", "`read`"),
         (
             "billing",
-            "cursor set billing --from 0 --trim-after 0s",
+            "cursor set billing --shard 0 --from 0 --trim-after 0s",
             "control",
         ),
     ] {
@@ -221,19 +229,33 @@ fn changes_need_the_right_cursors_and_marks_need_control() {
     succeeds(by(
         &node,
         "admin",
-        "cursor set billing --from 0 --trim-after 1h",
+        "cursor set billing --shard 0 --from 0 --trim-after 1h",
     ));
-    assert!(succeeds(by(&node, "billing", "cursor set billing --from end")).contains("1 h"));
+    assert!(
+        succeeds(by(
+            &node,
+            "billing",
+            "cursor set billing --shard 0 --from end"
+        ))
+        .contains("1 h")
+    );
     fails(
-        by(&node, "billing", "cursor set billing --from 0 --no-trim"),
+        by(
+            &node,
+            "billing",
+            "cursor set billing --shard 0 --from 0 --no-trim",
+        ),
         &["control"],
     );
-    fails(by(&node, "billing", "cursor delete billing"), &["control"]);
+    fails(
+        by(&node, "billing", "cursor delete billing --shard 0"),
+        &["control"],
+    );
     node.stop(1);
     node.set("node.admin_control = false");
     node.start_node(1);
     fails(
-        by(&node, "admin", "cursor delete billing"),
+        by(&node, "admin", "cursor delete billing --shard 0"),
         &["admin_control"],
     );
 }

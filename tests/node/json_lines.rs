@@ -53,7 +53,7 @@ fn read_piped_into_append_copies_records_exactly() {
     ];
     store(&cluster, records.clone().map(|record| record.shard(0)));
 
-    let mut read = cluster.command("read --format json");
+    let mut read = cluster.command("read --shard 0 --format json");
     let mut read = read.stdout(Stdio::piped()).spawn().unwrap();
     let mut copy = cluster.command("append --format json --shard 1 --timeout-ms 30000");
     assert_appended(&copy.stdin(read.stdout.take().unwrap()).output().unwrap());

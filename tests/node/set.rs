@@ -146,7 +146,8 @@ fn a_follower_without_its_leader_says_what_it_cannot_show() {
     assert!(known < 2000, "nothing is left to be committed");
     let ask = |more: &[&str]| {
         let mut command = millrace();
-        command.args(["read", "--node", &set.address(2)]).args(more);
+        command.args(["read", "--shard=0", "--node", &set.address(2)]);
+        command.args(more);
         let output = finish(command);
         (output.status.code(), text(&output.stderr), output.stdout)
     };

@@ -86,7 +86,7 @@ fn the_manual_lists_exactly_the_metrics(set: &Cluster) {
 
 fn add_a_cursor(set: &Cluster) {
     set.finalize();
-    crate::support::succeeds(set.command("cursor set billing --from start"));
+    crate::support::succeeds(set.command("cursor set billing --shard 0 --from start"));
 }
 
 /// Read from the source, because a node serves some of them only while forwarding fails.

@@ -42,7 +42,7 @@ fn fill_and_drain(mut set: Cluster, small: &[usize]) {
         symlink(disk.directory.join("data"), set.data(*node)).unwrap();
     }
     set = set.founded();
-    succeeds(set.command("cursor set queue --from 0 --trim-after 0s"));
+    succeeds(set.command("cursor set queue --from start --trim-after 0s"));
     let config = ProducerConfig::new().timeout(Duration::from_secs(2));
     let append = || {
         let producer = Producer::connect(set.addresses(), &config).unwrap();
@@ -96,7 +96,7 @@ fn a_node_starts_on_a_disk_without_a_free_byte_and_its_queue_drains() {
     fs::create_dir(disk.directory.join("data")).unwrap();
     symlink(disk.directory.join("data"), node.data(1)).unwrap();
     node = node.founded();
-    succeeds(node.command("cursor set queue --from 0 --trim-after 0s"));
+    succeeds(node.command("cursor set queue --from start --trim-after 0s"));
     node.append(0..3000);
     node.stop_all();
     let mut ballast = fs::File::create(disk.directory.join("ballast")).unwrap();

@@ -109,7 +109,7 @@ fn text_of(error: &Error) -> String {
         text = text.replace(other, python);
     }
     if let Some(Failure::Truncated { last_common }) = error.failure() {
-        let command = format!("millrace read --from {last_common}");
+        let command = format!("millrace read --shard N --from {last_common}");
         text = text.replace(&command, &format!("seek({last_common}, shard=...)"));
     }
     text

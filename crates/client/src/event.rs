@@ -269,7 +269,7 @@ impl Failure {
                 f,
                 "records already read were truncated from this node's log, which differs from \
                  {last_common} on; fix: discard the records from that offset on, then seek to \
-                 it (`millrace read --from {last_common}`)"
+                 it (`millrace read --shard N --from {last_common}`)"
             ),
             Failure::OutOfRange { offset, start, end } => write!(
                 f,

@@ -299,7 +299,7 @@ fn short_lived_producers_without_keys_use_all_shards() {
 fn the_command_leaves_its_group_when_its_pipe_closes() {
     let node = Cluster::new(1).shards(1).started();
     node.append(0..5);
-    let mut command = node.command("read --all --group billing --follow");
+    let mut command = node.command("read --group billing --follow");
     command.stdout(std::io::pipe().unwrap().1);
     let mut process = Process::start(&mut command).unwrap();
     // Another test's child may hold the pipe for a moment, so the first write may pass.
@@ -311,7 +311,7 @@ fn the_command_leaves_its_group_when_its_pipe_closes() {
     });
     assert_eq!(cursors(&node).workers(0, "billing").unwrap(), 0);
     assert!(!rest_of(&mut node.reader(worker())).is_empty());
-    succeeds(node.command("cursor delete billing --all"));
+    succeeds(node.command("cursor delete billing"));
 }
 
 #[test]
@@ -361,16 +361,13 @@ fn the_command_commits_within_a_batch_that_a_slow_pipe_holds_up() {
     let (mut pipe, output) = std::io::pipe().unwrap();
     let _process = Process::start(node.command("read --group billing").stdout(output)).unwrap();
     let (cursors, mut lines) = (cursors(&node), 0);
-    wait_until("the cursor passes what the pipe holds", || {
+    wait_until("the cursor passes what has left the pipe", || {
         if lines < 700 {
             pipe.read_exact(&mut [0; 2500]).unwrap();
             lines += 5;
         }
         let offset = cursors.get(0, "billing").unwrap().offset.0;
-        assert!(
-            offset <= lines + 65_536 / 500,
-            "{offset} lines are not printed yet"
-        );
+        assert!(offset <= lines, "{offset} lines are not read yet");
         offset > 200
     });
 }

@@ -162,7 +162,7 @@ fn the_list_of_cursors_names_the_shard_that_it_lacks() {
         .with("cluster.kind = 'mesh'")
         .founded();
     assert!(
-        finish(mesh.command("cursor set billing --origin 1 --from 0"))
+        finish(mesh.command("cursor set billing --origin 1 --from start"))
             .status
             .success()
     );

@@ -323,6 +323,7 @@ impl Steps<'_> {
             let mut command = Command::new(cluster.paths().bin.join("millrace"));
             command.args([
                 "read",
+                "--shard=0",
                 "--node",
                 &address.to_string(),
                 "--to",
