@@ -33,7 +33,7 @@ pub async fn produce(address: &str, count: u32) -> Result<u32, Error> {
             Err(error) => eprintln!("not appended: {error}"),
         }
     }
-    producer.close().await;
+    producer.close().await?;
     Ok(acked)
 }
 

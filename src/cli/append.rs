@@ -253,7 +253,8 @@ impl Router<'_> {
     /// Closes the producers, which resolves all pending appends.
     fn close(self) -> thread::JoinHandle<()> {
         let all = self.others.into_values().chain([self.own]);
-        thread::spawn(move || all.for_each(|it| it.producer.close()))
+        // The caller counts each record's outcome.
+        thread::spawn(move || all.for_each(|it| _ = it.producer.close()))
     }
 }
 

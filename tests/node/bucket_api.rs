@@ -179,7 +179,7 @@ fn programs_that_append_write_to_the_same_entries() {
     // Acknowledged, and not the record of that time: the first one stays.
     let other = NewRecord::new("other").key("cam").timestamp_us(400);
     producer.send(other).unwrap().wait().unwrap();
-    producer.close();
+    producer.close().unwrap();
     wait_until("the record arrives", || {
         case.read("cam?ts=400").status == 200
     });

@@ -114,7 +114,7 @@ fn a_reader_never_goes_back_over_a_restart() {
             let record = NewRecord::new(format!("{round} {number}")).shard(0);
             producer.send(record).expect("there is room");
         }
-        producer.flush();
+        producer.flush().unwrap();
         seen.extend(all(&mut reader));
         one.restart();
         seen.extend(all(&mut reader));
@@ -133,7 +133,7 @@ fn a_reader_begins_at_a_time() {
         let record = NewRecord::new(number.to_string()).timestamp_us(1000 * number);
         producer.send(record.shard(0)).unwrap();
     }
-    producer.close();
+    producer.close().unwrap();
     let mut reader = one.reader(ReaderConfig::new(0).from_time_us(7001));
     let expected: Vec<String> = (8..20).map(|number| number.to_string()).collect();
     assert_eq!(values(&all(&mut reader)), expected);
@@ -149,7 +149,7 @@ fn batches_keep_to_the_clusters_number_of_records() {
     let sent: Vec<_> = (0..120)
         .map(|number| producer.send(record(number)).unwrap())
         .collect();
-    producer.flush();
+    producer.flush().unwrap();
     let batches: BTreeSet<u64> = sent
         .into_iter()
         .map(|one| one.wait().unwrap().batch.0)
@@ -170,7 +170,7 @@ fn the_blocking_client_works_inside_a_runtime() {
         for pending in sent {
             pending.wait().unwrap();
         }
-        producer.close();
+        producer.close().unwrap();
         assert!(last.poll().unwrap().is_ok() && last.poll().is_none());
         assert_eq!(all(&mut one.reader(ReaderConfig::new(0))).len(), 500);
     });
@@ -406,7 +406,7 @@ fn compressed_batches_cross_the_set_as_they_are() {
         for pending in sent.collect::<Result<Vec<_>, _>>().unwrap() {
             pending.wait().expect("it is acked by a majority");
         }
-        producer.close();
+        producer.close().unwrap();
         let after = sent_bytes(&set);
         grown.push([after[0] - before[0], after[1] - before[1]]);
         before = after;
@@ -469,7 +469,7 @@ fn a_transaction_is_appended_whole_or_not_at_all() {
     });
     assert_eq!(runtime.block_on(task).unwrap().unwrap().offset.0, 4);
 
-    producer.close();
+    producer.close().unwrap();
     one.restart();
     let mut reader = one.reader(ReaderConfig::new(0).level(ReadLevel::Local));
     let batches = std::iter::from_fn(|| reader.next_batch().unwrap());

@@ -201,7 +201,7 @@ fn a_client_that_knows_its_way_is_never_handed_over() {
     set.kill(2);
     set.start_node(2);
     append_ten_to_each(&producer);
-    producer.close();
+    producer.close().unwrap();
     let mut load = crate::support::loadgen::loadgen();
     let addresses: Vec<String> = set.addresses();
     load.args(["run", "--seconds", "0.5", "--warmup", "0", "--rate", "2000"])
@@ -227,7 +227,7 @@ fn append_ten_to_each(producer: &Producer) {
             producer.send(record).expect("there is room");
         }
     }
-    producer.flush();
+    producer.flush().unwrap();
 }
 
 /// Records that a reader finds through a node.

@@ -114,7 +114,7 @@ fn only_the_last_clone_closes_a_producer() {
     let first = producer.send("one".into()).unwrap();
     drop(dropped);
     assert!(first.poll().is_none(), "the batch still lingers");
-    closed.close();
+    closed.close().unwrap();
     assert!(first.poll().is_some_and(|outcome| outcome.is_ok()));
     let second = producer.send("two".into()).unwrap();
     drop(producer);

@@ -36,11 +36,36 @@ fn each_failure_is_reported_once() {
     let (awaited, kept) = (send(), send());
     (0..1000).for_each(|_| drop(send()));
     wait_until("the dropped records are reported", || reported() == 1000);
-    producer.flush();
+    assert!(producer.flush().is_err());
     assert!(awaited.wait().is_err());
     assert_eq!(reported(), 1000);
     drop(kept);
     assert_eq!(reported(), 1001);
+}
+
+#[test]
+fn flush_and_close_return_the_failures_that_no_pending_has_returned() {
+    let cluster = Cluster::start(1);
+    let (config, _) = counting(Duration::from_millis(200));
+    let producer = blocking::Producer::connect(cluster.address(1), &config).unwrap();
+    cluster.node(1).freeze();
+    let send = || producer.send("x".into()).unwrap();
+    let send_many = || producer.send_many(["a", "b"]).unwrap();
+
+    let (one, many) = (send(), send_many());
+    assert!(one.wait().is_err() && many.wait().is_err());
+    producer.flush().expect("both failures were seen");
+
+    let (seen, kept) = (send(), send());
+    assert!(seen.wait().is_err());
+    assert!(producer.flush().is_err(), "one record of the batch is left");
+    assert!(kept.wait().is_err());
+    producer.flush().expect("a failure is returned once");
+
+    drop(send_many());
+    assert!(producer.flush_within(NEVER));
+    assert!(producer.clone().close().is_err());
+    assert!(producer.finish().is_err(), "it knows all failures");
 }
 
 #[test]

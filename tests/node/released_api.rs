@@ -4,12 +4,14 @@
 //! new variant or field breaks the build. `released_api/` holds the released examples, unchanged.
 
 #[allow(dead_code, reason = "`main` is not called")]
+#[allow(unused_must_use, reason = "`close` returned nothing")]
 #[rustfmt::skip]
 mod blocking;
 #[allow(dead_code, reason = "`main` is not called")]
 #[rustfmt::skip]
 mod consume_tokio;
 #[allow(dead_code, reason = "`main` is not called")]
+#[allow(unused_must_use, reason = "`close` returned nothing")]
 #[rustfmt::skip]
 mod produce_tokio;
 
@@ -153,8 +155,8 @@ fn released_types_can_be_matched_and_taken_apart() {
     assert_eq!((shard, offset, batch), (ShardId(0), Offset(0), Offset(0)));
     let refused = producer.send(NewRecord::new("").shard(4)).unwrap_err();
     assert_eq!(describe(refused), "shard 4 of 1");
-    let () = producer.flush();
-    let () = producer.close();
+    producer.flush().unwrap();
+    producer.close().unwrap();
 
     let mut reader = Reader::connect(cluster.addresses(), &ReaderConfig::new(0)).unwrap();
     let message = reader.next_record().unwrap().unwrap();

@@ -127,7 +127,7 @@ fn a_shard_is_promoted_to_another_node() {
     });
     println!("{produced} records of a producer, none failed");
     assert!(produced > 0);
-    producer.close();
+    producer.close().unwrap();
     // The first node leads no more, and knows who does.
     let output = promote("3", 1);
     let said = text(&output.stdout) + &text(&output.stderr);

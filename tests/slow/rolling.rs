@@ -102,7 +102,7 @@ fn a_rolling_restart_fails_no_append() {
             assert!(seen.acked > 10);
         }
     });
-    producers.into_iter().for_each(Producer::close);
+    producers.into_iter().for_each(|it| it.close().unwrap());
     cluster.wait_until_equal();
     cluster.stop_all();
 }

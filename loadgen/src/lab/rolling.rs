@@ -292,7 +292,8 @@ fn load(
             let due = begin + Duration::from_micros(number * 1_000_000 / rate);
             thread::sleep(due.saturating_duration_since(Instant::now()));
         }
-        producer.close();
+        // The other thread counts the failures.
+        let _ = producer.close();
         drop(sent);
         acks.join().expect("a panic ends it")
     }))

@@ -165,16 +165,20 @@ impl Producer {
         Transaction(self.inner.transaction(shard))
     }
 
-    /// Sends all open batches now. Waits until every record sent so far has an outcome, successful
-    /// or not. The producer's timeout limits the wait.
-    pub fn flush(&self) {
-        wait(self.inner.flush());
+    /// Sends all open batches now, and waits until every record sent so far has an outcome. The
+    /// producer's timeout limits the wait.
+    ///
+    /// It fails if a record of any clone has failed since the last `flush`, unless its [`Pending`]
+    /// has returned that failure. The producer stays usable.
+    pub fn flush(&self) -> Result<(), Error> {
+        wait(self.inner.flush())
     }
 
-    /// Like [`flush`](Producer::flush), but waits at most `most`. Returns whether every record has
-    /// its outcome. The producer goes on sending the others.
+    /// Sends all open batches now, and waits at most `most`. Returns whether every record has its
+    /// outcome; a later [`flush`](Producer::flush) returns the failures. The others stay queued.
     pub fn flush_within(&self, most: Duration) -> bool {
-        wait_until(self.inner.flush(), Instant::now().checked_add(most)).is_some()
+        let outcomes = self.inner.wait_for_outcomes();
+        wait_until(outcomes, Instant::now().checked_add(most)).is_some()
     }
 
     /// How many records have no outcome yet. A transaction counts as one.
@@ -182,10 +186,9 @@ impl Producer {
         self.inner.held_records()
     }
 
-    /// Flushes, and closes the connections if this is the last clone. It reports no failure;
-    /// [`finish`](Producer::finish) does.
-    pub fn close(self) {
-        self.flush();
+    /// Like [`flush`](Producer::flush), and closes the connections if this is the last clone.
+    pub fn close(self) -> Result<(), Error> {
+        self.flush()
     }
 
     /// Like [`close`](Producer::close), but returns the first failure since `connect`.
@@ -215,7 +218,7 @@ impl fmt::Debug for Producer {
 
 impl Drop for Closer {
     fn drop(&mut self) {
-        wait(self.producer.flush());
+        wait(self.producer.wait_for_outcomes());
     }
 }
 

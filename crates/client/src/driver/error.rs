@@ -94,7 +94,7 @@ pub enum ErrorKind {
 }
 
 impl ErrorKind {
-    fn of_failure(failure: &Failure) -> ErrorKind {
+    pub(super) fn of_failure(failure: &Failure) -> ErrorKind {
         match failure {
             Failure::Refused { code, .. } => code.map_or(ErrorKind::Other, ErrorKind::of_code),
             Failure::NotTaken { code, .. } if *code == Some(Code::NoSpace) => ErrorKind::LogFull,

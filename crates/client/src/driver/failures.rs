@@ -1,15 +1,16 @@
 //! Reports the failures of a producer that the application would not see otherwise.
 //!
 //! A failed record is reported once: by its `Pending`, or else to the producer's handler when that
-//! `Pending` is dropped. The default handler writes to standard error.
+//! `Pending` is dropped. The default handler writes to standard error. The next `flush` or
+//! `close` fails too, so that the program cannot miss it.
 
-use super::error::Error;
+use super::error::{Error, ErrorKind};
 use crate::Failure;
 use millrace_wire::limits::FAILURE_LINE_EVERY_US;
 use std::fmt;
 use std::io::{self, Write};
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 type Callback = dyn Fn(Error, usize) + Send + Sync;
@@ -48,6 +49,43 @@ impl fmt::Debug for Handler {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Handler").finish_non_exhaustive()
     }
+}
+
+/// The failed records that no `Pending` has returned: for each kind of error, the first failure
+/// and the number of records.
+#[derive(Default)]
+pub(super) struct Unreturned(Mutex<Vec<(Failure, u64)>>);
+
+impl Unreturned {
+    pub(super) fn add(&self, failure: &Failure, records: u32) {
+        let mut kinds = self.kinds();
+        match kinds.iter_mut().find(|it| is_same_kind(&it.0, failure)) {
+            Some((_, count)) => *count += u64::from(records),
+            None => kinds.push((failure.clone(), records.into())),
+        }
+    }
+
+    #[cold]
+    pub(super) fn remove(&self, failure: &Failure, records: u32) {
+        self.kinds().retain_mut(|(first, count)| {
+            if is_same_kind(first, failure) {
+                *count -= u64::from(records);
+            }
+            *count > 0
+        });
+    }
+
+    pub(super) fn first(&self) -> Option<Failure> {
+        self.kinds().first().map(|(failure, _)| failure.clone())
+    }
+
+    fn kinds(&self) -> MutexGuard<'_, Vec<(Failure, u64)>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn is_same_kind(one: &Failure, other: &Failure) -> bool {
+    ErrorKind::of_failure(one) == ErrorKind::of_failure(other)
 }
 
 /// Writes failures to standard error: the first at once, then a sum now and then and at the end.

@@ -2,11 +2,11 @@
 //!
 //! A batch has one outcome, which the `Pending`s of its records share. So a record costs no
 //! allocation, and an ack wakes only the tasks that wait. A failure that no `Pending` returns goes
-//! to the handler of `failures.rs`.
+//! to the handler of `failures.rs`, and to the next `flush`.
 
 use super::Ack;
 use super::error::Error;
-use super::failures::Handler;
+use super::failures::{Handler, Unreturned};
 use crate::{Done, Failure};
 use millrace_wire::types::{Offset, ShardId};
 use std::fmt;
@@ -15,8 +15,14 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::task::{Context, Poll, Waker, ready};
 
-/// Where a batch begins, or its failure and who gets the report of it.
-type Outcome = Result<(ShardId, Offset), (Failure, Option<Handler>)>;
+/// Where a batch begins, or its failure.
+type Outcome = Result<(ShardId, Offset), (Failure, Option<Reporting>)>;
+
+/// Who learns of a failure that no `Pending` returns.
+struct Reporting {
+    handler: Handler,
+    unreturned: Arc<Unreturned>,
+}
 
 #[derive(Default)]
 struct Batch {
@@ -34,10 +40,10 @@ impl Batch {
 
 impl Drop for Batch {
     fn drop(&mut self) {
-        if let Some(Err((failure, Some(handler)))) = self.outcome.get()
+        if let Some(Err((failure, Some(reporting)))) = self.outcome.get()
             && let unseen @ 1.. = *self.unseen.get_mut()
         {
-            handler.report(failure, unseen);
+            reporting.handler.report(failure, unseen);
         }
     }
 }
@@ -72,6 +78,8 @@ pub(super) struct Outcomes {
     pub(super) held_records: usize,
     pub(super) first_failure: Option<Failure>,
     pub(super) handler: Handler,
+    /// The failures since the last `flush`.
+    pub(super) unreturned: Arc<Unreturned>,
 }
 
 impl Outcomes {
@@ -107,7 +115,12 @@ impl Outcomes {
                     Some((_, count)) => *count += dropped,
                     None => unseen.push((failure.clone(), dropped)),
                 }
-                (failure, Some(self.handler.clone()))
+                self.unreturned.add(&failure, *records);
+                let reporting = Reporting {
+                    handler: self.handler.clone(),
+                    unreturned: Arc::clone(&self.unreturned),
+                };
+                (failure, Some(reporting))
             });
             batch.outcome.get_or_init(|| outcome);
         }
@@ -135,8 +148,16 @@ impl Pending {
     #[inline]
     pub(super) fn take(&mut self) -> Option<Result<Ack, Error>> {
         let outcome = self.peek()?.map_err(|failure| failure.clone().into());
-        self.unseen = 0;
+        self.mark_seen();
         Some(outcome)
+    }
+
+    #[inline]
+    fn mark_seen(&mut self) {
+        let records = std::mem::take(&mut self.unseen);
+        if let Some(Err((failure, Some(reporting)))) = self.batch.outcome.get() {
+            reporting.unreturned.remove(failure, records);
+        }
     }
 
     /// Gives its first `records` a `Pending` of their own.
@@ -336,7 +357,7 @@ impl Future for PendingBulk {
             let is_refused = matches!(part.peek(), Some(Err(own)) if !own.is_unknown());
             // `Unknown` hides the cause of a refusal, so the handler must get it.
             if !(may_be_in && is_refused) {
-                part.unseen = 0;
+                part.mark_seen();
             }
         }
         Poll::Ready(outcome)

@@ -213,18 +213,31 @@ impl Producer {
         Some(pushed)
     }
 
-    /// Sends all open batches now. Waits until every record sent so far has an outcome, successful
-    /// or not. The producer's timeout limits the wait.
-    pub async fn flush(&self) {
+    /// Sends all open batches now, and waits until every record sent so far has an outcome. The
+    /// producer's timeout limits the wait.
+    ///
+    /// It fails if a record of any clone has failed since the last `flush`, unless its [`Pending`]
+    /// has returned that failure. The producer stays usable.
+    pub async fn flush(&self) -> Result<(), Error> {
+        self.wait_for_outcomes().await;
+        let unreturned = std::mem::take(&mut self.engine.lock().outcomes.unreturned);
+        unreturned.first().map_or(Ok(()), |it| Err(it.into()))
+    }
+
+    /// Like [`flush`](Producer::flush), but leaves the failures to a later call.
+    #[doc(hidden)]
+    pub async fn wait_for_outcomes(&self) {
         let flush = self.engine.call(Producing::flush);
         let flushed = |core: &mut Locked| core.session.is_flushed(flush).then_some(());
         self.engine.until(flushed).await;
     }
 
-    /// Like [`flush`](Producer::flush), but waits at most `most`. Returns whether every record has
-    /// its outcome. The producer goes on sending the others.
+    /// Sends all open batches now, and waits at most `most`. Returns whether every record has its
+    /// outcome; a later [`flush`](Producer::flush) returns the failures. The others stay queued.
     pub async fn flush_within(&self, most: Duration) -> bool {
-        tokio::time::timeout(most, self.flush()).await.is_ok()
+        tokio::time::timeout(most, self.wait_for_outcomes())
+            .await
+            .is_ok()
     }
 
     /// How many records have no outcome yet. A transaction counts as one.
@@ -232,10 +245,9 @@ impl Producer {
         self.engine.lock().outcomes.held_records
     }
 
-    /// Flushes, and closes the connections if this is the last clone. It reports no failure;
-    /// [`finish`](Producer::finish) does.
-    pub async fn close(self) {
-        self.flush().await;
+    /// Like [`flush`](Producer::flush), and closes the connections if this is the last clone.
+    pub async fn close(self) -> Result<(), Error> {
+        self.flush().await
     }
 
     /// Like [`close`](Producer::close), but returns the first failure since `connect`.
@@ -244,7 +256,7 @@ impl Producer {
     /// difference whether a record's [`Pending`] was awaited or dropped. An error that `send`
     /// itself returned is not repeated.
     pub async fn finish(self) -> Result<(), Error> {
-        self.flush().await;
+        self.wait_for_outcomes().await;
         self.first_failure()
     }
 

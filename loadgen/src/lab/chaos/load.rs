@@ -204,7 +204,8 @@ impl Maker {
             self.collect();
             thread::sleep(STEP);
         }
-        self.client.flush();
+        // `collect` notes each record's outcome.
+        let _ = self.client.flush();
         self.collect();
         Producer {
             number: self.number,
