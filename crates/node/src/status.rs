@@ -11,6 +11,7 @@ mod bucket;
 pub mod cluster;
 mod counters;
 mod kafka;
+pub mod lag;
 pub mod problems;
 #[cfg(test)]
 pub(crate) mod samples;

@@ -1,4 +1,6 @@
 //! `millrace cursor list`: the cursors of every stream and shard that the caller may read.
+//!
+//! A group also gets a row for each shard that it has not taken yet (`status/lag.rs` of the node).
 
 use super::{List, Place, span};
 use crate::cli::credentials::credentials;
@@ -9,7 +11,9 @@ use millrace::blocking::Streams;
 use millrace::client::driver::blocking::Cursors;
 use millrace::client::driver::{ClientError, Cursor, ErrorKind};
 use millrace::limits::CLIENT_IN_FLIGHT;
+use millrace::status::lag::of_whole_stream;
 use millrace::wire::streams::DEFAULT;
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::thread;
 use std::time::{Duration, SystemTime};
@@ -18,9 +22,17 @@ struct Row {
     stream: String,
     origin: u32,
     /// What the table calls its shard.
-    shard: String,
-    cursor: Cursor,
+    shard_name: String,
+    shard: u16,
+    name: String,
+    offset: u64,
+    lag: u64,
+    /// None in a shard that the group has not taken yet.
+    cursor: Option<Cursor>,
 }
+
+/// A shard's cursors.
+type Listed = (u16, Result<Vec<Cursor>, ClientError>);
 
 #[derive(Default)]
 struct Found {
@@ -44,9 +56,7 @@ pub(super) fn run(arguments: &List) -> Result<(), Failure> {
         Some(_) => eprintln!("millrace: shards that the caller may not read are left out"),
         None => {}
     }
-    found
-        .rows
-        .sort_by(|one, two| one.cursor.name.cmp(&two.cursor.name));
+    found.rows.sort_by(|one, two| one.name.cmp(&two.name));
     if arguments.json {
         found.rows.iter().try_for_each(print_json)?;
     } else {
@@ -110,26 +120,46 @@ impl Found {
         let shards = shard.map_or(0..cluster.leaders.len() as u16, |it| it..it + 1);
         for origin in origins.filter(|it| place.origin.is_none_or(|named| named == *it)) {
             let cursors = place.connect(Some(origin), None)?;
-            for (shard, listed) in list_each(&cursors, shards.clone()) {
-                let (noun, shard) = if self.is_mesh {
+            let listed = list_each(&cursors, shards.clone());
+            let groups = groups(&cursors, &listed);
+            for (shard, listed) in listed {
+                let (noun, shard_name) = if self.is_mesh {
                     ("log", format!("{origin}-{shard}"))
                 } else {
                     ("shard", format!("{prefix}{shard}"))
                 };
-                match listed {
-                    Ok(all) => self.rows.extend(all.into_iter().map(|cursor| Row {
-                        stream: place.stream().to_owned(),
-                        origin,
-                        shard: shard.clone(),
-                        cursor,
-                    })),
+                let row = |name, offset, lag, cursor| Row {
+                    stream: place.stream().to_owned(),
+                    origin,
+                    shard_name: shard_name.clone(),
+                    shard,
+                    name,
+                    offset,
+                    lag,
+                    cursor,
+                };
+                let rows = listed.and_then(|all| {
+                    let (mut rows, mut untaken) = (Vec::new(), groups.clone());
+                    for it in all {
+                        untaken.remove(&it.name);
+                        rows.push(row(it.name.clone(), it.offset.0, it.lag, Some(it)));
+                    }
+                    if !untaken.is_empty() {
+                        let Range { start, end } = cursors.offsets(shard)?;
+                        let lag = end.saturating_sub(start);
+                        rows.extend(untaken.into_iter().map(|it| row(it, start, lag, None)));
+                    }
+                    Ok(rows)
+                });
+                match rows {
+                    Ok(rows) => self.rows.extend(rows),
                     Err(error) if error.kind() == ErrorKind::PermissionDenied => {
                         self.denied = Some(error);
                         continue;
                     }
                     Err(error) if error.kind() == ErrorKind::Unavailable => self
                         .lacking
-                        .push((format!("{noun} {shard}"), error.to_string())),
+                        .push((format!("{noun} {shard_name}"), error.to_string())),
                     Err(error) => return Err(error.into()),
                 }
                 self.is_allowed = true;
@@ -139,11 +169,21 @@ impl Found {
     }
 }
 
+/// The names that read the whole stream.
+fn groups(cursors: &Cursors, listed: &[Listed]) -> BTreeSet<String> {
+    let all = || listed.iter().flat_map(|(_, it)| it.iter().flatten());
+    let mut groups = of_whole_stream(all().map(|it| (&*it.name, it.is_released)));
+    if let [(0, Ok(_)), _, ..] = listed {
+        let others = Vec::from_iter(all().map(|it| &*it.name).filter(|it| !groups.contains(it)));
+        // Only a caller with the right to that cursor may ask.
+        let has_workers = |name: &&str| cursors.workers(0, name).is_ok_and(|it| it > 0);
+        groups.extend(others.into_iter().filter(has_workers));
+    }
+    groups.into_iter().map(str::to_owned).collect()
+}
+
 /// Asks many shards at once, so that those without a leader share one timeout.
-fn list_each(
-    cursors: &Cursors,
-    shards: Range<u16>,
-) -> Vec<(u16, Result<Vec<Cursor>, ClientError>)> {
+fn list_each(cursors: &Cursors, shards: Range<u16>) -> Vec<Listed> {
     let shards: Vec<u16> = shards.collect();
     let ask = |some: &[u16]| {
         thread::scope(|scope| {
@@ -156,45 +196,39 @@ fn list_each(
     shards.chunks(CLIENT_IN_FLIGHT).flat_map(ask).collect()
 }
 
-fn print_json(
-    Row {
-        stream,
-        origin,
-        cursor,
-        ..
-    }: &Row,
-) -> std::io::Result<()> {
+fn print_json(row: &Row) -> std::io::Result<()> {
+    let cursor = row.cursor.as_ref();
     let line = serde_json::json!({
-        "name": cursor.name,
-        "stream": stream,
-        "origin": origin,
-        "shard": cursor.shard.0,
-        "offset": cursor.offset.0,
-        "lag": cursor.lag,
-        "missed": cursor.missed,
-        "moved_us": cursor.moved_us,
-        "trim_after_s": cursor.trim_after.map(|it| it.as_secs()),
+        "name": row.name,
+        "stream": row.stream,
+        "origin": row.origin,
+        "shard": row.shard,
+        "offset": row.offset,
+        "lag": row.lag,
+        "taken": cursor.is_some(),
+        "missed": cursor.map_or(0, |it| it.missed),
+        "moved_us": cursor.map_or(0, |it| it.moved_us),
+        "trim_after_s": cursor.and_then(|it| it.trim_after).map(|it| it.as_secs()),
     });
     say(format_args!("{line}"))
 }
 
-fn cells(Row { shard, cursor, .. }: &Row) -> Vec<String> {
+fn cells(row: &Row) -> Vec<String> {
+    let (name, shard, lag) = (
+        row.name.clone(),
+        row.shard_name.clone(),
+        row.lag.to_string(),
+    );
+    let Some(cursor) = &row.cursor else {
+        let [none, never, note] = ["-", "never", "not taken yet"].map(str::to_owned);
+        return vec![name, shard, none, lag, never, note];
+    };
     let moved = SystemTime::UNIX_EPOCH + Duration::from_micros(cursor.moved_us);
+    let moved = format!("{} ago", span(moved.elapsed().unwrap_or_default()));
     let missed = (cursor.missed > 0).then(|| format!("missed {} records", cursor.missed));
     let trims = cursor
         .trim_after
         .map(|it| format!("trims after {}", span(it)));
-
-    vec![
-        cursor.name.clone(),
-        shard.clone(),
-        cursor.offset.to_string(),
-        cursor.lag.to_string(),
-        format!("{} ago", span(moved.elapsed().unwrap_or_default())),
-        missed
-            .into_iter()
-            .chain(trims)
-            .collect::<Vec<_>>()
-            .join(", "),
-    ]
+    let notes = Vec::from_iter(missed.into_iter().chain(trims)).join(", ");
+    vec![name, shard, row.offset.to_string(), lag, moved, notes]
 }

@@ -4,6 +4,7 @@ use crate::cli::say;
 use crate::cli::table::{age, aligned, bytes, cell};
 use millrace::operator::text::{bytes_to_move, progress, role_in_star};
 use millrace::status::cluster::{AskedNode, BEHIND_S, Cluster, LogKey, NoStatus, is_behind};
+use millrace::status::lag::untaken;
 use millrace::status_json::{Link, LinkState, Log, MirrorState, Role};
 use std::collections::BTreeMap;
 use std::io;
@@ -182,6 +183,16 @@ fn print_moves(cluster: &Cluster) -> io::Result<()> {
     }
 }
 
+/// One copy of each log: the leader's, or else the best.
+fn leading_copies(cluster: &Cluster) -> Vec<&Log> {
+    let copy = |log| {
+        cluster
+            .leader(log)
+            .map_or(cluster.best_copy(log), |it| cluster.replica(it, log))
+    };
+    cluster.logs().into_iter().filter_map(copy).collect()
+}
+
 /// The groups that have workers. Without any, a group is just its cursors.
 fn print_groups(cluster: &Cluster) -> io::Result<()> {
     let mut lines = vec![
@@ -189,12 +200,7 @@ fn print_groups(cluster: &Cluster) -> io::Result<()> {
             .map(str::to_owned)
             .to_vec(),
     ];
-    let copy = |log| {
-        cluster
-            .leader(log)
-            .map_or(cluster.best_copy(log), |it| cluster.replica(it, log))
-    };
-    let logs = Vec::from_iter(cluster.logs().into_iter().filter_map(copy));
+    let logs = leading_copies(cluster);
     for first in &logs {
         let shards = logs.iter().filter(|it| {
             (it.origin, &it.kind, it.stream_name())
@@ -268,16 +274,21 @@ fn print_cursors(cluster: &Cluster, title: &str) -> io::Result<()> {
             .map(str::to_owned)
             .to_vec(),
     ];
-    let mut cursors = Vec::from_iter(cluster.cursors());
-    cursors.sort_by_cached_key(|(log, _)| cluster.stream(*log).map(|it| (&it.name, it.shard)));
-    lines.extend(cursors.into_iter().map(|(log, it)| {
-        vec![
-            cell(&it.name),
-            cluster.name(log),
-            cell(it.offset),
-            cell(it.lag),
-        ]
-    }));
+    let taken = cluster.cursors();
+    let mut rows = Vec::from_iter(taken.map(|(log, it)| (log, &*it.name, Some(it.offset), it.lag)));
+    let untaken = untaken(leading_copies(cluster).into_iter());
+    rows.extend(
+        untaken
+            .iter()
+            .map(|it| (it.log.id(), it.name, None, it.lag())),
+    );
+    rows.sort_by_cached_key(|&(log, name, ..)| {
+        let stream = cluster.stream(log).map(|it| (&it.name, it.shard));
+        (stream, log, name)
+    });
+    for (log, name, offset, lag) in rows {
+        lines.push(vec![cell(name), cluster.name(log), cell(offset), cell(lag)]);
+    }
     if lines.len() == 1 {
         return Ok(());
     }

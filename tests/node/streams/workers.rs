@@ -2,7 +2,7 @@
 
 use crate::support::gateway::Gateway;
 use crate::support::streams::{pooled, rest_of, values};
-use crate::support::{Cluster, http, succeeds, text, wait_until};
+use crate::support::{Cluster, finish, http, succeeds, text, wait_until};
 use millrace::blocking::Reader;
 use millrace::{ErrorKind, ReaderConfig};
 use std::time::Duration;
@@ -91,32 +91,77 @@ fn status_and_metrics_show_a_group_on_default() {
     });
 }
 
+/// The lag of a name as `cursor list`, the table of cursors in `status`, and the metrics sum it up.
+fn lags(set: &Cluster, name: &str) -> [u64; 3] {
+    let in_table = |words: &str| -> u64 {
+        let said = text(&finish(set.command(words)).stdout);
+        let rows = said.lines().map(|it| Vec::from_iter(it.split_whitespace()));
+        rows.filter(|it| it.len() > 3 && it[0] == name && it[1].starts_with("orders/"))
+            .map(|it| it[3].parse::<u64>().unwrap())
+            .sum()
+    };
+    let pages = String::from_iter(set.ids().map(|it| http::get(set, it, "/metrics").1));
+    let label = format!("name=\"{name}\"}} ");
+    let samples = pages.lines().filter_map(|it| {
+        let sample = it.strip_prefix("millrace_cursor_lag_records")?;
+        sample.split_once(&label)?.1.parse::<u64>().ok()
+    });
+    [in_table("cursor list"), in_table("status"), samples.sum()]
+}
+
+/// Reads one shard of `orders` to its end, and returns the number of records.
+fn read_shard(set: &Cluster, name: &str, shard: u16) -> u64 {
+    let words = format!("read --stream orders --shard {shard} --cursor {name}");
+    succeeds(set.command(&words)).lines().count() as u64
+}
+
 #[test]
-fn the_lag_of_a_group_counts_shards_without_its_cursor() {
+fn the_lag_is_the_same_everywhere_for_any_choice_of_shards() {
+    let set = pooled(3, 4);
+    set.fill(&set.create("orders", 4), 0..100);
+    for choice in 1..16_u16 {
+        let name = format!("reader{choice}");
+        let shards = (0..4).filter(|it| choice >> it & 1 == 1);
+        let read: u64 = shards.map(|it| read_shard(&set, &name, it)).sum();
+        // A cursor of a single shard reads only that shard.
+        let lag = if choice.count_ones() > 1 {
+            100 - read
+        } else {
+            0
+        };
+        wait_until("all show the lag", || lags(&set, &name) == [lag; 3]);
+    }
+}
+
+#[test]
+fn the_lag_of_a_stopped_group_counts_shards_without_its_cursor() {
     let node = pooled(1, 4);
     node.fill(&node.create("orders", 4), 0..100);
-    let first = ReaderConfig::new(0).stream("orders").cursor("billing");
-    let mut reader = node.reader(first);
-    let unread = 100 - rest_of(&mut reader).len();
-    reader.commit().unwrap();
-    let gateway = Gateway::start(&node);
+    succeeds(node.command("read --stream orders --group billing"));
+    let last = read_shard(&node, "other", 3);
+    for shard in 0..3 {
+        let words = format!("cursor delete billing --stream orders --shard {shard}");
+        succeeds(node.command(&words));
+    }
+    wait_until("all show the lag", || {
+        lags(&node, "billing") == [100 - last; 3]
+    });
+}
+
+#[test]
+fn the_lag_of_a_group_counts_shards_without_its_cursor() {
+    let set = pooled(3, 4);
+    set.fill(&set.create("orders", 4), 0..100);
+    let unread = 100 - read_shard(&set, "billing", 0);
+    let gateway = Gateway::start(&set);
     // This worker attends, and takes no shard.
     let path = "/v1/streams/orders/groups/billing/receive?count=0";
     let token = serde_json::json!({"token": gateway.http.post(path, "{}").json(200)["token"]});
-    let mut lag = None;
-    wait_until("the group shows", || {
+    let row = ["billing", "orders", "1", &unread.to_string()];
+    wait_until("all show the lag", || {
         gateway.http.post(path, token.to_string()).ok();
-        let status = succeeds(node.command("status"));
-        let row = status
-            .lines()
-            .skip_while(|it| !it.starts_with("group"))
-            .nth(1);
-        lag = row
-            .and_then(|it| it.split(' ').next_back())
-            .map(str::to_owned);
-        lag.is_some()
+        let status = text(&finish(set.command("status")).stdout);
+        status.lines().any(|it| it.split_whitespace().eq(row))
+            && lags(&set, "billing") == [unread; 3]
     });
-    assert_eq!(lag, Some(unread.to_string()));
-    let cursors = succeeds(node.command("cursor list"));
-    assert_eq!(cursors.matches("billing").count(), 1, "{cursors}");
 }

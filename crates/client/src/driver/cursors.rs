@@ -60,6 +60,8 @@ pub struct Cursor {
     pub moved_us: u64,
     /// See [`CursorSetting::trim_after`].
     pub trim_after: Option<Duration>,
+    /// Whether a group's worker has released it, and no other has taken it yet.
+    pub is_released: bool,
 }
 
 /// Where [`Cursors::set`] puts a cursor.
@@ -444,6 +446,7 @@ fn cursors_of(shard: ShardId, ok: &CursorOk) -> Vec<Cursor> {
         missed: ok.log_start.0.saturating_sub(entry.offset.0),
         moved_us: entry.moved_us,
         trim_after: entry.trim_after_s.map(|it| Duration::from_secs(it.into())),
+        is_released: entry.holder == 0,
     });
     cursors.collect()
 }

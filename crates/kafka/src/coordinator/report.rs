@@ -104,10 +104,13 @@ async fn publish(worker: Arc<Worker>, rows: Vec<Row>) {
     } in rows
     {
         group.lag = Some(0);
-        for (place, offset) in offsets {
-            let Some(partition) = topic.partition_of(place) else {
+        let offsets = BTreeMap::from_iter(offsets);
+        for partition in 0..topic.logs.len() as i32 {
+            let Ok(place) = topic.place(partition) else {
                 continue;
             };
+            // In a partition without a commit, all kept records count.
+            let offset = offsets.get(&place).copied().unwrap_or(0);
             let range = match kept.get(&place.log) {
                 Some(range) => range.clone(),
                 None => ask_leader(&worker, &topic, partition).await,

@@ -157,6 +157,9 @@ pub struct Cursor {
     pub moved_us: u64,
     /// If the cursor is marked: the age at which segments before it are trimmed.
     pub trim_after_s: Option<u32>,
+    /// Whether a group's worker has released it, and no other has taken it yet.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub released: bool,
 }
 
 /// A node's role for a log.

@@ -1,12 +1,14 @@
 //! The metrics of each log on this node, and of its cursors.
 
 use super::{Page, Rows, Sample, of_log, seconds_of_us};
+use crate::status::lag::untaken;
 use crate::status::problems::node::{blocks_behind, is_learner};
 use crate::status::problems::redundancy::holders;
 use crate::status::{LogStatus, Role, Snapshot};
 use millrace_wire::streams::DEFAULT;
 use prometheus_client::metrics::MetricType;
 use prometheus_client::registry::Unit;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Instant;
 
@@ -111,12 +113,9 @@ pub(super) fn cursors(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     let help = "Live workers of a group; no sample without any";
     page.gauge("group_workers", None, help, groups.collect())?;
     let help = "Committed records that the cursor has not passed";
-    page.gauge(
-        "cursor_lag_records",
-        None,
-        help,
-        before(|it| it.committed_offset.0),
-    )?;
+    let mut lags = before(|it| it.committed_offset.0);
+    lags.extend(untaken_lags(snapshot));
+    page.gauge("cursor_lag_records", None, help, lags)?;
     let help = "Records that retention removed before the cursor passed them";
     page.gauge(
         "cursor_missed_records",
@@ -124,6 +123,23 @@ pub(super) fn cursors(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
         help,
         before(|it| it.log_start_offset.0),
     )
+}
+
+/// The shard's leader exports this lag too. But only the leader of shard 0 knows a group's workers.
+fn untaken_lags(snapshot: &Snapshot) -> Rows {
+    let copies = BTreeMap::from_iter(snapshot.shards.iter().map(|it| {
+        let id = (it.log.origin.0, it.log.shard.0);
+        (id, it)
+    }));
+    let rows = untaken(snapshot.status.shards.iter()).into_iter();
+    rows.filter_map(|it| {
+        let copy = copies.get(&it.log.id())?;
+        let mut labels = of_log(copy.log);
+        labels.push(("name", it.name.to_owned()));
+        let is_exported_here = it.is_known_by_workers || copy.role == Role::Leader;
+        is_exported_here.then_some((labels, Sample::Whole(it.lag())))
+    })
+    .collect()
 }
 
 /// The figures that are not known before a log's recovery has ended.

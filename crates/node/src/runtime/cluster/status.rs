@@ -273,6 +273,7 @@ fn cursors(status: &LogStatus) -> Vec<json::Cursor> {
         missed: status.log_start_offset.0.saturating_sub(it.offset.0),
         moved_us: it.moved_us,
         trim_after_s: it.trim_after_s,
+        released: it.holder == 0,
     });
     cursors.collect()
 }
