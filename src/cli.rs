@@ -298,9 +298,11 @@ impl From<std::io::Error> for Failure {
     }
 }
 
-/// Prints a line. Unlike `println!`, it returns a write error instead of panicking.
+/// Prints a line. Unlike `println!`, it returns a write error instead of panicking, and the text
+/// cannot steer a terminal.
 fn say(line: std::fmt::Arguments<'_>) -> std::io::Result<()> {
-    writeln!(std::io::stdout(), "{line}")
+    let line = line.to_string();
+    writeln!(std::io::stdout(), "{}", millrace::wire::text::lines(&line))
 }
 
 /// Largest millisecond value of a flag: 49 days, which overflows no clock.
@@ -394,17 +396,13 @@ pub fn run() -> ExitCode {
 }
 
 fn ended(done: Result<ExitCode, Failure>) -> ExitCode {
-    match done {
-        Ok(code) => code,
-        Err(Failure::Input(text)) => {
-            eprintln!("millrace: {text}");
-            ExitCode::from(2)
-        }
-        Err(Failure::Failed(text)) => {
-            eprintln!("millrace: {text}");
-            ExitCode::from(1)
-        }
-    }
+    let (text, code) = match done {
+        Ok(code) => return code,
+        Err(Failure::Input(text)) => (text, 2),
+        Err(Failure::Failed(text)) => (text, 1),
+    };
+    eprintln!("millrace: {}", millrace::wire::text::lines(&text));
+    ExitCode::from(code)
 }
 
 fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {

@@ -3,7 +3,7 @@
 //! `offline/dump.rs` chooses the blocks. `star rejoin --dump` writes the same lines.
 
 use super::Failure;
-use super::print::Shown;
+use super::print::{Screened, Shown};
 use clap::Args;
 use millrace::client::codec;
 use millrace::offline::backup::Backup;
@@ -43,7 +43,7 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let (mut out, mut is_whole) = (BufWriter::new(io::stdout().lock()), true);
+    let (mut out, mut is_whole) = (Screened(BufWriter::new(io::stdout().lock())), true);
     let wanted = arguments.from.unwrap_or(0)..arguments.before.unwrap_or(u64::MAX);
     let found = read(arguments, |header, bytes, tag| {
         for (bytes, prefix) in block::walk(bytes, header) {

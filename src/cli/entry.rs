@@ -6,7 +6,7 @@
 use super::credentials::credentials;
 use super::http::{admin_port, get};
 use super::nodes::Nodes;
-use super::print::{Format, Shown};
+use super::print::{Format, Screened, Shown};
 use super::{Failure, encoded};
 use millrace::bucket::records::{At, Found, Records};
 use millrace::bucket::{Operation, RecordPosition, Row, is_entry};
@@ -40,7 +40,7 @@ pub(super) fn read(
     let node = nodes.first()?.address;
     let port = admin_port(&node)?;
     let mut records = Records::new(&node, &credentials());
-    let mut out = BufWriter::new(io::stdout().lock());
+    let mut out = Screened(BufWriter::new(io::stdout().lock()));
     let (mut next, mut goes_on) = (Some(from), false);
     let mut printed = 0_u64;
     while let Some(from) = next {

@@ -5,11 +5,15 @@
 //! count is logged once there is room.
 
 use millrace::config::{ConfigError, LogFormat};
+use millrace::wire::text::one_line;
+use std::fmt;
 use std::io::IsTerminal;
 use std::time::Duration;
 use tracing_appender::non_blocking::{ErrorCounter, NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
-use tracing_subscriber::fmt::MakeWriter;
+use tracing_subscriber::field::RecordFields;
+use tracing_subscriber::fmt::format::{DefaultFields, Writer};
+use tracing_subscriber::fmt::{FormatFields, MakeWriter};
 
 /// What `MILLRACE_LOG` may name.
 const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
@@ -82,8 +86,22 @@ where
         .with_env_filter(filter)
         .with_target(false);
     match format {
-        LogFormat::Text => lines.with_ansi(std::io::stderr().is_terminal()).init(),
+        LogFormat::Text => {
+            let lines = lines.with_ansi(std::io::stderr().is_terminal());
+            lines.fmt_fields(OneLine).init();
+        }
         LogFormat::Json => lines.json().flatten_event(true).init(),
+    }
+}
+
+/// Keeps an event in one line of plain text, whatever a client has put into its fields.
+struct OneLine;
+
+impl<'a> FormatFields<'a> for OneLine {
+    fn format_fields<R: RecordFields>(&self, mut line: Writer<'a>, fields: R) -> fmt::Result {
+        let mut text = String::new();
+        DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
+        line.write_str(&one_line(&text))
     }
 }
 

@@ -2,7 +2,9 @@
 
 use clap::ValueEnum;
 pub(super) use millrace::client::json::Shown;
-use std::io::{self, Write};
+use millrace::wire::text::lines;
+use std::io::{self, IsTerminal, Write};
+use std::sync::LazyLock;
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(super) enum Format {
@@ -26,5 +28,26 @@ impl Format {
             Format::Json => writeln!(out, "{}", record.json())?,
         }
         Ok(true)
+    }
+}
+
+/// Wraps the writer of standard output. On a terminal, it escapes the control characters of
+/// records. A pipe or a file gets the exact bytes.
+pub(super) struct Screened<W>(pub W);
+
+impl<W: Write> Write for Screened<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+        if *IS_TERMINAL {
+            let text = String::from_utf8_lossy(bytes);
+            self.0.write_all(lines(&text).as_bytes())?;
+        } else {
+            self.0.write_all(bytes)?;
+        }
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }

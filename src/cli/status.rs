@@ -23,7 +23,7 @@ use millrace::status::cluster::{Cluster, NoStatus};
 use millrace::status::problems::Problem;
 use millrace::status::problems::cluster::{problems, warnings};
 use millrace::transport::connect;
-use std::io::IsTerminal;
+use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -76,7 +76,7 @@ fn watch(nodes: &Nodes) -> Result<ExitCode, Failure> {
 
 fn refresh(cluster: Result<Cluster, operator::Failure>) -> Result<(), Failure> {
     if std::io::stdout().is_terminal() {
-        say(format_args!("{CLEAR}"))?;
+        writeln!(std::io::stdout(), "{CLEAR}")?;
     }
     match cluster {
         Ok(cluster) => drop(show(&cluster, asked_further(&cluster))?),

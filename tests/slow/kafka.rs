@@ -5,11 +5,12 @@
 //! | module | uses |
 //! |---|---|
 //! | `records`, `rights`, `sites` | `kcat`, which is librdkafka |
-//! | `raw` | the Python files here, which send any bytes |
+//! | `names`, `raw` | the Python files here, which send any bytes |
 //! | `java` | `Orders.java`, and Kafka's tools |
 //! | `other_clients` | the programs in `clients/` |
 
 mod java;
+mod names;
 mod other_clients;
 mod raw;
 mod records;

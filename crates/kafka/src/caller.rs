@@ -102,7 +102,7 @@ impl Asked {
         if !refusal.why.is_empty() && self.shared().may_log(kind, &refusal.why) {
             let (address, client) = (self.caller.address, &*self.client_id);
             let client = String::from_iter(client.chars().take(100));
-            let (error, why) = (refusal.error, refusal.why.replace(char::is_control, " "));
+            let (error, why) = (refusal.error, &refusal.why);
             tracing::warn!(%address, ?client, ?error, "refused a Kafka client: {why}");
         }
         refusal

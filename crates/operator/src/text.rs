@@ -2,15 +2,16 @@
 
 use millrace_node::status::cluster::Cluster;
 use millrace_node::status_json::{Log, Status};
+use millrace_wire::text::one_line;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// A value as text; `-` for none and for empty text.
+/// A value as text of one line; `-` for none and for empty text.
 pub fn cell(value: impl Serialize) -> String {
     match json!(value) {
         Value::Null => "-".to_owned(),
         Value::String(text) if text.is_empty() => "-".to_owned(),
-        Value::String(text) => text,
+        Value::String(text) => one_line(&text).into_owned(),
         other => other.to_string(),
     }
 }

@@ -41,6 +41,7 @@ pub mod sealed;
 pub mod segment;
 pub mod streams;
 pub mod summary;
+pub mod text;
 pub mod topology;
 #[cfg(feature = "trust")]
 pub mod trust;

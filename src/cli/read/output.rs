@@ -7,7 +7,7 @@ use super::Arguments;
 use super::sink::Sink;
 use crate::cli::Failure;
 use crate::cli::append::is_interrupted;
-use crate::cli::print::{Format, Shown};
+use crate::cli::print::{Format, Screened, Shown};
 use millrace::blocking::Reader;
 use millrace::{Offset, Records, ShardId};
 use std::collections::{BTreeMap, VecDeque};
@@ -90,7 +90,8 @@ impl Output<'_> {
                     return Ok(false);
                 }
                 let shown = Shown::new(&record, offset.0, batch.is_update());
-                let printed = print_one(arguments, batch.shard, &shown, &mut self.out);
+                let mut out = Screened(&mut self.out);
+                let printed = print_one(arguments, batch.shard, &shown, &mut out);
                 self.left -= u64::from(self.checked(printed)?);
                 if arguments.cursor().is_some() {
                     let buffered_bytes = self.out.buffer().len() as u64;

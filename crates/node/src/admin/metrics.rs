@@ -15,6 +15,7 @@ mod star;
 
 use crate::status::{LinkView, Snapshot};
 use crate::status_json::Log;
+use millrace_wire::text::one_line;
 use millrace_wire::types::{Buckets, LogId, NodeId};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, NoLabelSet, text};
@@ -105,6 +106,14 @@ impl Pooled {
     }
 }
 
+/// The encoder writes a label's value as it is, and clients choose some of them.
+fn escape(value: &mut String) {
+    if value.contains(|it: char| !it.is_ascii_graphic() || matches!(it, '"' | '\\')) {
+        let escaped = |line| one_line(line).replace('\\', "\\\\").replace('"', "\\\"");
+        *value = Vec::from_iter(value.split('\n').map(escaped)).join("\\n");
+    }
+}
+
 impl Page<'_> {
     /// Writes one metric family, unless it has no samples.
     fn write(
@@ -131,7 +140,8 @@ impl Page<'_> {
         let mut family = self
             .encoder
             .encode_descriptor(name, help, unit.as_ref(), kind)?;
-        for (labels, sample) in rows {
+        for (mut labels, sample) in rows {
+            labels.iter_mut().for_each(|(_, value)| escape(value));
             let mut row = family.encode_family(&labels)?;
             match (kind, sample) {
                 (_, Sample::Counts(counts)) => {

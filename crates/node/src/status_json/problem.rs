@@ -3,6 +3,7 @@
 //! A reader chooses problems by their kind, severity and subject. The texts are for people, and may
 //! change. `status/problems.rs` lists the kinds.
 
+use millrace_wire::text::one_line;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
@@ -101,11 +102,12 @@ impl ReportedProblem {
         }
     }
 
-    /// The text and the fix, without the bucket's mark.
+    /// The text and the fix in one line, without the bucket's mark.
     pub fn text_and_fix(&self) -> String {
+        let text = one_line(&self.text);
         match &self.fix {
-            Some(fix) => format!("{}; fix: {fix}", self.text),
-            None => self.text.clone(),
+            Some(fix) => format!("{text}; fix: {}", one_line(fix)),
+            None => text.into_owned(),
         }
     }
 }
