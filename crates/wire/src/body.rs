@@ -66,6 +66,7 @@
 //! | 0x62 | Grants | node -> node | | |
 //! | 0x63 | Tokens | client -> node | TokensOk, Error | |
 //! | 0x64 | TokensOk | node -> client | | JSON |
+//! | 0x65 | NewSecret | part of a node -> node | TokensOk, Error | |
 //!
 //! Fields are encoded in the order listed below, little-endian and without gaps. A string or list
 //! starts with its length as a u16. A payload of consecutive blocks (a run) holds `used_len` bytes
@@ -79,6 +80,7 @@ use super::frame;
 use super::grants::Grant;
 use super::streams;
 use super::topology::{Topology, Version};
+use super::trust::SecretStep;
 use crate::limits::FRAME_HEADER;
 use crate::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId};
 
@@ -861,6 +863,13 @@ frames! {
     }
     /// Answers a Tokens; the JSON is the payload.
     TokensOk 0x64 {}
+    /// Asks for one step of a change of the nodes' secret.
+    NewSecret 0x65 {
+        /// The step.
+        step: SecretStep,
+        /// The new secret.
+        secret: [u8; 32],
+    }
 }
 
 #[cfg(test)]

@@ -248,7 +248,8 @@ codes! {
     OtherReign 64 Later "one of the two nodes has not finished a change of the star's primary",
         "if this persists, see `millrace star show`";
     TlsRequired 70 Final "the node requires TLS, and the other side does not use it",
-        "give a client the CA (--ca-file); give a node tls.mode = accept or require";
+        "give a client a token from `millrace token new`, or the CA (--ca-file); give a node \
+         tls.mode = accept or require";
     NotANode 71 Final "the other side has not proved that it is a node",
         "have tls.node_ca_file sign a current certificate for its host in [[cluster.nodes]]; \
          without that CA, set cluster.secret_file";
@@ -259,7 +260,8 @@ codes! {
         "have tls.client_ca_file sign a current one with CA:FALSE, and list its DNS name in the \
          access file";
     NoRights 74 Final "the caller has none of the rights append, read, status and control",
-        "pass a token (--token-file) or a certificate, or give the name a right in the access file";
+        "pass a token from `millrace token new` (--token-file or MILLRACE_TOKEN_FILE) or a \
+         certificate, or give the name a right in the access file";
     NoAppendRight 75 Final "the caller lacks the right `append` on this shard",
         "make a token with --append, or add the shard to `append` under that \
          name in the access file";

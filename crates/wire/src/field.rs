@@ -8,6 +8,7 @@ use super::body::{BodyError, Channel, CreditLimits, NodeAddress, PauseReason, Re
 use super::cursors::{ClaimKind, Marking, Operation, Position};
 use super::disks::ListedDisk;
 use crate::limits::{EPOCH_MAX, POSITION_MAX};
+use crate::trust::SecretStep;
 use crate::types::{BlockNo, Epoch, NodeId, Offset, OriginId};
 
 /// A field of a typed body.
@@ -123,6 +124,7 @@ enum_fields! {
     Position { Offset = 0, Start = 1, End = 2 }
     Marking { Keep = 0, Replace = 1 }
     ClaimKind { Attend = 1, Take = 2, Release = 3, Leave = 4 }
+    SecretStep { Accept = 1, Use = 2, Retire = 3 }
 }
 
 impl Field for CreditLimits {

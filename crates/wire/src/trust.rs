@@ -22,9 +22,8 @@
 //! the path who holds a session with each node therefore cannot pass a proof on. Without TLS, later
 //! frames are neither encrypted nor authenticated.
 //!
-//! To change the secret without an outage, restart the nodes one after the other, three times:
-//! first with `secret_file = [old, new]` each, then with `[new, old]`, then with `new`. A node
-//! proves with the first secret and accepts both, so all nodes accept each other at every step.
+//! A node proves with its first secret and accepts a second one too. So the secret changes without
+//! an outage if all nodes take each [`SecretStep`] before any takes the next.
 
 use super::body::{Body, Challenge, Hello, Proof, ProofOk};
 use super::code::Code;
@@ -40,6 +39,17 @@ pub const HAS_SECRET: u64 = 1;
 /// Labels of a voucher and of its answer: see `security/member.rs`.
 const VOUCHES: &[u8; 16] = b"millrace vouches";
 const ANSWERS: &[u8; 16] = b"millrace answers";
+
+/// A step of a change of the secret.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SecretStep {
+    /// Accept the new secret too.
+    Accept,
+    /// Prove with the new secret, and still accept the old one.
+    Use,
+    /// Refuse the old secret.
+    Retire,
+}
 
 /// A nonce or a proof.
 type Bytes = [u8; 32];

@@ -189,6 +189,7 @@ fn owed_for_frame(body: &Body, first: bool) -> Owed {
         Body::Star(_) => Owed::Answer("StarOk"),
         Body::Tag(_) => Owed::Answer("TagOk"),
         Body::Tokens(_) => Owed::Answer("TokensOk"),
+        Body::NewSecret(_) => Owed::Refusal(Code::NotANode),
         Body::Claim(it) => Owed::Answer(match it.kind {
             ClaimKind::Take | ClaimKind::Release => "CursorOk",
             ClaimKind::Attend | ClaimKind::Leave => "ClaimOk",

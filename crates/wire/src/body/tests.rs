@@ -302,6 +302,11 @@ fn grant_bodies() -> Vec<Body> {
         }
         .into(),
         TokensOk {}.into(),
+        NewSecret {
+            step: SecretStep::Use,
+            secret: [9; 32],
+        }
+        .into(),
     ]
 }
 

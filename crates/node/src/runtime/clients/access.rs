@@ -139,7 +139,7 @@ pub(super) fn admits(core: &Core, connection: &Connection, body: &Body, of: &Fra
         Body::Tokens(it) if it.entries.is_empty() || connection.pass.borrow().is_member() => {
             Ok(Need::Control)
         }
-        Body::Tokens(_) => Err(Code::NotANode),
+        Body::Tokens(_) | Body::NewSecret(_) => Err(Code::NotANode),
         Body::Token(_) | Body::Use(_) | Body::Progress(_) | Body::Error(_) => return true,
         _ => Ok(Need::Any),
     };
