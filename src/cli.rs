@@ -6,6 +6,7 @@
 mod append;
 mod backup;
 mod check;
+mod close;
 mod committed;
 mod credentials;
 mod cursor;
@@ -33,6 +34,7 @@ mod resize;
 mod restore;
 mod salvage;
 mod scrub;
+mod secrets;
 mod sockets;
 mod star;
 mod status;
@@ -119,6 +121,10 @@ enum Command {
     Restore(restore::Arguments),
     /// Make and revoke tokens, and show who may do what.
     Token(token::Arguments),
+    /// Replace the nodes' secret and the operator's token while the nodes run.
+    Secrets(secrets::Arguments),
+    /// Show who uses an open cluster without a token, and close it while it runs.
+    Close(close::Arguments),
     /// Check whether a node could start here, and measure its disk. Changes nothing.
     Check(check::Arguments),
     /// Print every configuration key with its value and source.
@@ -141,7 +147,7 @@ impl Command {
         !of_node
             && !matches!(
                 self,
-                Token(_) | Dump(_) | Config(_) | Completion(_) | Man(_)
+                Token(_) | Close(_) | Secrets(_) | Dump(_) | Config(_) | Completion(_) | Man(_)
             )
     }
 }
@@ -357,7 +363,7 @@ pub fn run() -> ExitCode {
     if arguments.command.is_client() {
         let is_gateway = matches!(arguments.command, Command::Gateway(_));
         match arguments.credentials.clone().load() {
-            Ok(named) if named.is_none() && !is_gateway => credentials::act_as_operator(),
+            Ok(named) if named.is_none() && !is_gateway => credentials::set(local::operator()),
             Ok(named) => credentials::set(named),
             Err(text) => return ended(Err(Failure::Input(text))),
         }
@@ -386,7 +392,9 @@ pub fn run() -> ExitCode {
         Command::Dump(arguments) => dump::run(&arguments).map(|()| ExitCode::SUCCESS),
         Command::Backup(arguments) => backup::run(&arguments),
         Command::Restore(arguments) => restore::run(&arguments),
-        Command::Token(arguments) => token::run(&arguments),
+        Command::Token(own) => token::run(&own, arguments.credentials.ca_file()),
+        Command::Close(arguments) => close::run(&arguments),
+        Command::Secrets(arguments) => secrets::run(&arguments),
         Command::Check(arguments) => check::run(&arguments),
         Command::Config(arguments) => print_config(&arguments),
         Command::Completion(arguments) => texts::complete(&arguments),

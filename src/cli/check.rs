@@ -18,7 +18,7 @@ use millrace::machine::quota;
 use millrace::machine::sockets::small_buffers;
 use millrace::offline::trial;
 use millrace::runtime::{preflight, secret};
-use millrace::security::Security;
+use millrace::security::{Security, openness};
 use millrace::wire::message::Message;
 use serde_json::json;
 use std::io;
@@ -140,9 +140,7 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
             identity::check(config, false).map(|_| but(&identity::warnings(config))),
         ));
         checks.push(("secret", plain(secret::read(config).map(|_| ()))));
-        if config.tls.is_on() || config.tls.cert_file.is_some() || config.access_file.is_some() {
-            checks.push(("TLS and access", security(config)));
-        }
+        checks.push(("TLS and access", security(config)));
         if config.bucket.is_some() {
             checks.push(("bucket", plain(bucket::check(config))));
         }
@@ -223,6 +221,7 @@ fn but(warnings: &[String]) -> String {
 
 fn security(config: &Config) -> Result<String, ConfigError> {
     let security = Security::load(config, None)?;
+    openness::check(&security)?;
     let problem = security.problems().next();
     problem.map_or_else(|| Ok(but(&security.warnings())), Err)
 }

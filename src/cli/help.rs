@@ -4,10 +4,11 @@ use super::Arguments;
 use clap::{Arg, Command, CommandFactory};
 
 /// Every visible command, by job.
-const GROUPS: [(&str, &str); 7] = [
+const GROUPS: [(&str, &str); 8] = [
     ("Start", "init serve check config completion"),
     ("Records", "append read stream cursor gateway"),
-    ("Run a cluster", "status node token backup finalize"),
+    ("Run a cluster", "status node backup finalize"),
+    ("Who may use it", "token secrets close"),
     ("Other sites", "star forward"),
     (
         "After a loss or damage",

@@ -4,7 +4,7 @@
 //! `millrace::transport`, so that TLS works and fails as it does at the client port. A request uses
 //! no proxy and follows no redirect.
 
-use super::credentials::credentials_at;
+use super::credentials::credentials;
 use super::nodes::status;
 use millrace::Credentials;
 use millrace::client::driver::in_time;
@@ -156,14 +156,14 @@ fn send(method: Method, address: &str, path: &str, body: &str) -> io::Result<(u1
         .http_status_as_error(false)
         // The node tells a command from a web page by the absence of this header.
         .user_agent(AutoHeaderValue::None);
-    let credentials = credentials_at(address, TIMEOUT)?;
+    let credentials = credentials().for_http(address, TIMEOUT)?;
     let dialer = Dialer(address.to_owned(), credentials.clone());
     let agent = Agent::with_parts(config.build(), dialer, DefaultResolver::default());
     let has_body = method == Method::POST;
     let mut request = Request::builder()
         .method(method)
         .uri(format!("http://{}{path}", without_zone(address)));
-    if let Some(token) = credentials.current().bearer() {
+    if let Some(token) = credentials.bearer() {
         request = request.header("authorization", format!("Bearer {token}"));
     }
     let answer = if has_body {

@@ -19,8 +19,7 @@ use millrace::operator::join::new_node::{self, JOIN_TOKEN, Machine, Request, Rol
 use millrace::operator::join::places::BackedUp;
 use millrace::operator::{self, backup, restore};
 use millrace::runtime::{preflight, secret};
-use millrace::security::rules::{Need, Rules};
-use millrace::security::{Security, grants, member};
+use millrace::security::{Security, grants, member, openness};
 use millrace::transport::{Flags, pem};
 use millrace::{Credentials, Error};
 use std::fs;
@@ -31,6 +30,8 @@ use std::sync::Arc;
 
 /// The example that the Debian package installs as its configuration.
 const PACKAGED: &str = include_str!("../../scripts/package.d/node.toml");
+/// The file of the nodes' secret.
+const SECRET: &str = "secret";
 /// Keys that `--set` must not change, and what to do instead.
 const RESERVED: [(&str, &str); 5] = [
     ("node.id", "use --node-id"),
@@ -71,7 +72,7 @@ pub(super) struct Arguments {
     /// move the stopped node there first.
     #[arg(long, group = "role", conflicts_with_all = ["set", "data_dir"])]
     renew: bool,
-    /// Refuse clients that lack TLS or a token.
+    /// Ask even the node's own user for TLS and a token, also on loopback.
     #[arg(long, conflicts_with_all = ["join", "mirror_of", "renew"])]
     secure_clients: bool,
     /// Serve Kafka's clients, on the port 1992 above that of --address. Nodes and sites that join
@@ -130,7 +131,6 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
     let mut machine = NewFiles {
         arguments,
         flags: &flags,
-        backup: backup.as_ref(),
         files: &mut files,
         path: &path,
         has_config: false,
@@ -140,8 +140,11 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
     files.claim_data()?;
     let (invitation, backup) = (invitation.as_ref(), backup.as_ref());
     fill_data(arguments, &config, invitation, backup, &mut files)?;
+    // Only the grants in the data directory tell whether the cluster was closed.
+    let security = Security::load(&config, None)?;
+    openness::check(&security)?;
     files.keep()?;
-    report(arguments, &config, &path)?;
+    report(&config, &path, security.is_open())?;
     say(format_args!(
         "\n{}",
         next_steps(arguments, &config, invitation)
@@ -155,7 +158,6 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
 struct NewFiles<'a> {
     arguments: &'a Arguments,
     flags: &'a Flags,
-    backup: Option<&'a Backup>,
     files: &'a mut Files,
     /// That of the configuration.
     path: &'a Path,
@@ -164,12 +166,7 @@ struct NewFiles<'a> {
 
 impl Machine for NewFiles<'_> {
     fn make_secrets(&mut self, settings: &mut Settings) -> Result<(), operator::Failure> {
-        Ok(make_secrets(
-            self.arguments,
-            self.backup,
-            self.files,
-            settings,
-        )?)
+        Ok(make_secrets(self.arguments, self.files, settings)?)
     }
 
     fn take_secrets(&mut self, settings: &mut Settings) -> Result<(), operator::Failure> {
@@ -308,17 +305,17 @@ fn begin(arguments: &Arguments, path: &Path, settings: &mut Settings) -> Result<
 
 fn make_secrets(
     arguments: &Arguments,
-    backup: Option<&Backup>,
     files: &mut Files,
     settings: &mut Settings,
 ) -> Result<(), Failure> {
-    let noted = backup.map(Backup::noted_settings).transpose()?.flatten();
-    let is_closed = arguments.secure_clients || noted.is_some_and(|it| it.secure_clients);
     let token = JoinToken::generate()?;
     files.write(JOIN_TOKEN, &(token.word() + "\n"), Readers::Operator)?;
-    unpack(&token, None, files, settings)?;
-    settings.set("tls.clients", if is_closed { "require" } else { "accept" })?;
-    write_rules(&token.rules(is_closed), files, settings)
+    unpack(&token, [None, None], files, settings)?;
+    settings.set("tls.clients", "require")?;
+    if arguments.secure_clients {
+        settings.set("access.own_user", "false")?;
+    }
+    write_rules(&token.rules(), files, settings)
 }
 
 /// The credentials with which to ask the cluster. One that `init` did not found has no join token.
@@ -334,13 +331,13 @@ fn take_secrets(
         // It also explains a file that cannot be read.
         return flags.clone().load().map_err(Failure::Input);
     };
-    // The operator's token may have been replaced since the join token was made.
-    let beside = path.with_file_name(OPERATOR_TOKEN);
-    let current = beside
-        .exists()
-        .then(|| super::token::token_in(&beside))
-        .transpose()?;
-    unpack(&token, current, files, settings)
+    // Both may have been replaced since the join token was made.
+    let beside = |name| {
+        let path = Some(path.with_file_name(name)).filter(|it| it.exists());
+        path.map(|it| super::token::token_in(&it)).transpose()
+    };
+    let secret = beside(SECRET).ok().flatten();
+    unpack(&token, [secret, beside(OPERATOR_TOKEN)?], files, settings)
 }
 
 /// None if the file holds something else, or cannot be read.
@@ -352,25 +349,22 @@ fn join_token(path: &Path) -> Result<Option<JoinToken>, Failure> {
 /// Writes this node's part of the secrets. Returns the operator's credentials.
 fn unpack(
     token: &JoinToken,
-    operator: Option<String>,
+    [secret, operator]: [Option<String>; 2],
     files: &mut Files,
     settings: &mut Settings,
 ) -> Result<Credentials, Failure> {
-    let (certificate, key) = token.certify(settings.host())?;
+    let (certificate, key) = token.certify(&[settings.host()])?;
+    let secret = secret.unwrap_or_else(|| token.secret());
+    let operator = operator.unwrap_or_else(|| token.operator_token());
+    // `millrace secrets replace` has the node write both.
+    files.write_or_adopt(SECRET, &secret)?;
+    files.write_or_adopt(OPERATOR_TOKEN, &format!("{operator}\n"))?;
+    settings.set_path("cluster.secret_file", &files.path(SECRET))?;
     for (setting, name, text) in [
-        ("cluster.secret_file", "secret", token.secret()),
         ("tls.cert_file", "node.pem", certificate),
         ("tls.key_file", "node.key", key),
     ] {
         settings.set_path(setting, &files.write(name, &text, Readers::Node)?)?;
-    }
-    let operator = operator.unwrap_or_else(|| token.operator_token());
-    if super::token::token_in(&files.path(OPERATOR_TOKEN))
-        .ok()
-        .as_ref()
-        != Some(&operator)
-    {
-        files.write(OPERATOR_TOKEN, &format!("{operator}\n"), Readers::Operator)?;
     }
     let tls = Credentials::tls(files.write(CA, &token.ca(), Readers::All)?);
     tls.and_then(|it| it.token(&operator))
@@ -408,7 +402,7 @@ fn checked(path: &Path) -> Result<Config, Failure> {
     Ok(config)
 }
 
-fn report(arguments: &Arguments, config: &Config, path: &Path) -> Result<(), Failure> {
+fn report(config: &Config, path: &Path, is_open: bool) -> Result<(), Failure> {
     let (id, shards, cores) = (config.node.id, config.cluster.shards, config.cores.count);
     say(format_args!(
         "wrote {}: node {id}, shards: {shards}, cores: {cores}",
@@ -420,21 +414,13 @@ fn report(arguments: &Arguments, config: &Config, path: &Path) -> Result<(), Fai
             kafka.advertise
         ))?;
     }
-    let rules = config.access_file.as_deref().map(fs::read).transpose()?;
-    let is_open = |rules: Rules| rules.anonymous().is_some_and(|it| it.allows(Need::Any));
-    let line = match rules.map(|it| Rules::parse(&it).is_ok_and(is_open)) {
-        None => {
-            "clients are NOT authenticated: as on the other nodes, anyone who reaches the \
-                 ports may append, read and give orders"
-        }
-        Some(false) => "clients are authenticated: they need a token, see `millrace token new`",
-        Some(true) if arguments.asked().is_some() => {
-            "clients are NOT authenticated, as on the other nodes"
-        }
-        Some(true) => {
-            "clients are NOT authenticated: anyone who reaches the port may append and \
-                       read (`init --secure-clients` closes that)"
-        }
+    let is_local = preflight::addresses(config)?[0].ip().is_loopback();
+    let line = if is_open {
+        "the node is OPEN (access.insecure): it does not insist on TLS and a token"
+    } else if is_local && config.admits.own_user {
+        "the node's own user needs no token; for all other clients, see `millrace token new`"
+    } else {
+        "clients need a token: see `millrace token new`"
     };
     Ok(say(format_args!("{line}"))?)
 }

@@ -4,13 +4,13 @@ use super::nodes::Nodes;
 use super::sockets::Sockets;
 use super::table::{aligned, cell};
 use super::times::seconds;
+use super::token::sites::OwnNode;
 use super::{Failure, node_address, say};
 use clap::{Args, Subcommand};
-use millrace::local;
+use millrace::datadir::identity;
 use millrace::operator::node::{self, Request};
 use millrace::operator::text::size;
 use millrace::operator::{newest, stage};
-use millrace::status::problems::ShellWord;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -43,6 +43,8 @@ enum Action {
         ids: Vec<u32>,
         #[command(flatten)]
         options: Options,
+        #[command(flatten)]
+        secrets: Secrets,
     },
     /// Put a new machine in the place of a node. If `millrace init --join --node-id` gave it the
     /// same id, this needs no leader, and works in a secondary.
@@ -54,7 +56,18 @@ enum Action {
         new: String,
         #[command(flatten)]
         options: Options,
+        #[command(flatten)]
+        secrets: Secrets,
     },
+}
+
+#[derive(Args, Debug)]
+struct Secrets {
+    /// Do not run `millrace secrets replace` afterwards. The machine that leaves keeps full access.
+    #[arg(long)]
+    keep_secrets: bool,
+    #[command(flatten)]
+    own: OwnNode,
 }
 
 #[derive(Args, Debug)]
@@ -77,13 +90,18 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     match &arguments.action {
         Action::List(nodes) => list(nodes)?,
         Action::Add { new, rack, options } => change(&[], new, rack.as_deref(), options)?,
-        Action::Remove { ids, options } => {
-            change(ids, &[], None, options)?;
-            warn_of_secrets(options);
-        }
-        Action::Replace { id, new, options } => {
-            change(&[*id], std::slice::from_ref(new), None, options)?;
-            warn_of_secrets(options);
+        Action::Remove {
+            ids,
+            options,
+            secrets,
+        } => part(ids, &[], options, secrets)?,
+        Action::Replace {
+            id,
+            new,
+            options,
+            secrets,
+        } => {
+            part(&[*id], std::slice::from_ref(new), options, secrets)?;
         }
     }
     Ok(ExitCode::SUCCESS)
@@ -122,25 +140,32 @@ fn list(nodes: &Nodes) -> Result<(), Failure> {
     ))?)
 }
 
-/// Says what a machine that has left still knows. Scripts may rely on that token, so it stays.
-fn warn_of_secrets(options: &Options) {
-    let token = local::config_file().map(|it| it.with_file_name(local::OPERATOR_TOKEN));
-    let Some(token) = token.filter(|it| it.exists() && !options.dry_run) else {
-        return;
+/// Lets nodes leave, and then takes their access away.
+fn part(ids: &[u32], new: &[String], options: &Options, secrets: &Secrets) -> Result<(), Failure> {
+    let status = stage::first(&mut Sockets::new(), &options.nodes.addresses)?.status;
+    change(ids, new, None, options)?;
+    // A cluster without rules has no access to take away.
+    let has_rules = status.security.as_ref().and_then(|it| it.rules_version);
+    let has_secret = status.resize.as_ref().is_some_and(|it| it.has_secret);
+    if options.dry_run || secrets.keep_secrets || has_rules.is_none() || !has_secret {
+        return Ok(());
+    }
+    let config = secrets.own.arguments().load().ok();
+    let number = config.as_ref().and_then(identity::standing);
+    let replaced = if number.is_some_and(|it| it.membership.cluster == status.number()) {
+        super::secrets::replace(&secrets.own)
+    } else {
+        Err(Failure::Failed(
+            "this user runs no node of that cluster here; fix: run `millrace secrets replace` on \
+             a member, as root or as the node's user"
+                .to_owned(),
+        ))
     };
-    let [old, new] = [token.clone(), token.with_added_extension("new")]
-        .map(|it| ShellWord(it.display().to_string()));
-    eprintln!(
-        "millrace: unless its disk is destroyed, a machine that has left still has the operator's \
-         token.\nTo replace it, run this on a member, and copy the file to the other machines and \
-         beside join.token:\n    \
-         millrace token new operator --append --read --cursors --control --out {new}\n    \
-         millrace token revoke operator --from {old}\n    \
-         mv {new} {old}\n\
-         Then restart the commands that still run with it, such as `read --follow` in a node's \
-         folder.\nThe machine also has the nodes' secret, and perhaps join.token; with either it \
-         can make tokens.\nSee \"When a key leaks\" in the manual's operating/security.md."
-    );
+    replaced.map_err(|(Failure::Input(why) | Failure::Failed(why))| {
+        Failure::Failed(format!(
+            "the node has left, but its machine still has full access: {why}"
+        ))
+    })
 }
 
 fn change(

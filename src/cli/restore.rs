@@ -6,6 +6,7 @@ use super::{ConfigArguments, Failure};
 use clap::Args;
 use millrace::local::OPERATOR_TOKEN;
 use millrace::operator::restore;
+use millrace::security::grants;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
@@ -51,12 +52,15 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         .config
         .file()
         .map(|it| it.with_file_name(OPERATOR_TOKEN));
-    let operator = beside.and_then(|path| Some((super::token::token_in(&path).ok()?, path)));
+    let operator = beside.and_then(|path| super::token::token_in(&path).ok());
     let rules = config
         .access_file
         .as_ref()
         .map(|it| std::fs::read(it).unwrap_or_default());
-    restore::print_tokens(world, &config, rules.as_deref(), operator)?;
+    if let Some(tokens) = restore::tokens(world, &config, rules.as_deref(), operator.as_deref())? {
+        let path = config.node.data_dir.join(grants::FILE);
+        millrace::atomic_file::write(&path, grants::text_of(&tokens).as_bytes())?;
+    }
     restore::print_repair(world, &config)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -183,7 +183,10 @@ fn send(to: &Recipient, order: &Order, own: Option<&OwnNode>) -> Outcome {
             let path = format!("/forward/{}/backfill", encoded(task));
             http::get(&http::unchecked_port_of(to)?, &path).map(Reply::Backfill)
         }
-        Order::Tokens(entries) => token::sites::ask(&to.address, entries).map(Reply::Tokens),
+        Order::Tokens(entries) => token::sites::give(&to.address, entries).map(Reply::Tokens),
+        Order::NewSecret(it) => {
+            token::sites::ask(&to.address, [], it.clone().into()).map(Reply::Tokens)
+        }
     }
 }
 

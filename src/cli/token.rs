@@ -7,17 +7,18 @@ pub(super) mod file;
 pub(super) mod sites;
 
 use super::sockets::Sockets;
-use super::{ConfigArguments, Failure, say, table};
+use super::{Failure, say, table};
 use clap::{Args, Subcommand};
 use millrace::client::driver::Credentials;
+use millrace::config::TlsMode;
 use millrace::init::Owner;
 use millrace::limits::MAX_SHARDS;
-use millrace::operator::tokens::Sites;
+use millrace::local::CA;
 use millrace::operator::tokens::change::{self, Revocation, SHOWN_DIGITS, shown};
 use millrace::security::grants::{fix_of_full_table, now_s};
 use millrace::security::rules::{HASH_PREFIX, hash, hex};
-use millrace::transport::TOKEN_PREFIX;
-use millrace::transport::pem::Unusable;
+use millrace::transport::pem::{self, Unusable};
+use millrace::transport::{TOKEN_PREFIX, token_ca};
 use millrace::types::whole;
 use millrace::wire::grants::{Grant, Grants};
 use millrace::wire::streams::stream_name;
@@ -50,12 +51,10 @@ enum Action {
 #[derive(Args, Debug)]
 struct Place {
     /// Only edit or show this access file, instead of the running nodes.
-    #[arg(long, value_name = "FILE")]
+    #[arg(long, value_name = "FILE", conflicts_with = "config")]
     file: Option<PathBuf>,
-    /// The configuration of this machine's node; default: millrace.toml, else
-    /// /etc/millrace/node.toml.
-    #[arg(long, value_name = "FILE", conflicts_with = "file")]
-    config: Option<PathBuf>,
+    #[command(flatten)]
+    own: sites::OwnNode,
 }
 
 #[derive(Args, Debug)]
@@ -134,28 +133,30 @@ fn shard_or_stream(text: &str) -> Result<Value, String> {
         .map_err(|rule| format!("{rule}, or a stream's name"))
 }
 
-pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
+pub(super) fn run(arguments: &Arguments, ca_file: Option<&Path>) -> Result<ExitCode, Failure> {
     match &arguments.action {
-        Action::New(new) => add(new)?,
+        Action::New(new) => add(new, ca_file)?,
         Action::Revoke(revoke) => remove(revoke)?,
         Action::List(Place {
             file: Some(path), ..
         }) => file::list(path)?,
-        Action::List(place) => change::list(&mut Sockets::new(), &place.sites()?)?,
+        Action::List(place) => change::list(&mut Sockets::new(), &place.own.sites()?)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
 impl Place {
-    fn arguments(&self) -> ConfigArguments {
-        ConfigArguments {
-            config: self.config.clone(),
-            ..ConfigArguments::default()
-        }
-    }
-
-    fn sites(&self) -> Result<Sites, Failure> {
-        sites::find(&self.arguments())
+    /// The CA beside the configuration, if the token is for that node and its clients have TLS.
+    fn own_ca(&self) -> Option<PathBuf> {
+        let own = self.own.arguments();
+        let config = own.load().ok()?;
+        let rules = fs::canonicalize(config.access_file?).ok();
+        let is_own = self
+            .file
+            .as_ref()
+            .is_none_or(|it| fs::canonicalize(it).ok() == rules);
+        let path = own.file()?.with_file_name(CA);
+        (is_own && config.tls.clients != TlsMode::Off && path.exists()).then_some(path)
     }
 }
 
@@ -163,14 +164,29 @@ fn refused(Unusable { why, fix }: Unusable) -> Failure {
     Failure::Input(format!("{why}; fix: {fix}"))
 }
 
-fn add(new: &New) -> Result<(), Failure> {
+/// A random token. It carries the CA of `--ca-file`, or else the one beside the configuration.
+fn generate(place: &Place, ca_file: Option<&Path>) -> Result<String, Failure> {
+    let mut random = [0; 32];
+    getrandom::fill(&mut random).map_err(|error| Failure::Failed(error.to_string()))?;
+    let token = format!("{TOKEN_PREFIX}{}", hex(&random));
+    let Some(path) = ca_file.map(Path::to_owned).or_else(|| place.own_ca()) else {
+        return Ok(token);
+    };
+    let authorities = pem::read(&path).and_then(|it| pem::authorities(&it));
+    let authorities = authorities.map_err(|Unusable { why, fix }| {
+        Failure::Input(format!("{}: {why}; fix: {fix}", path.display()))
+    })?;
+    Ok(token_ca::add(&token, &authorities).unwrap_or_else(|| {
+        let path = path.display();
+        eprintln!("millrace: {path} does not fit a token, so give the program that file too");
+        token
+    }))
+}
+
+fn add(new: &New, ca_file: Option<&Path>) -> Result<(), Failure> {
     let token = match &new.from {
         Some(path) => token_in(path)?,
-        None => {
-            let mut random = [0; 32];
-            getrandom::fill(&mut random).map_err(|error| Failure::Failed(error.to_string()))?;
-            format!("{TOKEN_PREFIX}{}", hex(&random))
-        }
+        None => generate(&new.place, ca_file)?,
     };
     let store = || match &new.place.file {
         Some(path) => file::add(path, new, &token),
@@ -215,8 +231,8 @@ fn grant(new: &New, token: &str) -> Result<(), Failure> {
         expires_at_s: new.expires.map(|it| now_s() + it.as_secs()),
     };
     change::check_size(&grant)?;
-    let sites = new.place.sites()?;
-    let access_file = new.place.arguments().load()?.access_file;
+    let sites = new.place.own.sites()?;
+    let access_file = new.place.own.arguments().load()?.access_file;
     let when_full = fix_of_full_table(&access_file.unwrap_or_default());
     Ok(change::grant(
         &mut Sockets::new(),
@@ -238,7 +254,7 @@ fn remove(revoke: &Revoke) -> Result<(), Failure> {
     };
     match &revoke.place.file {
         Some(path) => file::remove(path, &revocation),
-        None => Ok(revocation.run(&mut Sockets::new(), revoke.place.sites()?, now_s())?),
+        None => Ok(revocation.run(&mut Sockets::new(), revoke.place.own.sites()?, now_s())?),
     }
 }
 

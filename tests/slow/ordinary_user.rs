@@ -98,7 +98,9 @@ fn files_made_for_a_user_work_under_a_strict_umask() {
             let mut command = millrace("serve");
             as_nobody(&mut command);
             let node = Node::spawn(command, address);
-            assert_appended(&append(address, 0, "one\n", &[]));
+            let mut append = Command::new(&program);
+            as_nobody(append.args(["append", "--node", address]));
+            assert_appended(&feed(append, "one\n"));
             assert!(node.stop().success());
         };
         succeeds(millrace(&format!(
@@ -118,6 +120,7 @@ fn files_made_for_a_user_work_under_a_strict_umask() {
             ("etc/node", 0, 0o755),
             ("etc/node/join.token", 0, 0o600),
             ("etc/node/node.key", NOBODY, 0o600),
+            ("etc/node/operator.token", NOBODY, 0o600),
             ("etc/node/secret", NOBODY, 0o600),
             ("srv/node/data", NOBODY, 0o700),
         ] {
@@ -143,7 +146,7 @@ fn a_log_outlasts_a_lack_of_threads() {
         let mut command = as_user(&[&format!("--nproc={threads}:")]);
         command
             .arg(&program)
-            .args(["serve", "--config"])
+            .args(["serve", "--set", "access.insecure=true", "--config"])
             .arg(&config);
         die_with_us(&mut command);
         Node::spawn(command, &place.address())

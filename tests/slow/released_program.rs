@@ -6,16 +6,21 @@ use crate::founding::{assert_takes_a_node_made_by_init, with_secret};
 use crate::kafka;
 use crate::packing::{SMALL, append_awaited, assert_holds, packed_files, wait_until_packed};
 use crate::resize::rig::{Load, Rig};
+use crate::room::{Room, printed};
 use crate::runbooks::Runbook;
 use crate::support::machine::Machine;
 use crate::support::wait_until;
-use crate::support::{Cluster, assert_appended, feed, millrace, succeeds};
+use crate::support::{
+    Cluster, PATIENCE, assert_appended, fails, feed, millrace, refuses, succeeds,
+};
 use loadgen::local::process::Process;
 use millrace::ReaderConfig;
 use millrace::blocking::Reader;
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
+use std::sync::mpsc::Sender;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 /// The released program with these arguments.
@@ -99,6 +104,93 @@ fn a_cluster_made_by_init_is_upgraded_node_by_node() {
     // The release has made this join.token.
     let d = Machine::joining(&a.invitation());
     succeeds(a.command(&format!("node add {}", d.address)));
+}
+
+#[test]
+#[ignore = "scripts/check release runs it"]
+fn an_open_cluster_is_upgraded_and_closed_under_load_by_the_changelog() {
+    let mut room = Room::new();
+    // A machine's own `millrace` comes first in its PATH. The clients on f keep the release.
+    for machine in ["a", "b", "c", "f"] {
+        let mut install = Command::new("install");
+        install.arg(released("").get_program());
+        install.arg(room.folder(machine).join("millrace"));
+        succeeds(install);
+    }
+    room.follow("start/guide.md", "## Three machines");
+    let nodes = "--node 10.0.0.1:7100,10.0.0.2:7100,10.0.0.3:7100";
+    let append = |room: &Room, shard, environment| {
+        room.feed(
+            "f",
+            &format!("env {environment} millrace append --shard {shard} {nodes}"),
+        )
+    };
+    let mut loads = Vec::from_iter((1..4).map(|shard| (shard, append(&room, shard, ""))));
+    let mut sent = Vec::new();
+    let mut finish = |loads: Vec<(usize, (Sender<()>, JoinHandle<String>))>| {
+        for (shard, (stop, load)) in loads {
+            drop(stop);
+            sent.push((shard, load.join().expect("no append fails")));
+        }
+    };
+
+    let upgrade = printed("../CHANGELOG.md", "### Upgrade an open cluster");
+    assert_eq!(upgrade.len(), 3);
+    for machine in ["a", "b", "c"] {
+        fs::remove_file(room.folder(machine).join("millrace")).unwrap();
+        room.nodes[machine].signal(libc::SIGTERM);
+        room.nodes.get_mut(machine).unwrap().wait(PATIENCE).unwrap();
+        refuses(
+            room.shell(machine, "millrace serve"),
+            &["insecure = true", "millrace close"],
+        );
+        for (_, line) in &upgrade {
+            let line = line.replace("systemctl restart millrace", "millrace serve 2>log &");
+            room.enter(
+                machine,
+                &line.replace("/etc/millrace/node.toml", "millrace.toml"),
+            );
+        }
+    }
+    assert!(
+        room.enter("a", "millrace status")
+            .contains("the node is open")
+    );
+
+    for (machine, line) in printed("../CHANGELOG.md", "### Close it") {
+        let said = room.enter(
+            &machine,
+            &line.replace("/etc/millrace/node.toml", "millrace.toml"),
+        );
+        if line.ends_with("millrace close") {
+            assert!(said.contains("10.0.0.6  a token"), "{said}");
+            fails(
+                room.shell("a", "millrace close --yes"),
+                &["would lose their access"],
+            );
+            room.enter("a", "cp shop.token ca.pem ../f");
+            let files = "MILLRACE_TOKEN_FILE=shop.token MILLRACE_CA_FILE=ca.pem";
+            let new = Vec::from_iter((4..7).map(|shard| (shard, append(&room, shard, files))));
+            finish(std::mem::replace(&mut loads, new));
+        }
+    }
+    fails(
+        room.shell("e", &format!("millrace read {nodes}")),
+        &["TlsRequired"],
+    );
+    room.nodes.remove("a");
+    room.enter("a", "millrace serve 2>log &");
+    room.enter("a", "millrace status --wait 60");
+    finish(loads);
+    for (shard, lines) in &sent {
+        assert!(!lines.is_empty());
+        assert_eq!(
+            &room.enter("b", &format!("millrace read --shard {shard}")),
+            lines
+        );
+    }
+    let count: usize = sent.iter().map(|it| it.1.lines().count()).sum();
+    println!("{count} appends, and none failed");
 }
 
 #[test]

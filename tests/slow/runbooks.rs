@@ -145,6 +145,7 @@ fn every_runbook_has_a_test() {
         "operations",
         "security",
         "star",
+        "tokens",
         "../released_program",
         "guide",
     ];

@@ -72,8 +72,7 @@ pub fn as_operator(command: &mut Command, home: &Home) {
 /// The operator's credentials, for the library.
 pub fn credentials(home: &Home) -> Credentials {
     let tls = Credentials::tls(home.ca_file());
-    let token = fs::read_to_string(home.token_file()).expect("init wrote it");
-    tls.and_then(|it| it.token(token.trim()))
+    tls.and_then(|it| it.token_file(home.token_file()))
         .expect("sound files")
 }
 

@@ -11,10 +11,12 @@ mod encrypted;
 #[cfg(feature = "flags")]
 mod flags;
 mod handshake;
+pub mod own_node;
 pub mod pem;
 mod records;
 mod released;
 mod stream;
+pub mod token_ca;
 mod token_file;
 mod traffic_key;
 

@@ -9,7 +9,7 @@ use crate::lock;
 use crate::port::{Shared, Worker};
 use crate::throttle::Kind;
 use kafka_protocol::protocol::StrBytes;
-use millrace_node::security::{Need, Pass, Session};
+use millrace_node::security::{Need, Pass};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::Name;
 use millrace_wire::streams::DEFAULT;
@@ -39,8 +39,8 @@ pub enum Rejection {
 }
 
 impl Caller {
-    pub fn new(worker: Arc<Worker>, address: SocketAddr, session: Option<&Session>) -> Caller {
-        let pass = Mutex::new(Pass::new(session, false));
+    pub fn new(worker: Arc<Worker>, address: SocketAddr, pass: Pass) -> Caller {
+        let pass = Mutex::new(pass);
         Caller {
             worker,
             address,

@@ -22,8 +22,7 @@ use kafka_protocol::messages::{ApiKey, RequestHeader};
 use kafka_protocol::protocol::Decodable;
 
 use millrace_node::admin::secured::Secured;
-use millrace_node::config::TlsMode;
-use millrace_node::security::Need;
+use millrace_node::security::{Need, Pass, Source};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
@@ -55,7 +54,7 @@ impl Drop for Counted {
 pub async fn serve(
     worker: Arc<Worker>,
     socket: std::net::TcpStream,
-    address: SocketAddr,
+    (address, source): (SocketAddr, Source),
     _seat: OwnedSemaphorePermit,
 ) {
     let shared = worker.shared.clone();
@@ -66,7 +65,7 @@ pub async fn serve(
         let _ = leaders.wait_for(|it| !it.is_of_use).await.is_ok();
         Err(Close::Quietly)
     };
-    if let Err(Close::Because(why)) = or(converse(worker, socket, address), closing).await
+    if let Err(Close::Because(why)) = or(converse(worker, socket, address, source), closing).await
         && shared.may_log(Kind::Closed, &why)
     {
         tracing::warn!(%address, "closed the connection of a Kafka client: {why}");
@@ -77,6 +76,7 @@ async fn converse(
     worker: Arc<Worker>,
     socket: std::net::TcpStream,
     address: SocketAddr,
+    source: Source,
 ) -> Result<(), Close> {
     socket.set_nodelay(true)?;
     let (security, session) = (
@@ -91,18 +91,19 @@ async fn converse(
     let (from, to) = tokio::io::split(socket);
     let (mut from, login_by) = (BufReader::new(from), Instant::now() + LOGIN_TIME);
     // The first read makes the handshake, if there is one.
-    let may_be_silent = Caller::new(worker.clone(), address, None).has(Need::Any);
+    let may_be_silent = Pass::new(source, None, false).peek(&security, Need::Any);
     let first_time = if may_be_silent { IDLE_TIME } else { LOGIN_TIME };
     timeout(first_time, from.fill_buf()).await??;
-    if session.get().is_none() && security.tls().clients == TlsMode::Require {
+    if session.get().is_none() && security.requires_tls(source) {
         return Err(Close::because(
-            "this node requires TLS; fix: set security.protocol=SASL_SSL (without a token: SSL), \
-             and trust the cluster's ca.pem",
+            "this node requires TLS; fix: set security.protocol=SASL_SSL and sasl.mechanism=PLAIN, \
+             with a token as the password, and trust the cluster's ca.pem",
         ));
     }
     let (queue, pending) = mpsc::channel(CONNECTION_REQUESTS);
+    let pass = Pass::new(source, session.get(), false);
     let reading = Reading {
-        caller: Arc::new(Caller::new(worker.clone(), address, session.get())),
+        caller: Arc::new(Caller::new(worker.clone(), address, pass)),
         from,
         login_by,
         queue,

@@ -19,7 +19,7 @@ use millrace_client::driver::Credentials;
 use millrace_http::room::Room;
 use millrace_node::config::{Config, ConfigError, Kafka, open_port};
 use millrace_node::runtime::preflight;
-use millrace_node::security::member;
+use millrace_node::security::{Source, member};
 use millrace_node::status::{Board, KAFKA_THREADS};
 use rustix::thread::{CpuSet, sched_setaffinity};
 use std::io;
@@ -272,6 +272,7 @@ async fn accept(
     workers: &[(Handle, Arc<Worker>)],
     seats: &Arc<Semaphore>,
 ) {
+    let bound = listener.local_addr().expect("it is bound");
     for (thread, worker) in workers.iter().cycle() {
         let accepted = listener.accept().await;
         let Ok((socket, address)) = accepted.and_then(|(it, from)| Ok((it.into_std()?, from)))
@@ -288,6 +289,10 @@ async fn accept(
             ));
             continue;
         };
-        thread.spawn(connection::serve(worker.clone(), socket, address, seat));
+        let from = (
+            address,
+            Source::new(shared.board.security(), bound, address),
+        );
+        thread.spawn(connection::serve(worker.clone(), socket, from, seat));
     }
 }

@@ -39,7 +39,7 @@ pub(crate) use layers::{known_key, scalar};
 pub use node_list::NodeList;
 pub(crate) use ports::bind_patiently;
 pub use ports::open_port;
-pub use security::{Tls, TlsMode};
+pub use security::{Admits, Tls, TlsMode};
 pub use star::Star;
 
 /// A finished configuration: every value checked, alone and against the others.
@@ -59,8 +59,10 @@ pub struct Config {
     pub star: Star,
     /// What is encrypted.
     pub tls: Tls,
-    /// The file of access rules; without one, every caller may do everything.
+    /// The file of access rules; without one, every admitted caller may do everything.
     pub access_file: Option<PathBuf>,
+    /// Who is admitted without a token.
+    pub admits: Admits,
     /// The bucket, if configured: this node's keyed records, grouped by key.
     pub bucket: Option<Bucket>,
     /// The port for Kafka's clients, if it is on.

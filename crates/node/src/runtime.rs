@@ -48,7 +48,7 @@ use crate::datadir::spares::Spares;
 use crate::reactor::bell::Bell;
 use crate::reactor::blocking::{Blocking, threads_for};
 use crate::reactor::local::Clock;
-use crate::security::Security;
+use crate::security::{Security, openness};
 use crate::status::{
     BUCKET_THREADS, Board, BucketDesk, KAFKA_THREADS, KafkaDesk, Mailbox, Role, Slot,
 };
@@ -114,6 +114,7 @@ pub fn serve(
     let (pinned, cpus) = preflight::cpus(&config)?;
     let addresses = preflight::addresses(&config)?;
     let security = Arc::new(Security::load(&config, secret::read(&config)?)?);
+    openness::check(&security)?;
     preflight::data_directory(&config.node.data_dir)?;
     let lock = identity::lock(&config.node.data_dir)?;
     identity::check(&config, false)?;
@@ -123,7 +124,6 @@ pub fn serve(
     preflight::stored_members(&config)?;
     options.check(&config)?;
     filesystem::warn_if_in_memory(&config.node.data_dir);
-    secret::warn_if_missing(&config, &addresses);
     let sockets: Result<Vec<Socket>, ConfigError> =
         addresses.iter().copied().map(preflight::bind).collect();
     let sockets = sockets?;

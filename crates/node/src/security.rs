@@ -11,12 +11,16 @@ pub mod grants;
 mod keys;
 mod lifetime;
 pub mod member;
+pub mod openness;
 mod pass;
 mod reload;
 pub mod rules;
+pub mod secret_change;
+pub mod visitors;
 pub mod x509;
 
 pub use keys::{Keys, Session};
+pub use openness::Source;
 pub use pass::{Denial, Pass};
 pub use rules::Need;
 
@@ -28,9 +32,10 @@ use millrace_client::transport::pem::Unusable;
 use millrace_wire::code::Code;
 use millrace_wire::grants::Grant;
 use millrace_wire::message::Message;
-use millrace_wire::trust::{Secret, Secrets};
+use millrace_wire::trust::{Secret, SecretStep, Secrets};
 use reload::{Contents, Followed, lock};
 use rules::Rules;
+use secret_change::NewSecret;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -48,9 +53,11 @@ const RELOAD_INTERVAL: Duration = Duration::from_millis(200);
 /// The keys, the secret and the access rules that are in force on a node.
 pub struct Security {
     config: Config,
-    secrets: Option<Secrets>,
+    secrets: Mutex<Option<Arc<Secrets>>>,
+    /// Held during a step of `millrace secrets replace`.
+    changing: Mutex<()>,
     /// Stands in for the secret on a single node, where only this process needs to know it.
-    own_secret: Option<Secrets>,
+    own_secret: Option<Arc<Secrets>>,
     keys: Option<Followed<Keys>>,
     rules: Option<Followed<Rules>>,
     grants: grants::Store,
@@ -66,6 +73,7 @@ pub struct Security {
     plain_requests: AtomicU64,
     /// Requests that the rule for `anonymous` allowed.
     anonymous_requests: SplitCounter,
+    visitors: visitors::Visitors,
 }
 
 impl Security {
@@ -79,8 +87,9 @@ impl Security {
         let is_alone = secrets.is_none() && !list.has_peers();
         Ok(Security {
             config: config.clone(),
-            own_secret: is_alone.then(random_secret).transpose()?,
-            secrets,
+            own_secret: is_alone.then(random_secret).transpose()?.map(Arc::new),
+            secrets: Mutex::new(secrets.map(Arc::new)),
+            changing: Mutex::default(),
             keys: tls.is_on().then(keys).transpose()?,
             rules: config.access_file.as_deref().map(rules).transpose()?,
             grants: grants::Store::load(&config.node.data_dir)?,
@@ -91,6 +100,7 @@ impl Security {
             failed_handshakes: AtomicU64::new(0),
             plain_requests: AtomicU64::new(0),
             anonymous_requests: SplitCounter::default(),
+            visitors: visitors::Visitors::default(),
         })
     }
 
@@ -98,13 +108,8 @@ impl Security {
     pub fn follow_files(self: &Arc<Security>) -> io::Result<()> {
         let mut problems = Vec::new();
         self.report(&mut problems);
-        if self.rules.is_none() {
-            let message = Message::NoAccessRules;
-            let (id, fix) = (message.name(), message.fix());
-            tracing::info!(id, "{}; fix: {fix}", message.meaning());
-            if self.keys.is_none() {
-                return Ok(());
-            }
+        if self.rules.is_none() && self.keys.is_none() {
+            return Ok(());
         }
         let security = self.clone();
         let follow = move || {
@@ -143,6 +148,11 @@ impl Security {
     pub fn warnings(&self) -> Vec<String> {
         let (keys, rules) = (self.keys(), self.rules());
         let mut all = doubts::doubts(&self.config, keys.as_deref(), rules.as_deref());
+        all.extend(doubts::openness(
+            &self.config,
+            rules.as_deref(),
+            self.is_closed(),
+        ));
         all.extend(keys.iter().flat_map(|it| it.warnings(lifetime::now_s())));
         let granted = self.grants.in_force();
         all.extend(granted.expiries.warnings(lifetime::now_s()));
@@ -189,12 +199,23 @@ impl Security {
     }
 
     /// The secrets with which nodes authenticate each other, if there are any.
-    pub fn secrets(&self) -> Option<&Secrets> {
-        self.secrets.as_ref()
+    pub fn secrets(&self) -> Option<Arc<Secrets>> {
+        lock(&self.secrets).clone()
     }
 
-    fn voucher_secrets(&self) -> Option<&Secrets> {
-        self.secrets().or(self.own_secret.as_ref())
+    /// New connections use these secrets.
+    pub fn set_secrets(&self, secrets: Secrets) {
+        *lock(&self.secrets) = Some(Arc::new(secrets));
+    }
+
+    /// Takes a step towards a new secret. An error has its fix. Blocks.
+    pub(crate) fn change_secret(&self, step: SecretStep, new: NewSecret) -> Result<(), String> {
+        let _alone = lock(&self.changing);
+        secret_change::take(&self.config, step, new).map(|it| self.set_secrets(it))
+    }
+
+    fn voucher_secrets(&self) -> Option<Arc<Secrets>> {
+        self.secrets().or_else(|| self.own_secret.clone())
     }
 
     /// The current keys; `None` without TLS.
@@ -224,6 +245,38 @@ impl Security {
     pub fn rules_version(&self) -> Option<u64> {
         let version = || self.version.load(Ordering::Acquire) + self.grants.version();
         self.rules.is_some().then(version)
+    }
+
+    /// Whether `millrace close` has closed the cluster.
+    fn is_closed(&self) -> bool {
+        self.rules.is_some() && self.grants.in_force().is_closed
+    }
+
+    /// Whether strangers are served without a token.
+    pub fn is_open(&self) -> bool {
+        self.config.admits.strangers && !self.is_closed()
+    }
+
+    /// Whether a caller from there gets nothing until it has proved who it is.
+    pub fn is_stranger(&self, source: Source) -> bool {
+        !source.is_own_user && !self.is_open()
+    }
+
+    /// Whether a client from there must use TLS.
+    pub fn requires_tls(&self, source: Source) -> bool {
+        !source.is_own_user && (self.tls().clients == TlsMode::Require || self.is_closed())
+    }
+
+    /// The hosts that have relied on the node being open.
+    pub(crate) fn visitors(&self) -> Vec<visitors::Visitor> {
+        self.visitors.list()
+    }
+
+    /// Refuses a dialing node that neither the secret nor a certificate will identify.
+    pub fn check_dialer(&self, session: Option<&Session>, source: Source) -> Result<(), Code> {
+        let is_proved = self.secrets().is_some() || session.is_some() && self.has_node_ca();
+        let is_admitted = is_proved || !self.is_stranger(source);
+        is_admitted.then_some(()).ok_or(Code::NotANode)
     }
 
     fn has_node_ca(&self) -> bool {
@@ -258,7 +311,7 @@ impl Security {
             None => session.is_signed(self.rules.is_some()),
         });
         let needs_certificate = session.is_some() && self.has_node_ca()
-            || self.secrets.is_none() && (requires || self.rules.is_some());
+            || self.secrets().is_none() && (requires || self.rules.is_some());
         if needs_certificate && !is_certified {
             return Err(Code::NotANode);
         }

@@ -8,6 +8,7 @@ use millrace_node::security::grants::TokenList;
 use millrace_node::status::cluster::AskedNode;
 use millrace_node::status::{BackfillProgress, Replacement};
 use millrace_node::status_json::Status;
+use millrace_wire::body::NewSecret;
 use millrace_wire::disks::Membership;
 use millrace_wire::grants::Grant;
 use millrace_wire::node_list::{Change, ListVersion};
@@ -69,6 +70,8 @@ pub enum Order {
     BackfillProgress(String),
     /// Stores these entries, if any. The reply is [`Reply::Tokens`].
     Tokens(Vec<Grant>),
+    /// Takes a step towards a new secret. The reply is [`Reply::Tokens`].
+    NewSecret(NewSecret),
 }
 
 /// What a node says when it has taken an order.

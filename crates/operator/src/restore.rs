@@ -2,6 +2,7 @@
 //! back a shard that a running cluster has lost.
 
 use crate::backup::{damaged, print, print_age, print_losses};
+use crate::tokens::secrets::operator_grant;
 use crate::{Failure, World};
 use millrace_engine::shard::restored::HOLD;
 use millrace_node::config::{Config, Kind};
@@ -10,12 +11,13 @@ use millrace_node::offline::backup::Backup;
 use millrace_node::offline::restore::{
     Hold, RestoreError, RestoredLog, makes_secondary, restore_logs, restore_shard, shortfalls,
 };
-use millrace_node::security::rules::{Rules, hash};
+use millrace_node::security::rules::Rules;
 use millrace_node::status::problems::ShellWord;
 use millrace_node::status_json::Status;
+use millrace_wire::grants::{Grant, Grants};
 use millrace_wire::types::LogId;
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 /// What both kinds of restore need.
 #[derive(Debug)]
@@ -234,37 +236,30 @@ pub fn print_repair(world: &mut dyn World, config: &Config) -> Result<(), Failur
     Ok(())
 }
 
-/// A backup has no tokens, so the cluster goes back to the `rules` of its access file. `operator`
-/// is the token that commands on this machine send, and its file.
-pub fn print_tokens(
+/// A backup has no tokens, so the cluster goes back to the `rules` of its access file. Returns the
+/// grants to store, if `operator`, the token that commands on this machine send, has replaced the
+/// one in that file. Machines that have left still have the old one.
+pub fn tokens(
     world: &mut dyn World,
     config: &Config,
     rules: Option<&[u8]>,
-    operator: Option<(String, PathBuf)>,
-) -> Result<(), Failure> {
+    operator: Option<&str>,
+) -> Result<Option<Grants>, Failure> {
     let Some(rules) = rules.filter(|_| !makes_secondary(config)) else {
-        return Ok(());
+        return Ok(None);
     };
     say!(
         world,
-        "warning: only the tokens of access.file work now, even those that you had revoked; see \
-         `millrace token list`"
+        "warning: only operator.token and the tokens of access.file work now, even those that you \
+         had revoked; see `millrace token list`"
     )?;
-    let listed = Rules::parse(rules)
-        .map(|it| it.tokens())
-        .unwrap_or_default();
-    if let Some((token, path)) = operator
-        && listed.iter().all(|it| it.hash != hash(token.as_bytes()))
-    {
-        say!(
-            world,
-            "the operator's token was replaced, so run this as soon as the node has started:\n    \
-             millrace token revoke operator --last\n    \
-             millrace token new operator --append --read --cursors --control --from {}",
-            ShellWord(path.display().to_string())
-        )?;
-    }
-    Ok(())
+    let listed = Rules::parse(rules).map(|it| it.tokens());
+    let (listed, current) = (listed.unwrap_or_default(), operator.map(operator_grant));
+    let replaced = current.filter(|new| listed.iter().all(|it| it.hash != new.hash));
+    Ok(replaced.map(|new| {
+        let old = listed.iter().filter(|it| it.name == new.name);
+        old.map(Grant::revoked).chain([new.clone()]).collect()
+    }))
 }
 
 fn print_next_steps(world: &mut dyn World, config: &Config) -> Result<(), Failure> {

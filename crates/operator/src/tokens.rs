@@ -4,6 +4,8 @@
 //! (`node/src/runtime/peers/grants.rs`), and the command watches until they have stored it.
 
 pub mod change;
+pub mod close;
+pub mod secrets;
 
 use crate::stage::{self, SHORT_PAUSE};
 use crate::{Failure, Line, Next, Order, Outcome, Recipient, Reply, Step, Stop, Survey, World};
@@ -27,6 +29,8 @@ pub struct Sites {
     /// The id of this machine's cluster.
     own: u32,
     holders: Vec<Holder>,
+    /// There are further sites, with tokens of their own.
+    is_partial: bool,
 }
 
 /// The tokens in these answers. A revocation beats the access file too.
@@ -68,6 +72,7 @@ impl Sites {
     pub fn ask(world: &mut dyn World, status: &Status) -> Result<Sites, Failure> {
         let own = status.cluster;
         let mut nodes = Vec::from_iter(status.members.iter().map(|it| (own, it.node, &it.address)));
+        let mut is_partial = false;
         let sites = status
             .star
             .iter()
@@ -79,6 +84,7 @@ impl Sites {
                     let id = site.id;
                     let text = format!("with tls.node_ca_file, cluster {id} has its own tokens");
                     world.say(Line::Note(text))?;
+                    is_partial = true;
                 } else {
                     nodes.extend(site.nodes.iter().map(|it| (site.id, it.id, &it.address)));
                 }
@@ -95,7 +101,11 @@ impl Sites {
         }));
         let answers = world.orders(&orders)?.into_iter().zip(orders);
         let holders = answers.map(|(it, (to, _))| Holder::new(to, &it)).collect();
-        Ok(Sites { own, holders })
+        Ok(Sites {
+            own,
+            holders,
+            is_partial,
+        })
     }
 
     fn lists(&self) -> impl Iterator<Item = &TokenList> {

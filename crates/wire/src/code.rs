@@ -247,6 +247,10 @@ codes! {
          log.max_block_bytes, log.max_block_records and link.max_batch_bytes";
     OtherReign 64 Later "one of the two nodes has not finished a change of the star's primary",
         "if this persists, see `millrace star show`";
+    OnlyOwnUser 69 Final "the node has no access rules, so it serves only its own Unix user, \
+        without a token",
+        "run the client as that user and pass no token; or give the node access.file, or set \
+         access.insecure = true";
     TlsRequired 70 Final "the node requires TLS, and the other side does not use it",
         "give a client a token from `millrace token new`, or the CA (--ca-file); give a node \
          tls.mode = accept or require";

@@ -29,6 +29,7 @@ pub mod doubt;
 pub mod faults;
 pub mod frame;
 pub mod grants;
+pub mod hex;
 pub mod message;
 pub mod node_facts;
 pub mod node_list;

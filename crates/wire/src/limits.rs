@@ -459,6 +459,11 @@ pub const CERTIFICATE_WARNING_DAYS: i64 = 30;
 /// Longest name in the access file. A name is a label of a metric.
 pub const NAME_BYTES: usize = 64;
 
+/// Hosts that an open node lists for `millrace close`. Further ones share a row, because strangers
+/// must not fill the node's memory.
+pub const VISITOR_HOSTS: usize = 1024;
+/// How long a change of the secret that has begun keeps another one out. A step takes milliseconds.
+pub const SECRET_CHANGE_S: u64 = 60;
 /// Longest token. It must fit an HTTP header.
 pub const TOKEN_BYTES: usize = 1024;
 /// One grant, so that it fits a frame. That is enough for the rights on 60 streams with long names.

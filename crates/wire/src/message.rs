@@ -172,12 +172,6 @@ messages! {
     HandOver 31 Info
         "a handover of the leadership started or timed out",
         "";
-    NoSecret 32 Warn
-        "the cluster has no secret: any machine that reaches this node can act as a member",
-        "set cluster.secret_file on all nodes, or block their ports for other machines";
-    NoAccessRules 70 Info
-        "there are no access rules: whoever reaches a port may append and read",
-        "set access.file, unless the network is private";
     Reloaded 71 Info
         "changed certificates or access rules are in force",
         "";

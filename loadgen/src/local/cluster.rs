@@ -706,6 +706,9 @@ impl Cluster {
         self.note("resized=yes")?;
         let copies = format!("--copies={}", self.ids().count().min(3));
         let mut command = self.command(through, &["node", action, target, &copies]);
+        if action == "remove" {
+            command.arg("--config").arg(self.config_file(through));
+        }
         let status = command.status().map_err(Failure::failed)?;
         let text = format!("millrace node {action} {target}: {status}");
         match status.code() {

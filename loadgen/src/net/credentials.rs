@@ -5,7 +5,7 @@ use std::sync::{Mutex, PoisonError};
 
 use millrace_client::driver::Credentials;
 use millrace_client::transport::Flags;
-use millrace_node::local::Operator;
+use millrace_node::local;
 
 use crate::Failure;
 
@@ -15,8 +15,7 @@ static CURRENT: Mutex<Option<Credentials>> = Mutex::new(None);
 /// connects as the operator to the cluster of this machine's node, as `millrace` does.
 pub fn load(flags: Flags) -> Result<(), Failure> {
     let named = flags.load().map_err(Failure::BadInput)?;
-    let operator = named.is_none().then(Operator::find).flatten();
-    set(operator.map_or(named, |it| it.credentials()));
+    set(named.is_none().then(local::operator).unwrap_or(named));
     Ok(())
 }
 

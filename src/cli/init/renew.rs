@@ -52,7 +52,7 @@ pub(super) fn run(arguments: &Arguments, flags: &Flags) -> Result<(), Failure> {
         and leave --address out";
         text = Some(edited.ok_or_else(|| refuse(by_hand))?);
     }
-    let (certificate, key) = token.certify(settings.host())?;
+    let (certificate, key) = token.certify(&[settings.host()])?;
     for (file, pem) in [(key_file, key), (cert_file, certificate)] {
         // A lost file has no owner that its replacement could keep.
         let was_lost = !file.exists();

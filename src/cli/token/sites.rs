@@ -1,29 +1,65 @@
 //! Connects `operator/src/tokens.rs` to the nodes, in the name of this machine's node.
 
-use crate::cli::credentials::{act_as_node, credentials};
+use crate::cli::credentials::{act_as_node, of_node};
 use crate::cli::sockets::Sockets;
 use crate::cli::{ConfigArguments, Failure};
+use clap::Args;
 use millrace::Error;
 use millrace::client::driver::blocking::Client;
 use millrace::datadir::identity;
 use millrace::operator::tokens::{self, Sites};
 use millrace::operator::{self, stage};
 use millrace::security::grants::TokenList;
+use millrace::wire::body::{Body, Tokens};
 use millrace::wire::code::Code;
 use millrace::wire::grants::{Grant, Grants};
+use std::path::PathBuf;
+
+/// The node in whose name a command acts.
+#[derive(Args, Debug, Default)]
+pub(in crate::cli) struct OwnNode {
+    /// The configuration of this machine's node; default: millrace.toml, else
+    /// /etc/millrace/node.toml.
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+}
+
+impl OwnNode {
+    pub(in crate::cli) fn arguments(&self) -> ConfigArguments {
+        ConfigArguments {
+            config: self.config.clone(),
+            ..ConfigArguments::default()
+        }
+    }
+
+    /// Asks the nodes of all sites.
+    pub(in crate::cli) fn sites(&self) -> Result<Sites, Failure> {
+        find(&self.arguments())
+    }
+}
 
 /// Gives a node these entries, and returns its tokens.
-pub(in crate::cli) fn ask(
+pub(in crate::cli) fn give(
     address: &str,
     entries: &[Grant],
 ) -> Result<TokenList, operator::Failure> {
+    let mut pieces = Grants::from_iter(entries.to_vec()).news_for(&Grants::default());
+    let last = pieces.pop().unwrap_or_default();
+    let request = |entries| Body::from(Tokens { entries });
+    ask(address, pieces.into_iter().map(request), request(last))
+}
+
+/// Sends these requests, and returns the node's tokens after the last one.
+pub(in crate::cli) fn ask(
+    address: &str,
+    earlier: impl IntoIterator<Item = Body>,
+    last: Body,
+) -> Result<TokenList, operator::Failure> {
     let asked = || -> Result<_, Error> {
-        let mut client = Client::connect_with(address, &credentials())?;
-        let mut pieces = Grants::from_iter(entries.to_vec()).news_for(&Grants::default());
-        let last = pieces.pop().unwrap_or_default();
-        pieces
-            .into_iter()
-            .try_for_each(|it| client.tokens(it).map(drop))?;
+        let mut client = Client::connect_with(address, &of_node())?;
+        for request in earlier {
+            client.tokens(request)?;
+        }
         client.tokens(last)
     };
     let json = asked().map_err(|error| match error.failure() {
@@ -38,21 +74,22 @@ pub(in crate::cli) fn ask(
     })
 }
 
-const TOO_OLD: &str = "its version has no shared tokens; fix: upgrade it, or pass --file";
+const TOO_OLD: &str = "its version is too old for this command; fix: upgrade it";
 
 /// Asks the sites of this machine's node.
-pub(super) fn find(arguments: &ConfigArguments) -> Result<Sites, Failure> {
+fn find(arguments: &ConfigArguments) -> Result<Sites, Failure> {
     let refuse = |text: &str| Err(Failure::Input(text.to_owned()));
     if arguments.file().is_none() {
         return refuse(
             "there is no millrace.toml; fix: run this on a machine of the cluster, or pass \
-             --config, or edit an access file with --file",
+             --config",
         );
     }
     let config = arguments.load()?;
     if config.access_file.is_none() {
         return refuse(
-            "this node has no access rules; fix: write some with --file, and set access.file",
+            "this node has no access rules; fix: write some with `millrace token new NAME --file \
+             FILE`, and set access.file",
         );
     }
     if !config.admits_nodes() {

@@ -25,14 +25,9 @@ pub fn shop_token(cluster: &Cluster) -> String {
 /// A node as `init --secure-clients` leaves it, and its Kafka port.
 fn secured() -> (Cluster, String) {
     let mut cluster = set_of(1).started();
-    let (brokers, path) = (
-        cluster.brokers(),
-        cluster.home(1).folder.join("access.toml"),
-    );
+    let brokers = cluster.brokers();
     cluster.stop(1);
-    let rules = std::fs::read_to_string(&path).unwrap();
-    std::fs::write(path, rules.split("[anonymous]").next().unwrap()).unwrap();
-    let cluster = cluster.with("tls.clients = \"require\"").started();
+    let cluster = cluster.with("access.own_user = false").started();
     wait_until("the port is open", || {
         std::net::TcpStream::connect(&brokers).is_ok()
     });

@@ -3,7 +3,9 @@
 use super::kit::*;
 use millrace::Credentials;
 use millrace::client::driver::blocking::Client;
+use millrace::wire::body::{NewSecret, Tokens};
 use millrace::wire::grants::Grant;
+use millrace::wire::trust::SecretStep;
 use std::time::Duration;
 
 fn connect(machine: &Machine, token: &str) -> Result<Client, millrace::Error> {
@@ -83,9 +85,14 @@ fn two_sites_keep_200_changes_under_kills_a_switch_and_a_promotion() {
 }
 
 #[test]
-fn a_removed_machines_token_opens_nothing_after_the_printed_commands() {
+fn a_removed_machine_loses_all_access() {
     let [a, b, _c, d] = cluster();
-    follow(&a, &said(a.command("node remove 4")), 3);
+    let mut e = Machine::new();
+    fs::copy(a.file("join.token"), e.file("join.token")).unwrap();
+    succeeds(a.command("node remove 4"));
+    let error = as_node(&d, &b).unwrap_err();
+    assert!(error.contains("WrongSecret"), "{error}");
+    as_node(&a, &b).unwrap();
     let delete = format!("stream delete orders --yes --node {}", b.address);
     refused(d.command(&delete), "revoked", &[&a, &b]);
     refused(
@@ -93,15 +100,15 @@ fn a_removed_machines_token_opens_nothing_after_the_printed_commands() {
         "was removed",
         &[&a, &b],
     );
-    let mut e = Machine::new();
     let init = format!("--join {} --token-file join.token", b.address);
-    fs::copy(a.file("join.token"), e.file("join.token")).unwrap();
     refused(
         e.init(&init),
-        "put the current operator.token beside",
+        "`secret` and operator.token beside",
         &[&a, &b, &e],
     );
-    fs::copy(a.file("operator.token"), e.file("operator.token")).unwrap();
+    for name in ["secret", "operator.token"] {
+        fs::copy(b.file(name), e.file(name)).unwrap();
+    }
     refused(
         e.init(&format!("{init} --node-id 4")),
         "was removed",
@@ -115,14 +122,101 @@ fn a_removed_machines_token_opens_nothing_after_the_printed_commands() {
     ));
     succeeds(a.command(&format!("node add {}", e.address)));
     assert_works(&e, "one\n");
+    // The join token on the machine of the command is current.
+    let f = Machine::new();
+    fs::copy(a.file("join.token"), f.file("join.token")).unwrap();
+    succeeds(f.init(&init));
+}
+
+/// Connects to the node of `to` with the secret that lies on the machine `from`.
+fn as_node(from: &Machine, to: &Machine) -> Result<(), String> {
+    let overrides = millrace::config::Overrides {
+        file: Some(from.file("millrace.toml")),
+        ..Default::default()
+    };
+    let config = millrace::config::load(&overrides, std::iter::empty()).unwrap();
+    let secrets = millrace::runtime::secret::read(&config).unwrap();
+    let security = millrace::security::Security::load(&config, secrets).unwrap();
+    let credentials = millrace::security::member::credentials(&security.into());
+    let connected = Client::connect_with(&to.address, &credentials);
+    connected.map(drop).map_err(|it| it.to_string())
+}
+
+#[test]
+fn two_sites_get_new_secrets_under_load_and_restart_with_them() {
+    let mut machines = Vec::from(cluster::<2>());
+    let secondary: [Machine; 1] = machines[0].second_site();
+    machines.extend(secondary);
+    let secrets =
+        |it: &Machine| ["secret", "operator.token"].map(|name| fs::read(it.file(name)).ok());
+    let (first, a) = (secrets(&machines[0]), &machines[0]);
+    let credentials = Credentials::tls(a.file("ca.pem")).unwrap();
+    let credentials = credentials.token_file(a.file("operator.token")).unwrap();
+    let config = millrace::ProducerConfig::new().credentials(credentials);
+    let producer = millrace::blocking::Producer::connect(&a.address, &config).unwrap();
+    let mut book = super::Runbook::of("security.md", "Replace the secrets");
+    let mut replace = book.typed(&machines[2], "millrace secrets replace");
+    let mut replace = loadgen::local::process::Process::start(&mut replace).unwrap();
+    let append = || {
+        let sent = producer.send(millrace::RecordRef::new("x").shard(1));
+        sent.and_then(|it| it.wait()).expect("no append fails");
+    };
+    wait_until("the command ends", || {
+        append();
+        replace.ended().is_some()
+    });
+    assert!(replace.ended().unwrap().success());
+    append();
+    let second = secrets(a);
+    assert!(second[0] != first[0] && second[1] != first[1]);
+    for machine in &mut machines {
+        assert_eq!(secrets(machine), second);
+        assert!(!admits(machine, &text(first[1].as_ref().unwrap())));
+        machine.kill();
+        machine.start();
+        succeeds(machine.command("status --wait 30"));
+    }
+    assert_works(&machines[1], "one\n");
+}
+
+#[test]
+fn a_change_of_the_secrets_that_has_stopped_is_finished_by_a_repeat() {
+    let [a, mut b, mut c] = cluster();
+    c.kill();
+    refused(
+        a.command("secrets replace"),
+        "node 3 of cluster 1",
+        &[&a, &b],
+    );
+    c.start();
+    succeeds(a.command("status --wait 30"));
+    // The last node cannot write this file, so only the others accept the new secret.
+    fs::remove_file(c.file("operator.token")).unwrap();
+    fs::create_dir(c.file("operator.token")).unwrap();
+    refused(a.command("secrets replace"), "operator.token", &[&a, &b]);
+    b.kill();
+    b.start();
+    assert_works(&b, "one\n");
+    fs::remove_dir(c.file("operator.token")).unwrap();
+    succeeds(b.command("secrets replace"));
+    for machine in [&a, &b, &c] {
+        assert!(!machine.file("data/secret-change.toml").exists());
+        as_node(machine, &a).unwrap();
+    }
+
+    // From the machine that leaves, the removal works but is no success.
+    let said = said(b.command("node remove 2 --copies 2"));
+    assert!(said.contains("still has full access"), "{said}");
+    succeeds(a.shell(printed(&said, "millrace secrets")));
+    assert!(as_node(&b, &a).is_err());
 }
 
 #[test]
 fn a_recovery_and_a_restore_work_after_the_operators_token_was_replaced() {
     let [mut a, mut b, mut c, d] = cluster();
+    succeeds(a.command("node remove 4"));
     let mut new = [2, 3].map(|id| with_id(&a, id));
     new.iter_mut().for_each(Machine::kill);
-    follow(&a, &said(a.command("node remove 4")), 3);
     b.kill();
     c.kill();
     new.iter_mut().for_each(Machine::start);
@@ -132,9 +226,8 @@ fn a_recovery_and_a_restore_work_after_the_operators_token_was_replaced() {
 
     a.wipe();
     new.iter_mut().for_each(Machine::wipe);
-    let restored = succeeds(a.command("restore --from backup --new-cluster"));
+    succeeds(a.command("restore --from backup --new-cluster"));
     a.start();
-    follow(&a, &restored, 2);
     // Their files name the lost machines, and only the lost node list had overruled that.
     new.iter_mut().for_each(Machine::start);
     succeeds(a.command(&format!("node add {addresses}")));
@@ -175,7 +268,11 @@ fn neither_the_operator_nor_the_copy_of_a_site_can_add_tokens() {
     let [a] = cluster();
     let [_secondary] = a.second_site();
     let mut operator = connect(&a, &fs::read_to_string(a.file("operator.token")).unwrap()).unwrap();
-    assert!(operator.tokens(vec![Grant::default()]).is_err());
+    let entries = vec![Grant::default()];
+    assert!(operator.tokens(Tokens { entries }).is_err());
+    let (step, secret) = (SecretStep::Accept, [7; 32]);
+    let refusal = operator.tokens(NewSecret { step, secret }).unwrap_err();
+    assert!(refusal.to_string().contains("NotANode"), "{refusal}");
     let flags = a.invitation().replace("--join", "--mirror-of");
     let copy = Machine::joining(&format!("{flags} --set cluster.id=2"));
     status_with(&copy, "is a secondary");
@@ -187,10 +284,8 @@ fn neither_the_operator_nor_the_copy_of_a_site_can_add_tokens() {
 }
 
 #[test]
-fn a_token_in_clear_and_lost_rights_get_a_warning() {
+fn lost_rights_get_a_warning() {
     let [a] = cluster();
-    let status = format!("status --node {} --token-file operator.token", a.address);
-    assert!(said(a.command(&status)).contains("without TLS; fix: pass --ca-file"));
     succeeds(a.command("token new shop --file access.toml --append=orders"));
     let narrowed = said(a.command("token new shop --file access.toml --append=mail"));
     assert!(narrowed.contains("they had append=orders"), "{narrowed}");

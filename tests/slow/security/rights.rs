@@ -20,6 +20,9 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 const ADMIN: &str = "--ca-file ca.pem --token-file admin.token";
+/// A node at which the rule for `anonymous` applies, also to the node's own user.
+const OPEN: &str = "[access]\nfile = \"access.toml\"\ninsecure = true\nown_user = false\n\
+                    [tls]\nclients = \"accept\"\n";
 
 /// A single node with rules, a bucket at the returned address, and TLS.
 fn guarded(site: &Site, mode: &str) -> (Plan, String, Node) {
@@ -37,7 +40,7 @@ fn guard(site: &Site, mode: &str, plan: fn(&str) -> Plan) -> (Plan, String, Node
     let api = free_address();
     let more = format!(
         "[tls]\nmode = {mode:?}\n{CERTIFIED}client_ca_file = \"ca.pem\"\n\
-         [access]\nfile = \"access.toml\"\n[bucket]\nname = \"edge\"\nlisten = {api:?}\n"
+         [access]\nfile = \"access.toml\"\nown_user = false\n[bucket]\nname = \"edge\"\nlisten = {api:?}\n"
     );
     let plan = plan(&more);
     let node = site.start(&plan);
@@ -213,7 +216,7 @@ fn the_http_ports_use_the_same_names_and_rights() {
     let plain = Credentials::default()
         .token_file(site.file("admin.token"))
         .unwrap();
-    for (address, request) in [(&plan.admin, "GET /livez"), (&api, "GET /api/v1/info")] {
+    for (address, request) in [(&plan.admin, "GET /status"), (&api, "GET /api/v1/info")] {
         let answer = http(&plain, address, request, "", "");
         assert!(matches!(answer, (403, text) if text.contains("requires TLS")));
     }
@@ -339,7 +342,7 @@ fn anonymous_rights_do_not_open_a_bucket_to_other_machines() {
         site.write("access.toml", "[anonymous]\nread = true\n");
         let listen = api.replace("127.0.0.1", host);
         let bucket = format!("[bucket]\nname = \"edge\"\nlisten = {listen:?}\n");
-        let plan = Plan::of_init(&(bucket + "[access]\nfile = \"access.toml\"\n"));
+        let plan = Plan::of_init(&(bucket + OPEN));
         let _node = site.start(&plan);
         wait_until("the port", || TcpStream::connect(&api).is_ok());
         let answer = http(&Credentials::default(), &api, "HEAD /api/v1/b/edge", "", "");
@@ -348,7 +351,7 @@ fn anonymous_rights_do_not_open_a_bucket_to_other_machines() {
 }
 
 #[test]
-fn without_rules_the_node_says_so_once_and_ignores_tokens() {
+fn without_rules_the_node_knows_no_token() {
     let site = Site::new();
     let [plan] = Plan::cluster(1, "");
     let _node = site.start(&plan);
@@ -360,8 +363,7 @@ fn without_rules_the_node_says_so_once_and_ignores_tokens() {
         ),
         "a",
     )
-    .ok();
-    assert_eq!(site.said(&plan).matches("NoAccessRules").count(), 1);
+    .refused(1, &["OnlyOwnUser"]);
     let tls = site.run(&format!("status --ca-file ca.pem --node {}", plan.address));
     tls.refused(1, &["does not speak TLS"]);
 }
@@ -373,7 +375,7 @@ fn status_names_a_node_without_rules_among_nodes_with_rules() {
     let [mut one, two] = Plan::cluster(1, "");
     one.more += "[access]\nfile = \"access.toml\"\n";
     let _nodes = [&one, &two].map(|plan| site.start(plan));
-    let status = format!("status --token-file admin.token --node {}", one.address);
+    let status = format!("status --node {}", one.address);
     let shown = site.run(&status);
     let names = |id| {
         shown
@@ -416,7 +418,7 @@ fn only_callers_without_a_name_count_as_anonymous() {
     let site = Site::new();
     site.write("access.toml", "[anonymous]\nappend = true\n");
     site.token("admin", "--append --status");
-    let plan = Plan::of_init("[access]\nfile = \"access.toml\"\n");
+    let plan = Plan::of_init(OPEN);
     let _node = site.start(&plan);
     let named = "--token-file admin.token";
     let count_after = |flags: &str| {

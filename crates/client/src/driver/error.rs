@@ -119,7 +119,7 @@ impl ErrorKind {
             StreamExists => ErrorKind::AlreadyExists,
             WrongOffset => ErrorKind::WrongOffset,
             CursorTaken => ErrorKind::CursorTaken,
-            TlsRequired | WrongToken | WrongCertificate => ErrorKind::Unauthenticated,
+            OnlyOwnUser | TlsRequired | WrongToken | WrongCertificate => ErrorKind::Unauthenticated,
             NoRights | NoAppendRight | NoReadRight | NoStatusRight | NoControlRight
             | NoMirrorRight | NoCursorRight | NoTrimRight | NoStreamRight | OrdersOff => {
                 ErrorKind::PermissionDenied

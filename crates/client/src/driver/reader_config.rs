@@ -61,7 +61,7 @@ impl ReaderConfig {
             on_notice: OnNotice::default(),
             stream: Wanted::default(),
             connect_timeout: Duration::from_secs(10),
-            credentials: Credentials::default(),
+            credentials: Credentials::found(),
         }
     }
 

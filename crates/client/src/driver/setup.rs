@@ -153,7 +153,7 @@ impl ProducerConfig {
             on_failure: None,
             stream: Wanted::default(),
             connect_timeout: Duration::from_secs(10),
-            credentials: Credentials::default(),
+            credentials: Credentials::found(),
         }
     }
 

@@ -1,10 +1,11 @@
 //! How a client secures its connections and says who it is: a CA, a certificate, a token.
 //!
-//! A token travels in the first frame of a connection, below the session, which never sees it. Read
-//! `stream.rs` next.
+//! A token travels in the first frame of a connection, below the session, which never sees it.
+//! Beyond loopback it travels only over TLS. Read `stream.rs` next.
 
+use super::own_node::{self, CA, OPERATOR_TOKEN, Strangers};
 use super::pem::{self, Unusable};
-use super::{Stream, TokenFile, connect, dialing};
+use super::{Stream, TokenFile, connect, dialing, token_ca};
 use millrace_wire::body::{Body, Token};
 use millrace_wire::limits::TOKEN_BYTES;
 use millrace_wire::types::LogId;
@@ -15,7 +16,7 @@ use std::io::{self, Write};
 use std::net::TcpStream;
 use std::panic::{RefUnwindSafe, UnwindSafe};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, Once, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use thiserror::Error;
 
@@ -32,7 +33,7 @@ pub trait Opener: Send + Sync {
 }
 
 /// What a client needs for a cluster with TLS or access rules. The default is a plain connection
-/// without a name.
+/// without a name, but a client that is given no credentials uses [`Credentials::found`].
 #[derive(Clone, Default)]
 pub struct Credentials {
     tls: Option<Arc<Tls>>,
@@ -40,17 +41,10 @@ pub struct Credentials {
     /// Where `token` came from.
     token_file: Option<Arc<TokenFile>>,
     opener: Option<Arc<dyn Opener>>,
-    warning: Warning,
-}
-
-/// When a command says that its token goes without TLS. A library prints nothing.
-#[derive(Clone, Copy, Default)]
-#[allow(dead_code, reason = "only commands have flags")]
-pub(super) enum Warning {
-    #[default]
-    Never,
-    BeyondLoopback,
-    Always,
+    /// With it, a node that the CA does not verify gets a plain connection without the token.
+    strangers: Option<Arc<Strangers>>,
+    /// Stands for all other fields, and is filled at the first connection.
+    found: Option<Arc<OnceLock<Result<Credentials, CredentialsError>>>>,
 }
 
 // A panic cannot leave credentials half changed, and the types that hold them promise these traits.
@@ -73,6 +67,57 @@ struct Tls {
 }
 
 impl Credentials {
+    /// What the machine offers, which is looked up at the first connection. These are the files
+    /// that `MILLRACE_TOKEN_FILE`, `MILLRACE_CA_FILE`, `MILLRACE_CERT_FILE` and `MILLRACE_KEY_FILE`
+    /// name. Without those, it is the operator's token of this machine's node, if this user may
+    /// read it. If a named file is of no use, every connection fails with the reason.
+    pub fn found() -> Credentials {
+        Credentials {
+            found: Some(Arc::default()),
+            ..Credentials::default()
+        }
+    }
+
+    fn search() -> Result<Credentials, CredentialsError> {
+        let file = |name| std::env::var_os(format!("MILLRACE_{name}_FILE")).map(PathBuf::from);
+        let named = Credentials::of_named(["CA", "CERT", "KEY", "TOKEN"].map(file))?;
+        let own = || {
+            let config = std::path::absolute(own_node::config_file()?).ok()?;
+            let token = config.with_file_name(OPERATOR_TOKEN);
+            Credentials::of_own_node(config.with_file_name(CA), Some(token))
+        };
+        Ok(named.is_none().then(own).flatten().unwrap_or(named))
+    }
+
+    /// The credentials of the CA, the certificate, its key and the token that are named.
+    pub(super) fn of_named(files: [Option<PathBuf>; 4]) -> Result<Credentials, CredentialsError> {
+        let [ca, cert, key, token] = files;
+        let tls = match (ca, cert, key) {
+            (None, None, None) => Credentials::default(),
+            (Some(ca), None, None) => Credentials::tls(ca)?,
+            (Some(ca), Some(cert), Some(key)) => Credentials::mutual_tls(ca, cert, key)?,
+            _ => {
+                let fix = "pass --ca-file, --cert-file and --key-file, or set MILLRACE_CA_FILE, \
+                           MILLRACE_CERT_FILE and MILLRACE_KEY_FILE";
+                return Err(CredentialsError {
+                    what: "a client certificate".to_owned(),
+                    problem: Unusable::new("it needs a CA, a certificate and its key", fix),
+                });
+            }
+        };
+        token.into_iter().try_fold(tls, Credentials::token_file)
+    }
+
+    /// The operator's credentials for this machine's cluster, which are safe to use with any other
+    /// cluster. None if a file is of no use.
+    #[doc(hidden)]
+    pub fn of_own_node(ca_file: PathBuf, token_file: Option<PathBuf>) -> Option<Credentials> {
+        Some(Credentials {
+            strangers: Some(Arc::default()),
+            ..Credentials::of_named([Some(ca_file), None, None, token_file]).ok()?
+        })
+    }
+
     /// TLS. A node's certificate must name the host that is dialed, and be signed by a CA in this
     /// PEM file. The file is read again for each connection.
     pub fn tls(ca_file: impl Into<PathBuf>) -> Result<Credentials, CredentialsError> {
@@ -97,7 +142,8 @@ impl Credentials {
         })
     }
 
-    /// Adds a token from `millrace token new`. Without TLS, anyone on the path can read it.
+    /// Adds a token from `millrace token new`. Such a token carries its cluster's CA, which is used
+    /// unless these credentials name one. A token without any CA is sent only over loopback.
     pub fn token(self, token: &str) -> Result<Credentials, CredentialsError> {
         let what = "token".to_owned();
         let added = self.with_token(token.as_bytes());
@@ -125,6 +171,9 @@ impl Credentials {
     /// These credentials, fixed to the token that their file holds now.
     #[doc(hidden)]
     pub fn current(&self) -> Credentials {
+        if let Some(Ok(found)) = self.look_up() {
+            return found.current();
+        }
         let read = self.token_file.as_ref().map(|file| file.current());
         let read = read.filter(|token| token.len() <= TOKEN_BYTES);
         Credentials {
@@ -134,16 +183,22 @@ impl Credentials {
         }
     }
 
+    fn look_up(&self) -> Option<&Result<Credentials, CredentialsError>> {
+        Some(self.found.as_ref()?.get_or_init(Credentials::search))
+    }
+
     fn with_token(self, bytes: &[u8]) -> Result<Credentials, Unusable> {
         let token = pem::token(bytes)?;
         if token.len() > TOKEN_BYTES {
             let why = format!("a token is one word of 1 to {TOKEN_BYTES} ASCII characters");
             return Err(Unusable::new(why, pem::TOKEN_FIX));
         }
+        token_ca::read(&token)?;
         let token = Some(token.into());
         Ok(Credentials {
             token,
             token_file: None,
+            found: None,
             ..self
         })
     }
@@ -160,7 +215,10 @@ impl Credentials {
     /// Whether a bare TCP connection is all that is needed.
     #[doc(hidden)]
     pub fn is_none(&self) -> bool {
-        self.tls.is_none() && self.token.is_none() && self.opener.is_none()
+        match self.look_up() {
+            Some(found) => found.as_ref().is_ok_and(Credentials::is_none),
+            None => self.tls.is_none() && self.token.is_none() && self.opener.is_none(),
+        }
     }
 
     /// The token as it was first read, for an HTTP header. See [`Credentials::current`].
@@ -175,46 +233,70 @@ impl Credentials {
         if let Some(opener) = &self.opener {
             return opener.open(address, timeout);
         }
-        let mut stream = self.secure(connect(address, timeout)?, address)?;
-        if let Some(token) = self.current().bearer().map(str::to_owned) {
-            let frame = Body::from(Token { token });
-            stream.write_all(&frame.encode(TOKEN_CORRELATION, LogId::default(), 0))?;
+        if let Some(found) = self.look_up() {
+            let found = found.as_ref().map_err(|it| io::Error::other(it.clone()))?;
+            return found.open(address, timeout);
         }
-        Ok(stream)
+        let current = self.current();
+        let open = || {
+            let mut stream = current.secure(connect(address, timeout)?, address)?;
+            if let Some(token) = current.bearer().map(str::to_owned) {
+                let frame = Body::from(Token { token });
+                stream.write_all(&frame.encode(TOKEN_CORRELATION, LogId::default(), 0))?;
+            }
+            Ok(stream)
+        };
+        let Some(strangers) = &self.strangers else {
+            return open();
+        };
+        let own = strangers.verified(address, open)?;
+        own.map_or_else(|| Credentials::default().open(address, timeout), Ok)
     }
 
-    /// Starts TLS on a connection to `address`, if there is a CA. Blocks.
+    /// The current credentials for one HTTP port. May block for a handshake.
+    #[doc(hidden)]
+    pub fn for_http(&self, address: &str, timeout: Duration) -> io::Result<Credentials> {
+        let current = self.current();
+        let shake = || current.secure(connect(address, timeout)?, address);
+        Ok(match &current.strangers {
+            Some(strangers) if strangers.verified(address, shake)?.is_none() => Default::default(),
+            _ => current,
+        })
+    }
+
+    /// Starts TLS on a connection to `address`, if there is a CA. Fails if the token would cross a
+    /// network in clear. Blocks.
     #[doc(hidden)]
     pub fn secure(&self, tcp: TcpStream, address: &str) -> io::Result<Stream> {
-        match &self.tls {
+        match self.tls_config()? {
             Some(tls) if cfg!(feature = "rustls-sessions") => {
-                Stream::with_rustls(tcp, tls.renewed(), address)
+                Stream::with_rustls(tcp, tls, address)
             }
-            Some(tls) => Stream::with_tls(tcp, &tls.renewed(), address, |_| ()),
-            None => {
-                self.warn(&tcp, address);
-                Ok(Stream::plain(tcp))
+            Some(tls) => Stream::with_tls(tcp, &tls, address, |_| ()),
+            None if self.token.is_some() && !tcp.peer_addr()?.ip().to_canonical().is_loopback() => {
+                Err(io::Error::other(
+                    "the token was not sent: it carries no CA, and would cross the network in \
+                     clear; fix: pass the cluster's ca.pem (--ca-file or MILLRACE_CA_FILE), or \
+                     make a token with `millrace token new`",
+                ))
             }
+            None => Ok(Stream::plain(tcp)),
         }
     }
 
-    #[allow(dead_code, reason = "only commands have flags")]
-    pub(super) fn warning(self, warning: Warning) -> Credentials {
-        Credentials { warning, ..self }
-    }
-
-    fn warn(&self, tcp: &TcpStream, address: &str) {
-        static WARNED: Once = Once::new();
-        let is_due = match self.warning {
-            Warning::Never => false,
-            Warning::BeyondLoopback => tcp.peer_addr().is_ok_and(|it| !it.ip().is_loopback()),
-            Warning::Always => true,
+    fn tls_config(&self) -> io::Result<Option<Arc<ClientConfig>>> {
+        if let Some(tls) = &self.tls {
+            return Ok(Some(tls.renewed()));
+        }
+        // The file of a token may have been damaged since its first read.
+        let carried = self.token.as_deref().map(token_ca::read).transpose();
+        let carried = carried.map_err(|it| io::Error::other(it.why))?.flatten();
+        let config = |roots| {
+            dialing()
+                .with_root_certificates(roots)
+                .with_no_client_auth()
         };
-        if is_due && self.token.is_some() {
-            WARNED.call_once(|| {
-                eprintln!("warning: the token goes to {address} without TLS; fix: pass --ca-file")
-            });
-        }
+        Ok(carried.map(config).map(Arc::new))
     }
 }
 

@@ -1,12 +1,8 @@
 //! The flags with which a command reaches a cluster that has TLS or access rules.
 
 use super::Credentials;
-use super::credentials::Warning;
 use clap::Args;
 use std::path::{Path, PathBuf};
-
-const INCOMPLETE: &str = "a client certificate: it needs a CA, a certificate and its key; fix: \
-                          pass --ca-file, --cert-file and --key-file";
 
 /// See the module.
 #[derive(Args, Clone, Debug)]
@@ -24,7 +20,7 @@ pub struct Flags {
     #[arg(long, global = true, value_name = "FILE", env = "MILLRACE_KEY_FILE")]
     #[arg(value_parser = file)]
     key_file: Option<PathBuf>,
-    /// A file with a token from `millrace token new`.
+    /// A file with a token from `millrace token new`, which needs no --ca-file.
     #[arg(long, global = true, value_name = "FILE", env = "MILLRACE_TOKEN_FILE")]
     #[arg(value_parser = file)]
     token_file: Option<PathBuf>,
@@ -38,6 +34,11 @@ fn file(text: &str) -> Result<PathBuf, &'static str> {
 }
 
 impl Flags {
+    /// The file of `--ca-file`.
+    pub fn ca_file(&self) -> Option<&Path> {
+        self.ca_file.as_deref()
+    }
+
     /// The file of `--token-file`.
     pub fn token_file(&self) -> Option<&Path> {
         self.token_file.as_deref()
@@ -45,26 +46,7 @@ impl Flags {
 
     /// Reads the files. An error names the cause and the fix.
     pub fn load(self) -> Result<Credentials, String> {
-        let of_operator = self
-            .token_file()
-            .filter(|it| it.ends_with("operator.token"));
-
-        let warning = if of_operator.is_some() {
-            Warning::Always
-        } else {
-            Warning::BeyondLoopback
-        };
-        let tls = match (self.ca_file, self.cert_file, self.key_file) {
-            (None, None, None) => Ok(Credentials::default()),
-            (Some(ca), None, None) => Credentials::tls(ca),
-            (Some(ca), Some(cert), Some(key)) => Credentials::mutual_tls(ca, cert, key),
-            _ => return Err(INCOMPLETE.to_owned()),
-        };
-        let all = match self.token_file {
-            Some(path) => tls.and_then(|tls| tls.token_file(path)),
-            None => tls,
-        };
-        all.map(|it| it.warning(warning))
-            .map_err(|error| error.to_string())
+        let files = [self.ca_file, self.cert_file, self.key_file, self.token_file];
+        Credentials::of_named(files).map_err(|error| error.to_string())
     }
 }

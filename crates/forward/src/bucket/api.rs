@@ -42,7 +42,7 @@ use axum::http::{Method, header};
 use axum::response::Response;
 use incoming::Incoming;
 use info::Info;
-use millrace_node::admin::gate;
+use millrace_node::admin::gate::Gate;
 use millrace_node::admin::listen::{self, Limits};
 use millrace_node::config::{Config, ConfigError, open_port};
 use millrace_node::security::Need;
@@ -224,20 +224,18 @@ impl Server {
             _ if reads => Some(Need::read_bucket()),
             _ => Some(Need::append_bucket()),
         };
-        let security = self.source.base().board.security();
-        let checked = gate::check(
-            security,
-            &head.headers,
-            &head.extensions,
-            need,
-            self.is_public,
-        );
-        let is_tls = checked.map_err(|(status, text)| ApiError::new(status, text))?;
-        if need.is_none() {
+        let Some(need) = need else {
             return Ok(done());
-        }
+        };
+        let security = self.source.base().board.security();
+        let gate = Gate::new(security, &head.headers, &head.extensions);
+        let checked = match self.access.0 {
+            Some(_) => gate.check_tls(),
+            None => gate.check(need, self.is_public),
+        };
+        checked.map_err(|(status, text)| ApiError::new(status, text))?;
         let has_rules = security.rules_version().is_some();
-        self.access.check(&head.headers, has_rules, is_tls)?;
+        self.access.check(&head.headers, has_rules, gate.is_tls())?;
         if let Some(encoding) = head.headers.get(header::CONTENT_ENCODING)
             && encoding != "identity"
         {

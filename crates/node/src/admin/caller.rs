@@ -1,7 +1,7 @@
-//! Refuses orders (control requests) that come from a web page in an operator's browser.
+//! Refuses requests that come from a web page in an operator's browser.
 //!
-//! `millrace_http::caller` recognises them. Read-only routes accept any `Host`, so a page that uses
-//! DNS rebinding can read them.
+//! `millrace_http::caller` recognises them. Any page can send an order (a control request). It can
+//! read an answer only after DNS rebinding, so a read needs only the check of `Host`.
 
 use crate::config::Config;
 use crate::datadir::identity;
@@ -19,6 +19,16 @@ impl Names {
         let own = [config.node.public_address.as_str()];
         let all = nodes.chain(own).chain(config.node.admin.as_deref());
         Names(caller::Names::new(&Vec::from_iter(all.map(str::to_owned))))
+    }
+
+    /// Why a request may not read; none if it may.
+    pub(super) fn refuse_read(&self, headers: &HeaderMap) -> Option<String> {
+        self.0.strange_host(headers).map(|name| {
+            format!(
+                "{name} is not a host name of this cluster, so a web page may have sent this \
+                 request; fix: use https, the node's IP address, or its name in cluster.nodes"
+            )
+        })
     }
 
     /// Why a request may not give an order; none if it may.

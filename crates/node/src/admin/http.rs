@@ -5,9 +5,10 @@
 //! response tells the operator how to fix the problem.
 
 use super::caller::Names;
+use super::gate::Gate;
 use super::listen::{self, Limits};
 use super::resize;
-use super::{Admin, bucket, gate, metrics, page, recover, star};
+use super::{Admin, bucket, metrics, page, recover, star};
 use crate::security::Need;
 use crate::status::{Board, Order, Role, Wish};
 use crate::status_json::Severity;
@@ -97,19 +98,34 @@ pub(super) async fn serve(admin: Admin, board: Arc<dyn Board>) {
     }
 }
 
-/// Lets a request through if its caller has the right. The two probes need none.
+/// Lets a request through if its caller has the right. The two probes need none, but tell their
+/// reasons only to a caller who may see the status.
 async fn with_right(State(desk): State<Desk>, request: Request, next: Next) -> Response {
-    let reads = matches!(*request.method(), Method::GET | Method::HEAD);
+    let gate = Gate::new(
+        desk.board.security(),
+        request.headers(),
+        request.extensions(),
+    );
+    // Under TLS, a browser has checked that the host is this node.
+    let rebound = desk.names.refuse_read(request.headers());
+    let rebound = rebound.filter(|_| !gate.is_tls());
     let need = match request.uri().path() {
-        _ if !reads => Some(Need::Control),
-        "/livez" | "/readyz" => None,
-        "/entry" => Some(Need::read_bucket()),
-        _ => Some(Need::Status),
+        _ if !matches!(*request.method(), Method::GET | Method::HEAD) => Need::Control,
+        "/livez" | "/readyz" => {
+            let sees_reasons = rebound.is_none() && gate.has(Need::Status);
+            let answer = next.run(request).await;
+            if sees_reasons || answer.status().is_success() {
+                return answer;
+            }
+            return (answer.status(), "not ok; `millrace status` says why\n").into_response();
+        }
+        "/entry" => Need::read_bucket(),
+        _ => Need::Status,
     };
-    let security = desk.board.security();
-    let (headers, extensions) = (request.headers(), request.extensions());
-    let Err((status, text)) = gate::check(security, headers, extensions, need, false) else {
-        return next.run(request).await;
+    let (status, text) = match (gate.check(need, false), rebound) {
+        (Err(refusal), _) => refusal,
+        (Ok(()), Some(why)) if need != Need::Control => (403, why),
+        (Ok(()), _) => return next.run(request).await,
     };
     let status = StatusCode::from_u16(status).expect("a status of HTTP");
     let mut response = refuse(status, text);

@@ -1,11 +1,11 @@
 //! Serves an HTTP port of a node, plain or with TLS. `millrace_http::listen` has the limits.
 
 use super::secured::Secured;
-use crate::security::{Security, Session};
+use crate::security::{Security, Session, Source};
 use axum::Router;
 use hyper::server::conn::http1::Builder;
 pub use millrace_http::listen::Limits;
-use millrace_http::listen::serve_each;
+use millrace_http::listen::{Bounded, serve_each};
 use std::io;
 use std::sync::{Arc, OnceLock};
 
@@ -18,9 +18,14 @@ pub async fn serve(
     router: Router,
     stop: impl Future<Output = ()>,
 ) -> io::Result<()> {
-    let open = |tcp| {
-        let origin = Origin::default();
-        let secured = Secured::new(tcp, security.clone(), origin.0.clone());
+    let bound = port.local_addr()?;
+    let open = |tcp: Bounded| {
+        let source = tcp.peer_addr().map(|it| Source::new(&security, bound, it));
+        let origin = Origin {
+            source: source.unwrap_or_default(),
+            session: Arc::default(),
+        };
+        let secured = Secured::new(tcp, security.clone(), origin.session.clone());
         (secured, origin)
     };
     serve_each(port, limits, Builder::new(), router, stop, open).await
@@ -28,11 +33,14 @@ pub async fn serve(
 
 /// The connection that a request came on.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Origin(Arc<OnceLock<Session>>);
+pub(super) struct Origin {
+    pub(super) source: Source,
+    session: Arc<OnceLock<Session>>,
+}
 
 impl Origin {
     /// The other side of the TLS session; `None` on a plain connection.
     pub(super) fn session(&self) -> Option<&Session> {
-        self.0.get()
+        self.session.get()
     }
 }

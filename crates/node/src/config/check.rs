@@ -54,6 +54,7 @@ pub(super) fn config(document: Document, tasks: &[forward::Task]) -> Checked<Con
         link,
         star,
         tls,
+        admits: security::admits(&document.access)?,
         access_file,
         bucket,
         kafka,

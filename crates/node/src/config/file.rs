@@ -211,6 +211,8 @@ pub(super) struct Tls {
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Access {
     pub(super) file: Option<String>,
+    pub(super) insecure: Option<bool>,
+    pub(super) own_user: Option<bool>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

@@ -95,7 +95,9 @@ keys! {
     "tls.key_file", "none", "the key of that certificate, in PEM";
     "tls.node_ca_file", "none", "the CAs that sign the certificates of nodes, in PEM";
     "tls.client_ca_file", "none", "the CAs that sign the certificates of clients, in PEM";
-    "access.file", "none", "names and their rights; without it, anyone may do anything";
+    "access.file", "none", "names and their rights; without it, only the node's own user is served";
+    "access.insecure", false, "whether strangers are served without TLS or a token";
+    "access.own_user", true, "whether the node's own user needs no token at a port on loopback";
     "bucket.name", "none", "the store of this node's records by entry; [[forward]] needs one";
     "bucket.listen", "\"127.0.0.1:8383\"", "host and port of the bucket's HTTP API, or off";
     "bucket.token_file", "none", "file of the token that clients of that API send";

@@ -59,6 +59,28 @@ impl Tls {
     }
 }
 
+/// The callers that need no token.
+#[derive(Clone, Copy, Debug)]
+pub struct Admits {
+    /// `access.insecure`: anyone, until `millrace close`.
+    pub strangers: bool,
+    /// `access.own_user`: the node's own Unix user, at a port that listens only on loopback.
+    pub own_user: bool,
+}
+
+pub(super) fn admits(file: &file::Access) -> Checked<Admits> {
+    let admits = Admits {
+        strangers: file.insecure.unwrap_or(false),
+        own_user: file.own_user.unwrap_or(true),
+    };
+    if !admits.strangers && !admits.own_user && file.file.is_none() {
+        let rule = "without access rules, the node could serve nobody";
+        let fix = "set access.file, or remove access.own_user";
+        return Err(ConfigError::new("access.own_user", false, rule, fix));
+    }
+    Ok(admits)
+}
+
 pub(super) fn tls(file: &file::Tls, cluster: &Cluster, star: &Star) -> Checked<Tls> {
     let mode = mode_of("tls.mode", file.mode.as_deref(), TlsMode::Off)?;
     let tls = Tls {

@@ -175,6 +175,17 @@ impl Files {
         Ok(path)
     }
 
+    /// Creates a file of the node's user. The operator may have copied it here already.
+    pub fn write_or_adopt(&mut self, name: &str, text: &str) -> io::Result<()> {
+        let path = self.path(name);
+        if !fs::read(&path).is_ok_and(|it| it.trim_ascii() == text.trim().as_bytes()) {
+            return self.write(name, text, Readers::Node).map(drop);
+        }
+        fs::set_permissions(&path, Permissions::from_mode(0o600)).map_err(at(&path))?;
+        self.of_node.push(path);
+        Ok(())
+    }
+
     /// Closes the data directory to other users, and counts what it gets as written here.
     pub fn claim_data(&mut self) -> io::Result<()> {
         // Of two commands with one data directory, only the first may go on, and take things back.

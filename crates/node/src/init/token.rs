@@ -4,6 +4,7 @@
 //! its own certificate with that key. So no secret crosses the network, and no node needs the key.
 
 use crate::security::rules::{hash, hex};
+use crate::security::secret_change::{NewSecret, operator_key};
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use millrace_client::transport::TOKEN_PREFIX;
@@ -62,6 +63,15 @@ impl JoinToken {
         Ok(Some(token))
     }
 
+    /// The token after `millrace secrets replace`.
+    pub fn with_secret(self, secret: &NewSecret) -> JoinToken {
+        JoinToken {
+            secret: secret.to_vec(),
+            operator: operator_key(secret).to_vec(),
+            ..self
+        }
+    }
+
     /// The token as text. It ends with a checksum.
     pub fn word(&self) -> String {
         let parts = [&self.secret, &self.operator, &self.ca, &self.ca_key];
@@ -82,12 +92,11 @@ impl JoinToken {
         format!("{TOKEN_PREFIX}{}", hex(&self.operator))
     }
 
-    /// The first access file. Unless it `is_closed`, clients need no token.
-    pub fn rules(&self, is_closed: bool) -> String {
+    /// The first access file.
+    pub fn rules(&self) -> String {
         let uses = "append = true\nread = true\ncursors = true\nstatus = true\n";
-        let anonymous = if is_closed { "" } else { uses };
         format!(
-            "[operator]\ntokens = [\"{}\"]\n{uses}control = true\n\n[anonymous]\n{anonymous}\
+            "[operator]\ntokens = [\"{}\"]\n{uses}control = true\n\n[anonymous]\n\
              # Only a cluster that knows the secret can use this right.\nmirror = true\n",
             hash(self.operator_token().as_bytes())
         )
@@ -98,12 +107,13 @@ impl JoinToken {
         pem("CERTIFICATE", &self.ca)
     }
 
-    /// A new certificate for `host`, and its key, in PEM. It does not expire in practice, because
+    /// A new certificate for these hosts, and its key, in PEM. It does not expire in practice, because
     /// nothing would renew it.
-    pub fn certify(&self, host: &str) -> io::Result<(String, String)> {
+    pub fn certify(&self, hosts: &[&str]) -> io::Result<(String, String)> {
         let made = || {
             let issuer = Issuer::new(authority(), KeyPair::try_from(&self.ca_key[..])?);
-            let mut wanted = CertificateParams::new([host.to_owned()])?;
+            let mut wanted =
+                CertificateParams::new(Vec::from_iter(hosts.iter().map(|it| it.to_string())))?;
             wanted
                 .distinguished_name
                 .push(DnType::CommonName, "millrace node");

@@ -260,7 +260,7 @@ fn listen(core: &Rc<Core>, socket: socket2::Socket) -> Result<std::net::SocketAd
         .listen(BACKLOG)
         .and_then(|()| Socket::new(&core.net.ring, socket));
     let listener = listener.map_err(|error| refused_address(address, &error))?;
-    spawn(server::accept(core.clone(), listener));
+    spawn(server::accept(core.clone(), listener, address));
     Ok(address)
 }
 

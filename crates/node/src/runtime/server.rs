@@ -18,6 +18,7 @@ use super::peers::star;
 use crate::reactor::socket::Socket;
 use crate::reactor::tasks::spawn;
 use crate::reactor::timer::sleep;
+use crate::security::Source;
 use futures_lite::future::yield_now;
 use millrace_wire::body::{Body, Channel};
 use millrace_wire::message::Message;
@@ -29,10 +30,10 @@ use std::time::Duration;
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 
 /// The accepting task: ends with the process.
-pub(super) async fn accept(core: Rc<Core>, listener: Socket) {
+pub(super) async fn accept(core: Rc<Core>, listener: Socket, bound: SocketAddr) {
     loop {
         match listener.accept(&core.net.ring).await {
-            Ok((socket, address)) => admit(&core, socket, address).await,
+            Ok((socket, address)) => admit(&core, socket, bound, address).await,
             Err(error) => {
                 note_not_accepted(&core, &error.to_string());
                 sleep(PAUSE_AFTER_ERROR).await;
@@ -44,7 +45,7 @@ pub(super) async fn accept(core: Rc<Core>, listener: Socket) {
 }
 
 /// Starts to serve an accepted connection, or closes it.
-async fn admit(core: &Rc<Core>, socket: Socket, address: SocketAddr) {
+async fn admit(core: &Rc<Core>, socket: Socket, bound: SocketAddr, address: SocketAddr) {
     core.node.counters.accepted.fetch_add(1, Ordering::Relaxed);
     if core.is_stopping() {
         return;
@@ -53,6 +54,8 @@ async fn admit(core: &Rc<Core>, socket: Socket, address: SocketAddr) {
         return seats::note_full(&core.net);
     }
     let (connection, reader) = lifecycle::open(core, socket, address);
+    let source = Source::new(&core.node.security, bound, address);
+    connection.source.set(source);
     core.net.seats.add_guest(&connection);
     spawn(serve(core.clone(), connection, reader));
 }

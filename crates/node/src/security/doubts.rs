@@ -4,6 +4,29 @@ use super::Keys;
 use super::rules::{ANONYMOUS, Identity, Need, Rule, Rules};
 use crate::config::{Config, TlsMode};
 
+/// Says that a node is open, or that a setting which would open it has no effect.
+pub(super) fn openness(config: &Config, rules: Option<&Rules>, is_closed: bool) -> Option<String> {
+    let anonymous = rules.and_then(Rules::anonymous);
+    let has_rights = anonymous.is_some_and(|it| it.allows(Need::Any));
+    let text = match (config.admits.strangers, is_closed) {
+        (true, true) => "the cluster is closed, so access.insecure has no effect; fix: remove it",
+        (true, false) if rules.is_none() => {
+            "the node is open (access.insecure): anyone who reaches it may read, append and \
+             delete; fix: close it, as operating/by-hand.md in the manual says"
+        }
+        (true, false) => {
+            "the node is open (access.insecure): it does not insist on TLS and a token; fix: give \
+             each client a token, and run `millrace close`"
+        }
+        (false, false) if has_rights => {
+            "in access.file, the rights of [anonymous] do not apply to strangers; fix: remove all \
+             but `mirror`, or set access.insecure = true"
+        }
+        (false, _) => return None,
+    };
+    Some(text.to_owned())
+}
+
 /// One line for each doubt, with its fix. A kind of doubt about the rules is named only once.
 pub(super) fn doubts(config: &Config, keys: Option<&Keys>, rules: Option<&Rules>) -> Vec<String> {
     let (tls, mut doubts) = (&config.tls, Vec::new());

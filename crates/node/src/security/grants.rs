@@ -4,8 +4,10 @@
 //! a caller up. A change is in force before it is stored, so a full disk delays no revocation.
 
 use super::expiries::Expiries;
+use super::openness::closing;
 use super::reload::lock;
 use super::rules::Rule;
+use super::visitors::Visitor;
 use crate::atomic_file;
 use crate::config::ConfigError;
 use millrace_wire::grants::{Grant, Grants};
@@ -59,10 +61,15 @@ pub struct TokenList {
     /// The tokens of its access file.
     pub of_file: Vec<Row>,
 
-    /// Why it can have no grants, and the fix.
+    /// Why it can have no grants, or has refused a step towards a new secret, and the fix.
     pub refuses: Option<String>,
     /// Why its last write has failed, and the fix.
     pub problem: Option<String>,
+    /// Who has come without a token or without TLS. None from a version that cannot be closed.
+    pub visitors: Option<Vec<Visitor>>,
+    /// Whether it has TLS for clients.
+    #[serde(default)]
+    pub has_tls: bool,
 }
 
 /// The time by which grants expire.
@@ -111,6 +118,8 @@ pub(crate) struct InForce {
     /// The rights of each valid token, by its hash.
     pub(super) rules: BTreeMap<String, Arc<Rule>>,
     pub(super) expiries: Expiries,
+    /// They include the entry of `millrace close`.
+    pub(super) is_closed: bool,
     percent_full: usize,
     /// The times at which the same tokens are valid. A clock may also be set back.
     during_s: std::ops::Range<u64>,
@@ -142,6 +151,7 @@ impl InForce {
             digest: digest.finalize().into(),
             rules,
             expiries: Expiries::new(&grants, now_s),
+            is_closed: grants.covers(&closing()),
             percent_full: percent_full(&grants),
             during_s: from..until,
             grants,

@@ -6,12 +6,12 @@
 //! token: a proof of the secret that is bound to the TLS session. It sends nothing more until the
 //! node has answered with its own proof.
 
-use super::rules::hex;
 use super::{Security, Session};
 use crate::config::TlsMode;
 use millrace_client::transport::{Credentials, Opener, Stream, TOKEN_CORRELATION, connect};
 use millrace_wire::body::{Body, ProofOk, Token};
 use millrace_wire::code::Code;
+use millrace_wire::hex;
 use millrace_wire::limits::FRAME_HEADER;
 use millrace_wire::trust::Secrets;
 use millrace_wire::types::LogId;
@@ -53,9 +53,7 @@ pub fn answer(
     token: &str,
     session: Option<&Session>,
 ) -> Option<Result<ProofOk, Code>> {
-    let digits = token.strip_prefix(VOUCHER)?;
-    let byte = |at: usize| u8::from_str_radix(digits.get(2 * at..2 * at + 2)?, 16).ok();
-    let voucher: Option<Vec<u8>> = (0..32).map(byte).collect();
+    let voucher = hex::decode(token.strip_prefix(VOUCHER)?);
     let binding = session.map(|session| &session.binding);
     Some(match (security.voucher_secrets(), voucher) {
         // Without TLS a voucher never changes, so it may have been recorded.
@@ -86,7 +84,7 @@ impl Opener for MemberOpener {
             return Err(refused(Code::NotANode));
         }
         if let Some(secrets) = self.0.voucher_secrets() {
-            vouch(&mut stream, secrets, session)?;
+            vouch(&mut stream, &secrets, session)?;
         }
         Ok(stream)
     }
@@ -94,7 +92,7 @@ impl Opener for MemberOpener {
 
 fn vouch(stream: &mut Stream, secrets: &Secrets, session: Option<&Session>) -> io::Result<()> {
     let binding = session.map(|session| &session.binding);
-    let token = format!("{VOUCHER}{}", hex(&secrets.voucher(binding)));
+    let token = format!("{VOUCHER}{}", hex::encode(&secrets.voucher(binding)));
     let frame = Body::from(Token { token });
     stream.write_all(&frame.encode(TOKEN_CORRELATION, LogId::default(), 0))?;
     // A refusal is shorter than a proof, and the node closes after it.

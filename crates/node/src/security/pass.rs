@@ -1,11 +1,13 @@
 //! Who is at the other end of a connection, and whether the rules let that caller do something.
 //!
 //! A token decides alone: a wrong one is refused. Without a token, a certificate's DNS name or a
-//! cluster's id gives the name. Every other caller is `anonymous`. The name is looked up again
-//! whenever the rules change, so an open connection keeps no right that was removed.
+//! cluster's id gives the name. Every other caller is `anonymous`, and has rights only as
+//! `openness.rs` says. The name is looked up again whenever the rules change, so an open connection
+//! keeps no right that was removed.
 
 use super::rules::{ANONYMOUS, Identity, Need, Rule, Rules, UNKNOWN, hash};
-use super::{Security, Session};
+use super::visitors::{Lack, Visit};
+use super::{Security, Session, Source};
 use millrace_wire::code::Code;
 use std::collections::BTreeSet;
 use std::fmt;
@@ -14,6 +16,10 @@ use std::sync::Arc;
 /// What one caller has shown.
 #[derive(Debug, Default)]
 pub struct Pass {
+    source: Source,
+    is_plain: bool,
+    /// It is a node of another cluster.
+    is_node: bool,
     token: Option<Identity>,
     others: Vec<Identity>,
     has_certificate: bool,
@@ -25,6 +31,10 @@ pub struct Pass {
     needs_name: bool,
     /// The caller's rule, and the version of the rules that it comes from.
     found: Option<(u64, Option<Arc<Rule>>)>,
+    /// Set once the caller has used a right that closing the node would take from it.
+    visit: Option<Visit>,
+    /// What the caller lacks for a closed node, until that is recorded in `visit`.
+    lacks: Option<Lack>,
     /// Rights in use that bring records without a further request.
     lasting: BTreeSet<Need>,
 }
@@ -41,9 +51,12 @@ pub struct Denial {
 
 impl Pass {
     /// The pass of a client, or of a node of another cluster if `is_node`.
-    pub fn new(session: Option<&Session>, is_node: bool) -> Pass {
+    pub fn new(source: Source, session: Option<&Session>, is_node: bool) -> Pass {
         let names = session.and_then(|session| session.names(is_node));
         Pass {
+            source,
+            is_plain: session.is_none(),
+            is_node,
             has_certificate: names.is_some(),
             untimely: session.map_or([0, 0], |session| session.untimely),
             others: names
@@ -90,9 +103,10 @@ impl Pass {
         // In this order, a node that counts as informed has its grants in force.
         let was_informed = security.grants().is_informed();
         let Some(version) = security.rules_version() else {
-            return Ok(());
+            return self.check_without_rules(security, need);
         };
         self.look_up(security, version);
+        self.record_visit(security);
         let rule = self.found.as_ref().and_then(|(_, rule)| rule.as_ref());
         let name = rule.map_or(ANONYMOUS, |rule| rule.name());
         if rule.is_some_and(|rule| rule.allows(need)) {
@@ -105,6 +119,7 @@ impl Pass {
             return Ok(());
         }
         let (name, code) = match need {
+            _ if self.lacks_tls(security) => (UNKNOWN, Code::TlsRequired),
             _ if name == ANONYMOUS && self.token.is_some() && !was_informed => {
                 (UNKNOWN, Code::TokensUnknown)
             }
@@ -135,23 +150,66 @@ impl Pass {
 
     /// Whether the caller has a right that its request may not need. Nothing is counted.
     pub fn has(&mut self, security: &Security, need: Need) -> bool {
+        let has = self.peek(security, need);
+        // The Kafka port asks for any right before its client has logged in.
+        if need != Need::Any {
+            self.record_visit(security);
+        }
+        has
+    }
+
+    /// As [`Pass::has`], for a caller that is served either way.
+    pub fn peek(&mut self, security: &Security, need: Need) -> bool {
         if self.is_member {
             return true;
         }
         let Some(version) = security.rules_version() else {
-            return true;
+            return self.check_without_rules(security, need).is_ok();
         };
         self.look_up(security, version);
         let rule = self.found.as_ref().and_then(|(_, rule)| rule.as_ref());
         rule.is_some_and(|rule| rule.allows(need))
     }
 
-    fn look_up(&mut self, security: &Security, version: u64) {
-        if self.found.as_ref().is_none_or(|(of, _)| *of != version) {
-            self.found = security
-                .rules()
-                .map(|rules| (version, self.find(&rules, security)));
+    /// Without rules no token is known. A gateway passes on whatever a stranger sends, so a token
+    /// must not get the rights of the gateway's user.
+    fn check_without_rules(&self, security: &Security, need: Need) -> Result<(), Denial> {
+        // The handshake of nodes has admitted a mirror.
+        if self.is_node || security.is_open() || self.source.is_own_user && self.token.is_none() {
+            return Ok(());
         }
+        Err(Denial {
+            name: UNKNOWN.to_owned(),
+            need,
+            code: Code::OnlyOwnUser,
+            details: [0, 0],
+        })
+    }
+
+    fn look_up(&mut self, security: &Security, version: u64) {
+        if self.found.as_ref().is_some_and(|(of, _)| *of == version) {
+            return;
+        }
+        let rule = security.rules().and_then(|it| self.find(&it, security));
+        self.lacks = match &rule {
+            _ if self.is_node || self.source.is_own_user || !security.is_open() => None,
+            Some(rule) if rule.name() == ANONYMOUS => Some(Lack::Token),
+            Some(_) if self.is_plain => Some(Lack::Tls),
+            _ => None,
+        };
+        self.visit.take_if(|_| self.lacks.is_none());
+        self.found = Some((version, rule));
+    }
+
+    fn record_visit(&mut self, security: &Security) {
+        if let Some(lacks) = self.lacks.take() {
+            self.visit = Some(security.visitors.enter(self.source.host, lacks));
+        }
+    }
+
+    /// `millrace close` also ends the rights of plain connections that are open already.
+    fn lacks_tls(&self, security: &Security) -> bool {
+        self.is_plain && !self.is_node && security.requires_tls(self.source)
     }
 
     /// Checks again the rights that a waiting read or a mirror relies on.
@@ -161,6 +219,9 @@ impl Pass {
     }
 
     fn find(&self, rules: &Rules, security: &Security) -> Option<Arc<Rule>> {
+        if self.lacks_tls(security) {
+            return None;
+        }
         if let Some(token @ Identity::Token(hash)) = &self.token {
             let granted = security.grants().in_force();
             if granted.grants.of(hash).is_some_and(|it| it.is_revoked) {
@@ -172,7 +233,11 @@ impl Pass {
         if named.is_some() || self.needs_name {
             return named.cloned();
         }
-        rules.anonymous().cloned()
+        if self.source.is_own_user && !self.is_node {
+            return Some(rules.own_user().clone());
+        }
+        let applies = self.is_node || security.is_open();
+        rules.anonymous().filter(|_| applies).cloned()
     }
 }
 

@@ -15,6 +15,7 @@
 use millrace_client::transport::pem::Unusable;
 use millrace_wire::cursors::Name;
 use millrace_wire::grants::Grant;
+pub use millrace_wire::hex::encode as hex;
 use millrace_wire::limits::{MAX_SHARDS, NAME_BYTES};
 use millrace_wire::streams::{DEFAULT, stream_name};
 use sha2::{Digest, Sha256};
@@ -93,13 +94,6 @@ pub fn hash(token: &[u8]) -> String {
     format!("{HASH_PREFIX}{}", hex(&Sha256::digest(token)))
 }
 
-/// Two small hex digits for each byte.
-pub fn hex(bytes: &[u8]) -> String {
-    let digits = bytes.iter().flat_map(|byte| [byte >> 4, byte & 15]);
-    let digit = |digit| char::from_digit(u32::from(digit), 16);
-    digits.filter_map(digit).collect()
-}
-
 /// The rights of one name.
 #[derive(Debug, Default)]
 pub struct Rule {
@@ -110,6 +104,17 @@ pub struct Rule {
 }
 
 impl Rule {
+    /// The rule of the node's own user: to use the logs, and whatever `anonymous` may do.
+    fn of_own_user(anonymous: Option<&Rule>) -> Rule {
+        let uses = [Need::Append(None), Need::Read(None), Need::Cursor(None)];
+        let more = anonymous.into_iter().flat_map(Rule::rights);
+        Rule {
+            name: ANONYMOUS.to_owned(),
+            identities: Vec::new(),
+            rights: uses.into_iter().chain([Need::Status]).chain(more).collect(),
+        }
+    }
+
     /// The name of the rule's section in the access file.
     pub fn name(&self) -> &str {
         &self.name
@@ -285,6 +290,7 @@ fn shard(value: &Value) -> Option<u16> {
 pub struct Rules {
     names: BTreeMap<String, Arc<Rule>>,
     known: BTreeMap<Identity, Arc<Rule>>,
+    own_user: Arc<Rule>,
     digest: String,
     clients_digest: String,
 }
@@ -309,6 +315,7 @@ impl Rules {
             let added = rules.add(name, keys);
             added.map_err(|why| Unusable::new(why, FORM))?;
         }
+        rules.own_user = Rule::of_own_user(rules.anonymous().map(|it| &**it)).into();
         rules.digest = digest_of(rules.all());
         rules.clients_digest = digest_of(rules.all().filter(|it| it.allows(Need::Any)));
         Ok(rules)
@@ -398,6 +405,11 @@ impl Rules {
     /// The rights of callers without a name.
     pub fn anonymous(&self) -> Option<&Arc<Rule>> {
         self.names.get(ANONYMOUS)
+    }
+
+    /// The rights of the node's own user, if that user shows no name.
+    pub(super) fn own_user(&self) -> &Arc<Rule> {
+        &self.own_user
     }
 }
 

@@ -127,20 +127,20 @@ fn ask_cluster(
         Kind::Ended => why,
         _ => Failure::new(format!(
             "{why}\nNothing was written. --join takes the --address of a running node, and \
-             --token-file the {JOIN_TOKEN} of its cluster. If the operator's token was replaced, \
-             put the current {OPERATOR_TOKEN} beside that file."
+             --token-file the {JOIN_TOKEN} of its cluster. If the secrets were replaced since, put \
+             a member's `secret` and {OPERATOR_TOKEN} beside that file."
         )),
     })
 }
 
-/// A join token keeps the cluster's first secret, which may have been replaced.
+/// The secret in a copy of the join token may have been replaced.
 fn check_secret(machine: &mut dyn Machine, config: &Config, address: &str) -> Result<(), Failure> {
     // With a CA of nodes, only members may try a secret.
     if config.tls.node_ca_file.is_none() && machine.is_secret_refused(config, address)? {
         return Err(Failure::new(format!(
-            "nothing was written: the node at {address} has another secret, and {JOIN_TOKEN} \
-             holds only the cluster's first; fix: copy that node's secret to a file `new` here, \
-             and add --set cluster.secret_file=new"
+            "nothing was written: the node at {address} has another secret than {JOIN_TOKEN}; \
+             fix: copy that node's secret to a file `new` here, and add --set \
+             cluster.secret_file=new"
         )));
     }
     Ok(())

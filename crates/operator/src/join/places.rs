@@ -165,7 +165,7 @@ pub fn of_backup(
     }
     if backup.settings.is_none() {
         let text = "warning: the backup does not have its cluster's settings; pass those that you \
-                    had changed, as in --set log.max_block_bytes=N, and --secure-clients";
+                    had changed, as in --set log.max_block_bytes=N";
         world.say(Line::Note(text.to_owned()))?;
     }
     settings.set("cluster.id", &first.origin.to_string())?;

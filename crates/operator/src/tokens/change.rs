@@ -24,7 +24,7 @@ pub fn list(world: &mut dyn World, sites: &Sites) -> Result<(), Failure> {
     fail_for_silent(sites, "the list may lack the changes of")
 }
 
-fn fail_for_silent(sites: &Sites, title: &str) -> Result<(), Failure> {
+pub(super) fn fail_for_silent(sites: &Sites, title: &str) -> Result<(), Failure> {
     match &sites.silent()[..] {
         [] => Ok(()),
         silent => Err(Failure::new(format!("{title}\n{}", silent.join("\n")))),

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use millrace_client::NewRecord;
 use millrace_client::driver::blocking::{Cursors, Producer, Streams};
 use millrace_client::driver::{
-    Ack, ClientError, Credentials, CursorsConfig, ProducerConfig, Retention, StreamsConfig,
+    Ack, ClientError, CursorsConfig, ProducerConfig, Retention, StreamsConfig,
 };
 
 use super::load::Setting;
@@ -62,16 +62,11 @@ pub struct Crew {
 
 impl Crew {
     /// Creates the stream. `python` has the package installed.
-    pub fn new(
-        setting: Setting,
-        paths: &Paths,
-        python: &Path,
-        operator: Credentials,
-    ) -> Result<Crew, Failure> {
+    pub fn new(setting: Setting, paths: &Paths, python: &Path) -> Result<Crew, Failure> {
         let (nodes, script) = (&setting.addresses, paths.work.join("worker.mjs"));
         std::fs::write(&script, NODE_WORKER).map_err(|error| Failure::at(&script, error))?;
         let connect = || -> Result<_, ClientError> {
-            let streams = Streams::connect(nodes, &StreamsConfig::new().credentials(operator))?;
+            let streams = Streams::connect(nodes, &StreamsConfig::new())?;
             streams.create(STREAM, POOL, Retention::new())?;
             let producer = Producer::connect(nodes, &ProducerConfig::new().stream(STREAM))?;
             Ok((

@@ -14,7 +14,7 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
-use millrace_client::driver::Credentials;
+use millrace_node::init::JoinToken;
 
 use super::net::{ADMIN, Net, PORT};
 use crate::Failure;
@@ -98,6 +98,7 @@ impl Fleet {
                 words.push(home.address.clone());
             }
             home.move_config(&self.file(node, "toml"))?;
+            self.certify_line(node)?;
             self.start(node, None)?;
         }
         founder.add(self.millrace_on(1), &words)?;
@@ -115,9 +116,28 @@ impl Fleet {
             home.move_config(&self.file(node, "toml"))?;
             // `init` wrote the primary's own addresses, which would bypass the long line.
             self.edit_config(node, |config| config.join_star(far_addresses(1)))?;
+            self.certify_line(node)?;
             self.start(node, None)?;
         }
         Ok(())
+    }
+
+    /// In a star, clients reach a node through the long line too, so its certificate names both.
+    fn certify_line(&self, node: u16) -> Result<(), Failure> {
+        if !self.is_star {
+            return Ok(());
+        }
+        let word = fs::read(self.home(1).folder.join("join.token")).map_err(Failure::failed)?;
+        let token = JoinToken::parse(&word)
+            .ok()
+            .flatten()
+            .expect("init wrote it");
+        let line = Net::long_line(node).listen.ip().to_string();
+        let made = token.certify(&[&Net::host(node), &line]);
+        let (certificate, key) = made.map_err(Failure::failed)?;
+        let write = |name, text| fs::write(self.home(node).folder.join(name), text);
+        let written = write("node.pem", certificate).and(write("node.key", key));
+        written.map_err(Failure::failed)
     }
 
     fn home(&self, node: u16) -> Home {
@@ -141,18 +161,7 @@ impl Fleet {
 
     /// `millrace` on the clients' machine, with the operator's rights.
     pub fn operator(&self) -> Command {
-        operator(&self.paths, self.is_star)
-    }
-
-    /// The credentials of [`Fleet::operator`], for the client library.
-    pub fn credentials(&self) -> Result<Credentials, Failure> {
-        let founder = self.home(1);
-        let mut credentials = Credentials::default();
-        if !self.is_star {
-            credentials = Credentials::tls(founder.ca_file()).map_err(Failure::failed)?;
-        }
-        let with_token = credentials.token_file(founder.token_file());
-        with_token.map_err(Failure::failed)
+        operator(&self.paths)
     }
 
     /// Every id.
@@ -497,16 +506,26 @@ impl Drop for Fleet {
     }
 }
 
-/// `millrace` with the operator's token. In a star it has no TLS, because no certificate names the
-/// proxy.
-pub fn operator(paths: &Paths, is_star: bool) -> Command {
-    let mut command = Command::new(paths.bin.join("millrace"));
-    credentials::withhold(&mut command);
-    command.env("MILLRACE_TOKEN_FILE", paths.work.join("operator.token"));
-    if !is_star {
-        command.env("MILLRACE_CA_FILE", paths.work.join("ca.pem"));
+/// Gives the operator's token to every client of this process and of its children, in the way that
+/// an application gets its own.
+///
+/// # Safety
+///
+/// The process must have no other thread.
+pub unsafe fn export_credentials(paths: &Paths) {
+    // SAFETY: the caller promises that no other thread reads the environment.
+    unsafe {
+        std::env::set_var("MILLRACE_TOKEN_FILE", paths.work.join("operator.token"));
+        std::env::set_var("MILLRACE_CA_FILE", paths.work.join("ca.pem"));
+        std::env::remove_var("MILLRACE_CERT_FILE");
+        std::env::remove_var("MILLRACE_KEY_FILE");
     }
-    command
+    credentials::set(millrace_client::driver::Credentials::found());
+}
+
+/// `millrace`, which inherits the operator's token.
+pub fn operator(paths: &Paths) -> Command {
+    Command::new(paths.bin.join("millrace"))
 }
 
 /// Where the other cluster of a star reaches this one.

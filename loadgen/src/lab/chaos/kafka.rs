@@ -12,7 +12,7 @@ use std::thread;
 use std::time::Duration;
 
 use millrace_client::driver::blocking::{Reader, Streams};
-use millrace_client::driver::{ClientError, Credentials, ReaderConfig, Retention, StreamsConfig};
+use millrace_client::driver::{ClientError, ReaderConfig, Retention, StreamsConfig};
 use millrace_client::shard_of_key;
 
 use super::REST;
@@ -45,12 +45,9 @@ pub struct Clients {
 
 impl Clients {
     /// Creates the topic.
-    pub fn new(setting: Setting, paths: &Paths, operator: Credentials) -> Result<Clients, Failure> {
+    pub fn new(setting: Setting, paths: &Paths) -> Result<Clients, Failure> {
         kcat::check()?;
-        let streams = Streams::connect(
-            &setting.addresses,
-            &StreamsConfig::new().credentials(operator),
-        );
+        let streams = Streams::connect(&setting.addresses, &StreamsConfig::new());
         let created = streams.and_then(|it| it.create(TOPIC, SHARDS, Retention::new()));
         created.map_err(Failure::failed)?;
         let work = paths.work.clone();
@@ -65,12 +62,24 @@ impl Clients {
         fs::read_to_string(self.work.join(name)).unwrap_or_default()
     }
 
+    /// The flags with which `kcat` uses TLS and the operator's token.
+    fn login(&self) -> String {
+        let (ca, token) = (self.work.join("ca.pem"), self.text("operator.token"));
+        format!(
+            "-X security.protocol=SASL_SSL -X ssl.ca.location={} -X sasl.mechanism=PLAIN \
+             -X sasl.username=any -X sasl.password={}",
+            ca.display(),
+            token.trim()
+        )
+    }
+
     /// Works until the load is over and the group has caught up. Returns a line for the report.
     pub fn run(self) -> Result<String, Failure> {
         let nodes = 1..=self.setting.addresses.len() as u16;
         let (brokers, mut members) = (Vec::from_iter(nodes.map(address)).join(","), Vec::new());
         for name in ["member-1", "member-2"] {
-            let mut member = kcat::member(&brokers, "billing", TOPIC);
+            let mut member =
+                kcat::member(&brokers, "billing", &format!("{} {TOPIC}", self.login()));
             member
                 .stdout(self.file(name)?)
                 .stderr(self.file(&format!("{name}.err"))?);
@@ -94,7 +103,10 @@ impl Clients {
 
     /// Returns the ledger, and the producer's reports.
     fn produce(&self, brokers: &str) -> Result<(Ledger, String), Failure> {
-        let words = format!("-P -t {TOPIC} -K: -vv -X enable.idempotence=true");
+        let words = format!(
+            "-P -t {TOPIC} -K: -vv -X enable.idempotence=true {}",
+            self.login()
+        );
         let mut command = kcat::command(brokers, &words);
         let (mut producer, mut input, _) =
             Process::start_piped(command.stderr(self.file("acks")?))?;

@@ -161,6 +161,8 @@ struct Seen {
 /// Runs the experiment. Returns whether every check passed.
 pub fn chaos(args: &ChaosArgs) -> Result<bool, Failure> {
     let paths = args.paths.checked()?;
+    // SAFETY: no other thread exists yet.
+    unsafe { fleet::export_credentials(&paths) };
     catch_signals();
     let since = SystemTime::now().duration_since(UNIX_EPOCH);
     let clock = since.unwrap_or_default().as_micros() as u64;
@@ -291,17 +293,16 @@ fn use_streams(
     args: &ChaosArgs,
     paths: &Paths,
     setting: &Setting,
-    fleet: &Fleet,
 ) -> Result<(Running<Tenants>, Running<Worked>), Failure> {
-    let (setting, operator) = (setting.clone(), fleet.credentials()?);
+    let setting = setting.clone();
     if args.kafka {
-        let clients = kafka::Clients::new(setting, paths, operator)?;
+        let clients = kafka::Clients::new(setting, paths)?;
         return Ok((None, Some(std::thread::spawn(|| clients.run()))));
     }
     let Some(python) = &args.workers else {
-        return Ok((Some(Tenants::start(setting, operator)), None));
+        return Ok((Some(Tenants::start(setting)), None));
     };
-    let crew = Crew::new(setting, paths, python, operator)?;
+    let crew = Crew::new(setting, paths, python)?;
     Ok((None, Some(std::thread::spawn(|| crew.run()))))
 }
 
@@ -318,7 +319,7 @@ fn disturbed(
     let setting = setting(args, fleet, seed, run);
     let (rate, gap_ms) = rate_and_gap(args);
     let clients = Clients::start(&setting, PRODUCERS, rate)?;
-    let (tenants, crew) = use_streams(args, paths, &setting, fleet)?;
+    let (tenants, crew) = use_streams(args, paths, &setting)?;
     rest(BEFORE)?;
     let mut faults = Faults::new(fleet, net, paths, star.as_ref(), &setting);
     let mover = Mover {

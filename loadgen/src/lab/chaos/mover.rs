@@ -27,7 +27,7 @@ pub struct Mover<'a> {
 impl Mover<'_> {
     /// Runs `millrace` for at most `limit`. Returns whether it succeeded.
     fn run(&self, words: &[&str], limit: Duration) -> Result<bool, Failure> {
-        let mut command = operator(self.paths, false);
+        let mut command = operator(self.paths);
         let nodes = self.setting.addresses.join(",");
         command.args(words).args(["--yes", "--node", &nodes]);
         command.current_dir(&self.paths.work);

@@ -12,8 +12,7 @@ use std::time::{Duration, Instant};
 use millrace_client::NewRecord;
 use millrace_client::driver::blocking::{Cursors, Producer, Reader, Streams};
 use millrace_client::driver::{
-    ClientError, Credentials, CursorsConfig, ProducerConfig, ReaderConfig, Retention, StreamInfo,
-    StreamsConfig,
+    ClientError, CursorsConfig, ProducerConfig, ReaderConfig, Retention, StreamInfo, StreamsConfig,
 };
 
 use super::load::Setting;
@@ -42,8 +41,8 @@ pub struct Tenants {
 
 impl Tenants {
     /// Runs rounds until the load is over.
-    pub fn start(setting: Setting, operator: Credentials) -> JoinHandle<Tenants> {
-        let config = StreamsConfig::new().timeout(PATIENCE).credentials(operator);
+    pub fn start(setting: Setting) -> JoinHandle<Tenants> {
+        let config = StreamsConfig::new().timeout(PATIENCE);
         thread::spawn(move || {
             let (mut found, mut random) = (Tenants::default(), Random::new(setting.seed));
             while found.goes_on(&setting) {

@@ -93,8 +93,11 @@ impl Star {
     fn start_order(&self, words: &[&str]) -> Result<Child, Failure> {
         let mut command = Command::new(&self.program);
         command.args(words).arg("--yes").current_dir(&self.dir);
-        // No TLS, because no certificate names the proxy.
         credentials::withhold(&mut command);
+        // On loopback, a hand-written secondary has no certificate.
+        if !self.address(1).starts_with("127.") {
+            command.env("MILLRACE_CA_FILE", self.dir.join("ca.pem"));
+        }
         let token = self.dir.join("operator.token");
         if token.exists() {
             command.env("MILLRACE_TOKEN_FILE", token);

@@ -42,7 +42,7 @@ struct Line {
 impl Client {
     /// Connects to a node.
     pub fn connect(address: &str) -> Result<Client, Error> {
-        Client::connect_with(address, &Credentials::default())
+        Client::connect_with(address, &Credentials::found())
     }
 
     /// Connects to a node that needs TLS or a token.
@@ -101,13 +101,10 @@ impl Client {
         }
     }
 
-    /// The node's tokens as JSON, after it has stored `entries`.
+    /// The node's tokens as JSON, after a `Tokens` or a `NewSecret`.
     #[doc(hidden)]
-    pub fn tokens(&mut self, entries: Vec<millrace_wire::grants::Grant>) -> Result<Bytes, Error> {
-        match self
-            .line
-            .ask(LogId::default(), millrace_wire::body::Tokens { entries })?
-        {
+    pub fn tokens(&mut self, request: impl Into<Body>) -> Result<Bytes, Error> {
+        match self.line.ask(LogId::default(), request)? {
             (Body::TokensOk(_), payload) => Ok(payload),
             _ => Err(self.line.unexpected("no answer to Tokens")),
         }

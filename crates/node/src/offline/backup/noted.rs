@@ -9,8 +9,6 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct NotedSettings {
-    /// Whether clients needed TLS.
-    pub secure_clients: bool,
     /// Whether producers wrote compact records.
     pub compact_records: bool,
     /// Keys of the configuration, each with its value as `--set` takes it.
@@ -27,7 +25,6 @@ impl NotedSettings {
             resize.segment_bytes?.to_string(),
         );
         Some(NotedSettings {
-            secure_clients: status.security.as_ref()?.tls_clients == "require",
             compact_records: status
                 .finalized
                 .iter()

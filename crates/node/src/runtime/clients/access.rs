@@ -6,7 +6,6 @@
 //! check comes before the payload is read, so a refused append takes no buffer. `security/pass.rs`
 //! decides.
 
-use crate::config::TlsMode;
 use crate::reactor::tasks::yield_if_needed;
 use crate::runtime::logs::driver::Core;
 use crate::runtime::net::connection::Connection;
@@ -28,8 +27,8 @@ pub(crate) async fn admit_client(
     mut first: Incoming,
 ) -> Result<Option<Incoming>, ReadError> {
     let (security, session) = (&core.node.security, connection.session());
-    let is_too_plain = session.is_none() && security.tls().clients == TlsMode::Require;
-    connection.pass.replace(Pass::new(session, false));
+    let source = connection.source.get();
+    connection.pass.replace(Pass::new(source, session, false));
     if session.is_some_and(|session| security.is_member(session)) {
         connection.pass.borrow_mut().show_member();
     }
@@ -44,7 +43,7 @@ pub(crate) async fn admit_client(
         yield_if_needed().await;
         first = reader.frame().await?;
     }
-    if is_too_plain {
+    if session.is_none() && security.requires_tls(source) {
         connection.refuse(
             Code::TlsRequired,
             [0, 0],
@@ -139,6 +138,10 @@ pub(super) fn admits(core: &Core, connection: &Connection, body: &Body, of: &Fra
         Body::Tokens(it) if it.entries.is_empty() || connection.pass.borrow().is_member() => {
             Ok(Need::Control)
         }
+        Body::NewSecret(_) if connection.pass.borrow().is_member() => connection
+            .session()
+            .map(|_| Need::Control)
+            .ok_or(Code::TlsRequired),
         Body::Tokens(_) | Body::NewSecret(_) => Err(Code::NotANode),
         Body::Token(_) | Body::Use(_) | Body::Progress(_) | Body::Error(_) => return true,
         _ => Ok(Need::Any),
@@ -168,8 +171,18 @@ pub(crate) fn check_node(core: &Core, connection: &Connection, hello: &Hello) ->
     let is_member = hello.cluster == core.node.config.cluster.id && !is_removed;
     // No certificate names the empty address of an unknown member.
     let address = is_member.then(|| core.node.address(hello.node).unwrap_or_default());
+    check_node_at(core, connection, address.as_deref())
+}
+
+/// The same for a node whose Hello does not fit this cluster.
+pub(crate) fn check_any_node(core: &Core, connection: &Connection) -> Result<(), Code> {
+    check_node_at(core, connection, None)
+}
+
+fn check_node_at(core: &Core, connection: &Connection, address: Option<&str>) -> Result<(), Code> {
     let security = &core.node.security;
-    security.check_node(connection.session(), address.as_deref())
+    security.check_node(connection.session(), address)?;
+    security.check_dialer(connection.session(), connection.source.get())
 }
 
 /// Checks that a node of another cluster may mirror. The secret has been proved, if there is one.
@@ -182,7 +195,7 @@ pub(crate) fn check_mirror(
         return Ok(());
     }
     let (security, mut pass) = (&core.node.security, connection.pass.borrow_mut());
-    *pass = Pass::new(connection.session(), true);
+    *pass = Pass::new(connection.source.get(), connection.session(), true);
     if security.secrets().is_some() {
         pass.show_cluster(cluster.0);
     }

@@ -162,6 +162,7 @@ async fn handle(
         Some(Ok(Body::Star(_))) => connection.send_body(metadata::star(core), correlation, log),
         Some(Ok(Body::Status(_))) => connection.send(status_frame(core, query).await),
         Some(Ok(Body::Tokens(it))) => tokens::answer(core, connection, it.entries, &header).await,
+        Some(Ok(Body::NewSecret(it))) => tokens::change_secret(core, connection, it, &header).await,
         Some(Ok(body)) if access::is_for_log(&body) => {
             return Ok(ask_log(core, connection, body, &header).await);
         }

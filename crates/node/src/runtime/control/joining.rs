@@ -49,7 +49,7 @@ pub(super) fn invite(node: &Node, purpose: Purpose) -> Result<Invitation, String
     Ok(Invitation {
         id,
         nodes,
-        settings: settings(config),
+        settings: settings(config, node.security.is_open()),
         rules: rules.map_err(|error| format!("access.file: {error}; fix: make it readable"))?,
         files: files(config),
         kafka: BTreeMap::from_iter(config.kafka.iter().map(|it| {
@@ -63,7 +63,7 @@ pub(super) fn invite(node: &Node, purpose: Purpose) -> Result<Invitation, String
 }
 
 /// The shared settings, and those that must fit them.
-fn settings(config: &Config) -> BTreeMap<String, String> {
+fn settings(config: &Config, is_open: bool) -> BTreeMap<String, String> {
     let mut more = vec![
         ("cluster.id", config.cluster.id.to_string()),
         (
@@ -82,6 +82,12 @@ fn settings(config: &Config) -> BTreeMap<String, String> {
         ("tls.mode", config.tls.mode.name().to_owned()),
         ("tls.clients", config.tls.clients.name().to_owned()),
     ];
+    if is_open {
+        more.push(("access.insecure", true.to_string()));
+    }
+    if !config.admits.own_user {
+        more.push(("access.own_user", false.to_string()));
+    }
     if !config.star.join.is_empty() {
         more.push(("star.origin", config.cluster.origin.to_string()));
         more.push((

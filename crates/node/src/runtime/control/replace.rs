@@ -214,7 +214,7 @@ impl Wire {
         };
         self.send(hello.clone())?;
         let mut answer = self.next()?;
-        if let (Some(secrets), Body::Challenge(challenge)) = (secrets, &answer) {
+        if let (Some(secrets), Body::Challenge(challenge)) = (&secrets, &answer) {
             let meeting = Meeting {
                 hello,
                 log: self.log,

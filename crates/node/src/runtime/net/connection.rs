@@ -21,7 +21,7 @@ use crate::reactor::tasks::{is_turn_over, yield_if_needed};
 use crate::reactor::turn_clock;
 use crate::runtime::cluster::streams::Using;
 use crate::security::grants::InForce;
-use crate::security::{Pass, Session};
+use crate::security::{Pass, Session, Source};
 use millrace_client::transport::Encrypted;
 use millrace_engine::buffers::Buffers;
 use millrace_engine::shard::Part;
@@ -91,6 +91,8 @@ pub(crate) struct Connection {
     tls: OnceCell<(RefCell<Encrypted>, Session)>,
     /// Whether TLS has taken bytes from the socket since the reader last yielded for it.
     has_received: Cell<bool>,
+    /// Where an accepted connection comes from.
+    pub(crate) source: Cell<Source>,
     /// Who the client or the mirror is.
     pub(crate) pass: RefCell<Pass>,
     pub(crate) kind: Cell<Kind>,
@@ -188,6 +190,7 @@ impl Connection {
             socket,
             tls: OnceCell::new(),
             has_received: Cell::new(false),
+            source: Cell::default(),
             pass: RefCell::default(),
             kind: Cell::new(Kind::New),
             deadline: Cell::new(Some(deadline)),

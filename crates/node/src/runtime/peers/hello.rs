@@ -50,7 +50,16 @@ pub(super) async fn greet(
     hello: &Hello,
     log: LogId,
 ) -> Result<(), HandshakeError> {
-    check(core, hello, log).map_err(HandshakeError::Here)?;
+    if let Err(refused) = check(core, hello, log) {
+        // A refusal shows ids and settings, so a stranger must first prove that it is a node.
+        let is_stranger = core.node.security.is_stranger(connection.source.get());
+        if is_stranger && refused.0 != Code::WrongVersion {
+            access::check_any_node(core, connection)?;
+            trust::agree(core, hello).map_err(HandshakeError::Here)?;
+            trust::demand(core, connection, reader, hello, log).await?;
+        }
+        return Err(HandshakeError::Here(refused));
+    }
     // A node of a resized cluster sends the other fingerprint, and is heard at once.
     if hello.fingerprint == core.node.config.fingerprint() {
         meeting::listen_before_founding(core).await;

@@ -3,17 +3,20 @@
 //! The contents go only into [`Secrets`], which cannot be printed. No error shows a byte of them.
 
 use crate::config::{Config, ConfigError};
+use crate::security::secret_change::Change;
 use millrace_wire::limits::{SECRET_BYTES_MAX, SECRET_BYTES_MIN};
-use millrace_wire::message::Message;
 use millrace_wire::trust::{Secret, Secrets};
 use std::fs::OpenOptions;
 use std::io::{self, Read};
-use std::net::SocketAddr;
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
-/// Reads the secrets from the files in `cluster.secret_file`; `None` if it is not set.
+/// Reads the secrets from the files in `cluster.secret_file`; `None` if it is not set. During a
+/// change of the secret, they come from the data directory.
 pub fn read(config: &Config) -> Result<Option<Secrets>, ConfigError> {
+    if let Some(change) = Change::stored(config)? {
+        return Ok(Some(change.secrets()));
+    }
     let files = config.cluster.secret_files.iter();
     let mut secrets = Vec::new();
     for file in files {
@@ -113,21 +116,6 @@ fn check_access(path: &Path, mode: u32, file: Owner, node: Owner) -> Result<(), 
 fn refused(path: &Path, why: String, rule: &str, fix: String) -> ConfigError {
     let value = format!("{} ({why})", path.display());
     ConfigError::new("cluster.secret_file", value, rule, fix)
-}
-
-/// Warns once if the cluster has no secret and other machines can connect.
-pub(crate) fn warn_if_missing(config: &Config, listens: &[SocketAddr]) {
-    let alone = !crate::datadir::identity::node_list(config).has_peers();
-    let is_safe = alone || !config.cluster.secret_files.is_empty() || config.tls.proves_nodes();
-    if is_safe {
-        return;
-    }
-    let Some(address) = listens.iter().find(|it| !it.ip().is_loopback()) else {
-        return;
-    };
-    let message = Message::NoSecret;
-    let (id, fix) = (message.name(), message.fix());
-    tracing::warn!(id, %address, "{}; fix: {fix}", message.meaning());
 }
 
 #[cfg(test)]
