@@ -151,7 +151,7 @@ fn part(ids: &[u32], new: &[String], options: &Options, secrets: &Secrets) -> Re
         return Ok(());
     }
     let config = secrets.own.arguments().load().ok();
-    let number = config.as_ref().and_then(identity::standing);
+    let number = config.and_then(|it| identity::standing(&it).ok());
     let replaced = if number.is_some_and(|it| it.membership.cluster == status.number()) {
         super::secrets::replace(&secrets.own)
     } else {

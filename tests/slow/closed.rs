@@ -35,7 +35,7 @@ fn fill(room: &mut Room, machine: &str) {
     for line in [
         &format!("echo {RECORD} | millrace append --key entry"),
         &format!("echo {RECORD} | millrace append --shard 0"),
-        "millrace cursor set billing --shard 0 --to 0",
+        "millrace cursor set billing --shard 0 --from start",
     ] {
         room.enter(machine, line);
     }

@@ -1,6 +1,6 @@
 //! Six machines on one network, where an ordinary user types the manual's commands.
 //!
-//! Each machine is a folder and a network namespace. The room only copies `join.token`, and makes
+//! Each machine is a folder and a network namespace. The room only copies tokens, and makes
 //! the segments small.
 
 use crate::support::loadgen::loadgen;
@@ -112,6 +112,9 @@ impl Room {
                 "a"
             };
             succeeds(self.shell(machine, &format!("cp ../{founder}/join.token .")));
+        }
+        if line.contains("=hello.token") {
+            succeeds(self.shell(machine, "cp ../a/hello.token ."));
         }
         let line = &line.replace("/backup/millrace", "../backup");
         let Some(line) = line.strip_suffix(" &") else {

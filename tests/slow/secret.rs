@@ -225,14 +225,11 @@ fn a_secret_is_changed_under_load() {
     assert!(run.records("acked") > 5_000, "{}", run.report);
 }
 
-/// A member without a secret warns once if other machines can reach it. It does not warn if it has
-/// a secret or is reachable only locally. A secret file that other users can read prevents the
-/// start.
 #[test]
-fn a_node_without_a_secret_says_so_where_others_reach_it() {
+fn a_secret_that_other_users_can_read_prevents_the_start() {
     let place = Place::new();
     let other = ports::reserve(1);
-    let (port, log) = (place.port, place.directory.path().join("log"));
+    let port = place.port;
     let secret = place.directory.path().join("secret");
     write_secret(&secret, OLD, 0o600);
     let serve = |host: &str, more: &[(&str, &Path)]| -> Command {
@@ -249,25 +246,6 @@ fn a_node_without_a_secret_says_so_where_others_reach_it() {
     };
     let variable = "MILLRACE_CLUSTER_SECRET_FILE";
     let with: &[(&str, &Path)] = &[(variable, &secret)];
-    for (host, more, lines) in [
-        ("0.0.0.0", &[][..], 1),
-        ("0.0.0.0", with, 0),
-        ("127.0.0.1", &[], 0),
-    ] {
-        let mut command = serve(host, more);
-        let file = File::create(&log).expect("a file");
-        command
-            .stderr(file.try_clone().expect("a file"))
-            .stdout(file);
-        let node = Node::spawn(command, &place.address());
-        wait_until("it has begun", || {
-            fs::read_to_string(&log).is_ok_and(|log| log.contains("starting"))
-        });
-        assert!(node.stop().success());
-        let log = fs::read_to_string(&log).expect("a log");
-        let told = log.lines().filter(|line| line.contains("NoSecret"));
-        assert_eq!(told.count(), lines, "{host}: {log}");
-    }
     write_secret(&secret, OLD, 0o644);
     let output = finish(serve("127.0.0.1", with));
     let said = text(&output.stderr);

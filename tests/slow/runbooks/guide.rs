@@ -13,6 +13,8 @@ fn three_machines_take_nine_commands_and_each_change_three() {
         "{}",
         said[6]
     );
+    let said = room.follow("start/guide.md", "### A program on another machine");
+    assert_eq!(said[1], "1\n2\n3\n");
     let streams = room.enter("a", "millrace stream list");
     let [report] = &room.follow("start/guide.md", "### Load it")[..] else {
         panic!("the guide loads the cluster with one command");

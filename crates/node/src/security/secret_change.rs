@@ -199,3 +199,7 @@ fn at(path: &Path) -> impl Fn(io::Error) -> String {
         format!("{path}: {error}; fix: {fix}")
     }
 }
+
+#[cfg(test)]
+#[path = "secret_change_tests.rs"]
+mod tests;
