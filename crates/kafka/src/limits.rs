@@ -70,9 +70,6 @@ pub const FIRST_JOIN_MS: u64 = 3_000;
 /// The groups' topics that `status` lists. Those with the oldest commits are left out.
 pub const REPORTED_GROUPS: usize = 1_000;
 
-/// What a new topic keeps, as in Kafka.
-pub const TOPIC_AGE: Duration = Duration::from_secs(7 * 86_400);
-
 /// Clients retry several times a second, so the node logs each cause at most once in this time.
 pub const QUIET_TIME: Duration = Duration::from_secs(10);
 

@@ -95,6 +95,7 @@ impl Shared {
         Promises {
             copies: self.leaders().copies(),
             batch_bytes: self.config.log.max_batch_bytes,
+            usual_age_s: self.kafka.retention_age_s,
         }
     }
 

@@ -4,7 +4,6 @@
 //! Any other setting would promise what a stream does not do, so it is refused.
 
 use crate::errors::{Error, Refusal};
-use crate::limits::TOPIC_AGE;
 use millrace_client::driver::Retention;
 use millrace_wire::node_facts::TrimLimits;
 use std::time::Duration;
@@ -35,9 +34,20 @@ const FIXED: [(&str, &str); 3] = [
 pub struct Promises {
     pub copies: usize,
     pub batch_bytes: usize,
+    /// `kafka.retention_age_s`.
+    pub usual_age_s: Option<u64>,
 }
 
 impl Promises {
+    /// What a new topic keeps, unless its creator says otherwise.
+    pub fn usual_limits(self) -> Retention {
+        Retention::new().age(self.usual_age())
+    }
+
+    fn usual_age(self) -> Option<Duration> {
+        self.usual_age_s.map(Duration::from_secs)
+    }
+
     /// Keys that may have any value up to ours.
     fn bounds(self) -> [(&'static str, usize); 2] {
         [
@@ -64,7 +74,7 @@ pub fn apply(
     let fixed = FIXED.iter().find(|it| it.0 == key).map(|it| it.1);
     let bound = promises.bounds().into_iter().find(|it| it.0 == key);
     match (key, value, fixed, bound) {
-        ("retention.ms", None, ..) => Ok(limits.age(TOPIC_AGE)),
+        ("retention.ms", None, ..) => Ok(limits.age(promises.usual_age())),
         ("retention.ms", Some(text), ..) => Ok(limits.age(limit(text)?.map(Duration::from_millis))),
         ("retention.bytes", None, ..) => Ok(limits.bytes(None)),
         ("retention.bytes", Some(text), ..) => Ok(limits.bytes(limit(text)?)),
@@ -97,10 +107,18 @@ pub struct Described {
     pub is_default: bool,
 }
 
+/// A limit as Kafka writes it: -1 for none.
+fn text(limit: Option<u64>) -> String {
+    let number = limit.map_or(-1, |it| it.min(i64::MAX as u64) as i64);
+    number.to_string()
+}
+
+fn text_in_ms(age_s: Option<u64>) -> String {
+    text(age_s.map(|it| it.saturating_mul(1000)))
+}
+
 /// The settings of a topic with these limits.
 pub fn of_topic(limits: TrimLimits, promises: Promises) -> Vec<Described> {
-    let text = |limit: Option<u64>| limit.map_or(-1, |it| it.min(i64::MAX as u64) as i64);
-    let age_ms = limits.age_s.map(|it| it.saturating_mul(1000));
     let own = [
         (
             "retention.bytes",
@@ -109,11 +127,10 @@ pub fn of_topic(limits: TrimLimits, promises: Promises) -> Vec<Described> {
         ),
         (
             "retention.ms",
-            text(age_ms),
-            limits.age_s == Some(TOPIC_AGE.as_secs()),
+            text_in_ms(limits.age_s),
+            limits.age_s == promises.usual_age_s,
         ),
     ];
-    let own = own.map(|(key, value, is_default)| (key, value.to_string(), is_default));
     let fixed = FIXED.map(|(key, value)| (key, value.to_owned(), true));
     let bounds = promises
         .bounds()
@@ -134,7 +151,7 @@ pub fn of_broker(auto_create_shards: u16, promises: Promises) -> Vec<Described> 
             (auto_create_shards > 0).to_string(),
         ),
         ("default.replication.factor", promises.copies.to_string()),
-        ("log.retention.ms", TOPIC_AGE.as_millis().to_string()),
+        ("log.retention.ms", text_in_ms(promises.usual_age_s)),
         ("message.max.bytes", promises.batch_bytes.to_string()),
         ("num.partitions", auto_create_shards.max(1).to_string()),
     ];
@@ -153,6 +170,7 @@ mod tests {
     const PROMISES: Promises = Promises {
         copies: 3,
         batch_bytes: 1000,
+        usual_age_s: None,
     };
 
     #[test]
@@ -165,7 +183,7 @@ mod tests {
                 Some(same.age(Duration::from_secs(2))),
             ),
             ("retention.ms", Some("-1"), Some(same.age(None))),
-            ("retention.ms", None, Some(same.age(TOPIC_AGE))),
+            ("retention.ms", None, Some(same.age(None))),
             ("retention.ms", Some("soon"), None),
             ("retention.bytes", Some("0"), Some(same.bytes(1))),
             ("cleanup.policy", Some("delete"), Some(same)),
@@ -182,6 +200,29 @@ mod tests {
                 expected,
                 "{key}={value:?}"
             );
+        }
+    }
+
+    #[test]
+    fn only_the_usual_age_is_described_as_the_default() {
+        let age_of = |all: Vec<Described>| {
+            let found = all.into_iter().find(|it| it.key.ends_with("retention.ms"));
+            found.map(|it| (it.value, it.is_default)).unwrap()
+        };
+        let ages = [(None, "-1"), (Some(604_800), "604800000")];
+        for (usual_age_s, usual) in ages {
+            let promises = Promises {
+                usual_age_s,
+                ..PROMISES
+            };
+            assert_eq!(age_of(of_broker(1, promises)), (usual.to_owned(), true));
+            let reset = apply(Retention::new(), "retention.ms", None, promises);
+            assert_eq!(reset.ok(), Some(promises.usual_limits()));
+            for (age_s, text) in ages {
+                let limits = TrimLimits { bytes: None, age_s };
+                let expected = (text.to_owned(), age_s == usual_age_s);
+                assert_eq!(age_of(of_topic(limits, promises)), expected);
+            }
         }
     }
 

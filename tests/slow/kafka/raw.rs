@@ -79,7 +79,7 @@ mod counted {
 
     #[test]
     fn every_answer_is_that_of_apache_kafka() {
-        let mut cluster = set_of(1).pool(128);
+        let mut cluster = set_of(1).pool(128).with("kafka.retention_age_s = 604800");
         cluster.let_anyone_control();
         cluster.start_all();
         let (_kafka, theirs) = start_kafka(&cluster);

@@ -4,7 +4,10 @@ use super::{consume, consume_in_group, free_address, kcat, numbered, produce, se
 use crate::support::http::get;
 use crate::support::{Cluster, assert_appended, fails, feed, succeeds, text, wait_until};
 use loadgen::random::Random;
+use millrace::client::driver::StreamsConfig;
+use millrace::client::driver::blocking::Streams;
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 #[test]
 fn both_kinds_of_clients_read_each_others_records() {
@@ -37,6 +40,32 @@ fn both_kinds_of_clients_read_each_others_records() {
     the_manual_lists_exactly_the_metrics(&cluster);
     succeeds(cluster.command("read --stream orders.v1 --group billing"));
     cluster.wait_until_status_says("are both named billing");
+}
+
+#[test]
+fn a_new_topic_keeps_everything_unless_the_cluster_sets_an_age() {
+    let mut cluster = set_of(1).started();
+    produce(&cluster.brokers(), "first", "tea\n");
+    cluster.stop_all();
+    cluster.set("kafka.retention_age_s = 604800");
+    cluster.start_all();
+    produce(&cluster.brokers(), "second", "tea\n");
+    cluster.stop_all();
+    cluster.set("kafka.retention_age_s = 60");
+    cluster.start_all();
+    produce(&cluster.brokers(), "third", "tea\n");
+    let config = StreamsConfig::new().credentials(cluster.credentials());
+    let streams = Streams::connect(cluster.addresses(), &config).unwrap();
+    let streams = streams.list().unwrap();
+    for (name, age_s) in [
+        ("first", None),
+        ("second", Some(604_800)),
+        ("third", Some(60)),
+    ] {
+        let stream = streams.iter().find(|it| it.name == name).unwrap();
+        assert_eq!(stream.retention_age, age_s.map(Duration::from_secs));
+        assert_eq!(stream.retention_bytes, None);
+    }
 }
 
 fn the_manual_lists_exactly_the_metrics(cluster: &Cluster) {

@@ -5,7 +5,7 @@
 
 use crate::errors::{Error, Refusal};
 use crate::groups::Place;
-use crate::limits::{ELECTION_WAIT, TOPIC_AGE};
+use crate::limits::ELECTION_WAIT;
 use millrace_client::Failure;
 use millrace_client::driver::{
     ClientError, Credentials, ErrorKind, Retention, Streams, StreamsConfig,
@@ -237,11 +237,6 @@ impl Catalog {
         };
         done.map_err(refusal_of)
     }
-}
-
-/// What a new topic keeps, unless its creator says otherwise.
-pub fn usual_limits() -> Retention {
-    Retention::new().age(TOPIC_AGE)
 }
 
 /// Creating a stream may be repeated, but creating a topic may not.

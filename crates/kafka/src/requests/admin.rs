@@ -5,9 +5,7 @@
 
 use super::{Close, check_items, text, told, topic_name};
 use crate::caller::{Asked, Right};
-use crate::cluster::topics::{
-    Change, Finder, Topic, Topics, check_is_new, stream_of, usual_limits,
-};
+use crate::cluster::topics::{Change, Finder, Topic, Topics, check_is_new, stream_of};
 use crate::errors::{Error, Refusal};
 use crate::settings;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
@@ -129,7 +127,7 @@ async fn create_one(
     let limits = wanted
         .configs
         .iter()
-        .try_fold(usual_limits(), |limits, it| {
+        .try_fold(promises.usual_limits(), |limits, it| {
             settings::apply(limits, &it.name, it.value.as_deref(), promises)
         });
     let limits = limits.map_err(|it| asked.refuse(it))?;

@@ -6,7 +6,7 @@
 use super::{Close, admin, check_items, text, told, topic_name};
 use crate::caller::{Asked, Right};
 use crate::cluster::leaders::{Broker, Leaders};
-use crate::cluster::topics::{Change, Finder, Topic, stream_of, usual_limits};
+use crate::cluster::topics::{Change, Finder, Topic, stream_of};
 use crate::errors::{Error, Refusal};
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
@@ -108,8 +108,8 @@ async fn find(
         .map_err(|it| it.error)
     {
         Err(Error::UnknownTopicOrPartition) if creates => {
-            let created =
-                admin::change(asked, Change::Create(stream, shards, usual_limits())).await;
+            let limits = asked.shared().promises().usual_limits();
+            let created = admin::change(asked, Change::Create(stream, shards, limits)).await;
             let topic = asked
                 .shared()
                 .catalog

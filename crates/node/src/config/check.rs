@@ -65,7 +65,7 @@ pub(super) fn config(document: Document, tasks: &[forward::Task]) -> Checked<Con
 }
 
 /// An integer within inclusive bounds.
-fn number(key: &str, value: &Whole, least: u64, most: u64) -> Checked<u64> {
+pub(super) fn number(key: &str, value: &Whole, least: u64, most: u64) -> Checked<u64> {
     let fits = match value {
         Whole::Held(value) => u64::try_from(*value).ok(),
         Whole::Beyond(_) => None,

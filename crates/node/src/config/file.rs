@@ -223,4 +223,5 @@ pub(super) struct Kafka {
     pub(super) threads: Option<Whole>,
     pub(super) memory_bytes: Option<Whole>,
     pub(super) auto_create_shards: Option<Whole>,
+    pub(super) retention_age_s: Option<Whole>,
 }

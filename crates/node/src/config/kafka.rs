@@ -3,7 +3,7 @@
 //! Topics are streams, and the port creates them itself. So it needs a set with a pool, whose nodes
 //! take orders.
 
-use super::check::{Checked, or, split_address};
+use super::check::{Checked, number, or, split_address};
 use super::{Cluster, ConfigError, Kind, Node, bucket, file};
 use millrace_wire::limits::MAX_SHARDS;
 use std::net::IpAddr;
@@ -28,6 +28,8 @@ pub struct Kafka {
     pub memory_bytes: usize,
     /// Shards of a topic that is created by its first use; 0 if none is.
     pub auto_create_shards: u16,
+    /// The age limit of a new topic whose creator sets none, seconds. Without it, all is kept.
+    pub retention_age_s: Option<u64>,
 }
 
 pub(super) fn check(
@@ -41,6 +43,8 @@ pub(super) fn check(
     let memory_bytes = or(key, &file.memory_bytes, MEMORY_BYTES, least, 1 << 40)?;
     let (key, most) = ("kafka.auto_create_shards", MAX_SHARDS as u64);
     let auto_create_shards = or(key, &file.auto_create_shards, 1, 0, most)?;
+    let age = |age_s| number("kafka.retention_age_s", age_s, 1, 100 * 366 * 86_400);
+    let retention_age_s = file.retention_age_s.as_ref().map(age).transpose()?;
     let Some(listen) = file.listen.as_deref().filter(|it| *it != "off") else {
         return Ok(None);
     };
@@ -66,6 +70,7 @@ pub(super) fn check(
         threads: threads as usize,
         memory_bytes: memory_bytes as usize,
         auto_create_shards: auto_create_shards as u16,
+        retention_age_s,
     }))
 }
 

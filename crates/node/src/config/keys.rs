@@ -106,6 +106,7 @@ keys! {
     "kafka.threads", "cores.count", "threads that serve them";
     "kafka.memory_bytes", super::kafka::MEMORY_BYTES, "bytes of their requests and answers";
     "kafka.auto_create_shards", 1, "shards of a topic that its first use creates; 0: never";
+    "kafka.retention_age_s", "no bound", "age limit of a new topic whose creator sets none";
 }
 
 /// The nodes of the cluster, a list of tables.

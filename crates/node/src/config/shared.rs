@@ -30,6 +30,10 @@ impl Config {
                 Some(self.cluster.stream_shards.into()).filter(|it| *it > 0),
             ),
             (
+                "kafka.retention_age_s",
+                self.kafka.as_ref().and_then(|it| it.retention_age_s),
+            ),
+            (
                 "link.max_batch_bytes",
                 Some(self.log.max_batch_bytes as u64),
             ),
