@@ -80,6 +80,15 @@ fn a_proxy_is_used_as_curl_does_or_refused_by_name() {
         });
     }
 
+    // `check` connects to nothing.
+    let checked = finish(command(
+        &edge,
+        "check",
+        &[("http_proxy", "http://proxy.invalid:1")],
+    ));
+    let said = text(&checked.stdout);
+    assert!(said.contains("send the token unencrypted"), "{said}");
+
     let variables = [("ALL_PROXY", &socks[..])];
     let words = "ALL_PROXY names a SOCKS5 proxy";
     let checked = finish(command(&edge, "check", &variables));

@@ -81,6 +81,14 @@ impl Target {
     /// Reads the files that the configuration names, and the proxy variables.
     pub(super) fn new(config: &Forward) -> Result<Target, Unready> {
         let proxy = Proxy::choose(&config.url, |name| std::env::var(name).ok())?;
+        if let Some(proxy) = &proxy
+            && config.exposes_token_at(proxy.setting().host())
+        {
+            return Err(Unready {
+                why: format!("http:// would send the token unencrypted through the proxy {proxy}"),
+                fix: "name the target in no_proxy, or write https:// in the task's url",
+            });
+        }
         let roots = match &config.ca_file {
             None => RootCerts::PlatformVerifier,
             Some(path) => certificates(path)?,

@@ -145,7 +145,7 @@ fn meet(one: &str, other: &str) -> bool {
     one == other || any || ips[0].is_some() && ips[0] == ips[1]
 }
 
-fn ip(host: &str) -> Option<IpAddr> {
+pub(super) fn ip(host: &str) -> Option<IpAddr> {
     match host {
         "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
         _ => host.trim_matches(['[', ']']).parse().ok(),

@@ -4,7 +4,7 @@
 //! contents of `entries` and `when`. Tasks can be configured only in the file. Read `source.rs`
 //! next, which finds their line numbers.
 
-use super::bucket::{is_name, no_bucket, path};
+use super::bucket::{ip, is_name, no_bucket, path};
 use super::check::{Checked, missing, or};
 use super::file::Whole;
 use super::keys::FORWARD;
@@ -41,6 +41,17 @@ pub struct Forward {
     pub max_bytes_per_s: u64,
     /// Certificate file of a private CA that may have signed the target's certificate.
     pub ca_file: Option<PathBuf>,
+    /// Whether the token may travel unencrypted to another machine.
+    pub insecure_http: bool,
+}
+
+impl Forward {
+    /// Whether a connection to `host`, the target or a proxy, would show the token to the network
+    /// although the task does not allow that.
+    pub fn exposes_token_at(&self, host: &str) -> bool {
+        let is_plain = self.token_file.is_some() && self.url.starts_with("http://");
+        is_plain && !self.insecure_http && !ip(host).is_some_and(|ip| ip.is_loopback())
+    }
 }
 
 /// `mode` of a task.
@@ -66,7 +77,7 @@ impl Mode {
 }
 
 /// The keys of a task, in the order in which they are printed.
-pub(super) const KEYS: [&str; 11] = [
+pub(super) const KEYS: [&str; 12] = [
     "name",
     "url",
     "bucket",
@@ -78,6 +89,7 @@ pub(super) const KEYS: [&str; 11] = [
     "mode",
     "max_bytes_per_s",
     "ca_file",
+    "insecure_http",
 ];
 
 /// The keys of a task that are paths.
@@ -145,7 +157,7 @@ impl Reader<'_> {
             1,
             limits::FORWARD_CAPACITY_MAX,
         )?;
-        Ok(Forward {
+        let task = Forward {
             name: self.name()?,
             bucket: self.bucket()?,
             token_file: self.path("token_file")?,
@@ -161,8 +173,17 @@ impl Reader<'_> {
                 limits::FORWARD_BYTES_PER_S_MAX,
             )?,
             ca_file: self.ca_file(&url)?,
+            insecure_http: self.get("insecure_http")?.unwrap_or(false),
             url,
-        })
+        };
+        let address = task.url.split('/').nth(2).unwrap_or_default();
+        if task.exposes_token_at(host_and_port(address).0) {
+            let rule = "http:// would send the token of token_file unencrypted to another machine";
+            let fix = "write https://, or set insecure_http = true in this task if the network \
+                       itself is encrypted, as a VPN is";
+            return self.refused("url", format!("{:?}", task.url), rule, fix);
+        }
+        Ok(task)
     }
 
     fn refused<T>(&self, key: &str, value: impl fmt::Display, rule: &str, fix: &str) -> Checked<T> {
@@ -304,13 +325,17 @@ impl Reader<'_> {
     }
 }
 
-/// Whether this is a host by name or address, with or without a port.
-fn is_host(text: &str) -> bool {
-    let (host, port) = match text.rsplit_once(':') {
+fn host_and_port(text: &str) -> (&str, &str) {
+    match text.rsplit_once(':') {
         // A colon inside brackets belongs to an IPv6 address.
         Some((host, port)) if !text.ends_with(']') => (host, port),
         _ => (text, "443"),
-    };
+    }
+}
+
+/// Whether this is a host by name or address, with or without a port.
+fn is_host(text: &str) -> bool {
+    let (host, port) = host_and_port(text);
     let digits = port.bytes().all(|byte| byte.is_ascii_digit());
     let is_port = digits && port.parse::<u16>().is_ok_and(|port| port > 0);
     let inner = host

@@ -401,3 +401,28 @@ fn tasks_are_listed_with_their_lines() {
     let again = place.load(&[]).unwrap().forward;
     assert_eq!(format!("{again:?}"), format!("{:?}", config.forward));
 }
+
+#[test]
+fn a_token_crosses_the_network_only_encrypted() {
+    let task = |url: &str, more: &str| with_task(&format!("url = {url:?}\n{more}"));
+    let token = "token_file = \"t\"";
+    for url in [
+        "http://central:8383",
+        "http://10.0.0.1/localhost",
+        "http://127.0.0.1.example",
+    ] {
+        let error = task(url, token).unwrap_err();
+        assert_eq!(error.key, "forward[0].url");
+        assert!(error.fix.contains("insecure_http = true"), "{error}");
+        assert!(task(url, &format!("{token}\ninsecure_http = true")).is_ok());
+        assert!(task(url, "").is_ok());
+    }
+    for url in [
+        "https://central",
+        "http://localhost:1",
+        "http://127.0.0.2/a",
+        "http://[::1]:1",
+    ] {
+        assert!(task(url, token).is_ok(), "{url}");
+    }
+}
