@@ -222,7 +222,7 @@ groups:
         expr: |
           increase(millrace_forward_lost_records_total{cause=~"trimmed|refused"}[1h]) > 0
           or increase(millrace_forward_conflicts_total[1h]) > 0
-          or increase(millrace_bucket_left_out_records_total{reason=~"trimmed|entries"}[1h]) > 0
+          or increase(millrace_bucket_left_out_records_total{reason=~"trimmed|no_time"}[1h]) > 0
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has lost records that it should have forwarded"

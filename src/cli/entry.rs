@@ -1,7 +1,7 @@
-//! `millrace read --entry NAME`: the records of one entry by time, with their current labels.
+//! `millrace read --entry KEY`: the records of one key by time, with their current labels.
 //!
-//! An entry is all records with the same key. The command looks up their positions at the node's
-//! HTTP port, then reads the records at the client port.
+//! The command looks up their positions at the node's HTTP port, then reads the records at the
+//! client port. A key has an entry for each shard that holds it. They are printed one by one.
 
 use super::credentials::credentials;
 use super::http::{admin_port, get};
@@ -9,8 +9,9 @@ use super::nodes::Nodes;
 use super::print::{Format, Screened, Shown};
 use super::{Failure, encoded};
 use millrace::bucket::records::{At, Found, Records};
-use millrace::bucket::{Operation, RecordPosition, Row, is_entry};
+use millrace::bucket::{Operation, RecordPosition, Row};
 use millrace::status::EntryPage;
+use std::collections::VecDeque;
 use std::io::{self, BufWriter, Write};
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
@@ -20,19 +21,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub(super) fn read(
     nodes: &Nodes,
-    entry: &str,
+    key: &str,
     from: u64,
     to: u64,
     format: Format,
     patience: Duration,
 ) -> Result<ExitCode, Failure> {
-    if !is_entry(entry) {
-        return Err(Failure::Input(format!(
-            "--entry {entry:?}: an entry's name has up to 255 letters, digits, _ and -, with / \
-             between its parts, and no pattern; fix: correct it; `millrace read --format json` \
-             shows the keys of a shard"
-        )));
-    }
     if from > to {
         let text = "--to-time: must not be before --from-time; fix: exchange them";
         return Err(Failure::Input(text.to_owned()));
@@ -41,28 +35,31 @@ pub(super) fn read(
     let port = admin_port(&node)?;
     let mut records = Records::new(&node, &credentials());
     let mut out = Screened(BufWriter::new(io::stdout().lock()));
-    let (mut next, mut goes_on) = (Some(from), false);
-    let mut printed = 0_u64;
-    while let Some(from) = next {
-        let name = encoded(entry);
-        let path = format!("/entry?name={name}&from={from}&to={to}&goes_on={goes_on}");
-        goes_on = true;
-        let page: EntryPage = get(&port, &path)?;
-        let rows: Vec<Row> = page.rows.into_iter().map(row).collect();
-        for rows in rows.chunk_by(|one, other| one.time == other.time) {
-            if let Some(found) = fetch(&mut records, entry, rows, patience)? {
-                print(&found, entry, &rows[0], format, &mut out)?;
-                printed += 1;
+    let (mut goes_on, mut printed) = (false, 0_u64);
+    let mut entries = VecDeque::from([key.to_owned()]);
+    while let Some(entry) = entries.pop_front() {
+        let mut next = Some(from);
+        while let Some(from) = next {
+            let name = encoded(&entry);
+            let path = format!("/entry?name={name}&from={from}&to={to}&goes_on={goes_on}");
+            let page: EntryPage = get(&port, &path)?;
+            if !std::mem::replace(&mut goes_on, true) {
+                entries.extend(page.others);
             }
+            let rows: Vec<Row> = page.rows.into_iter().map(row).collect();
+            for rows in rows.chunk_by(|one, other| one.time == other.time) {
+                if let Some(found) = fetch(&mut records, &entry, rows, patience)? {
+                    print(&found, key, &rows[0], format, &mut out)?;
+                    printed += 1;
+                }
+            }
+            let last = rows.last().filter(|_| page.more);
+            next = last.and_then(|last| last.time.checked_add(1));
         }
-        if !page.more {
-            break;
-        }
-        next = rows.last().and_then(|last| last.time.checked_add(1));
     }
     out.flush()?;
     if printed == 0 {
-        eprintln!("millrace: the bucket has no record of {entry} in this time range");
+        eprintln!("millrace: the bucket has no record of {key} in this time range");
     }
     Ok(ExitCode::SUCCESS)
 }

@@ -128,12 +128,12 @@ fn list(nodes: &Nodes) -> Result<ExitCode, Failure> {
     }
     for (reason, count) in bucket.left_out.iter().filter(|(_, count)| **count > 0) {
         let text = match reason.as_str() {
-            "key" => "records whose key is missing or not a valid entry name, or of another shard",
-            "taken" => "records whose time was already taken in their entry",
+            "no_time" => "records whose entry had no free time left",
+            "taken" => "repeated writes over HTTP, which got 409",
             "no_record" => "new labels for records that are not there",
             "trimmed" => "records that retention removed before they were indexed",
             "large" => "records over HTTP that are larger than link.max_batch_bytes",
-            _ => "records of entries beyond the limit of queue files",
+            other => other,
         };
         say(format_args!("not forwarded: {count} {text}"))?;
     }
@@ -163,8 +163,7 @@ fn losses(task: &status_json::Task) -> Result<(), Failure> {
     }
     if task.requeues {
         say(format_args!(
-            "{name}: records that did not fit a queue wait in the log, and are queued once it is \
-             half empty"
+            "{name}: more records wait in the log, and are queued as soon as there is room"
         ))?;
     }
     let conflicts = task.counts.get("conflicts").copied();

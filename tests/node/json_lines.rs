@@ -262,8 +262,6 @@ fn a_read_that_cannot_print_anything_is_an_error() {
         ("--from-time 5us --to 2", "must not be below 5"),
         ("--from-time 99us --to 2", "must not be below 10"),
         ("--from 11", "pass --from with at most 10"),
-        ("--entry sensor.1", "an entry's name"),
-        ("--entry sensor-*", "an entry's name"),
     ] {
         crate::support::fails(cluster.command(&format!("read {flags}")), &[words]);
     }

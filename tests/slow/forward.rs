@@ -8,6 +8,7 @@ mod age;
 mod clients;
 mod damaged;
 mod edge;
+mod every;
 mod exact;
 mod journal;
 mod kit;
@@ -554,11 +555,8 @@ fn times_may_come_in_any_order() {
     let edge = Edge::start("", &task("copy", &store.url(), &store, ""));
     let times: Vec<u64> = (1..=500).map(|number| number * 7_919 % 100_003).collect();
     edge.append("camera-1", times.iter().copied());
-    edge.append("camera-1", times.iter().copied().take(10));
     edge.wait_until_sent("copy", 500);
     assert_has(&store, "camera-1", times);
-    let status = edge.node.as_ref().unwrap().status();
-    assert_eq!(status["bucket"]["left_out"]["taken"], 10);
 }
 
 /// reductstore 1024, vector 22946: sending stopped silently until a restart, and the last record

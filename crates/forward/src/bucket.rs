@@ -1,7 +1,8 @@
-//! The bucket of a node: its keyed records, and the tasks that forward them to other stores.
+//! The bucket of a node: its records by key and time, and the tasks that forward them to other stores.
 //!
-//! An *entry* is all records with one key. A *reference* names a record of an entry by its time. A
-//! *ring* is a file that queues the references that one task still has to send for one entry.
+//! An *entry* is all records with one key in one shard (`rules/names.rs`). A *reference* names a
+//! record of an entry by its time (`times.rs`). A *ring* is a file that queues the references that
+//! one task still has to send for one entry.
 //!
 //! The bucket runs inside the node's process but reads committed records like any other client. It
 //! shares no lock, queue or thread with appends: cores never decode a record, and no append waits
@@ -38,8 +39,11 @@ mod store;
 mod sweep;
 mod tally;
 mod target;
+mod times;
 mod trimmed;
+mod upgrade;
 
+pub use crate::rules::names::is_entry;
 pub use crate::rules::ring::Operation;
 /// The released name of [`RecordPosition`].
 pub use index::RecordPosition as Place;
@@ -72,14 +76,6 @@ const NEWS: usize = 16;
 /// Senders get a tenth of a busy CPU. The indexer keeps normal priority, because HTTP reads wait
 /// for the index.
 const SENDER_NICENESS: i32 = 10;
-
-/// Whether a record key names an entry: parts of letters, digits, `_` and `-`, with `/` between
-/// them.
-pub fn is_entry(key: &str) -> bool {
-    let good = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-');
-    let mut parts = key.split('/');
-    key.len() <= 255 && parts.all(|part| !part.is_empty() && part.bytes().all(good))
-}
 
 /// Checks what the configuration module cannot: the filters, and the files that tasks need.
 pub fn check(config: &Config) -> Result<(), ConfigError> {

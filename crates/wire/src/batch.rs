@@ -68,6 +68,24 @@ pub const CODEC_MASK: u16 = FLAG_ZSTD | FLAG_COMPACT;
 /// All flags that this version knows.
 pub const KNOWN_FLAGS: u16 = CODEC_MASK | FLAG_KEYED | FLAG_LABELS | FLAG_UPDATE;
 
+/// The first 24 bits of the producer ids of a bucket's HTTP API. Its records are identified by key
+/// and time, so a second record with both is a repeat.
+const BUCKET_API: u64 = 0xB0_C4E7;
+
+/// Whether a producer id is that of a bucket's HTTP API.
+pub fn is_of_bucket_api(producer_id: u64) -> bool {
+    producer_id >> 40 == BUCKET_API
+}
+
+/// A producer id from random bits that are not all zero.
+pub fn producer_id(random: u64, of_bucket_api: bool) -> u64 {
+    match (of_bucket_api, is_of_bucket_api(random)) {
+        (true, false) => (BUCKET_API << 40) | (random >> 24),
+        (false, true) => !random,
+        _ => random,
+    }
+}
+
 /// What a batch is for. Numbers are part of the format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {

@@ -619,8 +619,8 @@ pub const ZERO_PAUSE_MS: u64 = 800;
 
 /// Queue files (rings) of one forwarding task: one per entry, each for `capacity` references. Entry
 /// names come from record keys, so a device with more entries probably puts data into its keys.
-/// A further entry takes over an empty ring. If none is empty, its new records are counted as left
-/// out, and its gap or backfill waits.
+/// A further entry takes over an empty ring. If none is empty, its records wait in the log until
+/// one is.
 pub const BUCKET_RINGS: usize = 1_024;
 
 /// Rings that gaps and backfills occupy at once. The other rings stay available for new records.

@@ -32,12 +32,11 @@ fn backfill_progress(site: &Site) -> Value {
 
 #[test]
 fn new_entries_take_over_empty_queues() {
-    const ALL: usize = BUCKET_RINGS + 20;
+    const ALL: usize = 1_500;
     let mut site = Site::start(1, "mode = 'paused'\ncapacity = 8");
     let append = |site: &Site, jobs: Range<usize>, time| {
         site.send(jobs.map(|job| record(&format!("job-{job}/out"), time)));
     };
-    let left_out = |site: &Site| site.edge.status(1)["bucket"]["left_out"]["entries"].clone();
     let wait_for_delivered = |site: &Site, count: usize| {
         wait_long("they arrive", || {
             site.task()["counts"]["delivered"] == count
@@ -45,18 +44,18 @@ fn new_entries_take_over_empty_queues() {
     };
     append(&site, 0..BUCKET_RINGS, 1);
     wait_long("they are queued", || site.task()["pending"] == BUCKET_RINGS);
-    // No queue is empty, so this entry needs the printed fix.
-    site.append("late", [1]);
-    site.edge
-        .wait_until_logged(1, "run `millrace forward backfill");
-    assert_eq!(order_backfill(&site, "from=0&to=9&entries=late").0, 200);
+    // No queue is empty, so these entries wait in the log, also over a crash.
+    append(&site, BUCKET_RINGS..ALL - 20, 1);
+    wait_long("they wait", || site.task()["counts"]["queued"] == ALL - 20);
+    assert_eq!(site.task()["requeues"], true);
+    site.edge.kill(1);
+    site.edge.start_all();
     site.resume();
-    wait_for_delivered(&site, BUCKET_RINGS + 1);
-    assert_eq!(backfill_progress(&site)["done"], true);
+    wait_for_delivered(&site, ALL - 20);
 
-    append(&site, BUCKET_RINGS..ALL, 1);
+    append(&site, ALL - 20..ALL, 1);
+    site.append("late", [1]);
     wait_for_delivered(&site, ALL + 1);
-    assert_eq!(left_out(&site), 1);
     let folders = fs::read_dir(site.path("")).unwrap().flatten();
     assert_eq!(
         folders.filter(|it| it.path().is_dir()).count(),
@@ -89,7 +88,6 @@ fn new_entries_take_over_empty_queues() {
             .count(),
         ALL
     );
-    assert_eq!(left_out(&site), 0);
 }
 
 /// A paused task, with 12 older records of the entry `a`. Four of them fit a step of a backfill.

@@ -228,8 +228,8 @@ fn labels() -> impl Strategy<Value = Labels> {
     })
 }
 
-/// Records, updates for some of them, and records whose keys are not entry names.
-fn random_records(seed: u64) -> [Contents; 3] {
+/// Records, and updates for some of them.
+fn random_records(seed: u64) -> [Contents; 2] {
     let mut runner = TestRunner::new(Config {
         rng_seed: RngSeed::Fixed(seed),
         ..Config::default()
@@ -242,7 +242,7 @@ fn random_records(seed: u64) -> [Contents; 3] {
     entries.extend((0..5).map(|_| names.new_tree(&mut runner).unwrap().current()));
     let size = prop_oneof![60 => 0..40_usize, 4 => Just(0), 1 => 500_000..700_000_usize];
     let record = (labels(), size, prop::option::weighted(0.3, labels()));
-    let [mut written, mut updates, mut others] = [const { Contents::new() }; 3];
+    let [mut written, mut updates] = [const { Contents::new() }; 2];
     for time in 0..300 {
         let (labels, size, update) = record.new_tree(&mut runner).unwrap().current();
         let place = (entries[time as usize % 10].clone().into_bytes(), time);
@@ -250,12 +250,7 @@ fn random_records(seed: u64) -> [Contents; 3] {
         updates.extend(update.map(|labels| (place.clone(), (labels, Vec::new()))));
         written.insert(place, (labels, vec![time as u8; size]));
     }
-    let keys = "a?(/\\.|/\\.\\.|//|%2F|\\?|\"| |[\u{80}-\u{1FFFF}])(/q)?";
-    for time in 0..20 {
-        let key = keys.new_tree(&mut runner).unwrap().current();
-        others.insert((key.into_bytes(), time), Default::default());
-    }
-    [written, updates, others]
+    [written, updates]
 }
 
 fn one(entry: &str, time: u64, labels: Labels, value: &str) -> Contents {
@@ -345,13 +340,12 @@ mod counted {
     /// The edge sends to a ReductStore and to a millrace, which sends on to another millrace.
     #[test]
     fn random_names_and_labels_arrive_equal_or_are_counted() {
-        let [mut written, updates, others] = random_records(seed());
+        let [mut written, updates] = random_records(seed());
         let store = store();
         let (last, to_last) = central("");
         let (middle, to_middle) = central(&to_last);
         let edge = Edge::start("", &(task("copy", &store.url(), &store, "") + &to_middle));
         let (mut held, mut differ, mut queued) = (Contents::new(), 0, 0);
-        append(&edge, &others, false);
         for (round, is_update) in [(&written.clone(), false), (&updates, true)] {
             append(&edge, round, is_update);
             queued += round.len() as u64;
@@ -383,7 +377,5 @@ mod counted {
             list.contains(&format!("copy: {differ} labels arrived changed")),
             "{list}"
         );
-        let status = edge.node.as_ref().unwrap().status();
-        assert_eq!(status["bucket"]["left_out"]["key"], others.len());
     }
 }

@@ -128,6 +128,7 @@ pub struct ProducerConfig {
     options: ProducerOptions,
     /// No `linger` was set.
     pub(super) is_eager: bool,
+    of_bucket_api: bool,
     pub(super) on_failure: Option<Handler>,
     pub(super) stream: Wanted,
     pub(super) connect_timeout: Duration,
@@ -150,6 +151,7 @@ impl ProducerConfig {
         ProducerConfig {
             options: ProducerOptions::new(1),
             is_eager: true,
+            of_bucket_api: false,
             on_failure: None,
             stream: Wanted::default(),
             connect_timeout: Duration::from_secs(10),
@@ -168,6 +170,13 @@ impl ProducerConfig {
     #[doc(hidden)]
     pub fn within(mut self, scope: Scope) -> ProducerConfig {
         self.stream = Wanted::Found(scope);
+        self
+    }
+
+    /// Marks the batches as those of a bucket's HTTP API.
+    #[doc(hidden)]
+    pub fn of_bucket_api(mut self) -> ProducerConfig {
+        self.of_bucket_api = true;
         self
     }
 
@@ -273,7 +282,7 @@ impl ProducerConfig {
     /// The settings for a new session, with a fresh producer id.
     pub(super) fn options(&self) -> Result<ProducerOptions, Error> {
         let options = ProducerOptions {
-            producer_id: random_id(),
+            producer_id: millrace_wire::batch::producer_id(random_id(), self.of_bucket_api),
             ..self.options.clone()
         };
         let wrong = |key, rule, fix| Err(Error::Setting(key, rule, fix));

@@ -305,7 +305,12 @@ impl<T> Lane<T> {
         self.renewing = false;
         match self.epoch.checked_add(1) {
             Some(epoch) => self.epoch = epoch,
-            None => (self.producer_id, self.epoch) = (self.producer_id.wrapping_add(NEXT_ID), 0),
+            None => {
+                let next = self.producer_id.wrapping_add(NEXT_ID);
+                let of_api = millrace_wire::batch::is_of_bucket_api(self.producer_id);
+                (self.producer_id, self.epoch) =
+                    (millrace_wire::batch::producer_id(next, of_api), 0);
+            }
         }
         self.next_sequence = 0;
         for mut batch in std::mem::take(&mut self.batches) {

@@ -103,6 +103,12 @@ impl RecordBatch {
     pub fn is_update(&self) -> bool {
         self.half.flags & batch::FLAG_UPDATE != 0
     }
+
+    /// Whether a bucket's HTTP API has appended the batch.
+    #[doc(hidden)]
+    pub fn is_of_bucket_api(&self) -> bool {
+        batch::is_of_bucket_api(self.half.producer_id)
+    }
 }
 
 /// What one call of `receive` returns: records of any shards, in order within each shard.

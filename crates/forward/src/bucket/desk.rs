@@ -4,12 +4,13 @@
 //! publishes a report once a second. `status/bucket.rs` defines reports and orders.
 
 use super::Bucket;
-use super::index::{RecordPosition, Row};
+use super::index::{RecordPosition, Row, Snapshot};
 use super::requeue::Copying;
 use super::rings::{FREED, Rings, path_of};
 use super::store::{Store, Trouble, lock};
 use super::tally::Tally;
 use crate::rules::filter::Entries;
+use crate::rules::names::{is_entry_of, stem_of};
 use crate::rules::ring::Operation;
 use crate::rules::verdict::Loss;
 use millrace_engine::link::LinkStatus;
@@ -48,7 +49,7 @@ struct Pace {
     lost_at: Option<Instant>,
 }
 
-/// For each shard of which the index lacks records: the next offset to read, and since when.
+/// For each shard of which the index lacks records: how much it has read, and since when.
 type Waits = BTreeMap<u16, (u64, Instant)>;
 
 /// What a report needs to know of a log.
@@ -153,13 +154,14 @@ fn stuck(store: &Store, logs: &BTreeMap<u16, Extent>, waits: &mut Waits) -> Opti
     let mut found = None;
     for (shard, log) in logs {
         let next = store.progress.next(*shard);
-        let before = waits.remove(shard).filter(|(known, _)| *known == next);
+        let read = next + store.progress.old_batches.load(Ordering::Relaxed);
+        let before = waits.remove(shard).filter(|(known, _)| *known == read);
         if lag(store, *shard, log) == 0 && store.progress.has_reached(*shard) {
             lock(&store.progress.errors).remove(shard);
             continue;
         }
         let since = before.map_or_else(Instant::now, |(_, since)| since);
-        waits.insert(*shard, (next, since));
+        waits.insert(*shard, (read, since));
         if since.elapsed() >= STUCK {
             let why = lock(&store.progress.errors).get(shard).cloned();
             let why = why.map_or_else(String::new, |why| format!(" ({why})"));
@@ -321,7 +323,7 @@ fn carry_out(bucket: &Bucket, wish: BucketWish) -> BucketAnswer {
         } => {
             let store = open(bucket)?;
             if is_first {
-                catch_up(&store, store.shard_of(&entry))?;
+                catch_up(&store)?;
             }
             rows(&store, &entry, from, to).map_err(|trouble| trouble.to_string())
         }
@@ -479,11 +481,15 @@ fn progress(bucket: &Bucket, name: &str) -> BucketAnswer {
 }
 
 /// Waits until the index has all records committed before this call, as reported by the cores.
-fn catch_up(store: &Store, shard: u16) -> Result<(), String> {
+fn catch_up(store: &Store) -> Result<(), String> {
     thread::sleep(PUBLISHED);
-    let (start, committed) = store.base.logs().get(&shard).copied().unwrap_or_default();
+    let logs = store.base.logs();
+    let lags = |shard| {
+        let (start, committed) = logs.get(&shard).copied().unwrap_or_default();
+        !store.is_whole(shard) || store.progress.next(shard).max(start) < committed
+    };
     let until = Instant::now() + FORGOTTEN;
-    while !store.is_whole(shard) || store.progress.next(shard).max(start) < committed {
+    while (0..store.base.shards).any(lags) {
         if Instant::now() >= until {
             return Err(format!(
                 "{CATCHES_UP}; fix: try again in a moment, and see `millrace status` if it takes \
@@ -505,6 +511,20 @@ fn rows(store: &Store, entry: &str, from: u64, to: u64) -> Result<Value, Trouble
     let page = EntryPage {
         rows: rows.iter().map(row).collect(),
         more: rows.len() >= ROWS,
+        others: store.index(|index| entries_made_for(&index.snapshot()?, entry))?,
     };
     Ok(json!(page))
+}
+
+/// The entries that hold records with this key under another name.
+fn entries_made_for(index: &Snapshot, key: &str) -> super::index::Result<Vec<String>> {
+    let stem = stem_of(key.as_bytes());
+    let (mut found, mut behind) = (Vec::new(), stem.clone());
+    while let Some(entry) = index.next_entry(&behind)?
+        && entry.starts_with(&stem)
+    {
+        behind = entry.to_string();
+        found.extend(is_entry_of(&entry, key.as_bytes()).then(|| behind.clone()));
+    }
+    Ok(found)
 }

@@ -6,12 +6,15 @@
 
 use super::index::RecordPosition;
 use super::store::{LeftOut, RECOVERY_POLL, Store, Trouble, lock};
+use crate::rules::names::entry_of;
 use crate::rules::ring::Reference;
 use millrace_client::driver::blocking::Reader;
 use millrace_client::driver::{ClientError, ReaderConfig};
 use millrace_client::{Ends, Failure, RecordBatch, Start};
 use millrace_wire::types::{Epoch, Offset, ReadLevel};
+use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::sync::mpsc::SyncSender;
 use std::thread;
 use std::time::Duration;
@@ -29,6 +32,8 @@ const READ_BYTES: u32 = 256 << 10;
 pub(super) enum News {
     /// Records that were committed.
     Batch(RecordBatch),
+    /// Records that an older version may have sent. They come again as [`News::Batch`].
+    Old(RecordBatch),
     /// The reader has read all records that this shard had committed when the bucket was opened.
     Reached(u16),
     /// References to queue again, and where to say whether they fit into the ring.
@@ -76,6 +81,7 @@ pub(super) fn follow(
                 return Ok(offset);
             }
             lock(&store.base.run.indexed).insert(shard);
+            read_old(store, shard, from.map_or(0, |(next, _)| next), news)?;
             is_checked = true;
         }
         read(store, shard, &mut from, &mut is_at_end, news)
@@ -159,18 +165,53 @@ fn set_starts(store: &Store, shard: u16, next: Option<u64>) -> Result<(), Troubl
 
 /// The first offset that was appended at `since_us` or later, but at most `end`.
 fn first_since(store: &Store, shard: u16, since_us: u64, end: u64) -> Result<u64, Trouble> {
-    let mut next = store.index(|index| index.offset_at(shard, since_us))?;
+    let from = store.index(|index| index.offset_at(shard, since_us))?;
+    read_while(store, shard, from..end, |batch| Ok(batch.tick.0 < since_us))
+}
+
+/// The first pass over the records of an older version, from offset `from` on; see `upgrade.rs`.
+fn read_old(store: &Store, shard: u16, from: u64, news: &SyncSender<News>) -> Result<(), Trouble> {
+    let end = lock(&store.old_ends).of(shard);
+    let reached = read_while(store, shard, from..end, |batch| {
+        store.progress.old_batches.fetch_add(1, Ordering::Relaxed);
+        let sent = news.send(News::Old(batch));
+        sent.map(|()| true).map_err(|_| Trouble::Closed)
+    })?;
+    lock(&store.old_ends).lower(&store.base.folder, shard, reached)
+}
+
+/// Reads these offsets until the log ends or `goes_on` is false. Returns where it stopped.
+fn read_while(
+    store: &Store,
+    shard: u16,
+    offsets: Range<u64>,
+    mut goes_on: impl FnMut(RecordBatch) -> Result<bool, Trouble>,
+) -> Result<u64, Trouble> {
+    let (mut next, end) = (offsets.start, offsets.end);
+    if next >= end {
+        return Ok(end);
+    }
     let config = config(store, shard).from_offset(next);
     let mut reader = Reader::connect([&store.base.node[..]], &config)?;
     let mut held = None;
     while next < end {
         match reader.next_batch() {
-            Ok(Some(batch)) if batch.tick.0 < since_us => next = batch.end().0,
+            Ok(Some(batch)) => {
+                let (first, after) = (batch.first().0, batch.end().0);
+                if first >= end {
+                    return Ok(end);
+                }
+                if !goes_on(batch)? {
+                    break;
+                }
+                next = after;
+            }
             Ok(None) if is_behind(reader.ends(), &mut held) => return Err(Trouble::Later),
-            Ok(_) => break,
+            Ok(None) => break,
             Err(ClientError::Failed(Failure::OutOfRange { offset, start, .. }))
                 if offset < start =>
             {
+                next = start;
                 reader.seek(Start::Offset(Offset(start)));
             }
             Err(error) => return Err(error.into()),
@@ -286,13 +327,15 @@ fn has_last_record(store: &Store, shard: u16, next: u64, epoch: Epoch) -> Result
     }
     if !batch.is_update()
         && let Some((_, record)) = batch.records().find(|(at, _)| at.0 == offset)
-        && let Ok(entry) = std::str::from_utf8(record.key)
-        && super::is_entry(entry)
-        && store.shard_of(entry) == shard
     {
+        let entry = entry_of(record.key, shard, store.base.shards);
         let time = record.timestamp;
-        let known = store.index(|index| index.snapshot()?.rows(entry, time, time, 1))?;
-        return Ok(!known.is_empty());
+        return store.index(|index| {
+            let index = index.snapshot()?;
+            // The record may have a later time, and the row that had its own may be gone.
+            let may_have_moved = index.run_before(&entry, time)?.is_some();
+            Ok(may_have_moved || !index.rows(&entry, time, time, 1)?.is_empty())
+        });
     }
     Ok(true)
 }

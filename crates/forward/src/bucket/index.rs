@@ -8,6 +8,7 @@
 //! | table | key | value |
 //! |---|---|---|
 //! | `records` | entry, time, shard, offset | 0 record, 1 update |
+//! | `runs` | entry, first time | last time, and the shard and offset of its record; see [`Run`] |
 //! | `sizes` | entry | records, and the bytes of their values; see [`Size`] |
 //! | `logs` | shard | next offset to read |
 //! | `epochs` | shard | epoch of the last record read |
@@ -29,6 +30,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 const RECORDS: TableDefinition<(&str, u64, u16, u64), u8> = TableDefinition::new("records");
+const RUNS: TableDefinition<(&str, u64), (u64, u16, u64)> = TableDefinition::new("runs");
 const SIZES: TableDefinition<&str, (u64, u64)> = TableDefinition::new("sizes");
 const LOGS: TableDefinition<u16, u64> = TableDefinition::new("logs");
 const EPOCHS: TableDefinition<u16, u32> = TableDefinition::new("epochs");
@@ -64,7 +66,7 @@ pub struct RecordPosition {
 /// A record of an entry, or an update of its labels.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Row {
-    /// Time of the record, microseconds since the Unix epoch.
+    /// Time of the record in its entry, microseconds since the Unix epoch.
     pub time: u64,
     /// Where the record or the update is.
     pub place: RecordPosition,
@@ -72,7 +74,18 @@ pub struct Row {
     pub operation: Operation,
 }
 
-/// A log range whose references a ring lost. They are requeued once the ring has room.
+/// The end of a range of times that are all taken; see `times.rs`.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Run {
+    pub(super) last: u64,
+    /// Where the record with that time is.
+    pub(super) place: RecordPosition,
+}
+
+/// Runs by entry and first time.
+pub(super) type Runs = BTreeMap<(Arc<str>, u64), Run>;
+
+/// A log range whose references are in no ring. They are queued once a ring has room.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Gap {
     pub(super) task: Arc<str>,
@@ -106,6 +119,9 @@ pub(super) struct Changes {
     pub(super) sizes: BTreeMap<Arc<str>, Size>,
     /// Rows to delete, because retention trimmed their records.
     pub(super) trimmed: Vec<(Arc<str>, Row)>,
+    pub(super) runs: Runs,
+    /// Runs that end below these offsets are of no use any more.
+    pub(super) runs_from: BTreeMap<u16, u64>,
     pub(super) logs: BTreeMap<u16, u64>,
     pub(super) epochs: BTreeMap<u16, Epoch>,
     pub(super) ticks: Vec<(RecordPosition, u64)>,
@@ -121,6 +137,7 @@ impl Changes {
     pub(super) fn is_empty(&self) -> bool {
         self.rows.is_empty()
             && self.trimmed.is_empty()
+            && self.runs_from.is_empty()
             && self.ticks.is_empty()
             && self.ticks_from.is_empty()
     }
@@ -149,13 +166,23 @@ impl Index {
             let pages = pages.clone();
             let index = Index { database, pages };
             // Readers need the tables to be there.
-            index.commit(&Changes::default(), true)?;
+            if !index.is_old()? {
+                index.commit(&Changes::default(), true)?;
+            }
             Ok(index)
         };
         match catch_unwind(AssertUnwindSafe(open)) {
             Ok(opened) if !pages.is_damaged() => opened,
             _ => Err(damaged()),
         }
+    }
+
+    /// Whether a version before 0.5 wrote the index. It is then only good for `upgrade.rs`.
+    pub(super) fn is_old(&self) -> Result<bool> {
+        let transaction = self.database.begin_read().map_err(boxed)?;
+        let lacks = |error| matches!(error, Some(redb::TableError::TableDoesNotExist(_)));
+        let lacks_runs = lacks(transaction.open_table(RUNS).err());
+        Ok(lacks_runs && !lacks(transaction.open_table(RECORDS).err()))
     }
 
     /// Fails once any thread has read a damaged page.
@@ -196,7 +223,8 @@ impl Index {
     pub(super) fn snapshot(&self) -> Result<Snapshot> {
         let transaction = self.database.begin_read().map_err(boxed)?;
         let records = transaction.open_table(RECORDS).map_err(boxed)?;
-        Ok(Snapshot { records })
+        let runs = transaction.open_table(RUNS).map_err(boxed)?;
+        Ok(Snapshot { records, runs })
     }
 
     pub(super) fn size(&self, entry: &str) -> Result<Size> {
@@ -207,7 +235,10 @@ impl Index {
     /// The copy of `tasks.json`.
     pub(super) fn marks(&self) -> Result<Option<Vec<u8>>> {
         let transaction = self.database.begin_read().map_err(boxed)?;
-        let table = transaction.open_table(MARKS).map_err(boxed)?;
+        let table = match transaction.open_table(MARKS) {
+            Err(redb::TableError::TableDoesNotExist(_)) => return Ok(None),
+            table => table.map_err(boxed)?,
+        };
         let marks = table.get(()).map_err(boxed)?;
         Ok(marks.map(|marks| marks.value().to_vec()))
     }
@@ -256,7 +287,7 @@ impl Index {
         .collect()
     }
 
-    /// What is still to be queued again.
+    /// What is still to be queued again, sorted by task and entry.
     pub(super) fn gaps(&self) -> Result<Vec<Gap>> {
         let transaction = self.database.begin_read().map_err(boxed)?;
         let table = transaction.open_table(GAPS).map_err(boxed)?;
@@ -327,7 +358,22 @@ fn write_sizes(transaction: &redb::WriteTransaction, changes: &Changes) -> Resul
     Ok(())
 }
 
+fn write_runs(transaction: &redb::WriteTransaction, changes: &Changes) -> Result<()> {
+    let mut runs = transaction.open_table(RUNS).map_err(boxed)?;
+    for ((entry, first), run) in &changes.runs {
+        let end = (run.last, run.place.shard, run.place.offset);
+        runs.insert((&**entry, *first), end).map_err(boxed)?;
+    }
+    if !changes.runs_from.is_empty() {
+        let from = |shard| changes.runs_from.get(&shard).copied().unwrap_or(0);
+        runs.retain(|_, (_, shard, offset)| offset >= from(shard))
+            .map_err(boxed)?;
+    }
+    Ok(())
+}
+
 fn write(transaction: &redb::WriteTransaction, changes: &Changes) -> Result<()> {
+    write_runs(transaction, changes)?;
     write_sizes(transaction, changes)?;
     let mut records = transaction.open_table(RECORDS).map_err(boxed)?;
     for (entry, row) in &changes.rows {
@@ -386,9 +432,21 @@ fn write(transaction: &redb::WriteTransaction, changes: &Changes) -> Result<()> 
 /// The rows of all entries, as they were committed at one moment.
 pub(super) struct Snapshot {
     records: ReadOnlyTable<(&'static str, u64, u16, u64), u8>,
+    runs: ReadOnlyTable<(&'static str, u64), (u64, u16, u64)>,
 }
 
 impl Snapshot {
+    /// The entry's last run that begins at or before `time`, with its first time.
+    pub(super) fn run_before(&self, entry: &str, time: u64) -> Result<Option<(u64, Run)>> {
+        let mut runs = self.runs.range((entry, 0)..=(entry, time)).map_err(boxed)?;
+        let found = runs.next_back().transpose().map_err(boxed)?;
+        Ok(found.map(|(key, end)| {
+            let (last, shard, offset) = end.value();
+            let place = RecordPosition { shard, offset };
+            (key.value().1, Run { last, place })
+        }))
+    }
+
     /// Up to `most` rows of an entry with times in `from..=to`, sorted by time, then place.
     pub(super) fn rows(&self, entry: &str, from: u64, to: u64, most: usize) -> Result<Vec<Row>> {
         self.page(entry, None, from, to, most)

@@ -18,6 +18,8 @@ use super::records::{self, At, Labels, Records};
 use super::rings::Rings;
 use super::store::{LeftOut, Store, Trouble, lock};
 use super::sweep::Sweep;
+use super::times::{Claim, Times};
+use crate::rules::names::entry_of;
 use crate::rules::ring::{Operation, Reference};
 use crate::rules::verdict::Loss;
 use millrace_client::RecordBatch;
@@ -44,9 +46,6 @@ const KEEP: Duration = Duration::from_secs(5);
 const DURABLE_WORK: u64 = 4 << 20;
 const RECORD_WORK: u64 = 4 << 10;
 const DURABLE: Duration = Duration::from_secs(300);
-/// Entries whose latest time is kept in memory.
-/// Beyond that all are forgotten, and are looked up in the index again.
-const LATEST_MOST: usize = 100_000;
 /// The index stores one append time (tick) of each shard per interval, in microseconds.
 const TICK_US: u64 = 1_000_000;
 
@@ -64,10 +63,7 @@ pub(super) struct Indexer<'a> {
     queued_epochs: BTreeMap<u16, Epoch>,
     changes: Changes,
     queued: Queued,
-    /// Entries and times in `changes`, which nobody can look up yet.
-    fresh: BTreeSet<(Arc<str>, u64)>,
-    /// The latest time of each entry: a later record cannot be a duplicate and needs no look-up.
-    latest: BTreeMap<Arc<str>, u64>,
+    times: Times,
     snapshot: Option<Snapshot>,
     /// When a tick was last noted, for each shard.
     ticks: BTreeMap<u16, u64>,
@@ -106,8 +102,7 @@ pub(super) fn run(store: &Store, news: &Receiver<News>) -> Result<(), Trouble> {
         queued_epochs: BTreeMap::new(),
         changes: Changes::default(),
         queued: Queued::new(),
-        fresh: BTreeSet::new(),
-        latest: BTreeMap::new(),
+        times: Times::default(),
         snapshot: None,
         ticks: BTreeMap::new(),
         unread: (0..store.base.shards).collect(),
@@ -117,7 +112,7 @@ pub(super) fn run(store: &Store, news: &Receiver<News>) -> Result<(), Trouble> {
         } else {
             Vec::new()
         },
-        stored_gaps: lock(&store.gaps).clone(),
+        stored_gaps: store.index(|index| index.gaps())?,
         stored_marks: Vec::new(),
         starts: Vec::new(),
         kept_at: Instant::now(),
@@ -177,6 +172,7 @@ impl Indexer<'_> {
     fn take_news(&mut self, news: News) -> Result<(), Trouble> {
         match news {
             News::Batch(batch) => self.take(&batch),
+            News::Old(batch) => self.take_old(&batch),
             News::Reached(shard) => {
                 self.flush()?;
                 self.store.progress.reach(shard);
@@ -261,20 +257,42 @@ impl Indexer<'_> {
         lock(&self.store.marks).lower_starts(first, batch.epoch);
         let tasks = 0..self.store.base.tasks.len();
         self.starts = tasks.map(|task| self.store.start(task, shard)).collect();
+        let (old_end, start) = (
+            lock(&self.store.old_ends).of(shard),
+            self.sweep.start(shard),
+        );
         for (offset, record) in batch.records() {
             self.read_work += RECORD_WORK + record.value.len() as u64;
             let offset = offset.0;
-            let Some(entry) = self.entry_of(shard, &record) else {
-                self.store.base.leave_out(LeftOut::Key, 1);
-                continue;
-            };
+            let entry = entry_of(record.key, shard, self.store.base.shards);
+            let entry = self.times.shared(&entry);
             let place = RecordPosition { shard, offset };
+            let claim = Claim {
+                entry: &entry,
+                time: record.timestamp,
+                place,
+                old_end,
+            };
             if batch.is_update() {
-                self.take_update(entry, place, &record)?;
-            } else if self.is_taken(&entry, record.timestamp, place)? {
-                self.store.base.leave_out(LeftOut::Taken, 1);
+                // The HTTP API shows only the times that records have in their entry.
+                let time = if batch.is_of_bucket_api() {
+                    claim.time
+                } else {
+                    self.time_in_entry(claim)?
+                };
+                self.take_update(entry, time, place, &record)?;
+                continue;
+            }
+            let (time, or_else) = if batch.is_of_bucket_api() {
+                let time = self.with_times(|times, index| times.take_exact(index, claim, start))?;
+                (time, LeftOut::Taken)
             } else {
-                self.take_record(entry, place, &record)?;
+                let time = self.with_times(|times, index| times.take_next(index, claim))?;
+                (time, LeftOut::NoTime)
+            };
+            match time {
+                Some(time) => self.take_record(entry, time, place, &record)?,
+                None => self.store.base.leave_out(or_else, 1),
             }
         }
         self.next.insert(shard, batch.end().0);
@@ -285,14 +303,33 @@ impl Indexer<'_> {
         Ok(())
     }
 
-    /// The entry of a record. None if the key is not a valid entry name or maps to another shard.
-    fn entry_of(&self, shard: u16, record: &Record<'_>) -> Option<Arc<str>> {
-        let entry = std::str::from_utf8(record.key).ok();
-        let entry = entry.filter(|entry| super::is_entry(entry))?;
-        (self.store.shard_of(entry) == shard).then(|| match self.latest.get_key_value(entry) {
-            Some((known, _)) => known.clone(),
-            None => entry.into(),
-        })
+    /// Makes the rows that an older version had, so that no other record takes their times.
+    fn take_old(&mut self, batch: &RecordBatch) -> Result<(), Trouble> {
+        let shard = batch.shard.0;
+        for (offset, record) in batch.records() {
+            let entry = entry_of(record.key, shard, self.store.base.shards);
+            if batch.is_update() || entry.as_bytes() != record.key {
+                continue;
+            }
+            self.read_work += RECORD_WORK;
+            let (entry, offset) = (self.times.shared(&entry), offset.0);
+            let place = RecordPosition { shard, offset };
+            let claim = Claim {
+                entry: &entry,
+                time: record.timestamp,
+                place,
+                old_end: 0,
+            };
+            if let Some(time) = self.with_times(|times, index| times.take_exact(index, claim, 0))? {
+                let row = Row {
+                    time,
+                    place,
+                    operation: Operation::Write,
+                };
+                self.changes.rows.push((entry, row));
+            }
+        }
+        Ok(())
     }
 
     fn snapshot(&mut self) -> Result<&Snapshot, Trouble> {
@@ -302,50 +339,45 @@ impl Indexer<'_> {
         Ok(self.snapshot.as_ref().expect("made above"))
     }
 
-    /// Whether the log has a record of this entry and time before `place`. Only the first such
-    /// record is indexed.
-    fn is_taken(
+    fn with_times<T>(
         &mut self,
-        entry: &Arc<str>,
-        time: u64,
-        place: RecordPosition,
-    ) -> Result<bool, Trouble> {
-        let latest = match self.latest.get(entry) {
-            Some(latest) => Some(*latest),
-            None => {
-                let ends = self.snapshot()?.ends(entry)?;
-                ends.map(|(_, last)| last.time)
+        work: impl FnOnce(&mut Times, &Snapshot) -> super::index::Result<T>,
+    ) -> Result<T, Trouble> {
+        self.snapshot()?;
+        let snapshot = self.snapshot.as_ref().expect("made above");
+        Ok(work(&mut self.times, snapshot)?)
+    }
+
+    /// The time in the entry of the first record that was appended with the time of this update.
+    /// Without such a record, the update's time is taken as a time in the entry.
+    fn time_in_entry(&mut self, update: Claim<'_>) -> Result<u64, Trouble> {
+        for time in update.time..=u64::MAX {
+            let mut rows = self
+                .snapshot()?
+                .rows(update.entry, time, time, usize::MAX)?;
+            rows.retain(|row| row.operation == Operation::Write && row.place < update.place);
+            match self.records.read(update.entry, &rows)? {
+                At::There(found) if found.own_time == update.time => return Ok(time),
+                At::There(_) => {}
+                At::Later => return Err(Trouble::Later),
+                At::Trimmed | At::Other => break,
             }
-        };
-        if latest.is_none_or(|latest| time > latest) {
-            self.latest.insert(entry.clone(), time);
-            return Ok(false);
         }
-        self.latest
-            .entry(entry.clone())
-            .or_insert(latest.unwrap_or(time));
-        if self.fresh.contains(&(entry.clone(), time)) {
-            return Ok(true);
-        }
-        let start = self.sweep.start(self.store.shard_of(entry));
-        let rows = self.snapshot()?.rows(entry, time, time, usize::MAX)?;
-        let before = start..place.offset;
-        Ok(rows.iter().any(|row| before.contains(&row.place.offset)))
+        Ok(update.time)
     }
 
     fn take_record(
         &mut self,
         entry: Arc<str>,
+        time: u64,
         place: RecordPosition,
         record: &Record<'_>,
     ) -> Result<(), Trouble> {
-        let time = record.timestamp;
         let row = Row {
             time,
             place,
             operation: Operation::Write,
         };
-        self.fresh.insert((entry.clone(), time));
         self.offer(&entry, row, &records::labels_of(record), &[])?;
         let size = self.changes.sizes.entry(entry.clone()).or_default();
         size.records += 1;
@@ -357,10 +389,10 @@ impl Indexer<'_> {
     fn take_update(
         &mut self,
         entry: Arc<str>,
+        time: u64,
         place: RecordPosition,
         record: &Record<'_>,
     ) -> Result<(), Trouble> {
-        let time = record.timestamp;
         let mut rows = self.snapshot()?.rows(&entry, time, time, usize::MAX)?;
         let more = self.changes.rows.iter();
         let more = more.filter(|(other, row)| *other == entry && row.time == time);
@@ -370,7 +402,9 @@ impl Indexer<'_> {
             At::There(found) => found,
             At::Later => return Err(Trouble::Later),
             At::Trimmed | At::Other => {
-                self.store.base.leave_out(LeftOut::NoRecord, 1);
+                // A rebuild meets updates that were applied while the log still had the record.
+                let count = u64::from(!self.rebuilds);
+                self.store.base.leave_out(LeftOut::NoRecord, count);
                 return Ok(());
             }
         };
@@ -489,7 +523,6 @@ impl Indexer<'_> {
         let queued = std::mem::take(&mut self.queued);
         self.make_room(&queued)?;
         self.snapshot = None;
-        self.fresh.clear();
         let changes = std::mem::take(&mut self.changes);
         if !changes.is_empty() {
             self.store.index(|index| index.commit(&changes, false))?;
@@ -500,8 +533,11 @@ impl Indexer<'_> {
         queued.sort_by_cached_key(|((task, entry), _)| !lock(&self.store.rings[*task]).has(entry));
         for ((task, entry), (oldest, references)) in &queued {
             if !lock(&self.store.rings[*task]).takes(entry) {
+                // The records wait in the log until a ring is empty.
+                let end = self.next_of(self.store.shard_of(entry));
+                self.store.open_gap(*task, entry, *oldest, end);
                 let count = references.len() as u64;
-                self.store.base.leave_out(LeftOut::Entries, count);
+                lock(&self.store.rings[*task]).count(entry, |tally| tally.queued += count);
                 continue;
             }
             let append = |rings: &mut Rings| rings.append(entry, references, *oldest);
@@ -509,6 +545,7 @@ impl Indexer<'_> {
             self.lose(*task, entry, &lost)?;
             has_overflowed |= !lost.is_empty();
         }
+        self.times.committed();
         if self.queued_to != self.next {
             self.queued_to.clone_from(&self.next);
             self.queued_epochs.clone_from(&self.epochs);
@@ -569,10 +606,7 @@ impl Indexer<'_> {
     /// Deletes some rows of trimmed records, if a sweep is due.
     fn sweep(&mut self) -> Result<(), Trouble> {
         if !self.rebuilds {
-            self.changes.trimmed = self.sweep.step(self.store, &self.next)?;
-        }
-        if self.latest.len() > LATEST_MOST {
-            self.latest.clear();
+            self.sweep.step(self.store, &self.next, &mut self.changes)?;
         }
         Ok(())
     }
@@ -637,10 +671,13 @@ impl Indexer<'_> {
         changes.rings.extend(forgotten);
         let gaps = lock(&self.store.gaps).clone();
         let before = std::mem::replace(&mut self.stored_gaps, gaps.clone());
-        let kept: BTreeSet<&Gap> = gaps.iter().collect();
-        let before = before.into_iter();
-        changes.closed = before.filter(|gap| !kept.contains(gap)).collect();
-        changes.gaps = gaps;
+        let only_in = |one: &[Gap], other: &[Gap]| {
+            let own = one.iter().filter(|gap| other.binary_search(gap).is_err());
+            own.cloned().collect()
+        };
+        (changes.closed, changes.gaps) = (only_in(&before, &gaps), only_in(&gaps, &before));
+        changes.runs = self.times.runs_to_save();
+        self.snapshot = None;
         changes.logs.clone_from(&self.queued_to);
         changes.epochs.clone_from(&self.queued_epochs);
         self.store.index(|index| index.commit(&changes, true))?;

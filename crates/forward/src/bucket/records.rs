@@ -4,6 +4,7 @@
 //! last batch, because consecutive records of an entry are often adjacent in the log.
 
 use super::index::{RecordPosition, Row};
+use crate::rules::names::is_entry_of;
 use crate::rules::ring::Operation;
 use millrace_client::driver::Credentials;
 use millrace_client::driver::blocking::Reader;
@@ -28,6 +29,8 @@ pub struct Found {
     pub labels: Labels,
     /// The value as first written; an update never changes it.
     pub value: Vec<u8>,
+    /// The time in the log. The time in the entry is later if this one was taken.
+    pub own_time: u64,
 }
 
 /// What is at a place of the log.
@@ -134,11 +137,12 @@ impl Records {
         };
         let mut records = batch.records();
         let record = records.find(|(offset, _)| offset.0 == place.offset);
-        let fits = |record: &Record<'_>| record.key == entry.as_bytes() && record.timestamp == time;
+        let fits = |record: &Record<'_>| is_entry_of(entry, record.key) && record.timestamp <= time;
         Ok(match record {
             Some((_, record)) if fits(&record) => At::There(Found {
                 labels: labels_of(&record),
                 value: record.value.to_vec(),
+                own_time: record.timestamp,
             }),
             _ => At::Other,
         })

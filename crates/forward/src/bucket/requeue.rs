@@ -1,4 +1,5 @@
-//! Queues records from the log again: after an overflow, after damage, or for a backfill.
+//! Queues records from the log again: after an overflow or damage, for a backfill, or because their
+//! entry had to wait for a ring.
 //!
 //! A gap is a range of offsets that must be queued again. One thread handles the gaps of all rings.
 //! It refills a ring only when the ring is half empty, so old records never push out new ones. A
@@ -61,6 +62,8 @@ pub(super) struct Requeue<'a> {
     trimmed: Trimmed,
     /// The outline of each gap that is being filled, by task and entry.
     outlines: BTreeMap<(Arc<str>, Arc<str>), Outline>,
+    /// Tasks that had no ring for a further entry in this round.
+    crowded: BTreeSet<usize>,
     /// The start and high watermark of each log, looked up once a round.
     logs: Option<BTreeMap<u16, (u64, u64)>>,
 }
@@ -73,6 +76,7 @@ pub(super) fn run(store: &Store, news: &SyncSender<News>) -> Result<(), Trouble>
         records: store.base.records(),
         trimmed: Trimmed::default(),
         outlines: BTreeMap::new(),
+        crowded: BTreeSet::new(),
         logs: None,
     };
     while !store.is_closed() {
@@ -83,6 +87,7 @@ pub(super) fn run(store: &Store, news: &SyncSender<News>) -> Result<(), Trouble>
             .outlines
             .retain(|(task, entry), _| open.contains(&(task, entry)));
         requeue.logs = None;
+        requeue.crowded.clear();
         let mut is_idle = true;
         for gap in gaps {
             match requeue.fill(&gap) {
@@ -117,7 +122,12 @@ impl Requeue<'_> {
         if gap.first.offset < start {
             return self.count_trimmed(task, gap, start.min(gap.end));
         }
+        let has_ring = lock(&self.store.rings[task]).has(&gap.entry);
+        if !has_ring && self.crowded.contains(&task) {
+            return Ok(false);
+        }
         let Some(room) = self.room(task, &gap.entry) else {
+            self.crowded.extend((!has_ring).then_some(task));
             return Ok(false);
         };
         let read = pages(self.store, &gap.entry);

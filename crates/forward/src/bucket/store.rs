@@ -12,6 +12,7 @@ use super::records::Records;
 use super::records::{Labels, texts};
 use super::requeue::Copying;
 use super::rings::Rings;
+use super::upgrade::{self, OldEnds};
 use crate::rules::filter::Filter;
 use millrace_client::driver::ClientError;
 use millrace_client::driver::Credentials;
@@ -90,30 +91,27 @@ impl Trouble {
     }
 }
 
-/// Why records were not indexed or not queued.
+/// Why records were not indexed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LeftOut {
-    /// The key is not a valid entry name, or belongs to another shard.
-    Key,
-    /// The entry has a record with that time.
+    /// Every time from the record's own to the last possible one is taken.
+    NoTime,
+    /// A request over HTTP lost a race for its entry and time, and got 409.
     Taken,
     /// An update of a record that is not there.
     NoRecord,
     /// Retention removed the records before they were indexed.
     Trimmed,
-    /// A task has reached its limit of rings, and none is empty.
-    Entries,
     /// A record written over HTTP exceeds the batch size limit.
     Large,
 }
 
 impl LeftOut {
-    pub(super) const ALL: [(LeftOut, &'static str); 6] = [
-        (LeftOut::Key, "key"),
+    pub(super) const ALL: [(LeftOut, &'static str); 5] = [
+        (LeftOut::NoTime, "no_time"),
         (LeftOut::Taken, "taken"),
         (LeftOut::NoRecord, "no_record"),
         (LeftOut::Trimmed, "trimmed"),
-        (LeftOut::Entries, "entries"),
         (LeftOut::Large, "large"),
     ];
 }
@@ -179,17 +177,15 @@ impl Base {
         let before = self.left_out[place.unwrap_or(0)].fetch_add(count, Ordering::Relaxed);
         if count > 0 {
             let (why, fix) = match reason {
-                LeftOut::Key => (
-                    "a key is not a valid entry name, or belongs to another shard",
-                    "use up to 255 letters, digits, _ and -, and / between parts; append by key",
+                LeftOut::NoTime => (
+                    "a record was not indexed, because its entry has no free time left above it",
+                    "give records times in microseconds since 1970",
                 ),
-                LeftOut::Taken => (
-                    "an entry has two records with one time; the first one counts",
-                    "give each record of a key a time of its own, or none",
-                ),
+                // The client has its answer, and the entry has a record with that time.
+                LeftOut::Taken => return,
                 LeftOut::NoRecord => (
-                    "an update names a record that is not there",
-                    "name the key and the time of a record",
+                    "a label update was not applied: the log lacks the record that it names",
+                    "name the key, the time and the shard of a record that retention still keeps",
                 ),
                 LeftOut::Trimmed => (
                     "retention removed records before the index had them",
@@ -199,17 +195,11 @@ impl Base {
                     "a record sent over HTTP was refused: it is larger than a batch",
                     "raise link.max_batch_bytes on all nodes; some clients drop such a record",
                 ),
-                LeftOut::Entries => (
-                    "all queues of a task hold unsent records, so records of further entries were \
-                     not queued",
-                    "run `millrace forward backfill TASK` once the task has caught up; if this \
-                     recurs, use fewer keys, or name the entries that matter in the task",
-                ),
             };
             if before == 0 {
                 tracing::warn!(id = "BucketLeftOut", "{why}; fix: {fix}");
             }
-            if matches!(reason, LeftOut::Trimmed | LeftOut::Entries) && !self.tasks.is_empty() {
+            if reason != LeftOut::Large && !self.tasks.is_empty() {
                 *lock(&self.run.lost) = Some((Instant::now(), format!("{why}; fix: {fix}")));
             }
         }
@@ -331,6 +321,8 @@ pub(super) struct Progress {
     reached: Mutex<BTreeSet<u16>>,
     /// The last error in reading each shard.
     pub(super) errors: Mutex<BTreeMap<u16, String>>,
+    /// Counts the batches of the first pass over old records, which moves no offset.
+    pub(super) old_batches: AtomicU64,
     /// Set by a thread that waits for the index, so that the indexer commits at once.
     pub(super) hurry: AtomicBool,
 }
@@ -361,10 +353,11 @@ pub(super) struct Store {
     index: RwLock<Option<Index>>,
     /// The rings of each task, in the order of `Base::tasks`.
     pub(super) rings: Vec<Mutex<Rings>>,
-    /// What is to be queued again.
+    /// What is to be queued again, sorted by task and entry.
     pub(super) gaps: Mutex<Vec<Gap>>,
     /// The tasks' starts, and the copy of `gaps` that outlives the index.
     pub(super) marks: Mutex<Marks>,
+    pub(super) old_ends: Mutex<OldEnds>,
     /// Task and entry of rings that were deleted, for the index to forget at once.
     pub(super) removed: Mutex<Vec<(Arc<str>, Arc<str>)>>,
     /// The latest backfill of each task. It ends with the store, as a failure can undo its work.
@@ -392,7 +385,17 @@ impl Store {
             let Forward { name, capacity, .. } = &task.config;
             Mutex::new(Rings::new(&base.folder, name, *capacity))
         });
-        let marks = read_marks(base, &index)?;
+        let mut marks = read_marks(base, &index)?;
+        if index.is_old()? {
+            // Only the old index may have these.
+            if !rebuilds && !marks.has_truncation() {
+                marks.set_gaps(&index.gaps()?);
+            }
+            marks.save()?;
+            drop(index);
+            upgrade::retire_index(base)?;
+            return Store::open(base);
+        }
         if marks.has_truncation() && !rebuilds {
             return Err(Trouble::Stale("a log was truncated".to_owned()));
         }
@@ -401,6 +404,7 @@ impl Store {
             rings: rings.collect(),
             gaps: Mutex::new(index.gaps()?),
             marks: Mutex::new(marks),
+            old_ends: Mutex::new(OldEnds::read(&base.folder)),
             removed: Mutex::default(),
             copies: Mutex::default(),
             progress: Progress::default(),
@@ -463,35 +467,47 @@ impl Store {
         let shard = self.shard_of(entry);
         let task: Arc<str> = self.base.tasks[task].config.name.as_str().into();
         let mut gaps = lock(&self.gaps);
-        let mut known = gaps.iter_mut();
-        if let Some(gap) = known.find(|gap| gap.task == task && gap.entry == *entry) {
-            gap.first.offset = gap.first.offset.min(first);
-            gap.end = gap.end.max(end);
-            return;
-        }
+        let place = match find_gap(&gaps, &task, entry) {
+            Ok(place) => {
+                let gap = &mut gaps[place];
+                gap.first.offset = gap.first.offset.min(first);
+                gap.end = gap.end.max(end);
+                return;
+            }
+            Err(place) => place,
+        };
         let first = RecordPosition {
             shard,
             offset: first,
         };
-        gaps.push(Gap {
+        let gap = Gap {
             task,
             entry: entry.clone(),
             first,
             end,
-        });
+        };
+        gaps.insert(place, gap);
+    }
+
+    /// The first offset that is still to be queued again for a task and an entry.
+    pub(super) fn gap_start(&self, task: usize, entry: &str) -> Option<u64> {
+        let gaps = lock(&self.gaps);
+        let place = find_gap(&gaps, &self.base.tasks[task].config.name, entry).ok()?;
+        Some(gaps[place].first.offset)
     }
 
     /// Advances a gap's start past the requeued records, unless the start has moved back meanwhile.
     pub(super) fn move_gap(&self, task: usize, entry: &str, from: u64, to: u64) {
         let task = &self.base.tasks[task].config.name;
         let mut gaps = lock(&self.gaps);
-        let same = |gap: &&mut Gap| *gap.task == **task && *gap.entry == *entry;
-        if let Some(gap) = gaps.iter_mut().find(same)
-            && gap.first.offset == from
+        if let Ok(place) = find_gap(&gaps, task, entry)
+            && gaps[place].first.offset == from
         {
-            gap.first.offset = to;
+            gaps[place].first.offset = to;
+            if to >= gaps[place].end {
+                gaps.remove(place);
+            }
         }
-        gaps.retain(|gap| gap.first.offset < gap.end);
     }
 
     /// Whether the index and the rings have everything that the log of a shard had when the store
@@ -515,6 +531,11 @@ impl Store {
         let index = self.index.read().unwrap_or_else(PoisonError::into_inner);
         index.is_none()
     }
+}
+
+/// Where a gap is, or belongs. After an outage there may be one for each of very many entries.
+fn find_gap(gaps: &[Gap], task: &str, entry: &str) -> Result<usize, usize> {
+    gaps.binary_search_by(|gap| (&*gap.task, &*gap.entry).cmp(&(task, entry)))
 }
 
 /// Durably notes when new tasks were first configured. Opening the index may take long, and a kill

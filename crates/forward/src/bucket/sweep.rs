@@ -5,7 +5,7 @@
 //! row but not the record knows that retention removed the record.
 
 use super::files::RingError;
-use super::index::{Gap, RecordPosition, Row};
+use super::index::{Changes, RecordPosition, Row};
 use super::store::{Store, Trouble, lock};
 use super::trimmed::{Place, locate};
 use std::collections::BTreeMap;
@@ -69,12 +69,13 @@ impl Sweep {
         Ok(damaged)
     }
 
-    /// The next rows to delete, if a sweep runs or is due.
+    /// Adds the next rows to delete to `changes`, if a sweep runs or is due.
     pub(super) fn step(
         &mut self,
         store: &Store,
         next: &BTreeMap<u16, u64>,
-    ) -> Result<Vec<(Arc<str>, Row)>, Trouble> {
+        changes: &mut Changes,
+    ) -> Result<(), Trouble> {
         let is_due = self.starts.iter().any(|(shard, start)| {
             let gone = start - self.swept.get(shard).copied().unwrap_or(0).min(*start);
             let kept = next.get(shard).copied().unwrap_or(0).saturating_sub(*start);
@@ -85,16 +86,16 @@ impl Sweep {
             self.cursor = Some(None);
         }
         let Some(cursor) = &mut self.cursor else {
-            return Ok(Vec::new());
+            return Ok(());
         };
         let rows = store.index(|index| index.snapshot()?.after(cursor.as_ref(), STEP))?;
         let Some(last) = rows.last() else {
             self.cursor = None;
-            return Ok(Vec::new());
+            changes.runs_from.clone_from(&self.swept);
+            return Ok(());
         };
         *cursor = Some(last.clone());
         let mut needed: Option<(Arc<str>, u64)> = None;
-        let mut old = Vec::new();
         for (entry, row) in rows {
             let known = needed.as_ref().filter(|(known, _)| *known == entry);
             let from = match known {
@@ -105,19 +106,18 @@ impl Sweep {
                     let oldest = rings.filter_map(|rings| lock(rings).oldest(&entry));
                     let from = oldest.fold(start, u64::min);
                     // `requeue.rs` must count the trimmed rows of a gap first.
-                    let gaps = lock(&store.gaps);
-                    let waits = |it: &&Gap| it.entry == entry && store.place_of(&it.task).is_some();
-                    let firsts = gaps.iter().filter(waits).map(|it| it.first.offset);
+                    let tasks = 0..store.base.tasks.len();
+                    let firsts = tasks.filter_map(|task| store.gap_start(task, &entry));
                     let from = firsts.fold(from, u64::min);
                     needed = Some((entry.clone(), from));
                     from
                 }
             };
             if row.place.offset < from {
-                old.push((entry, row));
+                changes.trimmed.push((entry, row));
             }
         }
-        Ok(old)
+        Ok(())
     }
 
     /// The offset in each log from which ticks are still needed.

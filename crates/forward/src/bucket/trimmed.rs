@@ -63,12 +63,7 @@ impl Trimmed {
     /// Forgets the offsets that no gap can cover any more.
     fn forget(&mut self, store: &Store) {
         self.counted.retain(|(task, entry), offsets| {
-            let name = &store.base.tasks[*task].config.name;
-            let gaps = lock(&store.gaps);
-            let gap = gaps
-                .iter()
-                .find(|it| *it.task == **name && it.entry == *entry);
-            *offsets = offsets.split_off(&gap.map_or(u64::MAX, |gap| gap.first.offset));
+            *offsets = offsets.split_off(&store.gap_start(*task, entry).unwrap_or(u64::MAX));
             !offsets.is_empty()
         });
     }

@@ -18,6 +18,7 @@
 //! With a missing label a comparison is neither true nor false, and neither is its `$not`. A record
 //! passes only if the whole condition is true; in `$or` another condition can make it so.
 
+use super::names::{PART, key_of};
 use serde_json::Value as Json;
 use std::cmp::Ordering;
 use std::fmt;
@@ -79,7 +80,7 @@ pub struct Entries {
 }
 
 impl Entries {
-    /// Parses patterns. Refuses a pattern that no valid entry name can match, such as `camera.*`.
+    /// Parses patterns. Refuses a pattern with an empty part.
     pub fn parse(patterns: &[impl AsRef<str>]) -> Result<Entries, FilterError> {
         let mut entries = Entries::default();
         for pattern in patterns {
@@ -90,14 +91,10 @@ impl Entries {
             };
             // ReductStore's examples begin with a slash, its entries do not.
             let path = path.strip_prefix('/').unwrap_or(path);
-            let known = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '*');
-            if path
-                .split('/')
-                .any(|part| part.is_empty() || !part.chars().all(known))
-            {
+            if path.split('/').any(str::is_empty) {
                 return Err(FilterError(format!(
-                    "entry pattern {pattern:?} matches no entry: names have letters, digits, _ and \
-                     -, in parts divided by /; * stands for characters of a part, ** for parts"
+                    "entry pattern {pattern:?} has an empty part: write a key, in parts divided by \
+                     single slashes; * stands for characters of a part, ** for parts"
                 )));
             }
             list.push(path.split('/').map(str::to_owned).collect());
@@ -105,9 +102,24 @@ impl Entries {
         Ok(entries)
     }
 
-    /// Whether an entry is wanted.
+    /// Whether the key of an entry's records is wanted, whatever their shard. Only a pattern that
+    /// ends like the name of an escaped key is compared with the name.
     pub fn matches(&self, entry: &str) -> bool {
-        let matches = |path: &Vec<String>| path_matches(path, entry);
+        let key = key_of(entry);
+        // Patterns have lost their first slash too.
+        let key = key.strip_prefix('/').unwrap_or(&key);
+        self.selects(|path| {
+            let is_name = path.last().is_some_and(|part| part.starts_with(PART));
+            path_matches(path, if is_name { entry } else { key })
+        })
+    }
+
+    /// Whether the name itself is wanted, as in a query.
+    pub fn matches_name(&self, entry: &str) -> bool {
+        self.selects(|path| path_matches(path, entry))
+    }
+
+    fn selects(&self, matches: impl Fn(&Vec<String>) -> bool + Copy) -> bool {
         let wanted = self.wanted.is_empty() || self.wanted.iter().any(matches);
         wanted && !self.excluded.iter().any(matches)
     }

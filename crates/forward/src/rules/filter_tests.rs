@@ -289,6 +289,13 @@ fn patterns_select_entries() {
         (&["*temp*"], "sensor-temp-1", true),
         (&["s*r-*p"], "sensor-alpha-temp", true),
         (&["s*r-*x"], "sensor-alpha-temp", false),
+        (&["camera-*"], "camera-1/_part-3", true),
+        (&["!camera-9"], "camera-9/_part-3", false),
+        (&["*/*"], "camera-1/_part-3", false),
+        (&["camera-1/_part-*"], "camera-1/_part-3", true),
+        (&["10.0.*"], "10_x2E0_x2E7/_part-0", true),
+        (&["!/secret/**"], "_x2Fsecret/a/_part-0", false),
+        (&["!_keyless"], "_keyless/_part-1", false),
     ] {
         let entries = Entries::parse(patterns).unwrap();
         assert_eq!(entries.matches(entry), expected, "{patterns:?} {entry}");
@@ -296,12 +303,10 @@ fn patterns_select_entries() {
 }
 
 #[test]
-fn patterns_that_match_nothing_are_refused() {
-    for pattern in [
-        "", "!", "/", "a//b", "a/", "//a", "camera.*", "camera 1", "cam?", "!!a", "ä",
-    ] {
+fn patterns_with_an_empty_part_are_refused() {
+    for pattern in ["", "!", "/", "a//b", "a/", "//a"] {
         let error = Entries::parse(&["a", pattern]).unwrap_err().to_string();
-        let named = format!("entry pattern {pattern:?} matches no entry");
+        let named = format!("entry pattern {pattern:?} has an empty part");
         assert!(error.starts_with(&named), "{error}");
     }
 }

@@ -1,6 +1,6 @@
 //! The status of a node's bucket and the orders that it receives.
 //!
-//! The bucket indexes keyed records by *entry* (a named series) and time. Its tasks forward records
+//! The bucket indexes records by *entry* (a named series) and time. Its tasks forward records
 //! to other servers. For each entry, a task queues references to records in a *ring* file.
 //!
 //! The bucket's threads publish a report once a second and handle control requests (orders) at once
@@ -81,7 +81,7 @@ pub struct TaskReport {
     pub counts: BTreeMap<&'static str, u64>,
     /// Losses, by cause.
     pub lost: BTreeMap<&'static str, u64>,
-    /// Whether records that did not fit into a full ring still wait in the log to be queued.
+    /// Whether records that found no ring, or no room in it, still wait in the log to be queued.
     pub requeues: bool,
     /// What the last loss was.
     pub last_loss: String,
@@ -235,6 +235,9 @@ pub struct EntryPage {
     pub rows: Vec<(u64, u16, u64, bool)>,
     /// Whether the time range may have more records.
     pub more: bool,
+    /// The entries that hold records with this key under another name.
+    #[serde(default)]
+    pub others: Vec<String>,
 }
 
 /// The result of an order. An error gives the reason and the fix.

@@ -80,6 +80,10 @@ impl Store {
     }
 
     /// A file with the token, which only its owner may read.
+    pub fn api(&self) -> &Api {
+        &self.api
+    }
+
     pub fn token_file(&self) -> PathBuf {
         self.directory.path().join("token")
     }

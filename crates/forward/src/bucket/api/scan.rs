@@ -98,7 +98,7 @@ impl Scan {
         };
         let (mut names, mut behind) = (Vec::new(), Arc::from(""));
         while let Some(name) = store.index(|index| index.snapshot()?.next_entry(&behind))? {
-            if patterns.matches(&name) {
+            if patterns.matches_name(&name) {
                 names.push(name.clone());
             }
             if names.len() > BUCKET_QUERY_ENTRIES {

@@ -108,6 +108,13 @@ impl Names {
         if !names.is_empty() && names.iter().all(|name| crate::bucket::is_entry(name)) {
             return Ok(Names::Listed(names));
         }
+        let is_known = |c: char| c.is_ascii_alphanumeric() || "_-/*!".contains(c);
+        if let Some(name) = names.iter().find(|name| !name.chars().all(is_known)) {
+            return Err(refused(format!(
+                "entry pattern {name:?} matches no entry: names have letters, digits, _ and -, in \
+                 parts divided by /; fix: see the names with GET /api/v1/b/BUCKET"
+            )));
+        }
         // In ReductStore's queries, `*` and `cam-*` also match `cam-1/left`.
         let patterns = names.into_iter().map(|name| {
             if name.ends_with('*') && !name.contains('/') {

@@ -30,7 +30,7 @@ fn a_final_star_also_matches_the_entries_below() {
         panic!("{names:?}");
     };
     let entries = ["cam-1", "cam-1/left", "cam-9/left", "arm/a", "arm/a/b"];
-    let matches = entries.map(|entry| patterns.matches(entry));
+    let matches = entries.map(|entry| patterns.matches_name(entry));
     assert_eq!(matches, [true, true, false, true, false]);
 }
 

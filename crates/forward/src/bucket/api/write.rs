@@ -2,7 +2,8 @@
 //!
 //! For each entry and time, the first record wins. If the index already has that entry and time,
 //! the new record gets 409 and is not appended. Two requests may still race: each waits for the
-//! index after its append, and the loser gets 409.
+//! index after its append, and the loser gets 409. The producer's id tells the indexer that such a
+//! record is a repeat, which must not get the next free time.
 //!
 //! An unknown outcome or a temporary failure of one record fails the whole request with 503. The
 //! reason: a replicating ReductStore retries a failed request, but drops a record that gets its own
@@ -66,6 +67,7 @@ impl Writer {
             .credentials(self.source.base().credentials.clone())
             // A request answers with its failures, and standard error may block.
             .on_failure(|_, _| {})
+            .of_bucket_api()
             .timeout(APPEND)
             .connect_timeout(APPEND);
         let connect = || Producer::connect(node, &config);
