@@ -222,12 +222,12 @@ impl<'py> Settings<'_, 'py> {
         Err(invalid(name, &format!("{word:?} is not known"), &fix).into())
     }
 
-    pub fn credentials(&self) -> PyResult<millrace::Credentials> {
+    pub fn credentials(&self) -> PyResult<Option<millrace::Credentials>> {
         let Some(value) = self.get("credentials") else {
-            return Ok(millrace::Credentials::default());
+            return Ok(None);
         };
         match value.cast::<Credentials>() {
-            Ok(credentials) => Ok(credentials.get().client.clone()),
+            Ok(credentials) => Ok(Some(credentials.get().client.clone())),
             Err(_) => Err(wrong_type("credentials", &value, "a millrace.Credentials")),
         }
     }

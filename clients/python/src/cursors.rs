@@ -28,7 +28,7 @@ impl Cursors {
         Ok(Cursors {
             nodes: addresses(nodes)?,
             config: C::new()
-                .credentials(settings.credentials()?)
+                .with(settings.credentials()?, C::credentials)
                 .with(settings.text("stream")?, C::stream)
                 .with(settings.number("origin")?, C::origin)
                 .with(settings.seconds("timeout")?, C::timeout)

@@ -1,8 +1,9 @@
 //! The outcomes of a producer's records, and the failures among them that nobody has seen.
 //!
 //! A failure counts as seen once Python has raised it. If its `Outcome` is dropped before that, it
-//! goes to the `Board` of `watch.rs`, and Python logs it. `close` raises the first unseen failure.
-//! The ledger keeps nothing for a record whose `Outcome` was dropped.
+//! goes to the `Board` of `watch.rs`, and Python logs it. `flush` and `close` raise the first
+//! unseen failure, which *covers* all earlier ones. A failure that is neither seen nor covered
+//! fails the program's exit. The ledger keeps nothing for a record whose `Outcome` was dropped.
 
 use crate::call::{Step, poll_now, start};
 use crate::partial::{FailedBulk, Outcomes};
@@ -13,7 +14,7 @@ use crate::watch::Board;
 use millrace::{Error, ErrorKind, Failure};
 use pyo3::prelude::*;
 use std::pin::pin;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 use std::task::Poll;
 use tokio::task::JoinHandle;
@@ -82,9 +83,8 @@ pub struct Ledger {
     board: Arc<Board>,
     producer: OnceLock<Weak<millrace::Producer>>,
     entries: Mutex<Entries>,
-    /// The first failure whose `Outcome` was dropped unseen.
+    /// The first uncovered failure whose `Outcome` was dropped unseen.
     first_dropped: Mutex<Option<Arc<Error>>>,
-    is_closed: AtomicBool,
 }
 
 impl Ledger {
@@ -95,7 +95,6 @@ impl Ledger {
             producer: OnceLock::new(),
             entries: Mutex::default(),
             first_dropped: Mutex::default(),
-            is_closed: AtomicBool::new(false),
         }
     }
 
@@ -137,11 +136,32 @@ impl Ledger {
 
     /// Takes the failure of `count` records that nobody can see any more.
     pub fn dropped(&self, error: Arc<Error>, count: usize) {
-        let mut first = lock(&self.first_dropped);
-        if first.as_deref().is_none_or(is_consequence) {
-            *first = Some(Arc::clone(&error));
+        self.keep(Arc::clone(&error));
+        self.post(error, count);
+    }
+
+    /// Has the failure of `count` records logged, or passed to `on_failure`.
+    pub fn post(&self, error: Arc<Error>, count: usize) {
+        if count > 0 {
+            self.board.post(self.id, error, count);
         }
-        self.board.post(self.id, error, count);
+    }
+
+    /// Keeps a failure for the next `flush`, or for the exit.
+    fn keep(&self, error: Arc<Error>) {
+        let mut first = lock(&self.first_dropped);
+        if first.is_none() {
+            self.board.failed_producers.fetch_add(1, Ordering::SeqCst);
+        }
+        if first.as_deref().is_none_or(is_consequence) {
+            *first = Some(error);
+        }
+    }
+
+    fn take_kept(&self) -> Option<Arc<Error>> {
+        let first = lock(&self.first_dropped).take()?;
+        self.board.failed_producers.fetch_sub(1, Ordering::SeqCst);
+        Some(first)
     }
 
     async fn outcome(self: &Arc<Self>, entry: &Entry) -> Acks {
@@ -193,31 +213,50 @@ impl Ledger {
             let Poll::Ready(problems) = poll_now(&mut pin!(self.problems(&entry))) else {
                 continue;
             };
-            for (error, records) in problems.iter().filter_map(Problem::unseen) {
-                self.board.post(self.id, error, records);
+            for problem in problems {
+                problem.give_up();
             }
         }
     }
 
-    /// Waits for all outcomes. The first call fails with the first failure that nobody has seen.
-    pub async fn close(self: &Arc<Self>) -> Result<(), Problem> {
+    pub async fn wait_for_outcomes(&self) {
         if let Some(producer) = self.producer() {
-            producer.flush().await;
+            producer.wait_for_outcomes().await;
         }
-        let mut held = None;
-        for entry in self.held() {
-            let mut problems = self.problems(&entry).await.into_iter();
-            held = held.or(problems.find(|problem| problem.unseen().is_some()));
+    }
+
+    /// Waits for the outcomes of all records so far. Fails with the first failure that is neither
+    /// seen nor covered, and covers the others.
+    pub async fn flush(self: &Arc<Self>) -> Result<(), Problem> {
+        // Other threads may go on sending.
+        let entries = self.held();
+        self.wait_for_outcomes().await;
+        let mut held = Vec::new();
+        for entry in &entries {
+            held.extend(self.problems(entry).await);
         }
-        if self.is_closed.swap(true, Ordering::Relaxed) {
-            return Ok(());
+        held.retain(Problem::is_unseen);
+        if held.is_empty() {
+            self.forget(&entries);
         }
-        // Dropping `held` may take this lock too.
-        let dropped = lock(&self.first_dropped).take();
-        match (dropped, held) {
-            (Some(dropped), Some(held)) if is_consequence(&dropped) => Err(held),
-            (Some(dropped), _) => Err(dropped.into()),
-            (None, held) => held.map_or(Ok(()), Err),
+        let first = match self.take_kept() {
+            // If the call is cancelled before Python raises this, it comes back to `dropped`.
+            Some(dropped) if held.is_empty() || !is_consequence(&dropped) => {
+                Problem::watched(dropped, Arc::clone(self), 0)
+            }
+            _ if held.is_empty() => return Ok(()),
+            _ => held.remove(0),
+        };
+        held.iter().for_each(Problem::cover);
+        Err(first)
+    }
+
+    /// Spares later flushes these oldest entries, which a program may keep by the million.
+    fn forget(&self, oldest: &[Arc<Entry>]) {
+        let all = &mut lock(&self.entries).all;
+        let last = oldest.last().map(Arc::as_ptr);
+        if let Some(at) = all.iter().position(|it| Some(it.as_ptr()) == last) {
+            all.drain(..=at);
         }
     }
 }

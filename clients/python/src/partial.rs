@@ -34,7 +34,7 @@ impl FailedBulk {
             _ => Failure::Unknown,
         };
         let records = parts.iter().map(|(records, _)| records).sum();
-        let whole = Problem::watched(failure.into(), Arc::clone(ledger), records);
+        let whole = Problem::watched(Error::from(failure), Arc::clone(ledger), records);
         let (mut hidden, mut runs) = (Vec::new(), Vec::new());
         for (records, outcome) in parts {
             let outcome = outcome.map_err(|error| {

@@ -33,18 +33,31 @@ pub enum Problem {
 pub struct Reported {
     error: Arc<Error>,
     was_raised: AtomicBool,
+    /// `flush` or `close` has raised another failure in its place.
+    is_covered: AtomicBool,
     /// Gets the error if Python never does.
     ledger: Option<Arc<Ledger>>,
     records: usize,
 }
 
+impl Reported {
+    fn give_up(&self) {
+        if let Some(ledger) = &self.ledger
+            && !self.was_raised.swap(true, Ordering::Relaxed)
+        {
+            let error = Arc::clone(&self.error);
+            if self.is_covered.load(Ordering::Relaxed) {
+                ledger.post(error, self.records);
+            } else {
+                ledger.dropped(error, self.records);
+            }
+        }
+    }
+}
+
 impl Drop for Reported {
     fn drop(&mut self) {
-        if let Some(ledger) = &self.ledger
-            && !*self.was_raised.get_mut()
-        {
-            ledger.dropped(Arc::clone(&self.error), self.records);
-        }
+        self.give_up();
     }
 }
 
@@ -53,23 +66,33 @@ impl Problem {
         Problem::Client(Arc::new(Reported {
             error,
             was_raised: AtomicBool::new(false),
+            is_covered: AtomicBool::new(false),
             ledger,
             records,
         }))
     }
 
     /// The failure of records in `ledger`.
-    pub fn watched(error: Error, ledger: Arc<Ledger>, records: usize) -> Problem {
-        Problem::client(Arc::new(error), Some(ledger), records)
+    pub fn watched(error: impl Into<Arc<Error>>, ledger: Arc<Ledger>, records: usize) -> Problem {
+        Problem::client(error.into(), Some(ledger), records)
     }
 
-    /// The client's error and its number of records, unless Python has raised it or a clone of it.
-    pub fn unseen(&self) -> Option<(Arc<Error>, usize)> {
-        match self {
-            Problem::Client(it) if !it.was_raised.load(Ordering::Relaxed) => {
-                Some((Arc::clone(&it.error), it.records))
-            }
-            _ => None,
+    /// Whether Python has raised neither this failure nor one that covers it.
+    pub fn is_unseen(&self) -> bool {
+        matches!(self, Problem::Client(it)
+            if !it.was_raised.load(Ordering::Relaxed) && !it.is_covered.load(Ordering::Relaxed))
+    }
+
+    pub fn cover(&self) {
+        if let Problem::Client(it) = self {
+            it.is_covered.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Hands the failure to its ledger now, unless Python has raised it.
+    pub fn give_up(&self) {
+        if let Problem::Client(it) = self {
+            it.give_up();
         }
     }
 

@@ -1,4 +1,4 @@
-//! The background thread of this process, and the guard against use after `fork`.
+//! The background thread of this process, its exit code, and the guard against use after `fork`.
 //!
 //! A forked child has the parent's clients but not its thread, and their locks may be held for
 //! good. So the child never touches an inherited client, not even to drop it. It starts its own
@@ -77,6 +77,39 @@ pub fn runtime(_: Python<'_>) -> PyResult<Handle> {
         .spawn(move || runtime.block_on(std::future::pending::<()>()))?;
     *current = Some(Local::new(handle.clone()));
     Ok(handle)
+}
+
+/// Python's exit handlers can neither see nor change the exit code. The C library's can.
+#[cfg(target_env = "gnu")]
+pub fn fail_exit() {
+    use std::ffi::{c_int, c_void};
+    unsafe extern "C" {
+        fn on_exit(handler: extern "C" fn(c_int, *mut c_void), argument: *mut c_void) -> c_int;
+    }
+    extern "C" fn keep_other_codes(code: c_int, _: *mut c_void) {
+        if code == 0 {
+            exit_with_failure();
+        }
+    }
+    // SAFETY: the handler ignores its argument, and Python never unloads an extension.
+    let status = unsafe { on_exit(keep_other_codes, std::ptr::null_mut()) };
+    assert_eq!(status, 0, "no memory for an exit handler");
+}
+
+/// Other C libraries do not pass the code to a handler, so every code becomes 1.
+#[cfg(not(target_env = "gnu"))]
+pub fn fail_exit() {
+    // SAFETY: Python never unloads an extension.
+    let status = unsafe { libc::atexit(exit_with_failure) };
+    assert_eq!(status, 0, "no memory for an exit handler");
+}
+
+extern "C" fn exit_with_failure() {
+    // SAFETY: a null stream means all streams, and an exit handler may call `_exit`.
+    unsafe {
+        libc::fflush(std::ptr::null_mut());
+        libc::_exit(1);
+    }
 }
 
 pub const NOT_CONNECTED: Problem =

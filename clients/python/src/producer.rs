@@ -69,7 +69,8 @@ impl Drop for Open {
     fn drop(&mut self) {
         if self.producer.held_records() > 0 {
             let producer = Arc::clone(&self.producer);
-            self.runtime.spawn(async move { producer.flush().await });
+            self.runtime
+                .spawn(async move { producer.wait_for_outcomes().await });
         }
     }
 }
@@ -85,7 +86,7 @@ struct Shared {
 impl Shared {
     async fn close(&self) -> Result<(), Problem> {
         *self.stage.lock().await = Stage::Closed;
-        self.ledger.close().await
+        self.ledger.flush().await
     }
 
     /// Like `close`, but the records that have no outcome after `most` time out.
@@ -250,16 +251,28 @@ impl Producer {
         })
     }
 
+    /// Waits for all outcomes, and raises the first failure that nobody has seen.
     fn flush(&self, py: Python<'_>) -> Step {
         let shared = self.shared()?;
         start(py, async move {
-            let producer = Arc::clone(&shared.stage.lock().await.client()?.producer);
-            producer.flush().await;
+            shared.stage.lock().await.client()?;
+            shared.ledger.flush().await
+        })
+    }
+
+    /// Like `close`, but leaves the failures to the program's exit.
+    fn leave(&self, py: Python<'_>) -> Step {
+        let Ok(shared) = self.shared() else {
+            return Ok(py.None());
+        };
+        start(py, async move {
+            *shared.stage.lock().await = Stage::Closed;
+            shared.ledger.wait_for_outcomes().await;
             Ok(())
         })
     }
 
-    /// Waits for all outcomes, and raises the first failure that nobody has seen.
+    /// Like `flush`, and closes the producer.
     #[pyo3(signature = (timeout=None))]
     fn close(&self, py: Python<'_>, timeout: Option<&Any<'_>>) -> Step {
         let most = timeout.map(|it| seconds("timeout", it)).transpose()?;
@@ -332,7 +345,7 @@ fn config(settings: &Settings<'_, '_>) -> PyResult<ProducerConfig> {
         ("auto", Codec::Auto),
     ];
     let mut config = C::new()
-        .credentials(settings.credentials()?)
+        .with(settings.credentials()?, C::credentials)
         .with(settings.text("stream")?, C::stream)
         .with(settings.choice("level", &levels)?, C::level)
         .with(settings.choice("codec", &codecs)?, C::codec)

@@ -213,8 +213,8 @@ impl Reader {
             .to_string())
     }
 
-    fn done(&self, record: Option<&Record>) -> PyResult<()> {
-        let through = record.map(|it| (ShardId(it.shard), Offset(it.offset)));
+    fn done(&self, through: Option<&Record>) -> PyResult<()> {
+        let through = through.map(|it| (ShardId(it.shard), Offset(it.offset)));
         Ok(self.handle()?.done(through).map_err(of_a_record)?)
     }
 
@@ -374,7 +374,7 @@ fn config(shard: Option<u16>, settings: &Settings<'_, '_>) -> PyResult<ReaderCon
     }
     let mut config = shard
         .map_or_else(C::all, C::new)
-        .credentials(settings.credentials()?)
+        .with(settings.credentials()?, C::credentials)
         .with(settings.text("stream")?, C::stream)
         .with(settings.text("cursor")?, C::cursor)
         .with(settings.text("group")?, C::group)

@@ -38,7 +38,7 @@ impl Streams {
     fn new(nodes: &Any<'_>, settings: Option<&Bound<'_, PyDict>>) -> PyResult<Streams> {
         let settings = Settings(settings);
         let config = StreamsConfig::new()
-            .credentials(settings.credentials()?)
+            .with(settings.credentials()?, StreamsConfig::credentials)
             .with(settings.seconds("timeout")?, StreamsConfig::timeout)
             .with(
                 settings.seconds("connect_timeout")?,

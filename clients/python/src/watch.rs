@@ -10,7 +10,7 @@ use crate::process::{Local, lock, runtime};
 use millrace::Error;
 use pyo3::prelude::*;
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 use tokio::sync::Notify;
 
@@ -23,6 +23,8 @@ pub struct Board {
     has_news: Notify,
     ledgers: Mutex<Vec<Weak<Ledger>>>,
     next_id: AtomicU64,
+    /// The producers, also dropped ones, with a failure that `flush` or `close` would raise.
+    pub failed_producers: AtomicUsize,
 }
 
 impl Board {
@@ -65,7 +67,7 @@ impl Watch {
     fn flush(&self, py: Python<'_>) -> Step {
         let runtime = runtime(py)?;
         let flush = |producer: Arc<millrace::Producer>| {
-            runtime.spawn(async move { producer.flush().await })
+            runtime.spawn(async move { producer.wait_for_outcomes().await })
         };
         let ledgers = self.ledgers()?;
         let producers = ledgers.iter().filter_map(|ledger| ledger.producer());
@@ -90,6 +92,16 @@ impl Watch {
     fn post_held(&self) -> PyResult<()> {
         self.ledgers()?.iter().for_each(Ledger::post_held);
         Ok(())
+    }
+
+    /// Whether a posted failure has not been raised.
+    fn has_unraised(&self) -> PyResult<bool> {
+        Ok(self.0.get()?.failed_producers.load(Ordering::SeqCst) > 0)
+    }
+
+    /// Turns the exit code 0 of this process into 1, after the interpreter has shut down.
+    fn fail_exit(&self) {
+        crate::process::fail_exit();
     }
 }
 

@@ -12,7 +12,7 @@ from typing import Any
 
 import millrace
 import pytest
-from conftest import SHARDS, Node, fill, free_address, program, python, run, values
+from conftest import ENVIRONMENT, SHARDS, Node, fill, free_address, program, python, run, values
 
 
 def test_record_comes_back_whole(api: Any, nodes: str, shard: int) -> None:
@@ -137,7 +137,8 @@ def test_unseen_failure_outlives_seen_ones_and_many_acks(api: Any, node: Node) -
             assert not seen.done()
             with pytest.raises(lost) as first:
                 seen.result()
-            producer.flush()
+            with pytest.raises(lost):
+                producer.send(b"", shard=1).result()
         for _ in range(1000):
             producer.send(b"", shard=1)
         with pytest.raises(lost) as second:
@@ -322,12 +323,34 @@ def test_credentials(api: Any, secured: tuple[str, Path]) -> None:
         millrace.Credentials(cert_file=ca)
 
 
+def test_credentials_come_from_the_environment(
+    api: Any, node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The token has fewer rights than the node's own user, so a refusal shows that it was sent."""
+    command = [program(), "token", "new", "found", "--append=1"]
+    token = tmp_path / "found.token"
+    token.write_bytes(subprocess.check_output(command, cwd=node.folder, env=ENVIRONMENT))
+    monkeypatch.setenv("MILLRACE_TOKEN_FILE", str(token))
+    with api.Producer(node.address) as producer:
+        producer.send(b"", shard=1).result()
+        with pytest.raises(millrace.PermissionDenied):
+            producer.send(b"", shard=0).result()
+    with pytest.raises(millrace.PermissionDenied), api.Reader(node.address, 1) as reader:
+        next(reader)
+    with pytest.raises(millrace.PermissionDenied), api.Cursors(node.address) as cursors:
+        cursors.list(1)
+    monkeypatch.setenv("MILLRACE_TOKEN_FILE", str(node.folder / "operator.token"))
+    with api.Streams(node.address) as streams:
+        streams.create("by-token")
+        streams.delete("by-token")
+
+
 def test_examples_of_the_manual_run(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(node.folder)
     page = (Path(__file__).parents[3] / "docs" / "clients" / "python.md").read_text()
     examples = re.findall(r"```python\n(.*?)```", page, re.DOTALL)
     assert len(examples) >= 4
-    printed = python("\n".join(examples).replace("127.0.0.1:7200", node.address))
+    printed = python("\n".join(examples).replace("127.0.0.1:7100", node.address))
     assert printed.startswith("[b'hello']\n[b'world']\n")
 
 

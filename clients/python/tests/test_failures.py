@@ -2,6 +2,8 @@
 
 import contextlib
 import queue
+import re
+import signal
 import subprocess
 import sys
 import threading
@@ -41,11 +43,12 @@ def test_each_failure_is_reported_once(api: Any, node: Node) -> None:
         return sum(count for _, count in failures)
 
     producer = api.Producer(node.address, timeout=0.2, on_failure=lambda *it: failures.append(it))
-    with pytest.raises(LOST), producer, node.paused():
+    with producer, node.paused():
         raised, kept, peeked = [producer.send(b"", shard=1) for _ in range(3)]
         for _ in range(1000):
             producer.send(b"", shard=1)
-        producer.flush()
+        with pytest.raises(LOST):
+            producer.flush()
         wait_until(lambda: reported() == 1000)
         with pytest.raises(LOST):
             raised.result()
@@ -54,6 +57,23 @@ def test_each_failure_is_reported_once(api: Any, node: Node) -> None:
         wait_until(lambda: reported() == 1002)
     assert reported() == 1002
     assert all(isinstance(error, LOST) for error, _ in failures)
+
+
+def test_flush_raises_each_unseen_failure_once(api: Any, node: Node) -> None:
+    with api.Producer(node.address, timeout=0.2, on_failure=lambda *_: None) as it, node.paused():
+        with pytest.raises(LOST):
+            it.send(b"", shard=1).result()
+        it.flush()
+        it.send(b"", shard=1)
+        with pytest.raises(LOST):
+            it.flush()
+        it.flush()
+        kept = [it.send(b"", shard=1) for _ in range(3)]
+        with pytest.raises(LOST):
+            it.flush()
+        it.flush()
+        with pytest.raises(LOST):
+            kept[2].result()
 
 
 def test_callback_that_raises_hides_no_failure(
@@ -103,7 +123,7 @@ def test_close_with_a_timeout_frees_waiting_senders(node: Node) -> None:
 
 
 PRELUDE = """
-import asyncio, concurrent.futures, multiprocessing, os, sys, threading, time, millrace
+import asyncio, multiprocessing, os, sys, threading, time, millrace
 nodes = sys.argv[1]
 def connect(kind=millrace.Producer, **settings):
     return kind(nodes, **settings)
@@ -130,59 +150,88 @@ def running(node: Node, source: str, first: str = "") -> Iterator[subprocess.Pop
             child.kill()
 
 
-FAILED, UNSENT = "no acknowledgement for {} record", "exits before the outcome of {} record"
+SEND = "it = freeze(connect(timeout=TIMEOUT))\nfor _ in range(1000): it.send(b'', shard=1)\n"
 EXITS = {
-    "flushed": (
-        FAILED,
-        "it = freeze(connect(timeout=0.2))\nfor _ in range(1000): it.send(b'', shard=1)\nit.flush()",
-    ),
-    "pendings kept": (
-        FAILED,
-        """
-it = freeze(connect(timeout=0.2))
+    "queued": SEND,
+    "producer dropped": SEND + "del it",
+    "exit with 0": SEND + "sys.exit(0)",
+    "pendings kept": """
+it = freeze(connect(timeout=TIMEOUT))
 kept = [it.send(b'', shard=1) for _ in range(1000)]
-it.flush()
 """,
-    ),
-    "queued": (UNSENT, "it = freeze(connect())\nfor _ in range(1000): it.send(b'', shard=1)"),
-    "producer dropped": (
-        UNSENT,
-        "it = freeze(connect())\nfor _ in range(1000): it.send(b'', shard=1)\ndel it",
-    ),
-    "asyncio": (
-        UNSENT,
-        """
+    "asyncio": """
 async def main():
-    it = freeze(await connect(millrace.aio.Producer).connect())
+    it = freeze(await connect(millrace.aio.Producer, timeout=TIMEOUT).connect())
     for _ in range(1000):
         await it.send(b'', shard=1)
 asyncio.run(main())
 """,
-    ),
-    "process pool": (
-        UNSENT,
-        """
+    "cancelled": """
+async def work():
+    async with connect(millrace.aio.Producer, timeout=TIMEOUT) as it:
+        await freeze(it).send_many([b''] * 1000, shard=1)
+        raise asyncio.CancelledError
+async def main():
+    await asyncio.wait([asyncio.create_task(work())])
+asyncio.run(main())
+""",
+    "forked worker": """
 def work():
-    it = freeze(connect())
+    it = freeze(connect(timeout=TIMEOUT))
     for _ in range(1000):
         it.send(b'', shard=1)
-fork = multiprocessing.get_context("fork")
-with concurrent.futures.ProcessPoolExecutor(1, fork) as pool:
-    pool.submit(work).result()
+worker = multiprocessing.get_context("fork").Process(target=work)
+worker.start()
+worker.join()
+sys.exit(worker.exitcode)
 """,
-    ),
 }
 
 
+def filled_in(source: str, timeout: float) -> str:
+    return source.replace("TIMEOUT", str(timeout))
+
+
 @pytest.mark.parametrize("case", EXITS)
-def test_exit_names_the_records_without_an_ack(node: Node, case: str) -> None:
-    words, source = EXITS[case]
-    with running(node, source) as child:
+def test_exit_fails_and_names_the_records_without_an_ack(node: Node, case: str) -> None:
+    with running(node, filled_in(EXITS[case], 0.2)) as child:
         _, said = child.communicate("\n", timeout=60)
-    before, after = words.split("{}")
-    counts = [line.split(before)[-1].split(after)[0] for line in said.splitlines()]
-    assert all(count.isdigit() for count in counts), said
-    assert sum(map(int, counts)) == 1000, said
+    counts = re.findall(r"no acknowledgement for (\d+) record", said)
+    assert (sum(map(int, counts)), child.returncode) == (1000, 1), said
+
+
+@pytest.mark.parametrize("case", EXITS)
+def test_exit_outlasts_a_pause(node: Node, case: str) -> None:
+    with millrace.Cursors(node.address) as cursors:
+        before = cursors.offsets(1).stop
+        with running(node, filled_in(EXITS[case], NEVER)) as child:
+            assert child.stdin and child.stderr
+            print(file=child.stdin, flush=True)
+            assert "the exit waits for the outcome of 1000 records" in child.stderr.readline()
+            node.process.send_signal(signal.SIGCONT)
+            assert child.wait(timeout=60) == 0
+        assert cursors.offsets(1).stop >= before + 1000
+
+
+@pytest.mark.parametrize(
+    ("ending", "code"),
+    [("sys.exit(3)", 3), ("try: it.flush()\nexcept millrace.Error: pass", 0)],
+)
+def test_exit_keeps_the_code_that_the_program_chose(node: Node, ending: str, code: int) -> None:
+    with running(node, filled_in(SEND, 0.2) + ending) as child:
+        _, said = child.communicate("\n", timeout=60)
+    assert child.returncode == code, said
+
+
+def test_ctrl_c_ends_the_wait_of_an_exit(node: Node) -> None:
+    first = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)"
+    with running(node, filled_in(SEND, NEVER), first) as child:
+        assert child.stdin and child.stderr
+        print(file=child.stdin, flush=True)
+        assert "the exit waits" in child.stderr.readline()
+        child.send_signal(signal.SIGINT)
+        assert child.wait(timeout=60) == 1
+        assert "exits before the outcome of 1000 records" in child.stderr.read()
 
 
 MEMORY = """
@@ -235,6 +284,11 @@ with gevent.Timeout(0.01, False):
     it.flush()
     sys.exit("gevent's timeout did not end the wait")
 assert failed.wait(30)
+try:
+    it.flush()
+    sys.exit("flush did not raise")
+except millrace.Error:
+    pass
 assert gevent.wait(timeout=30)
 """
 

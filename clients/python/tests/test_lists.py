@@ -101,10 +101,11 @@ def test_addresses_and_column_names_are_never_stored(nodes: str, shard: int) -> 
 def test_failed_lists_are_reported_with_their_records(node: Node) -> None:
     counts: list[int] = []
     it = millrace.Producer(node.address, timeout=0.2, on_failure=lambda _, n: counts.append(n))
-    with pytest.raises(millrace.Error), it, node.paused():
+    with it, node.paused():
         it.send_many([b""] * 100, shard=1)
         peeked = it.send_many([b""] * 20, shard=1)
-        it.flush()
+        with pytest.raises(millrace.Error):
+            it.flush()
         assert peeked.done()
         del peeked
     assert sum(counts) == 120

@@ -46,9 +46,23 @@ def test_a_failed_handler_skips_and_repeats_nothing(api: Any, nodes: str) -> Non
                     reader.rewind()
                     break
                 found.append(record.value)
-                reader.done(record)
+                reader.done_through(record)
     with api.Reader(nodes, stream="jobs", group="g") as reader:
         assert sorted(found + work_off(reader)) == VALUES
+
+
+def test_done_takes_no_record(api: Any, nodes: str) -> None:
+    with api.Reader(nodes, stream="jobs", group="g") as reader:
+        records = reader.read_many(10)
+        for wrong in records[-1], records, None:
+            with pytest.raises(TypeError, match=r"handled\(record\).*done_through\(record\)"):
+                reader.done(wrong)
+        with pytest.raises(TypeError, match="takes no record"):
+            reader.done(record=records[-1])
+        with pytest.raises(TypeError, match="one record"):
+            reader.done_through(None)
+    with api.Reader(nodes, stream="jobs", group="g") as reader:
+        assert sorted(work_off(reader)) == VALUES
 
 
 def test_a_worker_commits_one_record_and_seeks_in_its_shard(api: Any, nodes: str) -> None:

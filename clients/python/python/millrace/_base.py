@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import Literal, Protocol, TypeVar
+from typing import Literal, NoReturn, Protocol, TypeVar
 
 from . import _failures
 from . import _native as native
@@ -44,6 +44,10 @@ class Client:
     def _created(self) -> None:
         """The blocking classes connect here."""
 
+    def _close_interrupted(self) -> object:
+        """The native call that ends a `with` block after Ctrl-C or a cancellation."""
+        return self._native.close()
+
 
 class Producer(Client):
     _native: native.Producer
@@ -69,7 +73,8 @@ class Producer(Client):
         """`nodes` is "host:port,host:port" or a list. Times are seconds; None is the default.
 
         `on_failure(error, count)` gets the failures that no `result` or `commit` has raised, once
-        their `Pending` is dropped. It runs on any thread. By default they are logged.
+        their `Pending` is dropped. It runs on any thread. By default they are logged. Either way,
+        `flush` or `close` raises the first of them.
         """
         if on_failure is not None and (
             not callable(on_failure) or inspect.iscoroutinefunction(on_failure)
@@ -98,6 +103,9 @@ class Producer(Client):
 
     def _failed(self, error: Error, count: int) -> None:
         _failures.deliver(self._on_failure, error, count)
+
+    def _close_interrupted(self) -> object:
+        return self._native.leave()
 
 
 class Pending:
@@ -237,13 +245,24 @@ class Reader(Client):
         for fields in self._native.notices():
             self._on_notice(Notice(*fields))
 
-    def done(self, record: native.Record | None = None) -> None:
-        """Says that all returned records are handled, or `record` and those before it in its shard.
+    def done(self, *refused: NoReturn, **also_refused: NoReturn) -> None:
+        """Says that all returned records are handled. It takes no argument.
 
         It does not wait: a cursor or a group is committed in the background, and by `close`.
         """
-        if isinstance(record, list):
-            raise TypeError("done: it takes one record; fix: for the whole list, call done()")
+        if refused or also_refused:
+            raise TypeError(
+                "done: it takes no record, and covers all returned ones; fix: call done() after "
+                "the whole list, handled(record) for only that record, or done_through(record) "
+                "for that record and all earlier ones of its shard"
+            )
+        self._native.done(None)
+        self._tell_notices()
+
+    def done_through(self, record: native.Record) -> None:
+        """As `done`, for `record` and all earlier records of its shard, even failed ones."""
+        if not isinstance(record, native.Record):
+            raise TypeError("done_through: it takes one record; fix: for a list, call done()")
         self._native.done(record)
         self._tell_notices()
 

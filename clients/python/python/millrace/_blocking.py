@@ -29,7 +29,7 @@ class _Client(_base.Client):
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, KeyboardInterrupt):
             with contextlib.suppress(Error, TimeoutError):
-                _wait(self._native.close(), _base.INTERRUPTED_CLOSE_TIMEOUT)
+                _wait(self._close_interrupted(), _base.INTERRUPTED_CLOSE_TIMEOUT)
         else:
             self.close()
 
@@ -84,7 +84,7 @@ class Transaction(_base.Transaction):
 class Producer(_base.Producer, _Client):
     """Appends records. The records of a shard reach the log in the order of `send`, each once.
 
-    Use `with`, or call `close`: an exit waits only 1 s for the records that are still queued.
+    Use `with`, or call `close`. Otherwise the exit waits, and a failure makes its code 1.
     """
 
     def send(
@@ -128,9 +128,9 @@ class Producer(_base.Producer, _Client):
         return Transaction(self._native, shard)
 
     def flush(self, timeout: Seconds | None = None) -> None:
-        """Waits until every record sent so far has an outcome. It raises no failure of a record.
+        """Waits for the outcomes so far, and raises the first failure that nobody has seen.
 
-        After `TimeoutError`, the appends go on.
+        The producer stays usable. After `TimeoutError`, the appends go on.
         """
         timeout = seconds(timeout)
         _wait(self._native.flush(), timeout)

@@ -1,6 +1,7 @@
 """Reports the failed records that the program has not seen: as they fail, and at exit.
 
 The background thread never enters the interpreter, so a daemon thread fetches the failures from it.
+The exit waits for all outcomes. If a failure was never raised, the exit code 0 becomes 1.
 """
 
 import atexit
@@ -22,8 +23,8 @@ OnFailure = Callable[[Error, int], object]
 
 # The pause after a report, in seconds. A dead cluster fails every batch.
 _REPORT_EVERY = 1.0
-# How long an exit waits for records without an outcome, in seconds.
-_EXIT_TIMEOUT = 1.0
+# How long an exit waits before it says so, and how long it waits after Ctrl-C, in seconds.
+_EXIT_PATIENCE = 1.0
 
 _logger = logging.getLogger("millrace")
 
@@ -68,7 +69,7 @@ class Reporter:
         if process is not None and process.parent_process() is not None:
             from multiprocessing.util import Finalize
 
-            Finalize(None, _at_exit, exitpriority=-sys.maxsize)
+            Finalize(None, _at_exit_of_worker, exitpriority=-sys.maxsize)
 
     def _serve(self) -> None:
         while True:
@@ -85,23 +86,39 @@ class Reporter:
             else:
                 deliver(None, error, count)
 
-    def end(self) -> None:
-        """Waits briefly for the records without an outcome, and reports all that went wrong."""
-        try:
-            with contextlib.suppress(TimeoutError):
-                wait(self.watch.flush(), _EXIT_TIMEOUT)
-        finally:
-            count = self.watch.held_records()
-            self.watch.post_held()
-            self.report()
-            if count:
-                _logger.warning(
-                    "millrace: the program exits before the outcome of %s is known; fix: use "
-                    "`with`, or call the producer's close()",
-                    _records(count),
-                )
-            if self._reporting.acquire(timeout=_EXIT_TIMEOUT):
-                self._reporting.release()
+    def end(self) -> bool:
+        """Waits for all outcomes, and reports what went wrong. Returns whether the exit fails."""
+        is_settled = False
+        # A second Ctrl-C, or a handler that raises, ends the wait.
+        with contextlib.suppress(KeyboardInterrupt, SystemExit, Exception):
+            is_settled = self._wait_for_outcomes()
+        count = self.watch.held_records()
+        self.watch.post_held()
+        has_failed = self.watch.has_unraised() or (count > 0 and not is_settled)
+        if has_failed:
+            self.watch.fail_exit()
+        self.report()
+        if count:
+            _logger.warning(
+                "millrace: the program exits before the outcome of %s is known; fix: use "
+                "`with`, or call the producer's close()",
+                _records(count),
+            )
+        if self._reporting.acquire(timeout=_EXIT_PATIENCE):
+            self._reporting.release()
+        return has_failed
+
+    def _wait_for_outcomes(self) -> bool:
+        """The producers' timeouts limit the wait. Daemon threads may send more meanwhile."""
+        with contextlib.suppress(TimeoutError):
+            wait(self.watch.flush(), _EXIT_PATIENCE)
+            return True
+        if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
+            return False
+        count = _records(self.watch.held_records())
+        _logger.warning("millrace: the exit waits for the outcome of %s", count)
+        wait(self.watch.flush())
+        return True
 
 
 # At most one, by process id. Unlike a lock, `setdefault` is safe across a fork.
@@ -124,6 +141,13 @@ def report() -> None:
 
 
 @atexit.register
-def _at_exit() -> None:
-    if (found := _reporters.pop(os.getpid(), None)) is not None:
-        found.end()
+def _at_exit() -> bool:
+    found = _reporters.pop(os.getpid(), None)
+    return found is not None and found.end()
+
+
+def _at_exit_of_worker() -> None:
+    """A forked worker ends with `os._exit`, which skips the C library's exit handlers."""
+    if _at_exit():
+        exit_now = os._exit
+        os._exit = lambda status: exit_now(status or 1)

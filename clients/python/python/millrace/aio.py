@@ -97,7 +97,7 @@ class _Client(_base.Client):
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
         if isinstance(error, asyncio.CancelledError | KeyboardInterrupt):
             with contextlib.suppress(Error, TimeoutError):
-                await _wait(self._native.close(), _base.INTERRUPTED_CLOSE_TIMEOUT)
+                await _wait(self._close_interrupted(), _base.INTERRUPTED_CLOSE_TIMEOUT)
         else:
             await self.close()
 
@@ -166,7 +166,7 @@ class Transaction(_base.Transaction):
 class Producer(_base.Producer, _Client):
     """Appends records. The records of a shard reach the log in the order of `send`, each once.
 
-    Use `async with`, or await `close`: an exit waits only 1 s for the records still queued.
+    Use `async with`, or await `close`. Otherwise the exit waits, and a failure makes its code 1.
     """
 
     _sends_left = _SENDS_PER_CHECK
@@ -217,9 +217,9 @@ class Producer(_base.Producer, _Client):
         return Transaction(self._native, shard)
 
     async def flush(self, timeout: Seconds | None = None) -> None:
-        """Waits until every record sent so far has an outcome. It raises no failure of a record.
+        """Waits for the outcomes so far, and raises the first failure that nobody has seen.
 
-        After `TimeoutError`, the appends go on.
+        The producer stays usable. After `TimeoutError`, the appends go on.
         """
         timeout = seconds(timeout)
         await _wait(self._native.flush(), timeout)
