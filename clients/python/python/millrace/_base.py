@@ -199,8 +199,8 @@ class Reader(Client):
         goes on from the last commit of a shard.
 
         `epoch` is that of the record before `offset`. If the log has dropped that record, reading
-        raises `Truncated`. With `follow`, the reader waits at the end of the log. At the level
-        `confirmed`, it misses no record that was acknowledged at `quorum` before a call.
+        raises `Truncated`. With `follow`, the reader waits at the end of the log. Without a
+        `level`, the end means that it has all records that were acknowledged at `quorum` before.
         """
         self._is_confirmed = str(level).lower() == "confirmed"
         self._was_interrupted = False
