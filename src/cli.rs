@@ -190,6 +190,10 @@ const SIGNALS: &str = "Signals: TERM, INT and QUIT stop the node cleanly; anothe
 struct Serve {
     #[command(flatten)]
     config: ConfigArguments,
+    /// Found a cluster from a hand-written configuration. Pass it to each node, at its first start
+    /// only. A node from `millrace init` needs no flag.
+    #[arg(long)]
+    new_cluster: bool,
     /// Let this node vote with a blank disk: it is new and has lost no data. On a single node
     /// without a checkpoint, accept the records on disk as the complete log.
     /// Also accepts the loss of blocks that this node may have lost in a crash.
@@ -415,6 +419,7 @@ fn ended(done: Result<ExitCode, Failure>) -> ExitCode {
 
 fn serve(arguments: &Serve) -> Result<ExitCode, Failure> {
     let options = ServeOptions {
+        new_cluster: arguments.new_cluster,
         new_member: arguments.new_member.is_some(),
         new_shards: arguments.new_member.clone().unwrap_or_default(),
     };

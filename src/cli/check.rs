@@ -52,10 +52,16 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let config = if wants_config {
         Some(arguments.config.load()?)
     } else {
-        // Still check the environment variables against the known keys.
-        list(&arguments.config.overrides()?, environment())?;
         None
     };
+    // Without a configuration, this still checks the variables against the known keys.
+    let values = match &config {
+        Some(config) => config.values.clone(),
+        None => list(&arguments.config.overrides()?, environment())?,
+    };
+    let allow_tmpfs = values
+        .iter()
+        .any(|it| it.key == "node.allow_tmpfs" && it.text == "true");
     let given = arguments.config.data_dir.as_ref().map(PathBuf::from);
     let directory = config
         .as_ref()
@@ -65,7 +71,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         let text = "check: nothing to check; fix: pass --config FILE or --data-dir DIRECTORY";
         return Err(Failure::Input(text.to_owned()));
     };
-    let checks = checks(config.as_ref(), &directory);
+    let checks = checks(config.as_ref(), &directory, allow_tmpfs);
     // A missing directory will be created on the disk of its nearest existing ancestor.
     let disk = preflight::nearest_directory(&directory);
     let speed = if arguments.disk && checks.iter().all(|(_, result)| result.is_ok()) {
@@ -99,12 +105,14 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     })
 }
 
-fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
+fn checks(config: Option<&Config>, directory: &Path, allow_tmpfs: bool) -> Vec<Check> {
     let cores = config.map_or(1, |config| config.cores.count);
     let plain = |result: Result<(), ConfigError>| result.map(|()| String::new());
     // A starting node creates missing directories.
     let nearest = preflight::nearest_directory(directory);
-    let usable = preflight::existing_directory(nearest).and_then(|()| preflight::renames(nearest));
+    let usable = preflight::lasting_directory(directory, allow_tmpfs)
+        .and_then(|()| preflight::existing_directory(nearest))
+        .and_then(|()| preflight::renames(nearest));
     let data = usable.map(|()| {
         if nearest == directory {
             String::new()
@@ -135,10 +143,7 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
             checks.push(("memory", Ok(but(&[warning]))));
         }
         checks.push(("socket buffers", Ok(socket_buffers(config))));
-        checks.push((
-            "identity",
-            identity::check(config, false).map(|_| but(&identity::warnings(config))),
-        ));
+        checks.push(("identity", identity(config)));
         checks.push(("secret", plain(secret::read(config).map(|_| ()))));
         checks.push(("TLS and access", security(config)));
         if config.bucket.is_some() {
@@ -163,6 +168,15 @@ fn checks(config: Option<&Config>, directory: &Path) -> Vec<Check> {
         }
     }
     checks
+}
+
+fn identity(config: &Config) -> Result<String, ConfigError> {
+    identity::check(config, false)?;
+    let warnings = identity::warnings(config);
+    if warnings.is_empty() && preflight::needs_first_start(config) {
+        return Ok("empty: a new cluster needs `millrace serve --new-cluster` once".to_owned());
+    }
+    Ok(but(&warnings))
 }
 
 fn scheduler(directory: &Path) -> String {

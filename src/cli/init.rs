@@ -390,6 +390,7 @@ fn loaded(path: &Path) -> Result<Config, Failure> {
 fn checked(path: &Path) -> Result<Config, Failure> {
     let config = loaded(path)?;
     Security::load(&config, secret::read(&config)?)?;
+    preflight::lasting_directory(&config.node.data_dir, config.node.allow_tmpfs)?;
     preflight::existing_directory(&config.node.data_dir)?;
     preflight::cpus(&config)?;
     for address in preflight::addresses(&config)? {

@@ -21,7 +21,7 @@ use millrace::operator::star::problems::of_other_clusters;
 use millrace::operator::{self, Answer, Step, stage};
 use millrace::status::cluster::{Cluster, NoStatus};
 use millrace::status::problems::Problem;
-use millrace::status::problems::cluster::{problems, warnings};
+use millrace::status::problems::cluster::{one_copy, problems, warnings};
 use millrace::transport::connect;
 use std::io::{IsTerminal, Write};
 use std::process::ExitCode;
@@ -114,6 +114,9 @@ fn show(cluster: &Cluster, further: Vec<Problem>) -> Result<bool, Failure> {
     if let Some((member, _)) = in_star.next() {
         let found = of_other_clusters(&mut Sockets::new(), std::slice::from_ref(&member.address));
         warnings.extend(found.map_err(operator::Failure::from)?);
+    }
+    if let Some(note) = one_copy(cluster) {
+        say(format_args!("note: {note}"))?;
     }
     for warning in &warnings {
         say(format_args!("warning: {warning}"))?;

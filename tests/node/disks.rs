@@ -66,7 +66,7 @@ fn a_disk_of_another_cluster_takes_no_part() {
         cluster.erase(node);
     }
 
-    cluster.start_all();
+    cluster.found_again();
     cluster.wait_until_led();
     let ours = wait_until_agreed(&cluster, &[1, 2, 3]);
     assert!(ours.iter().all(|disk| !theirs.contains(disk)));
@@ -145,9 +145,7 @@ fn two_emptied_nodes_of_five_may_start_before_the_others() {
         cluster.erase(node);
         cluster.start_node(node);
     }
-    wait_until("nodes 4 and 5 are connected", || {
-        cluster.try_status(4).unwrap_or_default()["members"][4]["connected"] == true
-    });
+    cluster.wait_until_logged(4, "waits for a node with data");
     (1..=3).for_each(|node| cluster.start_node(node));
     wait_until_agreed(&cluster, &[1, 2, 3, 4, 5]);
     cluster.wait_until_equal();

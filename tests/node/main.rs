@@ -23,6 +23,7 @@ mod cursors;
 mod damage;
 mod disks;
 mod examples;
+mod first_start;
 mod gateway;
 mod hard_links;
 mod init;

@@ -181,7 +181,7 @@ fn a_reader_learns_that_the_log_was_emptied_but_not_of_a_restart() {
     let mut reader = reader_at(&single, 50);
     single.stop_all();
     single.erase(1);
-    single.start_all();
+    single.found_again();
     single.append(0..80);
     assert_truncated(reader, 0);
 

@@ -130,14 +130,14 @@ fn a_backup_of_a_secondary_is_complete_only_if_the_primary_says_so() {
     succeeds(backup(&b));
 }
 
-/// The founder has neither `[star]` nor `cluster.join`, so it starts new logs. They are shorter
-/// than the mirror's.
+/// The founder has neither `[star]` nor `cluster.join`, and is founded again. Its logs are
+/// shorter than the mirror's.
 #[test]
 fn a_primary_that_lost_its_disks_confirms_no_backup_of_a_secondary() {
     let [mut a, b] = filled_star_of(Cluster::by_hand(1), 1);
     a.kill_all();
     a.erase(1);
-    a.start_all();
+    a.found_again();
     a.append(0..1);
     fails(backup(&b), &["fewer than the backup"]);
 }

@@ -28,7 +28,9 @@ fn shrink_and_grow_keeps_files_identical() {
         said.contains("cluster.join = true and cluster.shards = 4"),
         "{said}"
     );
-    assert!(text(&finish(rig.command("status")).stdout).contains("would found a second cluster"));
+    assert!(
+        text(&finish(rig.command("status")).stdout).contains("could not find its cluster again")
+    );
     rig.rejoin(1);
     rig.add(2);
     rig.resize(&[1, 2, 3, 4, 5], 3);

@@ -420,32 +420,13 @@ fn a_log_without_descriptors_goes_on_when_there_are_some() {
 }
 
 #[test]
-fn data_in_memory_is_warned_of_and_a_log_elsewhere_is_refused() {
-    // A node needs direct I/O, which tmpfs has since Linux 6.6.
+fn a_log_on_another_file_system_is_refused() {
     let memory = tempfile::tempdir_in("/dev/shm").expect("a directory in memory");
     let place = Place::new();
-    let config = place.write_config(1, "");
-    let serve = |config: &Path| {
-        let mut command = millrace();
-        command.arg("serve").arg("--config").arg(config);
-        command
-    };
-    // One log on another disk.
+    let mut serve = millrace();
+    serve.args(["serve", "--config"]);
+    serve.arg(place.write_config(1, ""));
     fs::create_dir_all(place.data()).expect("a directory");
     std::os::unix::fs::symlink(memory.path(), place.data().join("7-0")).expect("a symlink");
-    refuses(serve(&config), &["7-0", "another file system"]);
-
-    // All of the data in memory.
-    let data = format!("{:?}", memory.path().join("data"));
-    let settings = fs::read_to_string(&config).expect("just written");
-    let settings = settings.replace(&format!("{:?}", place.data()), &data);
-    fs::write(&config, settings).expect("ours");
-    let said = place.directory.path().join("said");
-    let mut command = serve(&config);
-    command.stderr(File::create(&said).expect("a file"));
-    let node = Node::spawn(command, &place.address());
-    assert!(node.stop().success());
-    let said = fs::read_to_string(&said).expect("readable");
-    let warnings = said.matches("loses all records").count();
-    assert_eq!(warnings, 1, "{said}");
+    refuses(serve, &["7-0", "another file system"]);
 }

@@ -360,7 +360,9 @@ fn no_mirror_skips_to_a_primary_that_was_founded_again() {
     b.assert_holds(0..10);
     a.kill_all();
     a.erase(1);
-    a = a.with(TWO_SEGMENTS).founded();
+    a.set(TWO_SEGMENTS);
+    a.found_again();
+    a.finalize();
     a.append(0..4000);
     trimmed(&a, 11);
     fails(a.apply_command(&[&b]), &["started new logs"]);

@@ -8,6 +8,7 @@
 //! `http.rs` asks their admin ports, and `load.rs` loads them.
 
 use super::founding::{self, SMALL_POOL};
+use super::node::found_if_empty;
 use super::{Node, copies, die_with_us, http, millrace, ports, tail, wait_until};
 use loadgen::local::config::{Config, node_list};
 use loadgen::local::init::Home;
@@ -375,6 +376,13 @@ impl Cluster {
         }
     }
 
+    /// Founds a new cluster on hand-written nodes that were erased.
+    pub fn found_again(&mut self) {
+        for node in self.ids() {
+            self.start_node_with(node, "serve --new-cluster");
+        }
+    }
+
     pub fn start_node(&mut self, node: usize) {
         self.start_node_with(node, "serve");
     }
@@ -386,9 +394,13 @@ impl Cluster {
     /// Starts a node by this command, and waits until its port is open.
     pub fn spawn(&mut self, node: usize, mut command: Command) {
         assert!(!self.is_running(node), "node {node} runs");
+        let is_first_start = !self.log_file(node).exists();
+        if is_first_start {
+            found_if_empty(&mut command);
+        }
         log_to(&mut command, &self.log_file(node)).expect("the node's log opens");
         die_with_us(&mut command);
-        let started = Node::spawn(command, &self.address(node));
+        let started = Node::spawn_as_given(command, &self.address(node));
         self.running.insert(node, started);
     }
 

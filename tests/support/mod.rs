@@ -37,7 +37,7 @@ pub use command::{
 };
 pub use founding::SMALL_POOL;
 pub use network::Network;
-pub use node::{Node, Place};
+pub use node::{Node, Place, found_if_empty};
 pub use wait::{PATIENCE, wait_until, wait_until_stopped, wait_up_to};
 
 /// Fails the test on a machine that cannot pin two cores.

@@ -4,7 +4,7 @@ use super::founding::{self, SMALL_POOL};
 use super::{PATIENCE, millrace, ports, succeeds, wait_until, wait_until_stopped};
 use loadgen::local::config::Config;
 use loadgen::local::init::Home;
-use loadgen::local::process::{Process, serve};
+use loadgen::local::process::{NEW_CLUSTER, Process, guards_its_directory, serve};
 use rustix::thread::{Pid, sched_getaffinity, sched_setaffinity};
 use std::fs;
 use std::net::TcpStream;
@@ -111,6 +111,41 @@ impl Place {
     }
 }
 
+/// The configuration of a `serve` command, if it is hand-written and its directory is empty.
+fn unfounded_config(command: &Command) -> Option<Config> {
+    let words = Vec::from_iter(command.get_args());
+    let at = words.iter().position(|it| *it == "--config")?;
+    let folder = command.get_current_dir().unwrap_or(Path::new(""));
+    let path = folder.join(words.get(at + 1)?);
+    let config = Config::read(&path).ok()?;
+    let data = path
+        .with_file_name("")
+        .join(config.get("node.data_dir")?.as_str()?);
+    let is_log = |it: fs::DirEntry| it.path().join("checkpoint").exists();
+    let is_empty = !fs::read_dir(data)
+        .into_iter()
+        .flatten()
+        .flatten()
+        .any(is_log);
+    let founds = words.iter().any(|it| *it == "serve")
+        && !words.iter().any(|it| *it == NEW_CLUSTER)
+        && config.get("cluster.join") != Some(&true.into());
+    (founds && is_empty).then_some(config)
+}
+
+/// Makes a `serve` command found its cluster, if it has a hand-written file and an empty directory.
+pub fn found_if_empty(command: &mut Command) {
+    let program = Path::new(command.get_program());
+    // Another name is that of a wrapper around this build's program.
+    let may_be_older = program != Path::new(env!("CARGO_BIN_EXE_millrace"))
+        && program
+            .file_name()
+            .is_some_and(|it| it.to_string_lossy().starts_with("millrace"));
+    if unfounded_config(command).is_some() && (!may_be_older || guards_its_directory(program)) {
+        command.arg(NEW_CLUSTER);
+    }
+}
+
 /// A running node.
 pub struct Node {
     process: Process,
@@ -125,8 +160,18 @@ impl Node {
         Node::spawn(command, address)
     }
 
-    /// Starts a node by this command and waits until its port is open.
+    /// Starts a node by this command and waits until its port is open. A hand-written single node
+    /// with an empty directory founds a cluster.
     pub fn spawn(mut command: Command, address: &str) -> Node {
+        let count = |it: Config| Some(it.get("cluster.nodes")?.as_array()?.len());
+        if unfounded_config(&command).and_then(count) == Some(1) {
+            found_if_empty(&mut command);
+        }
+        Node::spawn_as_given(command, address)
+    }
+
+    /// As [`Node::spawn`], but adds no flag.
+    pub fn spawn_as_given(mut command: Command, address: &str) -> Node {
         let mut node = Node {
             process: Process::start(&mut command).expect("the node starts"),
             address: address.to_owned(),

@@ -89,6 +89,8 @@ class Node:
         flags = ["--node-id", str(number), "--cluster-id", "1", "--data-dir", str(folder / "data")]
         for node, address in enumerate(addresses, 1):
             flags += ["--nodes", f"{node}={address}"]
+        if not (folder / "data").exists():
+            flags.append("--new-cluster")
         return Node(folder, addresses[number - 1], *flags, *setting_flags(*settings))
 
     def retry(self, *arguments: str | Path) -> None:

@@ -83,6 +83,8 @@ pub struct Node {
     pub id: NodeId,
     /// `node.data_dir`: holds the logs and the identity of the node.
     pub data_dir: PathBuf,
+    /// Whether that directory may lie in memory.
+    pub allow_tmpfs: bool,
     /// Where it listens: host and base port; core `k` listens on `port + k`.
     pub address: String,
     /// Where others reach it: its own entry of `cluster.nodes`.

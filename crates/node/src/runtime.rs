@@ -43,7 +43,6 @@ pub use crate::reactor::names;
 
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::{self, LogDirectory};
-use crate::datadir::filesystem;
 use crate::datadir::spares::Spares;
 use crate::reactor::bell::Bell;
 use crate::reactor::blocking::{Blocking, threads_for};
@@ -61,8 +60,8 @@ use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::types::LogId;
 use preflight::Connections;
-use process::kernel;
 use process::notify::{self, Manager};
+use process::{founding, kernel};
 
 use socket2::Socket;
 use std::fs::File;
@@ -115,6 +114,7 @@ pub fn serve(
     let addresses = preflight::addresses(&config)?;
     let security = Arc::new(Security::load(&config, secret::read(&config)?)?);
     openness::check(&security)?;
+    preflight::lasting_directory(&config.node.data_dir, config.node.allow_tmpfs)?;
     preflight::data_directory(&config.node.data_dir)?;
     let lock = identity::lock(&config.node.data_dir)?;
     identity::check(&config, false)?;
@@ -123,11 +123,12 @@ pub fn serve(
     }
     preflight::stored_members(&config)?;
     options.check(&config)?;
-    filesystem::warn_if_in_memory(&config.node.data_dir);
     let sockets: Result<Vec<Socket>, ConfigError> =
         addresses.iter().copied().map(preflight::bind).collect();
     let sockets = sockets?;
     let connections = preflight::descriptors(&config)?;
+    let may_found = founding::check(&config, &options)?;
+    founding::record(&config, &options)?;
     // This binds a blank directory to the settings, so a refusal must come before it.
     let finalized = identity::check(&config, true)?;
     preflight::warn(&config, &addresses);
@@ -144,6 +145,7 @@ pub fn serve(
         cpus,
         security,
         finalized,
+        may_found,
         connections,
     };
     let node = prepare_node(config, options, checked, lock)?;
@@ -189,6 +191,7 @@ struct Preflight {
     cpus: Vec<usize>,
     security: Arc<Security>,
     finalized: Capabilities,
+    may_found: bool,
     connections: Connections,
 }
 
@@ -226,7 +229,12 @@ fn prepare_node(
         .is_on()
         .then(|| threads(&Blocking::for_handshakes));
     Ok(Arc::new(Node {
-        members: Members::new(&config, checked.finalized, checked.security.clone()),
+        members: Members::new(
+            &config,
+            checked.finalized,
+            checked.may_found,
+            checked.security.clone(),
+        ),
         security: checked.security,
         lock,
         spares: Arc::new(spares),

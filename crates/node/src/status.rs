@@ -108,6 +108,8 @@ pub struct Snapshot {
     pub resources: Option<Resources>,
     /// The bucket, if the node has one.
     pub bucket: Arc<Option<BucketReport>>,
+    /// The node is blank, and was started without `--new-cluster`.
+    pub waits_for_cluster: bool,
     /// Why the node has no member list, and the fix; `None` if it has one.
     pub lost_member_list: Option<String>,
     /// When a program last copied blocks without knowing that this cluster has streams.
@@ -167,6 +169,8 @@ pub struct Resources {
     pub open_files_limit: u64,
     /// The files of the data directory were deleted, or moved away.
     pub data_gone: bool,
+    /// The name of the file system of the data directory, if that is memory.
+    pub in_memory: Option<&'static str>,
 }
 
 /// What a core says of itself.

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use super::config::{Config, node_list};
 use super::init::{CERTIFICATE_KEYS, CLUSTER_KEYS, Home, NODE_KEYS};
-use super::process::{Daemon, STOP, last_lines, log_to};
+use super::process::{Daemon, STOP, guards_its_directory, last_lines, log_to};
 use super::setup::{Setup, address, admin_address, kafka_address};
 use crate::Failure;
 use crate::net::credentials;
@@ -107,7 +107,7 @@ impl Cluster {
             fault: setup.fault.clone(),
             has_credentials: true,
         };
-        let written = cluster.write_files(setup);
+        let written = cluster.write_files(&cluster.fitted(setup));
         if written.is_err() && is_new {
             // The first error is the one to report.
             let _ = fs::remove_dir_all(dir);
@@ -180,6 +180,18 @@ impl Cluster {
             return Ok(());
         };
         Err(Failure::BadInput(format!("{}: {why}", self.dir.display())))
+    }
+
+    /// The setup with the setting that a directory in memory needs.
+    fn fitted(&self, setup: &Setup) -> Setup {
+        let mut setup = setup.clone();
+        let found = rustix::fs::statfs(&self.dir);
+        if found.is_ok_and(|it| it.f_type == libc::TMPFS_MAGIC)
+            && guards_its_directory(&self.program)
+        {
+            setup.settings.push("node.allow_tmpfs=true".to_owned());
+        }
+        setup
     }
 
     /// Replaces no configuration until the program has accepted all new ones.
@@ -447,7 +459,7 @@ impl Cluster {
     pub fn up(&mut self, setup: &Setup) -> Result<(), Failure> {
         let mut launched = Vec::new();
         if self.made == Made::Founder {
-            if let Err(failure) = self.grow(setup, &mut launched) {
+            if let Err(failure) = self.grow(&self.fitted(setup), &mut launched) {
                 let ended = self.check_alive(&launched);
                 // Half a cluster is of no use, and it has no records yet.
                 self.end(&Vec::from_iter(self.ids()), libc::SIGKILL)?;
@@ -510,8 +522,17 @@ impl Cluster {
         command.envs(self.fault.iter().map(|fault| ("MILLRACE_FAULT", fault)));
         let logged_bytes = fs::metadata(&log).map_or(0, |it| it.len() as usize);
         log_to(&mut command, &log)?;
-        self.daemon(node).start(&mut command)?;
+        let founds = self.made == Made::HandWritten
+            && !self.data_of(node).join("node.toml").exists()
+            && !self.has_setting(node, "cluster.join", true)
+            && !self.has_started(node);
+        self.daemon(node).start(&mut command, founds)?;
         Ok(Launched { node, logged_bytes })
+    }
+
+    /// Whether the node has ever got past the checks of a start.
+    fn has_started(&self, node: u16) -> bool {
+        fs::read_to_string(self.log_file(node)).is_ok_and(|it| it.contains("starting"))
     }
 
     /// Repeats a command until it succeeds. Another process could answer on a node's port, so the
@@ -660,7 +681,7 @@ impl Cluster {
         }
         self.change_nodes(first, "add", &self.address(node))?;
         if is_alone {
-            // A node that lists only itself would found a new cluster after losing its disk.
+            // A node that lists only itself could not find its cluster after losing its disk.
             config.write(&self.config_file(first))?;
             self.kill(first)?;
             self.start(first)?;

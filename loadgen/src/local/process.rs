@@ -26,6 +26,16 @@ pub fn serve<'a>(command: &'a mut Command, config: &Path) -> &'a mut Command {
     command.args(["serve", "--config"]).arg(config)
 }
 
+/// The flag with which the first start of a hand-written node founds its cluster.
+pub const NEW_CLUSTER: &str = "--new-cluster";
+
+/// Whether this `millrace` has [`NEW_CLUSTER`] and the key `node.allow_tmpfs`. Older ones refuse
+/// both, and need neither.
+pub fn guards_its_directory(program: &Path) -> bool {
+    let help = Command::new(program).args(["serve", "--help"]).output();
+    help.is_ok_and(|it| String::from_utf8_lossy(&it.stdout).contains(NEW_CLUSTER))
+}
+
 /// Appends the command's output to a file.
 pub fn log_to(command: &mut Command, path: &Path) -> Result<(), Failure> {
     let open = || File::options().create(true).append(true).open(path);
@@ -148,10 +158,15 @@ impl Daemon {
         self.config.with_extension("pid")
     }
 
-    /// Starts the node with this command, which runs [`Daemon::program`].
-    pub fn start(&self, command: &mut Command) -> Result<(), Failure> {
+    /// Starts the node with this command, which runs [`Daemon::program`]. `founds` says that this is
+    /// the first start of a hand-written node.
+    pub fn start(&self, command: &mut Command, founds: bool) -> Result<(), Failure> {
+        serve(command, &self.config);
+        if founds && guards_its_directory(&self.program) {
+            command.arg(NEW_CLUSTER);
+        }
         // In a process group of its own, the node does not get the terminal's Ctrl-C.
-        let mut child = spawn(serve(command, &self.config).process_group(0))?;
+        let mut child = spawn(command.process_group(0))?;
         let path = self.pid_file();
         if let Err(error) = fs::write(&path, format!("{}\n", child.id())) {
             drop(Process { child, ended: None });

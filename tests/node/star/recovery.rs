@@ -60,7 +60,7 @@ fn no_fix_empties_the_secondary_of_a_founder_that_lost_its_disk() {
     b.assert_holds(0..10);
     a.kill_all();
     a.erase(1);
-    a.start_all();
+    a.found_again();
     a.finalize();
     let advice = ["lost its disks", "keep the secondaries' data"];
     fails(a.apply_command(&[&b]), &advice);

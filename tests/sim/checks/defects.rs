@@ -16,7 +16,4 @@ rules! {
     /// With damage to a second node, the run ends and is counted.
     LEFT_BEHIND = "concepts/guarantees.md":
         "A node of a promoted cluster that needs `star rejoin` does not vote";
-    /// Such a node is emptied again.
-    JOINED_FOREIGN = "concepts/guarantees.md":
-        "An empty node joins another cluster with the same `cluster.id`";
 }

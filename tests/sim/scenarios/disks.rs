@@ -8,7 +8,6 @@
 use super::election::electing;
 use super::{FIRST, LEADER, SECOND, Traced, world};
 use crate::checks::checker::Checker;
-use crate::checks::defects;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::disk::Disk;
 use crate::runs::report::Report;
@@ -63,7 +62,11 @@ impl World {
     pub fn exchange_disk(&mut self, node: usize) -> Checked {
         let at = &self.nodes[node];
         let able = at.process.is_some() && !at.harm.is_harmed();
-        if !able || !self.budget_allows(node) {
+        // With so few copies one node is its cluster's majority, and rightly takes in a blank one.
+        let set = self.set_of(node);
+        let has_few = set.len() <= 2 || !self.sites[at.site].rosters.is_empty();
+        let is_blank = |it: &usize| self.nodes[*it].standing.membership.is_none();
+        if !able || !self.budget_allows(node) || has_few && set.iter().any(is_blank) {
             return Ok(());
         }
         self.report.count("foreign_disk", 1);
@@ -89,31 +92,14 @@ impl World {
             return Ok(());
         };
         own.0.heal(&self.options.disk);
-        // A blank node may have joined the other set. Its operator empties it again, as
-        // `docs/operating/replace.md` says.
         let foreign = self.nodes[node].standing.membership.cluster;
-        for other in 0..self.nodes.len() {
-            let at = &self.nodes[other];
-            let has_joined = !at.is_stranger && at.standing.membership.cluster == foreign;
-            if defects::JOINED_FOREIGN.covers(has_joined) {
-                self.empty_again(other)?;
-            }
-        }
+        let mut others = self.nodes.iter().filter(|it| !it.is_stranger);
+        let joined = others.find(|it| it.standing.membership.cluster == foreign);
+        let joined = joined.map(|it| it.id);
+        ensure(joined.is_none(), Name::Stuck, || {
+            format!("{joined:?} has joined the cluster of a foreign disk")
+        })?;
         self.put_own_disk(node, own)
-    }
-
-    /// A mirror is no longer blank: it copies blocks without meeting its own cluster.
-    fn empty_again(&mut self, node: usize) -> Checked {
-        let at = &mut self.nodes[node];
-        at.standing = known_disks::blank(node_index(at.id), at.run);
-        if at.blank {
-            return Ok(());
-        }
-        if at.process.is_some() {
-            self.crash_node(node, false);
-        }
-        self.wipe(node);
-        self.start_node(node)
     }
 
     /// Replaces the third node's disk and waits for it to catch up. Returns the old disk.

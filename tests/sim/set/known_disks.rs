@@ -134,15 +134,17 @@ impl World {
         panic!("nodes {one} and {two} never agree on their disks");
     }
 
-    /// Whether `node` would let a blank disk replace that of `peer`.
+    /// Whether `node` would let a blank disk replace that of `peer`. Outside of disasters an
+    /// operator orders each replacement at once, but never at a node with a foreign disk.
     fn takes_blank(&self, node: usize, peer: usize) -> bool {
         let at = &self.nodes[node];
-        !self.is_disaster
+        !self.is_disaster && !at.is_stranger
             || at.process.as_ref().is_some_and(|process| {
-                let nodes = Vec::from_iter(self.nodes.iter().map(|it| it.id));
+                let machines = self.sites[at.site].machines.len();
+                let nodes = Vec::from_iter((0..machines).map(node_id));
                 let log = process.shard.status(at.time(self.now_us));
                 runs_without(
-                    node_id(peer),
+                    self.nodes[peer].id,
                     &at.standing,
                     &nodes,
                     &self.reached_by(node),
@@ -159,7 +161,7 @@ impl World {
             .iter()
             .flat_map(|it| &it.connections);
         let peers = connections.filter_map(|it| Some(self.net.end(*it)?.1));
-        peers.chain([node]).map(node_id).collect()
+        peers.chain([node]).map(|it| self.nodes[it].id).collect()
     }
 
     pub fn store_standing(&mut self, node: usize, standing: Standing) -> Checked {

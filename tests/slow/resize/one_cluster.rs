@@ -14,7 +14,7 @@ fn an_erased_removed_node_acknowledges_nothing_to_a_client_that_sees_the_cluster
     rig.add(1);
     assert!(rig.resize(&[2], 1).contains("no present node stays"));
     rig.cluster.erase(1);
-    rig.cluster.start_node(1);
+    rig.cluster.start_node_with(1, "serve --new-cluster");
     wait_until("it founds", || rig.cluster.leads(1, 0));
 
     let [old, new] = [1, 2].map(|node| rig.cluster.address(node));

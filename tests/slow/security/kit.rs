@@ -181,7 +181,11 @@ impl Site {
 
     pub fn start(&self, plan: &Plan) -> Node {
         let mut command = self.command(&format!("serve --config {}", self.configure(plan)));
-        command.stderr(File::create(self.file(&(plan.name() + ".log"))).unwrap());
+        let log = self.file(&(plan.name() + ".log"));
+        if !log.exists() {
+            crate::support::found_if_empty(&mut command);
+        }
+        command.stderr(File::create(log).unwrap());
         Node::spawn(command, &plan.address)
     }
 

@@ -430,8 +430,8 @@ fn link_local_addresses_with_a_zone_work_with_tls() {
             let numbered = plan.address.replace("127.0.0.1", "[fe80::1%1]");
             (plan.address, plan.admin) = (zoned(&plan.address), zoned(&plan.admin));
             plan.members = plan.members.iter().map(|it| zoned(it)).collect();
-            let serve = site.command(&format!("serve --config {}", site.configure(plan)));
-            Node::spawn(serve, &numbered)
+            let words = format!("serve --new-cluster --config {}", site.configure(plan));
+            Node::spawn(site.command(&words), &numbered)
         });
         let flags = format!("--ca-file ca.pem --node {}", plans[0].address);
         site.run(&format!("status --wait 60 {flags}")).ok();

@@ -315,6 +315,7 @@ fn node(file: &file::Node, cluster: &Cluster) -> Checked<Node> {
     Ok(Node {
         id,
         data_dir: data_dir.into(),
+        allow_tmpfs: file.allow_tmpfs.unwrap_or(false),
         address: address.to_owned(),
         public_address: own.address.clone(),
         admin: admin.map(str::to_owned),

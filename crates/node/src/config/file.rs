@@ -108,6 +108,7 @@ pub(super) struct Document {
 pub(super) struct Node {
     pub(super) id: Option<Whole>,
     pub(super) data_dir: Option<String>,
+    pub(super) allow_tmpfs: Option<bool>,
     pub(super) address: Option<String>,
     pub(super) admin: Option<String>,
     pub(super) admin_control: Option<bool>,

@@ -32,6 +32,7 @@ macro_rules! keys {
 keys! {
     "node.id", "none", "this node, one of [[cluster.nodes]]";
     "node.data_dir", "none", "the data directory";
+    "node.allow_tmpfs", false, "whether it may lie in memory, where a reboot loses all records";
     "node.address", "its address in [[cluster.nodes]]", "host and base port to listen on";
     "node.admin", "\"off\"", "host and port of status and metrics over HTTP, or off";
     "node.admin_control", false, "whether that port accepts orders, such as pausing a link";

@@ -5,6 +5,8 @@
 //! no-copy-on-write. Read `files.rs` next.
 
 use super::disk_check::memory_file_system;
+use super::files::nearest_directory;
+use crate::config::ConfigError;
 use rustix::fs::{
     AtFlags, CWD, IFlags, StatxFlags, fstatfs, ioctl_getflags, ioctl_setflags, statx,
 };
@@ -44,14 +46,17 @@ struct Extents {
     list: [Extent; EXTENTS],
 }
 
-/// Warns once at startup if the data is on an in-memory file system.
-pub(crate) fn warn_if_in_memory(directory: &Path) {
-    if let Ok(Some(name)) = memory_file_system(directory) {
-        tracing::warn!(
-            path = %directory.display(),
-            "node.data_dir lies on {name}, which is memory: a restart of this machine loses all \
-             records, also those acknowledged at quorum; use a directory on ext4 or xfs"
-        );
+/// Refuses a data directory in memory, unless `node.allow_tmpfs` is set. It need not exist yet.
+pub fn lasting_directory(directory: &Path, allow_tmpfs: bool) -> Result<(), ConfigError> {
+    // Other checks report a directory that cannot be examined.
+    match memory_file_system(nearest_directory(directory)) {
+        Ok(Some(name)) if !allow_tmpfs => Err(ConfigError::new(
+            "node.data_dir",
+            format!("{} (on {name})", directory.display()),
+            "must lie on a disk: in memory, a restart of this machine loses all records",
+            "use a directory on ext4 or xfs; for a test, pass --set node.allow_tmpfs=true",
+        )),
+        _ => Ok(()),
     }
 }
 

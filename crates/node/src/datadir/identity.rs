@@ -402,10 +402,13 @@ pub fn exists_in(directory: &Path) -> bool {
 
 /// Whether the directory was never used: it has neither a `node.toml` nor a log.
 fn is_blank(config: &Config) -> io::Result<bool> {
-    let directory = &config.node.data_dir;
+    Ok(!has_logs(config) && !config.node.data_dir.join("node.toml").try_exists()?)
+}
+
+/// Whether the directory has the folder of any log.
+pub(crate) fn has_logs(config: &Config) -> bool {
     let mut names = config.cluster.logs().map(|log| log.to_string());
-    let has_log = names.any(|name| directory.join(name).exists());
-    Ok(!has_log && !directory.join("node.toml").try_exists()?)
+    names.any(|name| config.node.data_dir.join(name).exists())
 }
 
 /// A random number that is not 0.

@@ -25,6 +25,7 @@ use super::scan::Damage;
 use crate::atomic_file;
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::{create_directory, sync_directory};
+use crate::datadir::filesystem::lasting_directory;
 use crate::datadir::{identity, restored_from};
 use millrace_engine::shard::restored::{self, Restored};
 use millrace_engine::star::change::Planned;
@@ -104,6 +105,7 @@ pub fn restore_logs(
     let logs = backup.logs()?;
     check_same_logs(backup, config)?;
     let directory = &config.node.data_dir;
+    lasting_directory(directory, config.node.allow_tmpfs)?;
     let was_there = directory.exists();
     check_empty(directory)?;
     create_directory(directory)?;

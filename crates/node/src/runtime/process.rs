@@ -1,5 +1,6 @@
 //! The process and its machine: checks before the start, signals and resources.
 
+pub(super) mod founding;
 pub(super) mod kernel;
 pub(super) mod notify;
 pub(super) mod options;

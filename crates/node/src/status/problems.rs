@@ -98,6 +98,14 @@ problems! {
         DataGone {} => Unhealthy,
             text("{}", Message::DataGone.meaning()),
             fix("{}", Message::DataGone.fix());
+        DataInMemory { node: u32, file_system: &'static str } => Warning,
+            text("node {node} keeps its data on {file_system}, so a restart of its machine loses \
+                  all its records"),
+            fix("none for a test; else move node.data_dir to a disk, and remove node.allow_tmpfs");
+        WaitsForCluster {} => Unready,
+            text("this node has an empty data directory, and waits for a node with data"),
+            fix("for a new cluster, start each node once with `millrace serve --new-cluster`; else \
+                 mount its volume, start the other nodes, or restore a backup");
         BackupLacksStreams {} => Unhealthy,
             text("within the last day an older `millrace backup` ran, which copies only the stream \
                   `default`"),
@@ -368,7 +376,7 @@ problems! {
         NodeStopping { node: u32 } => Unhealthy,
             text("node {node} is stopping");
         NodeListedAlone { node: u32, shards: usize } => Unhealthy,
-            text("node {node} would found a second cluster if it lost its disk"),
+            text("node {node} could not find its cluster again if it lost its disk"),
             fix("in its configuration, list all nodes in [[cluster.nodes]], and set cluster.join = \
                  true and cluster.shards = {shards}");
         NodeNearlyFull { node: u32 } => Unhealthy,

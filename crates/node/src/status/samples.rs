@@ -27,6 +27,7 @@ pub(crate) fn node(report: CoreReport) -> Snapshot {
         bucket_shortage: None,
         kafka_trouble: None,
         resources: None,
+        waits_for_cluster: false,
         lost_member_list: None,
         bucket: Arc::default(),
         status: document("mesh", 1, &[]),

@@ -382,7 +382,9 @@ impl Log {
     pub fn is_unfounded(&self) -> bool {
         let is_blank = self.epoch == 0 && self.log_end == 0 && !self.open && self.failed.is_empty();
         let has_topology = self.star.as_ref().is_some_and(|it| it.version.is_some());
+        // Until its recovery ends, every log looks blank.
         self.kind.is_some()
+            && self.role != Role::Recovering
             && is_blank
             && !has_topology
             && self.roster.as_ref().is_none_or(|it| it.epoch == 0)

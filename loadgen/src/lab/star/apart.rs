@@ -12,6 +12,7 @@ use tempfile::TempDir;
 use super::{SIZE, nodes_of};
 use crate::Failure;
 use crate::lab::cluster::Cluster;
+use crate::local::config::Config;
 
 /// Restarts cluster 2 with empty data directories in a new folder in `parent`.
 pub(super) fn move_secondary(nodes: &Cluster, parent: &Path) -> Result<TempDir, Failure> {
@@ -25,6 +26,9 @@ pub(super) fn move_secondary(nodes: &Cluster, parent: &Path) -> Result<TempDir, 
             .and_then(|()| fs::create_dir(&new))
             .and_then(|()| symlink(&new, old))
             .map_err(Failure::failed)?;
+        let mut config = Config::read(&nodes.config_file(node))?;
+        config.set("node.allow_tmpfs", true);
+        config.write(&nodes.config_file(node))?;
         nodes.start(node)?;
     }
     Ok(folder)

@@ -13,11 +13,10 @@ use crate::scenarios::Traced;
 type Ran = Result<Report, Verdict>;
 
 /// This list may only shrink.
-const PINNED: [(Rule, Script, u64); 4] = [
+const PINNED: [(Rule, Script, u64); 3] = [
     (defects::LAST_BATCH_TRIMMED, reader_at_the_log_start, 0),
     (defects::READER_OF_THE_LOSER, reader_of_the_loser, 0),
     (defects::LEFT_BEHIND, left_behind_and_a_lost_disk, 0),
-    (defects::JOINED_FOREIGN, blank_node_meets_a_stranger, 0),
 ];
 
 #[test]
@@ -77,6 +76,12 @@ fn left_behind_and_a_lost_disk(seed: u64, trace: Traced) -> Ran {
     it.world.start_machines(2..4)?;
     it.await_acks(B)?;
     it.finish()
+}
+
+#[test]
+fn a_blank_node_does_not_join_the_cluster_of_a_foreign_disk() {
+    let report = run(blank_node_meets_a_stranger, 0, 0).0;
+    assert_eq!(report.err(), None);
 }
 
 fn blank_node_meets_a_stranger(seed: u64, trace: Traced) -> Ran {

@@ -226,6 +226,7 @@ impl Store {
         fs::write(&config, text).expect("the configuration is written");
         let mut command = millrace();
         command.args(["serve", "--config"]).arg(config);
+        crate::support::found_if_empty(&mut command);
         command
     }
 

@@ -12,6 +12,7 @@
 use crate::config::{Config, Kind, NodeList};
 use crate::datadir::{identity, members};
 use crate::security::Security;
+use crate::status::problems::Problem;
 use crate::status_json;
 use millrace_engine::membership;
 use millrace_engine::shard::status::Refused;
@@ -54,6 +55,8 @@ pub(crate) struct Members {
     is_shut_out: AtomicBool,
     /// Whether a peer has shown this blank node a list with another disk for it.
     is_awaited: AtomicBool,
+    /// Whether this node may found a cluster with other blank nodes (`process/founding.rs`).
+    may_found: bool,
 }
 
 #[derive(Debug, Default)]
@@ -132,11 +135,15 @@ impl Members {
     pub(crate) fn new(
         config: &Config,
         finalized: Capabilities,
+        may_found: bool,
         security: Arc<Security>,
     ) -> Members {
         let standing = identity::standing(config).expect("it was read at the start");
         if standing.is_lost() {
             tracing::warn!("{}", identity::lost_list(config));
+        }
+        if !may_found {
+            tracing::warn!("{}", Problem::WaitsForCluster {});
         }
         security
             .grants()
@@ -148,6 +155,7 @@ impl Members {
             required: AtomicU64::new(finalized.bits()),
             started_blank: standing.is_new,
             is_awaited: AtomicBool::new(false),
+            may_found,
             is_shut_out: AtomicBool::new(standing.is_shut_out),
             standing: Mutex::new(Arc::new(standing)),
             writing: Mutex::new(()),
@@ -206,8 +214,15 @@ impl Members {
         self.standing().membership.is_resized() && 2 * up.count() <= nodes.len()
     }
 
-    /// Whether this node must not found a cluster with the peer that has `said` this, because its
-    /// own cluster has shown itself. That cluster may not accept the blank disk for a long time.
+    /// Whether this node is blank, and can only join a cluster that exists.
+    pub(crate) fn waits_for_cluster(&self) -> bool {
+        let own = self.standing();
+        !self.may_found && own.is_new && own.membership.is_none()
+    }
+
+    /// Whether this node must not found a cluster with the peer that has `said` this. Either it was
+    /// started without `--new-cluster`, or its own cluster has shown itself. That cluster may not
+    /// accept the blank disk for a long time.
     pub(crate) fn would_found_again(&self, said: &Disks) -> bool {
         let own = self.standing();
         if !own.is_new || !own.membership.is_none() {
@@ -219,7 +234,8 @@ impl Members {
             // This closes the connections with other blank nodes.
             self.changes.fetch_add(1, Ordering::SeqCst);
         }
-        said.cluster == 0 && self.is_awaited.load(Ordering::SeqCst)
+        let lacks_flag = !self.may_found && said.is_new != 0;
+        said.cluster == 0 && (lacks_flag || self.is_awaited.load(Ordering::SeqCst))
     }
 
     /// The fingerprint for a Hello. One that has a list leaves the node ids to that list.

@@ -48,6 +48,7 @@ pub(crate) fn snapshot(node: &Node) -> Snapshot {
         old_backup_at: *node.old_backup_at.read(),
         bucket_shortage: *node.bucket.shortage.read(),
         kafka_trouble: node.kafka.trouble.lock().ok().and_then(|it| it.clone()),
+        waits_for_cluster: node.members.waits_for_cluster(),
         lost_member_list: is_lost.then(|| identity::lost_list(&node.config)),
     };
     snapshot.status.bucket = (*snapshot.bucket).as_ref().map(|bucket| bucket.status());

@@ -6,6 +6,8 @@ use crate::datadir::identity;
 /// Options that only the command line sets.
 #[derive(Clone, Debug, Default)]
 pub struct ServeOptions {
+    /// This is the first start of a new cluster.
+    pub new_cluster: bool,
     /// This node's disk is blank because it is new, not because it was lost.
     pub new_member: bool,
     /// In a resized cluster, that holds only for these shards.

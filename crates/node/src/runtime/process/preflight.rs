@@ -6,7 +6,9 @@
 mod logs;
 mod space;
 
+pub use super::founding::needs_flag as needs_first_start;
 pub use crate::datadir::files::nearest_directory;
+pub use crate::datadir::filesystem::lasting_directory;
 pub use logs::{few_producers, stored_members, usable_files};
 pub use space::{few_descriptors, space};
 
@@ -446,8 +448,7 @@ pub(crate) fn warn(config: &Config, listens: &[SocketAddr]) {
     {
         tracing::warn!("{}", buffers.text);
     }
-    let has_log = |log: LogId| directory.join(log.to_string()).exists();
-    if config.cluster.is_alone() && !config.cluster.logs().any(has_log) {
+    if config.cluster.is_alone() && !identity::has_logs(config) {
         let message = Message::EmptyLog;
         let (id, fix) = (message.name(), message.fix());
         let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.clone());

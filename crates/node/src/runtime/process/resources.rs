@@ -4,6 +4,7 @@
 //! refuses appends if the disk is full or no descriptor is left for its next segment. `status.rs`
 //! shows the numbers, and the folders that the node has made in `salvaged/`.
 
+use crate::datadir::disk_check::memory_file_system;
 use crate::datadir::kept::{self, Folder};
 use crate::datadir::restored_from;
 use crate::status::Resources;
@@ -133,6 +134,7 @@ fn measure(directory: &Path) -> io::Result<Resources> {
         open_files: open_files()?,
         open_files_limit: getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX),
         data_gone: false,
+        in_memory: memory_file_system(directory)?,
     })
 }
 

@@ -186,6 +186,16 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
     found
 }
 
+/// The note that no other node or cluster has the records. That is a choice, and so no problem.
+pub fn one_copy(cluster: &Cluster) -> Option<&'static str> {
+    let status = cluster.newest().filter(|it| !it.waits_to_join())?;
+    let is_mirrored = status.star.as_ref().is_some_and(|it| it.clusters.len() > 1);
+    let is_alone = |log| redundancy::holders(status, log).is_some_and(|it| it.len() == 1);
+    let has_one = cluster.members.len() == 1 || status.shards.iter().any(is_alone);
+    (has_one && !is_mirrored)
+        .then_some("records have one copy, so a lost disk loses them; add nodes, or make backups")
+}
+
 /// Compares the tokens of two nodes that should have the same.
 pub fn other_tokens(own: &Status, other: &Status) -> Option<Problem> {
     let (here, there) = (own.security.as_ref()?, other.security.as_ref()?);

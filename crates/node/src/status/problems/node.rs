@@ -53,6 +53,9 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     if snapshot.status.is_shut_out() {
         found.push(Problem::ShutOut {});
     }
+    if snapshot.waits_for_cluster {
+        found.push(Problem::WaitsForCluster {});
+    }
     if let Some(why) = security.as_ref().and_then(Security::lockout).cloned() {
         found.push(Problem::ClientsLockedOut { why });
     }
@@ -79,6 +82,10 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     }
     if snapshot.resources.is_some_and(|it| it.data_gone) {
         found.push(Problem::DataGone {});
+    }
+    if let Some(file_system) = snapshot.resources.and_then(|it| it.in_memory) {
+        let node = snapshot.status.node;
+        found.push(Problem::DataInMemory { node, file_system });
     }
     if let Some(security) = security {
         security_files(&mut found, security);
