@@ -79,7 +79,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "The disk of {{ $labels.instance }} is full"
-          description: "The node refuses appends, and takes no more from its leaders. It goes on by itself once there is room."
+          description: "The node refuses appends, first those of the largest streams without a limit; `millrace status` names them. It goes on by itself once there is room."
 
       - alert: MillraceLogNearLimit
         expr: millrace_shard_record_bytes / millrace_shard_limit_bytes >= 0.8

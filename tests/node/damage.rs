@@ -80,6 +80,46 @@ fn a_damaged_log_stays_closed_and_the_others_go_on() {
     );
 }
 
+/// No read meets this damage, and the start checks only the end of the log.
+#[test]
+fn the_scrub_finds_damage_on_a_single_node_and_appends_go_on() {
+    let place = Place::new();
+    let config = config(&place);
+    let node = Node::start(&config, &place.address());
+    let run = |words: &str| {
+        let mut command = place.operator();
+        command.args(words.split(' '));
+        command.args(["--node", &place.address()]);
+        let output = finish(command);
+        (output.status.code(), text(&output.stdout))
+    };
+    fill(&node, &place, 2);
+    let (code, said) = run("scrub --now");
+    assert!(code == Some(0) && said.contains("0 damaged"), "{said}");
+
+    let oldest = segments(&place).swap_remove(0);
+    let sound = fs::read(&oldest).expect("readable");
+    let at = FIRST_BLOCK + 500_000;
+    let write = |byte: u8| {
+        let file = fs::File::options().write(true).open(&oldest).unwrap();
+        file.write_all_at(&[byte], at).unwrap();
+        file.sync_all().unwrap();
+    };
+    write(!sound[at as usize]);
+    let (code, said) = run("scrub --now");
+    assert!(code == Some(1) && said.contains("DAMAGED"), "{said}");
+    let (code, said) = run("status");
+    assert!(
+        code == Some(1) && said.contains("salvage --log 7-0"),
+        "{said}"
+    );
+    assert!(append(&node, "0", "later").status.success());
+
+    write(sound[at as usize]);
+    assert_eq!(run("scrub --now").0, Some(0));
+    assert!(read(&node, "0").ends_with("later\n"));
+}
+
 /// Starts a node again, with more arguments.
 fn start(place: &Place, config: &Path, more: &[&str]) -> Node {
     let mut command = millrace();

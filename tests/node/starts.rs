@@ -1,12 +1,13 @@
 //! Starting and stopping a node process: every stop signal, and systemd notification.
 
+use crate::support::http::get;
 use crate::support::{Cluster, Node, PATIENCE, Place, millrace, text, wait_until};
 use std::net::TcpStream;
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 fn serve(place: &Place) -> Command {
     let mut command = millrace();
@@ -62,6 +63,48 @@ fn a_hangup_leaves_the_node_running() {
         assert_eq!(single.status(1)["stopping"], false);
         single.stop(1);
     }
+}
+
+#[test]
+fn a_node_is_not_ready_while_a_stream_recovers() {
+    let settings = "log = { segment_bytes = 1048576, max_block_bytes = 65536 }";
+    let mut single = Cluster::new(1).shards(1).pool(1).with(settings).started();
+    single.wait_until_equal();
+    single.create("orders", 1);
+    single.fill_mib("orders", 60);
+    for _ in 0..3 {
+        single.kill(1);
+        single.start_node(1);
+        wait_until("the admin port is open", || {
+            TcpStream::connect(single.admin(1)).is_ok()
+        });
+        let until = Instant::now() + PATIENCE;
+        while get(&single, 1, "/readyz").0 != 200 {
+            assert!(Instant::now() < until, "the node is never ready");
+        }
+        for log in single.logs(1) {
+            assert_eq!(log["role"], "leader", "{log}");
+        }
+    }
+}
+
+/// A rolling restart must not take a node that has heard no leader for a whole one.
+#[test]
+fn a_restarted_follower_is_ready_only_with_its_leaders_records() {
+    let mut set = Cluster::new(3).shards(1).started();
+    set.append(0..10);
+    set.stop_all();
+    set.start_node(3);
+    wait_until("its logs are recovered", || {
+        let logs = set.logs(3);
+        !logs.is_empty() && logs.iter().all(|it| it["role"] != "recovering")
+    });
+    assert_eq!(get(&set, 3, "/readyz").0, 503);
+    (1..=2).for_each(|node| set.start_node(node));
+    wait_until("all are ready", || {
+        set.ids().all(|node| get(&set, node, "/readyz").0 == 200)
+    });
+    assert_eq!(set.logs(3)[0]["committed_offset"], 10);
 }
 
 #[test]

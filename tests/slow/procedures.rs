@@ -343,8 +343,6 @@ fn two_nodes_trim_alike_and_one_that_was_away_follows() {
 
 #[test]
 fn scrub_now_fails_for_a_log_that_it_did_not_read() {
-    let single = Cluster::start(1);
-    fails(single.command("scrub --now"), &["no other node holds"]);
     let mut set = Cluster::start(3);
     succeeds(set.command("scrub --now"));
     set.stop(3);

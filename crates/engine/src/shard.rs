@@ -322,9 +322,9 @@ impl ReplicatedLog {
         self.cx.replica.can_promote(to, &View(&self.cx.log))
     }
 
-    /// Whether this node scrubs the log: it is open, and other members can supply repairs.
+    /// Whether this node scrubs the log: it is open, and has a copy here.
     pub fn can_scrub(&self) -> bool {
-        self.cx.log.repairs() && self.failed.is_empty() && self.role() != Role::Idle
+        self.failed.is_empty() && self.role() != Role::Idle
     }
 
     /// The state of the log, for operators.
@@ -390,11 +390,12 @@ impl ReplicatedLog {
     }
 
     fn size(&self, now: Time) -> Size {
-        let log = &self.cx.log;
+        let (log, retention) = (&self.cx.log, self.cx.config.wal.retention);
         Size {
             record_bytes: log.record_bytes(),
             bookkeeping_bytes: log.bookkeeping_bytes(),
-            refuse_bytes: self.cx.config.wal.retention.refuse_bytes,
+            refuse_bytes: retention.refuse_bytes,
+            has_limit: self.trimming.has_limit(&self.cx),
             unpacked_segments: log.unpacked_segments() as u64,
             since_packing_wait_us: log.waited_for_packing_at().map(|at| now.since_us(at)),
             is_sparse: log.is_sparse(),

@@ -15,6 +15,7 @@ pub mod lag;
 pub mod problems;
 #[cfg(test)]
 pub(crate) mod samples;
+mod start;
 
 pub use behind::Behind;
 pub use bucket::{
@@ -27,6 +28,7 @@ pub use millrace_engine::shard::status::{
     Counters, Following, LinkStatus, LinkView, LogStatus, Role,
 };
 use millrace_wire::capability::Capabilities;
+pub use start::Start;
 
 use crate::init::{Invitation, Purpose};
 use crate::security::Security;
@@ -108,6 +110,10 @@ pub struct Snapshot {
     pub resources: Option<Resources>,
     /// The bucket, if the node has one.
     pub bucket: Arc<Option<BucketReport>>,
+    /// The logs that get no new file, because the last space is kept for other streams.
+    pub withheld: Vec<LogId>,
+    /// The data directory was empty when the process started.
+    pub started_blank: bool,
     /// The node is blank, and was started without `--new-cluster`.
     pub waits_for_cluster: bool,
     /// Why the node has no member list, and the fix; `None` if it has one.
@@ -142,6 +148,15 @@ impl Snapshot {
         let problems = self.status.problems.iter().flatten();
         let chosen = problems.filter(|problem| problem.severity == severity);
         chosen.map(ToString::to_string).collect()
+    }
+
+    /// Why the node should get no clients; empty if it is ready.
+    pub fn unready(&self) -> Vec<String> {
+        let lines = self.lines(Severity::Unready);
+        if lines.is_empty() {
+            return Vec::from_iter(start::waits_for(self));
+        }
+        lines
     }
 }
 
@@ -223,6 +238,8 @@ pub struct ShardUsage {
     pub cpu_ns: u64,
     /// How far this node is behind the log's leader.
     pub behind: Behind,
+    /// Whether it has caught up since the node started.
+    pub start: Start,
     /// From handing a write to the disk to its completion.
     pub disk_writes: Buckets,
     /// When it last answered a client `Overloaded`.

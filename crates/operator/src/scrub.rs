@@ -81,7 +81,8 @@ fn await_pass(
 
 fn await_repair(survey: &Survey, address: &str, said_at: &mut Duration) -> Next<Vec<Log>> {
     let logs = survey.node(address)?.status.shards;
-    if !logs.iter().any(is_damaged) || survey.elapsed > REPAIR {
+    let awaits_repair = |log: &Log| is_damaged(log) && !log.damage.beyond_repair;
+    if !logs.iter().any(awaits_repair) || survey.elapsed > REPAIR {
         return Ok(Step::Done(logs));
     }
     Ok(wait(survey, logs.into_iter().filter(is_damaged), said_at))
@@ -131,9 +132,7 @@ fn line(log: &Log) -> String {
     } else if log.role == Role::Idle {
         parts.push("this node holds no copy".to_owned());
     } else if !damage.scrubbed {
-        let text =
-            "not scrubbed: no other node holds it (`millrace salvage` checks a stopped node)";
-        parts.push(text.to_owned());
+        parts.push("not scrubbed by this node's version".to_owned());
     }
     if let Some(pass) = damage.running {
         let (read, all) = (pass.bytes, pass.total_bytes.unwrap_or(damage.bytes));
@@ -156,6 +155,7 @@ fn line(log: &Log) -> String {
         counters.damage_found, counters.blocks_repaired, counters.rewritten,
     ));
     let why = match damage.waits_for.as_str() {
+        _ if damage.beyond_repair => "no other node holds them; see `millrace status`",
         "" => "being looked into",
         waits_for => waits_for,
     };

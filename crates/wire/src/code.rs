@@ -126,7 +126,7 @@ codes! {
         "the log is closed until restart: its disk failed, or its data is damaged",
         "run `millrace status` on that node for the cause and the fix";
     NoSpace 19 Later
-        "the disk is full",
+        "the disk is full, or keeps its last space for other streams",
         "free space, lower a limit with `millrace stream set` (`millrace stream list` has the \
          sizes), or let a marked cursor pass the oldest segment";
     Unknown 20 UnknownOutcome

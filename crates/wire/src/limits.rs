@@ -86,6 +86,14 @@ pub const CONTROL_ROOM: u64 = 16 * DISK_ALIGNMENT as u64;
 /// Bytes of the file system left free for new checkpoints, directory entries and the operator.
 pub const SPACE_RESERVE: u64 = 4 << 20;
 
+/// The largest stream without a limit leaves one part in so many of a node's space to the other
+/// streams. Beyond that its appends get `NoSpace`.
+pub const HEADROOM_PART: u64 = 20;
+/// The least headroom, in segments: a shard's first record alone takes three files.
+pub const HEADROOM_SEGMENTS: u64 = 16;
+/// The most headroom, as a part of the node's space, so that a small disk stays useful.
+pub const HEADROOM_PART_MAX: u64 = 4;
+
 /// Default for `batch_timeout_ms`: how long the oldest append of the open block may wait while
 /// earlier blocks are in flight.
 pub const BATCH_TIMEOUT_MS: u64 = 10;

@@ -202,7 +202,7 @@ messages! {
         "none if the old disk is lost; if it was only unmounted, do not put it back: the other \
          nodes now refuse it";
     DamageFound 33 Error
-        "damaged data found on this node's disk; repairing it from other nodes",
+        "damaged data found on this node's disk; other nodes repair it, if they hold the log",
         "none if it happens once; if it repeats, replace the device";
     DamageRepaired 34 Info
         "damaged blocks were repaired and verified",

@@ -2,7 +2,8 @@
 //!
 //! `wal` finds the damage and accepts only replacements that it can verify. `replica` chooses the
 //! member to fetch from. This file passes requests and results between them, and reports both to
-//! operators. A log without other members cannot be repaired, so damage closes it.
+//! operators. A log without other members cannot be repaired, so a read that meets damage closes
+//! it. The scrub only reports such damage.
 //!
 //! In a replicated log only the read that meets the damage fails. Unverified data is never served.
 
@@ -154,7 +155,7 @@ impl Repair {
     /// The known damage and the progress of the scrub.
     pub fn status(cx: &Context, now: Time, is_scrubbed: bool) -> DamageView {
         let [running, last] = cx.log.scrubs();
-        let ranges = cx.log.faulty().into_iter();
+        let ranges = cx.log.faulty().into_iter().chain(cx.log.beyond_repair());
         let view = |report: ScrubReport, since: Time, until: Time| ScrubView {
             since_us: now.since_us(since),
             lasted_us: until.since_us(report.began),
@@ -169,6 +170,7 @@ impl Repair {
                 .collect(),
             waits_for: cx.replica.repair_status(),
             is_scrubbed,
+            is_beyond_repair: !cx.log.repairs() && cx.log.beyond_repair().next().is_some(),
             running: running.map(|report| view(report, report.began, now)),
             last: last.map(|report| view(report, report.ended, report.ended)),
             bytes: cx.log.bytes(),

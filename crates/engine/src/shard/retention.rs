@@ -166,6 +166,20 @@ impl Trimming {
         (retention, retention.trim_bytes.map(bookkeeping_allowance))
     }
 
+    /// Whether a limit is set. It counts at once, although trims wait until it is committed.
+    pub fn has_limit(&self, cx: &Context) -> bool {
+        let retention = match cx.log.tag().and_then(|it| it.label.as_ref()) {
+            Some(label) => retention_of(label, cx),
+            None => self.current(cx).0,
+        };
+        let limits = [
+            retention.trim_bytes,
+            retention.refuse_bytes,
+            retention.age_us,
+        ];
+        limits.iter().any(Option::is_some)
+    }
+
     /// Trims what is due, or `urgent` by [`point_ahead_of`]. Returns whether the replica has a new
     /// ticket to act on.
     pub fn advance(&mut self, cx: &mut Context, now: Time, urgent: Option<BlockNo>) -> bool {

@@ -144,6 +144,8 @@ pub struct Size {
     pub bookkeeping_bytes: u64,
     /// With `hard` retention, the `record_bytes` at which this node refuses appends as leader.
     pub refuse_bytes: Option<u64>,
+    /// Whether a limit on its size or age is set.
+    pub has_limit: bool,
     /// Sealed segments that wait to be packed.
     pub unpacked_segments: u64,
     /// Time since blocks last waited for their file because packing was behind.
@@ -159,8 +161,10 @@ pub struct DamageView {
     pub ranges: Vec<(BlockNo, BlockNo, u64)>,
     /// What their repair waits for, in a few words.
     pub waits_for: String,
-    /// Whether the log is scrubbed: it is open and has other members.
+    /// Whether the log is scrubbed: it is open, and has a copy here.
     pub is_scrubbed: bool,
+    /// Whether it is damaged, and no other voter can supply the blocks.
+    pub is_beyond_repair: bool,
     /// The pass under way.
     pub running: Option<ScrubView>,
     /// The last pass that ended since the start.

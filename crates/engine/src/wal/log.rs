@@ -469,7 +469,6 @@ impl Log {
                 if recovered.end_offset > recovered.log_start.offset {
                     files.note_load();
                 }
-                self.scrub.plan(files.disk.clock(), &files.config);
                 self.created = (recovered.history != ReplicaHistory::Blank).then_some(SaveId(0));
                 files.disk.say(Output::Recovered(recovered));
             }
@@ -532,7 +531,6 @@ impl Log {
     pub fn save(&mut self, change: impl FnOnce(&mut Checkpoint)) -> SaveId {
         assert!(self.is_closed() || !self.is_blank(), "it has a checkpoint");
         let id = self.files.save(change);
-        self.scrub.plan(self.files.disk.clock(), &self.files.config);
         if self.checkpoint().history == History::Whole {
             // The replica has caught up, so no block is missing, even if the log is now shorter.
             self.files.damage.set_missing(None);
@@ -1219,9 +1217,9 @@ impl Log {
         self.files.config.is_resized = true;
     }
 
-    /// Starts a pass of the scrub. False if the log is not open, or has no other member.
+    /// Starts a pass of the scrub. False if the log is not open.
     pub fn scrub(&mut self, now: Time) -> bool {
-        let scrubs = self.files.config.repairs && self.state == State::Open && !self.is_blank();
+        let scrubs = self.state == State::Open && !self.is_blank();
         if scrubs {
             self.scrub.start_pass(now, BlockNo(0)..self.durable_end());
         }
@@ -1299,6 +1297,12 @@ impl Log {
     pub fn damaged_blocks(&self) -> u64 {
         let ranges = self.faulty();
         ranges.iter().map(|((from, end), _)| end.0 - from.0).sum()
+    }
+
+    /// The damaged blocks that the scrub has found while no other voter could supply them.
+    pub fn beyond_repair(&self) -> impl Iterator<Item = (Range, Time)> {
+        let found = self.scrub.beyond_repair(self.log_start().block);
+        found.map(|(block, since)| ((block, block.next()), since))
     }
 
     /// Ranges of damaged blocks, first and end, each with the time when it was found.

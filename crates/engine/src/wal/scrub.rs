@@ -1,4 +1,4 @@
-//! Finds and repairs damage in a replicated log by walking whole segments.
+//! Finds and repairs damage in a log by walking whole segments.
 //!
 //! A *pass* reads the committed blocks that the log had when the pass began, at a limited rate, and
 //! then both copies of the checkpoint. After a restart it goes on where the summary says. A
@@ -10,6 +10,9 @@
 //!
 //! Only the first damaged block of a segment is known. The bytes after it prove nothing, because a
 //! record may contain what looks like a block.
+//!
+//! A log without other voters cannot be repaired. Its damage is only reported, so appends and reads
+//! of the other blocks go on.
 
 pub(super) mod budget;
 pub(super) mod damage;
@@ -41,6 +44,7 @@ use millrace_wire::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, FIRST_SCRUB_S, SEGM
 use millrace_wire::segment::{self, SegmentHeader, file_name};
 use millrace_wire::types::{BlockNo, BufferId, Time};
 use repair::proven;
+use std::collections::BTreeMap;
 
 /// The walk of one segment.
 #[derive(Debug)]
@@ -54,6 +58,8 @@ struct Inspection {
     /// The length of the file on the disk, and that of the same bytes with their padding.
     stored_len: u64,
     padded_len: u64,
+    /// The damaged block that ended the walk, if no other voter can supply it.
+    beyond_repair: Option<Damage>,
 }
 
 #[derive(Debug)]
@@ -80,21 +86,22 @@ pub(crate) struct Scrub {
     next_pass_at: Option<Time>,
     /// The last save before the pass began to read the checkpoint.
     read_after: Option<SaveId>,
+    /// In a log without other voters: by segment, its first damaged block and when that was found.
+    beyond_repair: BTreeMap<BlockNo, (BlockNo, Time)>,
 }
 
 impl Scrub {
     pub(crate) fn new(now: Time, config: &Config) -> Scrub {
-        let mut scrub = Scrub::default();
-        scrub.plan(now, config);
-        scrub
+        let first_us = config.scrub_interval_us.min(FIRST_SCRUB_S * 1_000_000);
+        Scrub {
+            next_pass_at: (config.scrub_bytes_per_s > 0).then_some(now.plus_us(first_us)),
+            ..Scrub::default()
+        }
     }
 
-    /// Starts or ends the periodic passes, when the log gains or loses its other voters.
-    pub(crate) fn plan(&mut self, now: Time, config: &Config) {
-        let is_periodic = config.repairs && config.scrub_bytes_per_s > 0;
-        let first_us = config.scrub_interval_us.min(FIRST_SCRUB_S * 1_000_000);
-        let next = self.next_pass_at.unwrap_or(now.plus_us(first_us));
-        self.next_pass_at = is_periodic.then_some(next);
+    /// The damaged blocks from `start` on that no other voter can supply.
+    pub(crate) fn beyond_repair(&self, start: BlockNo) -> impl Iterator<Item = (BlockNo, Time)> {
+        self.beyond_repair.range(start..).map(|(_, found)| *found)
     }
 
     pub(crate) fn start_pass(&mut self, now: Time, blocks: Range<BlockNo>) {
@@ -120,7 +127,7 @@ impl Scrub {
     pub(crate) fn resume(&mut self, unread: Range<BlockNo>, files: &Files) {
         let (config, now) = (&files.config, files.disk.clock());
         let unread = unread.start..unread.end.min(files.writer.durable_end());
-        if config.repairs && config.scrub_bytes_per_s > 0 && !unread.is_empty() {
+        if config.scrub_bytes_per_s > 0 && !unread.is_empty() {
             self.next_pass_at = Some(now.plus_us(config.scrub_interval_us));
             self.start_pass(now, unread);
         }
@@ -242,6 +249,16 @@ impl Scrub {
             if inspection.is_paced {
                 *next = inspection.end;
             }
+            let base = inspection.segment.base_block;
+            let known = self.beyond_repair.remove(&base);
+            if let Some(damage) = inspection.beyond_repair.take() {
+                let since = known.map_or(files.disk.clock(), |(_, since)| since);
+                self.beyond_repair.insert(base, (damage.from, since));
+                if known.is_none() {
+                    report.found += 1;
+                    files.disk.say(Output::Health(Health::Damaged(damage)));
+                }
+            }
             self.inspection = None;
             files.save_damage();
         }
@@ -338,6 +355,7 @@ impl Inspection {
             walk: Walk::new(&one.header, one.place()),
             end: files.segments.end_of(base).min(most),
             stage: Stage::Header,
+            beyond_repair: None,
             is_paced,
             stored_len: one.least_len(),
             padded_len: match one.packed_len {
@@ -369,14 +387,19 @@ impl Inspection {
                 Stage::Locate(search) => {
                     search.run(&mut files.reader, buffers)?;
                     let (from, marks) = (walk.tail.next, search.marks().to_vec());
+                    let damage = Damage {
+                        file: file_name(base),
+                        position: walk.position,
+                        from,
+                        end: from.next(),
+                    };
+                    if !files.config.repairs && self.is_paced {
+                        self.beyond_repair = Some(damage);
+                        return Some(());
+                    }
                     if files.damage.site(from).is_none() {
                         *found += 1;
-                        files.disk.say(Output::Health(Health::Damaged(Damage {
-                            file: file_name(base),
-                            position: walk.position,
-                            from,
-                            end: from.next(),
-                        })));
+                        files.disk.say(Output::Health(Health::Damaged(damage)));
                     }
                     let site = Some(Site { walk, marks });
                     files.damage.note(base, from, site, files.disk.clock());

@@ -150,7 +150,7 @@ async fn livez(State(desk): State<Desk>) -> Response {
 }
 
 async fn readyz(State(desk): State<Desk>) -> Response {
-    verdict(&desk.board.snapshot().lines(Severity::Unready))
+    verdict(&desk.board.snapshot().unready())
 }
 
 async fn healthz(State(desk): State<Desk>) -> Response {
@@ -312,8 +312,8 @@ async fn scrub(State(desk): State<Desk>, Path(action): Path<String>) -> Response
     match give(&desk, Wish::Scrub { read }).await {
         Err(text) => refuse(StatusCode::SERVICE_UNAVAILABLE, text.to_owned()),
         Ok(logs) if logs.is_empty() => {
-            let text = "no log of this node is scrubbed: none is open here, or no other node holds \
-                        them; fix: see `millrace status`";
+            let text =
+                "no log of this node is scrubbed: none is open here; fix: see `millrace status`";
             refuse(StatusCode::CONFLICT, text.to_owned())
         }
         Ok(logs) => {

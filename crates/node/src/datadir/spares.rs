@@ -65,6 +65,8 @@ struct State {
     next_number: u64,
     /// The directories of the logs that have asked for a whole file.
     loaded: BTreeSet<PathBuf>,
+    /// The directories of the logs whose last request was refused for the sake of other streams.
+    withheld: BTreeSet<PathBuf>,
 }
 
 impl Spares {
@@ -247,15 +249,38 @@ impl Spares {
         Ok(())
     }
 
-    /// Whether spares and free space are enough for two more segments.
-    pub(super) fn check_room_for_two(&self) -> io::Result<()> {
+    /// The bytes that logs can still get: free space and spares.
+    fn room_bytes(&self) -> io::Result<u64> {
         let free = files::available(&self.directory)?.saturating_sub(limits::SPACE_RESERVE);
         let state = self.state();
         let spares = state.dirty.len() + state.ready.len() + state.used.len();
-        if free / self.segment_bytes + (spares as u64) < 2 {
+        Ok(free + spares as u64 * self.segment_bytes)
+    }
+
+    /// Whether spares and free space are enough for two more segments.
+    pub(super) fn check_room_for_two(&self) -> io::Result<()> {
+        if self.room_bytes()? < 2 * self.segment_bytes {
             return Err(Errno::NOSPC.into());
         }
         Ok(())
+    }
+
+    /// Whether the log in `directory` gets no file although there is room for one, because less is
+    /// left than its floor. `floor_bytes` takes the room.
+    pub(crate) fn withholds(&self, directory: &Path, floor_bytes: impl Fn(u64) -> u64) -> bool {
+        let is_low = |room| (self.segment_bytes..floor_bytes(room)).contains(&room);
+        let withholds = self.room_bytes().is_ok_and(is_low);
+        if withholds {
+            self.state().withheld.insert(directory.to_owned());
+        } else {
+            self.state().withheld.remove(directory);
+        }
+        withholds
+    }
+
+    /// The last answer of [`Spares::withholds`] for this log.
+    pub(crate) fn has_withheld(&self, directory: &Path) -> bool {
+        self.state().withheld.contains(directory)
     }
 
     /// Whether a new file may be made.

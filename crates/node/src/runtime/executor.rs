@@ -11,6 +11,7 @@ use super::logs::disk::{Disk, Done};
 use super::logs::driver::Core;
 use super::logs::handoff;
 use super::logs::handoff::Inboxes;
+use super::logs::headroom::Share;
 use super::logs::memory;
 use super::logs::snapshots;
 use super::logs::summaries;
@@ -269,7 +270,8 @@ async fn carry_out_requests(core: Rc<Core>, only_names: bool) {
     let requests = core.disk.borrow().requests();
     loop {
         let request = requests.next(only_names).await;
-        let outcome = core.blocking().run(move || request.carry_out()).await;
+        let share = request.growing_log().and_then(|log| Share::of(&core, log));
+        let outcome = core.blocking().run(move || request.carry_out(share)).await;
         core.disk_finished(outcome);
     }
 }

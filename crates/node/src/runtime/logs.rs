@@ -11,6 +11,7 @@ pub(super) mod disk;
 pub(super) mod driver;
 pub(super) mod duplicate_ids;
 pub(super) mod handoff;
+pub(super) mod headroom;
 pub(super) mod lifecycle;
 pub(super) mod memory;
 pub(super) mod pulses;

@@ -142,6 +142,11 @@ problems! {
             text("log {log} forgets its producers within {} s, so a failover leaves their appends \
                   with unknown outcomes", limits::PRODUCER_MEMORY_MS / 1000),
             fix("share one producer among the tasks of a program, or append through a gateway");
+        StreamRefused { stream: String } => Unhealthy,
+            text("the disk is nearly full, so stream {stream}, which has no limit, takes no \
+                  records; the last space is kept for smaller streams and those with a limit"),
+            fix("free space, use a larger disk, or let old records go with `millrace stream set \
+                 {stream} --retention-bytes SIZE`");
         BucketBusy { budget: &'static str } => Warning about Subject::Bucket,
             text("the HTTP API refuses requests, because other clients hold all {budget}"),
             fix("let its clients make fewer requests at once");
@@ -229,6 +234,11 @@ problems! {
             text("log {log} has {blocks} damaged blocks, first block {first}, for {seconds} s{}",
                  unless_empty(": ", why, "")),
             fix("if it lasts, start the other nodes, then `millrace scrub --repair{here}`");
+        OnlyCopyDamaged { log: LogId, first: BlockNo } => Unhealthy about log,
+            text("log {log} is damaged at block {first}, and no other node holds it; a read of \
+                  that block closes the log"),
+            fix("stop the node, and replace the file that its log line `DamageFound` names with \
+                 that of a backup; else see what `millrace salvage --log {log}` can keep");
         ScrubOverdue { node: u32, seconds: u64 } => Warning,
             text("the scrub of node {node} has run for {seconds} s, longer than \
                   log.scrub_interval_s, so damage is found late"),

@@ -27,6 +27,8 @@ pub(crate) fn node(report: CoreReport) -> Snapshot {
         bucket_shortage: None,
         kafka_trouble: None,
         resources: None,
+        withheld: Vec::new(),
+        started_blank: false,
         waits_for_cluster: false,
         lost_member_list: None,
         bucket: Arc::default(),

@@ -246,8 +246,11 @@ pub struct Damage {
     pub faulty: Vec<DamagedRange>,
     /// What their repair waits for.
     pub waits_for: String,
-    /// Whether the log is scrubbed: it is open and has other members.
+    /// Whether the log is scrubbed: it is open, and has a copy on this node.
     pub scrubbed: bool,
+    /// Whether it is damaged, and no other node of the cluster holds the log.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub beyond_repair: bool,
     /// The pass in progress.
     pub running: Option<ScrubPass>,
     /// The last pass that ended since the start.

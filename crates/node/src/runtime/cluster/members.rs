@@ -214,6 +214,10 @@ impl Members {
         self.standing().membership.is_resized() && 2 * up.count() <= nodes.len()
     }
 
+    pub(crate) fn started_blank(&self) -> bool {
+        self.started_blank
+    }
+
     /// Whether this node is blank, and can only join a cluster that exists.
     pub(crate) fn waits_for_cluster(&self) -> bool {
         let own = self.standing();

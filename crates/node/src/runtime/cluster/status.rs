@@ -38,7 +38,13 @@ pub(crate) fn snapshot(node: &Node) -> Snapshot {
     let resources = resources::last();
     let bucket = node.bucket.report.read();
     let is_lost = node.members.standing().is_lost();
+    let folder = |log: &LogId| node.config.node.data_dir.join(log.to_string());
+    let full = shards.iter().filter(|it| it.is_full).map(|it| it.log);
     let mut snapshot = Snapshot {
+        withheld: full
+            .filter(|log| node.spares.has_withheld(&folder(log)))
+            .collect(),
+        started_blank: node.members.started_blank(),
         status: document(node, &shards, &cores, resources),
         shards,
         cores,
@@ -417,6 +423,7 @@ fn damage(view: &DamageView) -> json::Damage {
         faulty: view.ranges.iter().map(range).collect(),
         waits_for: view.waits_for.clone(),
         scrubbed: view.is_scrubbed,
+        beyond_repair: view.is_beyond_repair,
         running: view.running.map(pass),
         last: view.last.map(pass),
         bytes: view.bytes,

@@ -8,6 +8,7 @@
 
 mod packing;
 
+use super::headroom::Share;
 use crate::datadir::files::{Job, LogDirectory, disk_error, file_name};
 use crate::datadir::hard_links::{Change, ChangeQueue, OwnedWrite, is_linked};
 use crate::datadir::packed::{PackedCopy, Pages};
@@ -79,9 +80,21 @@ pub(crate) struct Outcome {
 }
 
 impl Request {
-    /// Runs the job, blocking the calling thread.
-    pub(crate) fn carry_out(self) -> Outcome {
-        let done = self.log_dir.carry_out(self.job, &self.spares);
+    /// The log, if the job gives it a whole new file.
+    pub(crate) fn growing_log(&self) -> Option<usize> {
+        matches!(self.job, Job::Provide { is_sparse, .. } if !is_sparse).then_some(self.log)
+    }
+
+    /// Runs the job, blocking the calling thread. `share` limits a growing log.
+    pub(crate) fn carry_out(self, share: Option<Share>) -> Outcome {
+        let segment_bytes = self.spares.segment_bytes();
+        let floor = |room| share.map_or(0, |it| it.floor_bytes(room, segment_bytes));
+        let directory = &self.log_dir.directory;
+        let done = if self.growing_log().is_some() && self.spares.withholds(directory, floor) {
+            Err(DiskError::NoSpace)
+        } else {
+            self.log_dir.carry_out(self.job, &self.spares)
+        };
         if let Some(file) = self.freed {
             self.spares.freeing.close(file);
         }

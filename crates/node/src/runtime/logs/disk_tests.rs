@@ -66,7 +66,7 @@ impl Rig {
         loop {
             let request = self.disk.requests().queue.borrow_mut().pop_front();
             if let Some(request) = request {
-                let done = self.disk.finished(request.carry_out());
+                let done = self.disk.finished(request.carry_out(None));
                 return (done.ticket, done.result);
             }
             if let Some(done) = self.disk.completed(&mut self.pool) {

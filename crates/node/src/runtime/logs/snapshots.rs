@@ -22,11 +22,11 @@ pub(crate) fn publish(core: &Core) {
     resources::watch(&core.node.config.node.data_dir);
     core.logs.clear_news();
     let statuses = core.logs.statuses(core.clock.now());
-    core.node.published[core.index].put(statuses);
     let now = Instant::now();
-    for log in 0..core.logs.count() {
-        core.usage.note_lag(log, now, &core.logs.get(log));
+    for (log, status) in statuses.iter().enumerate() {
+        core.usage.note_lag(log, now, &core.logs.get(log), status);
     }
+    core.node.published[core.index].put(statuses);
     let disk = core.disk.borrow();
     let of = |log: usize| ShardUsage {
         disk_writes: disk.writes(log),

@@ -6,7 +6,7 @@
 use super::slowest::Slowest;
 use crate::reactor::stopwatch::Stopwatch;
 use crate::runtime::net::connection::{Connection, Kind};
-use crate::status::{LinkUsage, ShardUsage};
+use crate::status::{LinkUsage, LogStatus, ShardUsage};
 use millrace_engine::shard::ReplicatedLog;
 use millrace_wire::body::Channel;
 use millrace_wire::frame::FrameHeader;
@@ -35,9 +35,17 @@ impl Usage {
     }
 
     /// Samples how far a log is behind its leader.
-    pub(super) fn note_lag(&self, log: usize, now: Instant, shard: &ReplicatedLog) {
-        let behind = &mut self.logs.borrow_mut()[log].behind;
-        behind.sample(now, shard.committed_there_and_here());
+    pub(super) fn note_lag(
+        &self,
+        log: usize,
+        now: Instant,
+        shard: &ReplicatedLog,
+        status: &LogStatus,
+    ) {
+        let usage = &mut self.logs.borrow_mut()[log];
+        let committed = shard.committed_there_and_here();
+        usage.behind.sample(now, committed);
+        usage.start.advance(status, committed);
     }
 
     /// A log has answered a client `Overloaded`.

@@ -1,13 +1,13 @@
 //! Finds the budgets that a node's clients share and that have run out.
 //!
 //! A shortage that keeps a client out makes the node unhealthy. A shortage that only makes clients
-//! retry or slows them is a warning. `node.rs` judges the disk.
+//! retry or slows them is a warning. `node.rs` judges each log's disk.
 
 use super::Problem;
 use crate::status::{LineUsage, Role, Snapshot};
 use millrace_wire::limits::{PRODUCER_MEMORY_MS, SHORTAGE_SHOWN_MS, SLOW_LINE_BYTES_PER_S};
 use millrace_wire::types::NodeId;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
@@ -34,6 +34,11 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
         {
             found.push(Problem::ProducersForgotten { log: shard.log });
         }
+    }
+    let withheld = snapshot.withheld.iter();
+    let logs = withheld.filter_map(|log| snapshot.status.log((log.origin.0, log.shard.0)));
+    for stream in BTreeSet::from_iter(logs.map(|it| it.stream_name().to_owned())) {
+        found.push(Problem::StreamRefused { stream });
     }
     if let Some((at, budget)) = snapshot.bucket_shortage
         && is_recent(at)

@@ -8,7 +8,7 @@ use crate::status::cluster::{AskedNode, Cluster, LogKey, blocked_at, commits, is
 use crate::status_json::{CauseCode, LinkState, Log, MirrorState, Role, Severity, Status, Subject};
 use millrace_engine::membership::needed_to_replace;
 use millrace_wire::limits::NEAR_LIMIT_PERCENT;
-use millrace_wire::types::{LogId, OriginId, ShardId};
+use millrace_wire::types::{BlockNo, LogId, OriginId, ShardId};
 use std::collections::BTreeMap;
 
 /// Every problem; none if all is well.
@@ -417,6 +417,12 @@ fn replica(found: &mut Vec<Problem>, member: &AskedNode, replica: &Log) {
     let status = member.status.as_ref().ok().filter(|it| it.is_set());
     if let Some(block) = status.and_then(|it| blocked_at(it, replica)) {
         found.push(Problem::DamageStopsAppends { log, node, block });
+    } else if let (true, Some(range)) =
+        (replica.damage.beyond_repair, replica.damage.faulty.first())
+    {
+        let first = BlockNo(range.from);
+        let problem = Problem::OnlyCopyDamaged { log, first }.report();
+        found.push(Problem::NodeReports { node, problem });
     } else if blocks > 0 {
         found.push(Problem::ReplicaDamaged {
             log,

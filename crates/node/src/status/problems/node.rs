@@ -59,19 +59,8 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     if let Some(why) = security.as_ref().and_then(Security::lockout).cloned() {
         found.push(Problem::ClientsLockedOut { why });
     }
-    // A rolling restart that raises the pool must not wait for logs that need its end.
-    let is_new = |it: &LogStatus| {
-        let is_added = snapshot
-            .status
-            .settings
-            .is_some_and(|all| it.log.shard.0 >= all.shards);
-        is_added
-            && snapshot
-                .status
-                .shard(it.log.shard.0)
-                .is_some_and(|it| it.is_unfounded())
-    };
-    let shards = snapshot.shards.iter().filter(|it| !is_new(it));
+    let shards = snapshot.shards.iter();
+    let shards = shards.filter(|it| !is_added_to_pool(&snapshot.status, it));
     found.extend(
         shards
             .clone()
@@ -115,6 +104,13 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
         folder: ShellWord(it.path.display().to_string()),
     }));
     found
+}
+
+/// A rolling restart that raises the pool must not wait for logs that need its end.
+pub(crate) fn is_added_to_pool(status: &Status, shard: &LogStatus) -> bool {
+    let number = shard.log.shard.0;
+    let is_in_pool = status.settings.is_some_and(|all| number >= all.shards);
+    is_in_pool && status.shard(number).is_some_and(|it| it.is_unfounded())
 }
 
 /// What slows all logs of a node alike is reported once.
@@ -312,6 +308,10 @@ fn unhealthy_log(found: &mut Vec<Problem>, status: &Status, shard: &LogStatus) {
 fn damage(status: &Status, shard: &LogStatus) -> Option<Problem> {
     let ranges = &shard.damage.ranges;
     let since_us = ranges.iter().map(|(.., since_us)| *since_us).max()?;
+    if shard.damage.is_beyond_repair {
+        let (log, first) = (shard.log, ranges.first()?.0);
+        return Some(Problem::OnlyCopyDamaged { log, first });
+    }
     Some(Problem::Damaged {
         log: shard.log,
         blocks: ranges.iter().map(|(from, end, _)| end.0 - from.0).sum(),
