@@ -328,7 +328,7 @@ fn encoded(text: &str) -> String {
 /// wrong arguments, and exits with 2.
 fn parse() -> Arguments {
     Arguments::try_parse().unwrap_or_else(|_| {
-        // A gateway lends its rights to every caller, so it never takes the operator's by itself.
+        // Programs can be tricked into sending HTTP, so a gateway never takes the operator's token.
         let parsed = Arguments::command().ignore_errors(true).try_get_matches();
         let is_gateway = parsed.is_ok_and(|it| it.subcommand_name() == Some("gateway"));
         // SAFETY: no other thread exists yet.

@@ -11,7 +11,6 @@ answer="$(sed 's/.*/{"value_base64":"&"}/' <<<"$values" |
     curl -sS --fail --data-binary @- "$shard?format=json")"
 [[ "$answer" =~ \"first\":([0-9]+) ]]
 
-# With `follow`, one answer has all records. Without it, an answer ends at about 1 MiB.
-curl -sS --fail "$shard?from=${BASH_REMATCH[1]}&count=10000&follow=true" |
+curl -sS --fail "$shard?from=${BASH_REMATCH[1]}&count=10000" |
     sed 's/.*"value_base64":"\([^"]*\)".*/\1/' | cmp - <(echo "$values")
 echo '10000 records are equal'

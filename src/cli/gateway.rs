@@ -6,8 +6,7 @@ use super::nodes::Nodes;
 use super::times::milliseconds;
 use super::{Failure, MS_MOST};
 use clap::Args;
-use millrace::gateway::{self, Settings};
-use millrace::transport::pem;
+use millrace::gateway::{self, Certificate, Port, Proxy, Settings};
 use millrace::types::whole;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -21,16 +20,19 @@ use std::time::Duration;
 pub(super) struct Arguments {
     #[command(flatten)]
     nodes: Nodes,
-    /// Where to serve HTTP. Beyond loopback it needs --listen-token-file.
+    /// Where to serve HTTP. Beyond loopback it needs --listen-cert-file or --proxy.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7080")]
     listen: String,
-    /// A file with the token that HTTP clients must send. (--token-file is the gateway's own.)
-    #[arg(long, value_name = "FILE")]
-    listen_token_file: Option<PathBuf>,
-    /// A host name that a reverse proxy passes on; repeat the option for each. Without a token,
-    /// other names are refused, because web pages can use them to reach this machine.
-    #[arg(long = "allow-host", value_name = "NAME", value_delimiter = ',')]
-    hosts: Vec<String>,
+    /// Serve HTTPS with this certificate, in PEM.
+    #[arg(long, value_name = "FILE", requires = "listen_key_file")]
+    listen_cert_file: Option<PathBuf>,
+    /// The key of that certificate, in PEM.
+    #[arg(long, value_name = "FILE", requires = "listen_cert_file")]
+    listen_key_file: Option<PathBuf>,
+    /// The IP address or network from which a reverse proxy connects. Every caller then needs a
+    /// token, also the gateway's own Unix user.
+    #[arg(long = "proxy", value_name = "ADDRESS", value_delimiter = ',')]
+    proxies: Vec<Proxy>,
     /// When a batch is acknowledged: local, leader or quorum; default: the cluster's default.
     #[arg(long)]
     level: Option<String>,
@@ -46,28 +48,16 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
-    let token = arguments.listen_token_file.as_ref().map(|path| {
-        let token = pem::read(path).and_then(|bytes| pem::token(&bytes));
-        let path = path.display();
-        token.map_err(|it| {
-            Failure::Input(format!(
-                "--listen-token-file {path}: {}; fix: {}",
-                it.why, it.fix
-            ))
-        })
-    });
     let settings = Settings {
         nodes: arguments.nodes.addresses.clone(),
         credentials: credentials(),
         level: arguments.level.as_deref().map(level).transpose()?,
         codec: arguments.codec.into(),
         timeout: Duration::from_millis(arguments.timeout_ms),
-        token: token.transpose()?,
-        hosts: arguments.hosts.clone(),
         threads: arguments.threads.into(),
     };
     let mut signals = Signals::new([SIGINT, SIGTERM])?;
-    let port = bind(&arguments.listen, settings.token.is_some())?;
+    let port = bind(arguments)?;
     let (stop, stopping) = tokio::sync::watch::channel(false);
     std::thread::Builder::new().spawn(move || {
         for _ in signals.forever() {
@@ -76,25 +66,35 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         }
     })?;
     let nodes = settings.nodes.join(",");
-    tracing::info!(address = %port.local_addr()?, nodes, "serving HTTP");
-    let token_file = arguments.listen_token_file.as_deref();
-    gateway::serve_with_token_file(port, settings, token_file, stopping)?;
+    tracing::info!(address = %port.listener.local_addr()?, nodes, "serving HTTP");
+    gateway::serve(port, settings, stopping)?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn bind(listen: &str, has_token: bool) -> Result<TcpListener, Failure> {
+fn bind(arguments: &Arguments) -> Result<Port, Failure> {
+    let (listen, proxies) = (&arguments.listen, arguments.proxies.clone());
+    let files = arguments.listen_cert_file.clone();
+    let files = files.zip(arguments.listen_key_file.clone());
+    let certificate = files.map(|(cert, key)| Certificate::load(cert, key));
+    let certificate = certificate.transpose().map_err(Failure::Input)?;
     let refuse = |why: String| Failure::Input(format!("--listen {listen}: {why}"));
     let addresses = listen
         .to_socket_addrs()
         .map_err(|error| refuse(format!("{error}; fix: write for example 127.0.0.1:7080")))?;
     let addresses: Vec<SocketAddr> = addresses.collect();
-    if !has_token && !addresses.iter().all(|it| it.ip().is_loopback()) {
+    let is_loopback = addresses.iter().all(|it| it.ip().is_loopback());
+    if !is_loopback && certificate.is_none() && proxies.is_empty() {
         return Err(refuse(
-            "whoever reaches it could append and read; fix: pass --listen-token-file with a long \
-             random token, or listen on 127.0.0.1"
+            "tokens and records would cross the network in clear; fix: pass --listen-cert-file \
+             and --listen-key-file, or name a reverse proxy with --proxy, or listen on 127.0.0.1"
                 .to_owned(),
         ));
     }
-    TcpListener::bind(&addresses[..])
-        .map_err(|error| refuse(format!("{error}; fix: name a free port of this machine")))
+    let listener = TcpListener::bind(&addresses[..])
+        .map_err(|error| refuse(format!("{error}; fix: name a free port of this machine")))?;
+    Ok(Port {
+        listener,
+        certificate,
+        proxies,
+    })
 }

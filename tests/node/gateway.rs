@@ -1,7 +1,9 @@
-//! The gateway as a real process: appends, reads, cursors, errors and who may ask.
+//! The gateway as a real process: appends, reads, cursors and errors.
+
+mod callers;
 
 use crate::support::gateway::{Gateway, Http, gzip};
-use crate::support::{Cluster, PATIENCE, fails, succeeds, text, wait_until};
+use crate::support::{Cluster, PATIENCE, succeeds, text, wait_until};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -23,14 +25,13 @@ fn numbered(count: usize) -> String {
 fn all_lines(http: &Http) -> String {
     let (mut lines, mut from) = (String::new(), "from=start".to_owned());
     loop {
-        let page = http.get(&format!("{SHARD}?format=lines&{from}"));
+        let page = http.get(&format!("{SHARD}?format=lines&count=7000&{from}"));
         let header = |name| page.headers[name].to_str().unwrap();
         from = format!(
             "from={}&epoch={}",
             header("millrace-next"),
             header("millrace-epoch")
         );
-        assert!(page.body.len() < 1100 << 10);
         match page.ok() {
             page if page.is_empty() => return lines,
             page => lines += &page,
@@ -56,6 +57,18 @@ fn read_until(stream: &mut TcpStream, words: &str) -> String {
         got.push(byte[0]);
     }
     text(&got)
+}
+
+/// The answer ends without the last chunk.
+#[track_caller]
+fn assert_aborted(mut stream: TcpStream) {
+    let mut rest = Vec::new();
+    let ended = stream.read_to_end(&mut rest).map_err(|it| it.kind());
+    assert!(
+        matches!(ended, Ok(_) | Err(std::io::ErrorKind::ConnectionReset)),
+        "{ended:?}"
+    );
+    assert!(!rest.ends_with(b"0\r\n\r\n"));
 }
 
 #[test]
@@ -283,15 +296,6 @@ fn a_follow_gets_new_records_and_ends_with_an_error_when_it_fails() {
         assert!(!read_until(&mut stream, "\"new\"}\n").contains("old"));
         stream
     };
-    let assert_aborted = |mut stream: TcpStream| {
-        let mut rest = Vec::new();
-        let ended = stream.read_to_end(&mut rest).map_err(|it| it.kind());
-        assert!(
-            matches!(ended, Ok(_) | Err(std::io::ErrorKind::ConnectionReset)),
-            "{ended:?}"
-        );
-        assert!(!rest.ends_with(b"0\r\n\r\n"));
-    };
     drop(follow());
     wait_until("the read ends with its client", || {
         http.metric("reads_open") == 0
@@ -347,39 +351,51 @@ fn conditions_and_cursors_work_over_http() {
 }
 
 #[test]
-fn web_pages_and_callers_without_the_token_are_refused() {
-    let (
-        node,
-        Gateway {
-            http,
-            process: _process,
-        },
-    ) = start("");
-    let post = |http: &Http, header| http.send("POST", SHARD, &[header], b"a");
-    post(&http, ("origin", "https://example.com")).refused(403, "web page");
-    post(&http, ("host", "example.com")).refused(403, "web page");
-    fails(
-        node.command("gateway --listen 0.0.0.0:0"),
-        &["--listen-token-file"],
-    );
-    fails(
-        node.command(&format!("gateway --listen {}", http.address)),
-        &["free port"],
-    );
+fn a_long_read_sends_all_records_and_names_its_end() {
+    let (_node, gateway) = start("");
+    let (http, body) = (&gateway.http, numbered(31_000));
+    http.post(SHARD, &body).ok();
+    let epoch = http.get(&format!("{SHARD}?from=-1")).records()[0]["epoch"].to_string();
+    let cursor = format!("{SHARD}/cursors/billing");
+    http.send("PUT", &cursor, &[], br#"{"offset":9}"#).ok();
+    for (query, offsets) in [
+        ("from=start", 0..31_000),
+        ("from=5&wait_s=60", 5..31_000),
+        ("from=-20000", 11_000..31_000),
+        ("from_time=2020-01-01", 0..31_000),
+        ("cursor=billing&level=confirmed", 9..31_000),
+        ("from=1&count=25000", 1..25_001),
+        ("count=99999", 0..31_000),
+    ] {
+        let reply = http.get(&format!("{SHARD}?format=lines&{query}"));
+        assert_eq!(reply.headers["millrace-next"], offsets.end.to_string());
+        assert_eq!(reply.headers["millrace-epoch"], epoch);
+        let lines = &body[offsets.start * 100..offsets.end * 100];
+        assert!(reply.ok() == lines, "{query}");
+    }
+    assert_eq!(http.get(SHARD).records().len(), 31_000);
 
-    std::fs::write(node.file("token"), "\u{feff}a-long-token\r\n").unwrap();
-    let flag = format!("--listen-token-file {}", node.file("token").display());
-    let Gateway {
-        http,
-        process: _process,
-    } = Gateway::with(&node, &flag);
-    http.get(SHARD).refused(401, "Bearer");
-    post(&http, ("authorization", "Bearer another")).refused(401, "wrong");
-    assert_eq!(
-        post(&http, ("authorization", "Bearer a-long-token")).json(200)["first"],
-        0
-    );
-    http.get("/healthz").ok();
+    // The answer ends where its header says, although the log grows meanwhile.
+    let mut stream = begin(http, &format!("GET {SHARD}"), "connection: close\r\n");
+    read_until(&mut stream, "millrace-next: 31000\r\n");
+    http.post(SHARD, "later").ok();
+    let rest = std::io::read_to_string(stream).unwrap();
+    assert!(rest.ends_with("\r\n0\r\n\r\n") && !rest.contains("later"));
+}
+
+#[test]
+fn a_read_that_fails_in_the_middle_does_not_look_complete() {
+    let (mut node, _) = start("");
+    let gateway = Gateway::with(&node, "--timeout-ms 3s");
+    // Far more than the sockets and the reader's queue hold.
+    node.fill_mib("default", 96);
+    let streams = [SHARD, "/v1/records"].map(|path| {
+        let mut stream = begin(&gateway.http, &format!("GET {path}?format=lines"), "");
+        assert!(read_until(&mut stream, "\r\n\r\n").starts_with("HTTP/1.1 200"));
+        stream
+    });
+    node.kill(1);
+    streams.into_iter().for_each(assert_aborted);
 }
 
 #[test]

@@ -1,15 +1,13 @@
 //! Tokens that expire or fill their table, and token files that are replaced while in use.
 
 use crate::support::gateway::Gateway;
-use crate::support::{Cluster, PATIENCE, finish, http, succeeds, text, wait_until};
+use crate::support::{Cluster, finish, http, succeeds, text, wait_until};
 use millrace::blocking::Producer;
 use millrace::limits::GRANTS_BYTES;
 use millrace::security::{grants, rules};
 use millrace::wire::grants::Grant;
 use millrace::{Credentials, ErrorKind, NewRecord, ProducerConfig, ReaderConfig};
 use std::fs;
-use std::io::{BufRead, BufReader, Write};
-use std::net::TcpStream;
 
 const SHARD: &str = "/v1/shards/0";
 
@@ -83,40 +81,6 @@ fn a_rotation_fails_no_request_of_the_library_or_the_gateway() {
     issue(3);
     assert_eq!(send().unwrap().offset.0, 6);
     assert_eq!(gateway.http.post(SHARD, "b").json(200)["first"], 7);
-}
-
-#[test]
-fn a_replaced_listen_token_is_refused_and_its_follow_ends() {
-    let node = Cluster::new(1).shards(1).founded();
-    let file = node.file("http.token");
-    fs::write(&file, "old").unwrap();
-    let gateway = Gateway::with(&node, &format!("--listen-token-file {}", file.display()));
-    let status = |token| {
-        let header = [("authorization", token)];
-        gateway.http.send("GET", "/v1/shards", &header, b"").status
-    };
-    let mut follow = TcpStream::connect(&gateway.http.address).unwrap();
-    follow.set_read_timeout(Some(PATIENCE)).unwrap();
-    let headers = "host: a\r\nauthorization: Bearer old\r\naccept: text/event-stream\r\n";
-    write!(follow, "GET {SHARD}?follow=true HTTP/1.1\r\n{headers}\r\n").unwrap();
-    // Heartbeats would go on for ever.
-    let mut lines = BufReader::new(follow).lines().map(Result::unwrap).take(40);
-    assert_eq!(lines.next().unwrap(), "HTTP/1.1 200 OK");
-
-    fs::write(&file, "new").unwrap();
-    wait_until("the old token is refused", || status("Bearer old") == 401);
-    assert_eq!(status("Bearer new"), 200);
-    assert!(lines.any(|it| it.contains("unauthorized")));
-
-    fs::remove_file(&file).unwrap();
-    assert_eq!(
-        ["Bearer", "Bearer old", "Bearer new"].map(status),
-        [401, 401, 200]
-    );
-    wait_until("the gateway names the missing file", || {
-        let log = fs::read_to_string(node.file("gateway.log")).unwrap();
-        log.contains("it is missing")
-    });
 }
 
 /// The status code of this token's order: 403 if it knows the token.

@@ -6,6 +6,7 @@ mod generated_clients;
 mod http;
 mod proxy;
 mod sharing;
+mod strangers;
 
 use crate::support::{Cluster, finish, wait_until};
 

@@ -13,6 +13,7 @@ pub struct Gateway {
 pub struct Http {
     pub address: String,
     agent: ureq::Agent,
+    token: Option<String>,
 }
 
 #[derive(Debug)]
@@ -42,12 +43,21 @@ impl Gateway {
             http: Http {
                 address: address.to_owned(),
                 agent: config.build().into(),
+                token: None,
             },
         }
     }
 }
 
 impl Http {
+    /// A client that sends this token with each request.
+    pub fn with_token(&self, token: &str) -> Http {
+        Http {
+            token: Some(token.to_owned()),
+            ..self.clone()
+        }
+    }
+
     #[track_caller]
     pub fn get(&self, path: &str) -> Reply {
         self.send("GET", path, &[], b"")
@@ -61,7 +71,10 @@ impl Http {
     #[track_caller]
     pub fn send(&self, method: &str, path: &str, headers: &[(&str, &str)], body: &[u8]) -> Reply {
         let url = format!("http://{}{path}", self.address);
-        let request = Request::builder().method(method).uri(url);
+        let mut request = Request::builder().method(method).uri(url);
+        if let Some(token) = &self.token {
+            request = request.header("authorization", format!("Bearer {token}"));
+        }
         let request = headers.iter().fold(request, |to, it| to.header(it.0, it.1));
         let response = match method {
             "GET" | "HEAD" => self.agent.run(request.body(()).unwrap()),

@@ -38,6 +38,14 @@ impl HttpError {
         HttpError::new(400, "bad_request", message)
     }
 
+    pub(super) fn unauthorized(message: impl Into<String>) -> HttpError {
+        HttpError::new(401, "unauthorized", message)
+    }
+
+    pub(super) fn forbidden(message: impl Into<String>) -> HttpError {
+        HttpError::new(403, "forbidden", message)
+    }
+
     pub(super) fn not_found(message: impl Into<String>) -> HttpError {
         HttpError::new(404, "not_found", message)
     }
@@ -119,10 +127,11 @@ impl From<ClientError> for HttpError {
                 }
                 refusal
             }
-            ErrorKind::Unauthenticated | ErrorKind::PermissionDenied => {
-                let message = format!("the nodes refuse the gateway: {error}");
-                HttpError::new(403, "forbidden", message)
+            ErrorKind::Unauthenticated if code == Some(Code::TlsRequired) => {
+                HttpError::forbidden(format!("the nodes refuse the gateway: {error}"))
             }
+            ErrorKind::Unauthenticated => new(401, "unauthorized"),
+            ErrorKind::PermissionDenied => new(403, "forbidden"),
             ErrorKind::NotFound => new(404, "not_found"),
             ErrorKind::WrongOffset => new(409, "wrong_offset").with("offset", one),
             ErrorKind::Truncated => HttpError::truncated(one),

@@ -1,22 +1,25 @@
 //! The gateway: append, read and follow over HTTP.
 //!
-//! It is an ordinary client with one identity and no state. It has a process of its own, so nodes
-//! never encode a record and HTTP cannot slow their cores. It connects when the first request needs
-//! it, so it starts and answers 503 while the cluster is down.
+//! It is an ordinary client without state, and lends no rights: it passes each caller's token on to
+//! the nodes. It has a process of its own, so nodes never encode a record and HTTP cannot slow
+//! their cores. It connects when the first request needs it, so it starts and answers 503 while
+//! the cluster is down.
 //!
-//! `routes.rs` has the table of requests and admits them. `append.rs`, `read.rs`, `workers.rs` and
-//! `listing.rs` carry them out. `body.rs`, `media.rs` and `query.rs` parse what clients send, and
-//! `error.rs` turns errors into answers. `upload.rs`, `shards.rs` and `readers.rs` share out the
-//! memory.
+//! `port.rs` accepts connections, `routes.rs` has the table of requests, and `callers.rs` admits
+//! them. `append.rs`, `read.rs`, `workers.rs` and `listing.rs` carry them out. `body.rs`,
+//! `media.rs` and `query.rs` parse what clients send, and `error.rs` turns errors into answers.
+//! `upload.rs`, `shards.rs` and `readers.rs` share out the memory among all callers.
 
 mod append;
 pub mod body;
+mod callers;
 mod error;
 pub mod lines;
 mod listing;
 pub mod media;
 mod metrics;
 mod order;
+mod port;
 mod printer;
 pub mod query;
 mod read;
@@ -24,57 +27,36 @@ mod readers;
 mod routes;
 mod shards;
 pub mod streams;
+mod tls;
 pub mod token;
 mod upload;
 mod workers;
 
 use axum::Router;
+use callers::{Caller, Callers};
 pub use error::HttpError;
-/// The released name of [`HttpError`].
-pub use error::HttpError as Refusal;
 use metrics::Metrics;
 use millrace_client::driver::tokio::Producer;
-use millrace_client::driver::{Credentials, Cursors, CursorsConfig, ProducerConfig, ReaderConfig};
-use millrace_client::transport::TokenFile;
-use millrace_client::transport::pem::Unusable;
+use millrace_client::driver::{
+    ClientError, Credentials, Cursors, CursorsConfig, ProducerConfig, ReaderConfig,
+};
 use millrace_client::{Codec, Scope};
-use millrace_http::listen::{self, Limits};
 use millrace_http::room::Room;
 use millrace_wire::limits;
-use millrace_wire::types::Level;
+use millrace_wire::types::{Level, OriginId};
+pub use port::{Port, Proxy};
 use readers::Readers;
-use shards::Shards;
+use shards::{Shards, Tables};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::TcpListener;
-use std::path::Path;
-use std::sync::{Arc, PoisonError};
+use std::sync::{Arc, OnceLock, PoisonError};
 use std::time::Duration;
+pub use tls::Certificate;
 use tokio::sync::{Mutex, OnceCell, Semaphore, watch};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-/// A released path. `Bookmark` reads the same text.
-pub mod read_all {
-    use millrace_client::Bookmark;
-    use millrace_wire::types::{Epoch, Offset};
-    use std::collections::BTreeMap;
-
-    /// Parses `shard:offset:epoch` for some shards. None if it is malformed.
-    pub fn positions(text: &str) -> Option<BTreeMap<u16, (Offset, Epoch)>> {
-        let bookmark: Bookmark = text.parse().ok()?;
-        let is_list = bookmark.time_us.is_none() && !bookmark.shards.is_empty();
-        is_list.then(|| {
-            bookmark
-                .shards
-                .iter()
-                .map(|(shard, mark)| (shard.0, *mark))
-                .collect()
-        })
-    }
-}
-
-/// A connection is closed after this much silence, unless its client waits for the gateway.
-const IDLE: Duration = Duration::from_secs(60);
+/// Time between two searches for clients and readers that can be closed.
+const TIDY_EVERY: Duration = Duration::from_secs(6);
 /// How long `/healthz` waits for a node, and how long its answer is reused.
 const HEALTH: Duration = Duration::from_secs(1);
 /// Shortest time between two log lines about refusals of one kind.
@@ -82,12 +64,12 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 /// Listings of the shards that run at once. Each asks all shards.
 const LISTINGS: usize = 8;
 
-/// How a gateway reaches its cluster, and whom it serves.
+/// How a gateway reaches its cluster.
 #[derive(Debug)]
 pub struct Settings {
     /// Client addresses of nodes.
     pub nodes: Vec<String>,
-    /// Who the gateway is to the nodes.
+    /// Who the gateway's own Unix user is to the nodes. Other callers share only the TLS.
     pub credentials: Credentials,
     /// The ack level; none for the cluster's default.
     pub level: Option<Level>,
@@ -95,20 +77,17 @@ pub struct Settings {
     pub codec: Codec,
     /// How long one batch or one read may take.
     pub timeout: Duration,
-    /// What HTTP clients must send as their token, if anything.
-    pub token: Option<String>,
-    /// Without a token: the host names that requests may carry, beside local ones.
-    pub hosts: Vec<String>,
-    /// Threads that serve requests. They share one producer and all budgets of memory.
+    /// Threads that serve requests. They share the clients and all budgets of memory.
     pub threads: usize,
 }
 
 /// What all requests share.
 struct Shared {
-    streams: streams::Known,
     settings: Settings,
-    /// What HTTP clients must send now.
-    token: Option<TokenFile>,
+    callers: Callers,
+    tables: Tables,
+    /// In a mesh, the node whose logs all callers use.
+    origin: OnceLock<OriginId>,
     /// The time and the result of the last health check.
     health: Mutex<Option<(Instant, Result<(), HttpError>)>>,
     bodies: Room,
@@ -121,10 +100,12 @@ struct Shared {
     metrics: Metrics,
 }
 
-/// The gateway as the requests for one stream see it.
+/// The gateway as one caller's requests for one stream see it.
 struct Gateway {
     shared: Arc<Shared>,
+    caller: Caller,
     scope: Scope,
+    lookups: streams::Lookups,
     /// Addresses by which its clients find the cluster.
     seeds: Vec<String>,
     clients: OnceCell<Clients>,
@@ -150,31 +131,14 @@ struct Clients {
 
 /// Serves a port until `stopping` turns true. Then ends the reads that follow, and returns once the
 /// other requests are answered.
-pub fn serve(
-    port: TcpListener,
-    settings: Settings,
-    stopping: watch::Receiver<bool>,
-) -> io::Result<()> {
-    serve_with_token_file(port, settings, None, stopping)
-}
-
-/// Like [`serve`], and follows the changes of the file from which `settings.token` was read.
-pub fn serve_with_token_file(
-    port: TcpListener,
-    settings: Settings,
-    token_file: Option<&Path>,
-    stopping: watch::Receiver<bool>,
-) -> io::Result<()> {
-    port.set_nonblocking(true)?;
-    let follow = |token| TokenFile::new(token, token_file, log_unusable);
-    let token = settings.token.as_deref().map(follow);
+pub fn serve(port: Port, settings: Settings, stopping: watch::Receiver<bool>) -> io::Result<()> {
     let (patience, threads) = (settings.timeout, settings.threads);
-    let seeds = settings.nodes.clone();
     let shared = Arc::new(Shared {
-        streams: Default::default(),
-        readers: Arc::new(Readers::new()),
         settings,
-        token,
+        callers: Callers::new(),
+        tables: Tables::default(),
+        origin: OnceLock::new(),
+        readers: Arc::new(Readers::new()),
         health: Mutex::default(),
         bodies: Room::new(limits::GATEWAY_ROOM_BYTES),
         answers: Room::new(limits::GATEWAY_ANSWERS_BYTES),
@@ -183,23 +147,11 @@ pub fn serve_with_token_file(
         stopping,
         metrics: Metrics::new(),
     });
-    let gateway = Arc::new(Gateway {
-        shared,
-        scope: Scope::Default,
-        seeds,
-        clients: OnceCell::new(),
-    });
-    let limits = Limits {
-        connections: limits::GATEWAY_CONNECTIONS,
-        timeout: IDLE,
-        traffic_renews: true,
-    };
     let router = Router::new().fallback(routes::handle);
-    let router = router.with_state(gateway.clone());
-    let serving = listen::serve_plain(port, limits, router, gateway.stopped());
+    let serving = port.serve(router.with_state(shared.clone()), shared.stopped());
     let overdue = async {
-        gateway.stopped().await;
-        tokio::time::sleep(patience).await;
+        shared.stopped().await;
+        sleep(patience).await;
         tracing::warn!("stopping although some clients have not finished their requests");
         Ok(())
     };
@@ -209,20 +161,26 @@ pub fn serve_with_token_file(
         runtime.worker_threads(threads).thread_name("gateway");
     }
     let runtime = runtime.enable_all().build()?;
-    runtime.spawn(gateway.readers.clone().retire());
-    runtime.block_on(futures_lite::future::or(serving, overdue))
+    runtime.spawn(shared.clone().tidy());
+    let outcome = runtime.block_on(futures_lite::future::or(serving, overdue));
+    shared.callers.clear();
+    outcome
 }
 
-fn log_unusable(path: &Path, Unusable { why, fix }: &Unusable) {
-    let path = path.display();
-    tracing::error!("the earlier token stays in force: {path}: {why}; fix: {fix}");
-}
-
-impl Gateway {
+impl Shared {
     /// Ends when the gateway begins to stop.
     fn stopped(&self) -> impl Future<Output = ()> + use<> {
         let mut stopping = self.stopping.clone();
         async move { _ = stopping.wait_for(|stops| *stops).await }
+    }
+
+    /// Never ends.
+    async fn tidy(self: Arc<Self>) {
+        loop {
+            sleep(TIDY_EVERY).await;
+            self.readers.close_old();
+            self.callers.close_unused();
+        }
     }
 
     /// Logs a refusal, because a log shipper may repeat its request for ever and tell nobody.
@@ -233,6 +191,47 @@ impl Gateway {
         if last.is_none_or(|at| at.elapsed() >= LOG_EVERY) {
             logged.insert((operation, status), Instant::now());
             tracing::warn!(operation, status, error, "refused: {}", refusal.message);
+        }
+    }
+
+    /// The refusal for a caller who may be a stranger. Only the log names the nodes and the cause.
+    fn no_node(&self, cause: &ClientError) -> HttpError {
+        self.log_refusal("connect", &HttpError::unavailable(cause.to_string()));
+        HttpError::unavailable("no node answers; fix: see the gateway's log")
+    }
+
+    /// Where a new caller finds the cluster.
+    fn nodes(&self) -> Vec<String> {
+        match self.callers.latest() {
+            Some(latest) => latest.nodes(),
+            None => self.settings.nodes.clone(),
+        }
+    }
+
+    /// Whether a node answers now.
+    async fn health(&self) -> Result<(), HttpError> {
+        let mut last = self.health.lock().await;
+        if let Some((_, found)) = last.as_ref().filter(|(at, _)| at.elapsed() < HEALTH) {
+            return found.clone();
+        }
+        let found = match callers::connect(self, &self.settings.credentials, HEALTH).await {
+            // The gateway needs no rights of its own.
+            Err(error) if !callers::is_denial(&error) => Err(self.no_node(&error)),
+            _ => Ok(()),
+        };
+        last.insert((Instant::now(), found)).1.clone()
+    }
+}
+
+impl Gateway {
+    fn new(shared: Arc<Shared>, caller: Caller, scope: Scope, seeds: Vec<String>) -> Gateway {
+        Gateway {
+            shared,
+            caller,
+            scope,
+            lookups: streams::Lookups::new(),
+            seeds,
+            clients: OnceCell::new(),
         }
     }
 
@@ -255,7 +254,7 @@ impl Gateway {
         let settings = &self.settings;
         let mut config = ProducerConfig::new()
             .within(self.scope.clone())
-            .credentials(settings.credentials.clone())
+            .credentials(self.caller.credentials.clone())
             .codec(settings.codec)
             // A request answers with its failures, and a client that has left wants no answer.
             .on_failure(|_, _| {})
@@ -267,11 +266,12 @@ impl Gateway {
         if let Some(level) = settings.level {
             config = config.level(level);
         }
-        let producer = Producer::connect(&self.seeds, &config).await?;
+        let producer = self.connect_producer(&config).await?;
         let cluster = producer.cluster();
         let config = self.cursors_config().origin(cluster.origin.0);
         let cursors = Cursors::connect(&self.seeds, &config).await?;
-        let shards = Shards::new(cursors.clone(), cluster.leaders.len(), settings.timeout);
+        let common = self.tables.of(&self.scope, cluster.leaders.len());
+        let shards = Shards::new(cursors.clone(), common, settings.timeout);
         Ok(Clients {
             first_nodes: cluster.nodes.iter().map(|it| it.address.clone()).collect(),
             cursors,
@@ -279,6 +279,18 @@ impl Gateway {
             shards: Arc::new(shards),
             origin: cluster.origin.0,
         })
+    }
+
+    /// In a mesh, a caller who connects later must find the same logs as the first one.
+    async fn connect_producer(&self, config: &ProducerConfig) -> Result<Producer, ClientError> {
+        let producer = Producer::connect(&self.seeds, config).await?;
+        let cluster = producer.cluster();
+        let origin = *self.origin.get_or_init(|| cluster.origin);
+        let is_elsewhere = origin != cluster.origin && cluster.origins.contains(&origin);
+        match cluster.nodes.iter().find(|it| it.node.0 == origin.0) {
+            Some(node) if is_elsewhere => Producer::connect(node.address.as_str(), config).await,
+            _ => Ok(producer),
+        }
     }
 
     /// Where a new connection asks: at the given addresses, and then at the cluster's present
@@ -304,7 +316,7 @@ impl Gateway {
     fn cursors_config(&self) -> CursorsConfig {
         CursorsConfig::new()
             .within(self.scope.clone())
-            .credentials(self.settings.credentials.clone())
+            .credentials(self.caller.credentials.clone())
             .timeout(self.settings.timeout)
             .connect_timeout(self.settings.timeout)
     }
@@ -313,22 +325,10 @@ impl Gateway {
         shards
             .within(self.scope.clone())
             .origin(clients.origin)
-            .credentials(self.settings.credentials.clone())
+            .credentials(self.caller.credentials.clone())
             .max_bytes(limits::GATEWAY_FETCH_BYTES)
             .timeout(self.settings.timeout)
             .connect_timeout(self.settings.timeout)
-    }
-
-    /// Whether a node answers now.
-    async fn health(&self) -> Result<(), HttpError> {
-        let mut last = self.health.lock().await;
-        if let Some((_, found)) = last.as_ref().filter(|(at, _)| at.elapsed() < HEALTH) {
-            return found.clone();
-        }
-        let config = self.cursors_config().connect_timeout(HEALTH);
-        let found = Cursors::connect(&self.nodes(), &config).await;
-        let found = found.map_err(|error| HttpError::unavailable(error.to_string()));
-        last.insert((Instant::now(), found.map(drop))).1.clone()
     }
 }
 

@@ -1,6 +1,7 @@
 //! Lists the shards, and the cursors of a shard.
 
 use super::error::json_answer;
+use super::order::Level;
 use super::shards::silent;
 use super::{Gateway, HttpError, read};
 use axum::response::Response;
@@ -14,11 +15,8 @@ use tokio::time::timeout;
 /// How long a listing waits for further shards after one has answered. An election fits.
 const STRAGGLERS: Duration = Duration::from_secs(3);
 
-/// Lists the shards that the gateway may read. One that does not answer has an error for its ends.
-pub(super) async fn shards(
-    gateway: &Arc<Gateway>,
-    is_confirmed: bool,
-) -> Result<Response, HttpError> {
+/// Lists the shards that the caller may read. One that does not answer has an error for its ends.
+pub(super) async fn shards(gateway: &Arc<Gateway>, level: Level) -> Result<Response, HttpError> {
     let count = gateway.clients().await?.shards.count() as u16;
     let patience = gateway.settings.timeout;
     let _place = timeout(patience, gateway.listings.acquire())
@@ -29,8 +27,7 @@ pub(super) async fn shards(
     let mut asked = JoinSet::new();
     for shard in 0..count {
         let gateway = gateway.clone();
-        let ends =
-            async move { read::offsets(gateway.clients().await?, shard, is_confirmed).await };
+        let ends = async move { read::offsets(gateway.clients().await?, shard, level).await };
         asked.spawn(async move { (shard, ends.await) });
     }
     let mut found: BTreeMap<_, _> = (0..count).map(|it| (it, Err(silent(it)))).collect();

@@ -1,6 +1,6 @@
 //! The gateway's metrics, for `GET /metrics`.
 
-use super::Gateway;
+use super::Shared;
 use prometheus_client::encoding::text::encode;
 use prometheus_client::metrics::{counter::Counter, family::Family, gauge::Gauge};
 use prometheus_client::registry::Registry;
@@ -12,6 +12,7 @@ pub(super) struct Metrics {
     pub(super) read: Counter,
     reads_open: Gauge,
     body_bytes: Gauge,
+    clients: Gauge,
 }
 
 impl Metrics {
@@ -23,6 +24,7 @@ impl Metrics {
             read: Counter::default(),
             reads_open: Gauge::default(),
             body_bytes: Gauge::default(),
+            clients: Gauge::default(),
         };
         let page = &mut all.registry;
         page.register("requests", "Answered requests", all.requests.clone());
@@ -38,6 +40,11 @@ impl Metrics {
             "Memory reserved for bodies now",
             all.body_bytes.clone(),
         );
+        page.register(
+            "clients",
+            "Pairs of a caller and a stream whose connections are kept",
+            all.clients.clone(),
+        );
         all
     }
 
@@ -51,10 +58,11 @@ impl Metrics {
 }
 
 /// The metrics in OpenMetrics text.
-pub(super) fn page(gateway: &Gateway) -> String {
+pub(super) fn page(gateway: &Shared) -> String {
     let (metrics, mut page) = (&gateway.metrics, String::new());
     metrics.reads_open.set(gateway.readers.lent() as i64);
     metrics.body_bytes.set(gateway.bodies.used_bytes() as i64);
+    metrics.clients.set(gateway.callers.len() as i64);
     encode(&mut page, &metrics.registry).expect("a string takes any text");
     page
 }

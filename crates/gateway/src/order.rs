@@ -24,6 +24,17 @@ pub(super) enum From {
     Bookmark(Bookmark),
 }
 
+/// Who must vouch for the end of a log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Level {
+    /// The leader, with a majority where the cluster has one.
+    Default,
+    /// The node that is read.
+    Committed,
+    /// Always a majority.
+    Confirmed,
+}
+
 /// What the request asks for.
 pub(super) struct Order {
     pub from: From,
@@ -33,7 +44,7 @@ pub(super) struct Order {
     pub count: u64,
     pub wait: Duration,
     pub follows: bool,
-    pub is_confirmed: bool,
+    pub level: Level,
 }
 
 pub(super) fn now_us() -> u64 {
@@ -134,16 +145,19 @@ impl Order {
             count: query.number("count", u64::MAX)?.unwrap_or(u64::MAX),
             wait: wait(query)?.unwrap_or_default(),
             follows: query.flag("follow")?.unwrap_or(style.is_events),
-            is_confirmed: is_confirmed(query)?,
+            level: level(query)?,
         })
     }
 }
 
-/// Whether the request asks for an answer that a majority confirms.
-pub(super) fn is_confirmed(query: &Query) -> Result<bool, HttpError> {
-    let rule = "must be confirmed, or be left out";
-    let level = query.word("level", rule, |name| (name == "confirmed").then_some(()))?;
-    Ok(level.is_some())
+pub(super) fn level(query: &Query) -> Result<Level, HttpError> {
+    let rule = "must be committed or confirmed, or be left out";
+    let level = query.word("level", rule, |name| match name {
+        "committed" => Some(Level::Committed),
+        "confirmed" => Some(Level::Confirmed),
+        _ => None,
+    })?;
+    Ok(level.unwrap_or(Level::Default))
 }
 
 pub(super) fn wait(query: &Query) -> Result<Option<Duration>, HttpError> {

@@ -38,6 +38,8 @@ pub(super) struct Printer {
     pub(super) style: Style,
     /// Records that may still be printed.
     pub(super) left: u64,
+    /// The read of one shard ends before this offset.
+    pub(super) end: Option<Offset>,
     /// After the last whole record. At first it is where the read begins, if that is known.
     pub(super) place: Bookmark,
     /// None for all shards.
@@ -126,6 +128,7 @@ impl Printer {
         Printer {
             style,
             left,
+            end: None,
             place,
             shard,
             owes_id: false,
@@ -134,19 +137,23 @@ impl Printer {
         }
     }
 
+    /// Whether the read has reached its count or its end.
+    pub(super) fn is_over(&self) -> bool {
+        let next = self.shard.and_then(|it| self.place.shards.get(&it));
+        self.left == 0 || next.is_some_and(|(offset, _)| self.is_beyond(*offset))
+    }
+
+    fn is_beyond(&self, offset: Offset) -> bool {
+        self.end.is_some_and(|end| offset >= end)
+    }
+
     pub(super) fn wants_batch(&self) -> bool {
-        self.left > 0 && self.batch.is_none()
+        !self.is_over() && self.batch.is_none()
     }
 
     /// Whether a long record is begun.
     pub(super) fn is_within_record(&self) -> bool {
         self.long.is_some()
-    }
-
-    /// Where the reader goes on after the long record that is begun.
-    pub(super) fn after_long(&self) -> Option<Bookmark> {
-        let batch = self.long.as_ref().and(self.batch.as_ref())?;
-        Some(self.after(batch, batch.first()))
     }
 
     fn after(&self, batch: &RecordBatch, record: Offset) -> Bookmark {
@@ -212,7 +219,7 @@ impl Printer {
         };
         let (mut end, mut data) = (batch.first(), Vec::new());
         for (offset, record) in batch.records() {
-            if self.left == 0 || out.len() >= most {
+            if self.left == 0 || self.is_beyond(offset) || out.len() >= most {
                 break;
             }
             // A label update has no value.

@@ -1,14 +1,14 @@
 //! Reads and follows one shard, or all, for one request.
 //!
-//! A read first reads without waiting, so that a wrong position gets its status. Its answer is then
-//! a page or a stream. A failure aborts a stream of lines, and is the last of a stream of events.
+//! A read first reads without waiting, so that a wrong position gets its status. A short answer is
+//! then sent whole, and a long one as a stream. A failure aborts a stream of lines, and is the last
+//! of a stream of events, so no answer looks complete that is not.
 //! `readers.rs` lends the reader, and `printer.rs` makes the bytes.
 
-use super::order::{From, Order, now_us};
+use super::order::{From, Level, Order, now_us};
 use super::printer::{PIECE_BYTES, Position, Printer};
 use super::query::Query;
 use super::readers::{Kind, Lent};
-use super::routes::{check_token, token_in};
 use super::shards::silent;
 use super::{Clients, Gateway, HttpError};
 use axum::body::Body;
@@ -17,14 +17,14 @@ use axum::http::request::Parts;
 use axum::http::{Method, Version};
 use axum::response::{AppendHeaders, IntoResponse, Response};
 use futures_lite::future::{or, poll_once};
-use futures_lite::stream;
+use futures_lite::{StreamExt, stream};
 use millrace_client::consuming::Consuming;
 use millrace_client::driver::ReaderConfig;
 use millrace_client::{Begin, Bookmark};
 use millrace_http::listen::{Activity, Hold};
 use millrace_http::room::outgoing;
 use millrace_wire::limits::GATEWAY_ANSWER_BYTES;
-use millrace_wire::types::{Epoch, Offset, ShardId};
+use millrace_wire::types::{Epoch, Offset, ReadLevel, ShardId};
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
@@ -36,8 +36,6 @@ use tokio::time::{Instant, sleep, timeout};
 const HUNG_UP: Duration = Duration::from_secs(1);
 /// How often a waiting read checks whether its node is cut off.
 const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
-/// How often an idle follow checks whether its token was replaced.
-const TOKEN_INTERVAL: Duration = Duration::from_millis(500);
 /// Time between the comments that keep an idle stream of events open in proxies.
 const HEARTBEAT: Duration = Duration::from_secs(15);
 /// How long a slow client keeps its turn while no other is free, and how long otherwise.
@@ -52,9 +50,9 @@ const RETRY: &str = "retry: 1000\n";
 pub(super) async fn offsets(
     clients: &Clients,
     shard: u16,
-    is_confirmed: bool,
+    level: Level,
 ) -> Result<Range<u64>, HttpError> {
-    if is_confirmed {
+    if level == Level::Confirmed {
         return Ok(clients.cursors.confirmed_offsets(shard).await?);
     }
     Ok(clients.cursors.offsets(shard).await?)
@@ -131,12 +129,12 @@ async fn locate(
         }
         From::BeforeEnd(records) => {
             // The primary of a star knows best, but a secondary serves reads without it.
-            let patience = if order.is_confirmed {
+            let patience = if order.level == Level::Confirmed {
                 Duration::MAX
             } else {
                 HEALTH_INTERVAL
             };
-            let held = timeout(patience, offsets(clients, shard, order.is_confirmed)).await;
+            let held = timeout(patience, offsets(clients, shard, order.level)).await;
             let Ok(held) = held else { return Ok(None) };
             let held = held?;
             let offset = held.end.saturating_sub(*records).max(held.start);
@@ -149,7 +147,7 @@ async fn locate(
     })
 }
 
-/// The epoch of the record before a relative start. Without it, a resume would not notice that the
+/// The epoch of the record before an offset. Without it, a resume would not notice that the
 /// log was truncated or replaced. 0 if that record cannot be read now.
 async fn epoch_before(clients: &Clients, shard: ShardId, offset: Offset) -> Epoch {
     let Some(last) = offset.0.checked_sub(1) else {
@@ -173,8 +171,12 @@ fn configured(
     shards: ReaderConfig,
 ) -> ReaderConfig {
     let mut config = gateway.reader_config(clients, shards);
-    if order.is_confirmed {
+    if order.level == Level::Confirmed {
         config = config.confirmed();
+    } else if order.level == Level::Committed || order.follows {
+        // A reader with a level waits for no confirmation. A follow reports no end, and needs none.
+        let usual = ReadLevel::from_number(clients.cursors.cluster().default_read_level);
+        config = config.level(usual.unwrap_or(ReadLevel::Committed));
     }
     if !order.follows {
         config = config.to_current_end();
@@ -195,15 +197,12 @@ async fn reader_of_one(
         (None, From::BeforeEnd(records)) => config.begin(Begin::Last(*records)),
         (None, _) => config,
     };
-    let kind = if order.is_confirmed {
+    let kind = if order.level == Level::Confirmed {
         Kind::Confirmed
     } else {
         Kind::One
     };
-    gateway
-        .readers
-        .lend(&gateway.scope, kind, shard, &config, || gateway.nodes())
-        .await
+    gateway.readers.lend(gateway, kind, shard, &config).await
 }
 
 async fn reader_of_all(
@@ -221,10 +220,7 @@ async fn reader_of_all(
         begin = Begin::At(bookmark.clone());
     }
     let config = configured(gateway, clients, order, ReaderConfig::all().begin(begin));
-    let reader = gateway
-        .readers
-        .lend(&gateway.scope, Kind::All, 0, &config, || gateway.nodes())
-        .await?;
+    let reader = gateway.readers.lend(gateway, Kind::All, 0, &config).await?;
     reader.started().await?;
     // An id that omits a shard would replay it.
     for shard in reader.peek(Consuming::shards) {
@@ -244,19 +240,6 @@ pub(super) fn given_up(gateway: &Gateway, activity: &Activity) -> impl Future<Ou
         sleep(HUNG_UP).await;
     };
     or(gateway.stopped(), hung_up)
-}
-
-/// Ends when the token of a running read is replaced.
-async fn shut_out(gateway: &Gateway, token: &[u8]) -> HttpError {
-    if gateway.token.is_none() {
-        return std::future::pending().await;
-    }
-    loop {
-        if let Err(refusal) = check_token(gateway, token) {
-            return refusal;
-        }
-        sleep(TOKEN_INTERVAL).await;
-    }
 }
 
 impl Read {
@@ -355,33 +338,52 @@ impl Read {
         }
         let room = self.gateway.answers.try_take(GATEWAY_ANSWER_BYTES as u64);
         let most = room.as_ref().map_or(PIECE_BYTES, |_| GATEWAY_ANSWER_BYTES);
-        let (mut bytes, mut goes_on) = (Vec::new(), !self.printer.wants_batch());
-        while goes_on {
+        let mut bytes = Vec::new();
+        let mut is_whole = self.printer.is_over() || self.printer.wants_batch();
+        while !is_whole {
             self.print(&mut bytes, most);
+            is_whole = self.printer.is_over();
             if !self.printer.wants_batch() || bytes.len() >= most {
                 break;
             }
-            let fetched = if waits {
-                poll_once(self.fetch()).await.unwrap_or(Ok(false))
+            // The shard was at its end when this request began to wait.
+            is_whole = !if waits {
+                poll_once(self.fetch()).await.unwrap_or(Ok(false))?
             } else {
-                self.fetch().await
+                self.fetch().await?
             };
-            goes_on = match fetched {
-                Err(refusal) if order.is_confirmed => return Err(refusal),
-                // The next request will meet the failure, unless it has passed.
-                fetched => fetched.unwrap_or(false),
-            };
-        }
-        if let Some(next) = self.printer.after_long() {
-            self.printer.left = 1;
-            return Ok((next, self.stream(String::new(), head)));
         }
         bytes.shrink_to_fit();
-        let body = match room {
+        let start = match room {
             Some(room) => outgoing(bytes, room),
             None => bytes.into(),
         };
-        Ok((self.printer.place, body))
+        if is_whole {
+            return Ok((self.printer.place, start));
+        }
+        let next = self.fix_end(order).await?;
+        let rest = self.stream(String::new(), head).into_data_stream();
+        let body = Body::from_stream(start.into_data_stream().chain(rest));
+        Ok((next, body))
+    }
+
+    /// Decides where a long answer ends, because its headers say so before its records go out.
+    async fn fix_end(&mut self, order: &Order) -> Result<Bookmark, HttpError> {
+        let shard = self.shard.expect("a page is of one shard");
+        let (clients, place) = (self.gateway.clients().await?, &self.printer.place);
+        let (next, _) = place.shards[&shard];
+        let log_end = match self.reader.peek(|it| it.ends(shard)) {
+            Some(ends) if order.level == Level::Committed => ends.readable.0,
+            _ => offsets(clients, shard.0, order.level).await?.end,
+        };
+        let most = next.0.saturating_add(self.printer.left);
+        let end = Offset(log_end.clamp(next.0, most));
+        let epoch = epoch_before(clients, shard, end).await;
+        let bookmark = place.clone().with(shard, end, epoch);
+        self.printer.end = Some(end);
+        // The reader's own end may be older than this one.
+        self.reader.call(Consuming::follow);
+        Ok(bookmark)
     }
 
     fn print(&mut self, out: &mut Vec<u8>, most: usize) {
@@ -415,18 +417,12 @@ impl Read {
             if head.version < Version::HTTP_11 {
                 self.activity.reset_unless_completed();
             }
-            tokio::spawn(self.send_all(start.into_bytes(), token_in(&head.headers), sender));
+            tokio::spawn(self.send_all(start.into_bytes(), sender));
         }
         Body::from_stream(stream::poll_fn(move |context| pieces.poll_recv(context)))
     }
 
-    async fn send_all(
-        mut self,
-        mut piece: Vec<u8>,
-        token: Vec<u8>,
-        sender: Sender<io::Result<Vec<u8>>>,
-    ) {
-        let gateway = self.gateway.clone();
+    async fn send_all(mut self, mut piece: Vec<u8>, sender: Sender<io::Result<Vec<u8>>>) {
         let end = loop {
             if !piece.is_empty() {
                 self.wait_for_client(&sender).await;
@@ -446,8 +442,7 @@ impl Read {
                 sleep(if beats { HEARTBEAT } else { Duration::MAX }).await;
                 Ok(Some(b":\n\n".to_vec()))
             };
-            let shut_out = async { Err(shut_out(&gateway, &token).await) };
-            match or(or(given_up, shut_out), or(self.piece(), heartbeat)).await {
+            match or(given_up, or(self.piece(), heartbeat)).await {
                 Ok(Some(next)) => piece = next,
                 end => break end,
             }
@@ -456,7 +451,7 @@ impl Read {
         if let Err(refusal) = &end
             && poll_once(self.activity.hung_up()).await.is_none()
         {
-            tracing::info!("a follow ends: {}", refusal.message);
+            tracing::info!("a read ends early: {}", refusal.message);
         }
         drop(self);
         let last = match end {
@@ -507,7 +502,7 @@ impl Read {
     /// The next piece of a stream; none at its end.
     async fn piece(&mut self) -> Result<Option<Vec<u8>>, HttpError> {
         let mut bytes = Vec::new();
-        while self.printer.left > 0 && bytes.len() < PIECE_BYTES {
+        while !self.printer.is_over() && bytes.len() < PIECE_BYTES {
             if bytes.is_empty() {
                 let before = self.printer.left;
                 if let Some(part) = self.printer.part() {

@@ -4,7 +4,8 @@
 //! They share a few *turns*: only a reader with a turn holds records in memory. A read of all
 //! shards is not kept, and has a budget of its own.
 
-use super::HttpError;
+use super::callers::CallerId;
+use super::{Gateway, HttpError};
 use millrace_client::Scope;
 use millrace_client::consuming::Consuming;
 use millrace_client::driver::ReaderConfig;
@@ -14,7 +15,7 @@ use std::ops::Deref;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 /// How long a reader is used again. A new one finds the best cluster of a star anew.
 const LIFE: Duration = Duration::from_secs(60);
@@ -37,6 +38,8 @@ pub(super) enum Kind {
 
 struct Pooled {
     reader: Handle,
+    /// Its connections have this caller's rights.
+    caller: CallerId,
     scope: Scope,
     shard: u16,
     kind: Kind,
@@ -72,14 +75,13 @@ impl Readers {
         self.idle.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A reader with `config`, which names `shard`. A new one connects to `nodes`.
+    /// A reader with `config`, which names `shard`, for the caller and the stream of `gateway`.
     pub(super) async fn lend(
         self: &Arc<Self>,
-        scope: &Scope,
+        gateway: &Gateway,
         kind: Kind,
         shard: u16,
         config: &ReaderConfig,
-        nodes: impl FnOnce() -> Vec<String>,
     ) -> Result<Lent, HttpError> {
         let (places, most, what) = match kind {
             Kind::All => (
@@ -96,17 +98,18 @@ impl Readers {
                 format!("{most} {what}; fix: try again, or add a gateway"),
             )
         })?;
-        let pooled = match self.take_idle(scope, shard, kind) {
+        let pooled = match self.take_idle(gateway, shard, kind) {
             Some(mut pooled) => {
                 pooled.reader.reopen(config)?;
                 Pooled { shard, ..pooled }
             }
             None => {
                 let turns = (kind != Kind::All).then(|| self.turns.clone());
-                let reader = Handle::open(&nodes(), config, turns).await?;
+                let reader = Handle::open(&gateway.nodes(), config, turns).await?;
                 Pooled {
                     reader,
-                    scope: scope.clone(),
+                    caller: gateway.caller.id,
+                    scope: gateway.scope.clone(),
                     shard,
                     kind,
                     made: Instant::now(),
@@ -121,9 +124,11 @@ impl Readers {
     }
 
     /// Prefers a reader of the same shard, which has the right connection.
-    fn take_idle(&self, scope: &Scope, shard: u16, kind: Kind) -> Option<Pooled> {
+    fn take_idle(&self, gateway: &Gateway, shard: u16, kind: Kind) -> Option<Pooled> {
         let mut idle = self.idle();
-        let fits = |it: &Pooled| it.kind == kind && it.scope == *scope;
+        let fits = |it: &Pooled| {
+            it.kind == kind && it.caller == gateway.caller.id && it.scope == gateway.scope
+        };
         let same = idle.iter().rposition(|it| fits(it) && it.shard == shard);
         if let Some(place) = same.or_else(|| idle.iter().rposition(fits)) {
             return Some(idle.remove(place));
@@ -133,12 +138,9 @@ impl Readers {
         None
     }
 
-    /// Closes idle readers as they grow old. Never ends.
-    pub(super) async fn retire(self: Arc<Self>) {
-        loop {
-            sleep(LIFE / 10).await;
-            self.idle().retain(|it| it.made.elapsed() < LIFE);
-        }
+    /// Closes the idle readers that have grown old.
+    pub(super) fn close_old(&self) {
+        self.idle().retain(|it| it.made.elapsed() < LIFE);
     }
 }
 

@@ -1,19 +1,19 @@
-//! The table of the gateway's requests, and who may make them.
+//! The table of the gateway's requests. `callers.rs` decides who may make them.
 //!
 //! `docs/openapi.json` describes the same table; a test holds the two together.
 
 use super::error::json_answer;
+use super::port::Peer;
 use super::query::Query;
 use super::upload::Upload;
-use super::{Gateway, HttpError, append, body, listing, metrics, order, read, streams, workers};
+use super::{Gateway, HttpError, Shared};
+use super::{append, body, callers, listing, metrics, order, read, streams, workers};
 use axum::extract::{ConnectInfo, Request, State};
-use axum::http::header::{ALLOW, AUTHORIZATION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use axum::http::header::{ALLOW, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, HeaderValue, StatusCode};
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::{IntoResponse, Response};
 use millrace_client::driver::{Cursor, CursorSetting};
-use millrace_http::caller::{self, Names, other_page};
-use millrace_http::listen::Activity;
 use millrace_wire::streams::DEFAULT;
 use std::borrow::Cow;
 use std::sync::Arc;
@@ -167,12 +167,12 @@ impl Route {
 
 /// Answers any request.
 pub(super) async fn handle(
-    State(gateway): State<Arc<Gateway>>,
-    ConnectInfo(activity): ConnectInfo<Activity>,
+    State(shared): State<Arc<Shared>>,
+    ConnectInfo(peer): ConnectInfo<Peer>,
     request: Request,
 ) -> Response {
     let (head, body) = request.into_parts();
-    let mut upload = Upload::new(&head.headers, body, activity);
+    let mut upload = Upload::new(&head.headers, body, peer.activity.clone());
     let target = Target::of(head.uri.path());
     let of_path = || {
         ROUTES
@@ -188,14 +188,11 @@ pub(super) async fn handle(
             .join(", ")
     };
     let outcome = match route {
-        Some(route) => carry_out(&gateway, route, &target, &head, &mut upload).await,
+        Some(route) => answer(&shared, &peer, route, &target, &head, &mut upload).await,
         None => Err(no_route(&methods())),
     };
     let mut response = outcome.unwrap_or_else(|refusal| {
-        gateway.log_refusal(name, &refusal);
-        if refusal.status == 404 {
-            gateway.streams.doubt(target.stream);
-        }
+        shared.log_refusal(name, &refusal);
         match route.map(|route| route.action) {
             Some(Action::Append) => refusal.with("outcome", "failed").into_response(),
             None if refusal.status == 405 => ([(ALLOW, methods())], refusal).into_response(),
@@ -208,7 +205,7 @@ pub(super) async fn handle(
     response
         .headers_mut()
         .insert(X_CONTENT_TYPE_OPTIONS, no_guess);
-    gateway.metrics.count(name, response.status().as_u16());
+    shared.metrics.count(name, response.status().as_u16());
     response
 }
 
@@ -222,17 +219,40 @@ fn no_route(methods: &str) -> HttpError {
     HttpError::new(405, "bad_method", text)
 }
 
-async fn carry_out(
-    gateway: &Arc<Gateway>,
+async fn answer(
+    shared: &Arc<Shared>,
+    peer: &Peer,
     route: &Route,
     target: &Target<'_>,
     head: &Parts,
     upload: &mut Upload,
 ) -> Result<Response, HttpError> {
-    if route.action != Action::Health {
-        admit(gateway, &head.headers)?;
+    let query = Query::parse(head.uri.query().unwrap_or_default(), route.parameters);
+    if route.action == Action::Health {
+        let _hold = peer.activity.hold();
+        query?;
+        return shared.health().await.map(|()| "ok\n".into_response());
     }
-    let query = Query::parse(head.uri.query().unwrap_or_default(), route.parameters)?;
+    let asks_no_node = matches!(route.action, Action::Metrics | Action::Describe);
+    let gateway = callers::admit(shared, peer, &head.headers, asks_no_node).await?;
+    let outcome = carry_out(&gateway, route, target, &query?, head, upload).await;
+    match outcome.as_ref().map_err(|it| it.status) {
+        Err(401) => shared.callers.forget(gateway.caller.id),
+        Err(404) => streams::doubt(&gateway, target.stream),
+        _ => {}
+    }
+    outcome
+}
+
+/// `gateway` is the caller's for the stream `default`.
+async fn carry_out(
+    gateway: &Arc<Gateway>,
+    route: &Route,
+    target: &Target<'_>,
+    query: &Query,
+    head: &Parts,
+    upload: &mut Upload,
+) -> Result<Response, HttpError> {
     let variables = route.variables(&target.path).unwrap_or_default();
     let hold = upload.activity.hold();
     let gateway = &streams::open(gateway, target.stream).await?;
@@ -249,19 +269,19 @@ async fn carry_out(
     }
     let shard = variables.first().copied();
     match (route.action, &variables[..]) {
-        (Action::Append, _) => return append::run(gateway, shard, &query, upload).await,
+        (Action::Append, _) => return append::run(gateway, shard, query, upload).await,
         (Action::SetCursor, [shard, name]) => {
             return set_cursor(gateway, shard, name, upload).await;
         }
         (Action::Receive, [group]) => {
-            return workers::receive(gateway, group, &query, upload).await;
+            return workers::receive(gateway, group, query, upload).await;
         }
         (Action::Leave, [group]) => return workers::leave(gateway, group, upload).await,
         _ => {}
     }
     let _hold = upload.activity.hold();
     match (route.action, &variables[..]) {
-        (Action::Read, _) => read::run(gateway, shard, &query, head, &upload.activity).await,
+        (Action::Read, _) => read::run(gateway, shard, query, head, &upload.activity).await,
         (Action::Streams, _) => streams::list(gateway).await,
         (Action::GetStream, [name]) => streams::get(gateway, name).await,
         (Action::DeleteStream, [name]) => streams::delete(gateway, name).await,
@@ -277,8 +297,7 @@ async fn carry_out(
             Ok(StatusCode::NO_CONTENT.into_response())
         }
         (Action::Cursors, [shard]) => listing::cursors(gateway, shard).await,
-        (Action::Shards, _) => listing::shards(gateway, order::is_confirmed(&query)?).await,
-        (Action::Health, _) => gateway.health().await.map(|()| "ok\n".into_response()),
+        (Action::Shards, _) => listing::shards(gateway, order::level(query)?).await,
         (Action::Metrics, _) => {
             Ok(([(CONTENT_TYPE, OPEN_METRICS)], metrics::page(gateway)).into_response())
         }
@@ -307,48 +326,6 @@ async fn set_cursor(
 
 fn position(Cursor { offset, epoch, .. }: Cursor) -> Response {
     json_answer(format_args!(r#"{{"offset":{offset},"epoch":{epoch}}}"#))
-}
-
-/// Refuses web pages, and callers without the token.
-fn admit(gateway: &Gateway, headers: &HeaderMap) -> Result<(), HttpError> {
-    let forbidden = |text| Err(HttpError::new(403, "forbidden", text));
-    if let Some(page) = other_page(headers) {
-        return forbidden(format!(
-            "a web page of {page} sent this request; fix: let the page's own server call the \
-             gateway"
-        ));
-    }
-    if gateway.token.is_none() {
-        return Names::new(&gateway.settings.hosts)
-            .strange_host(headers)
-            .map_or(Ok(()), |name| {
-                forbidden(format!(
-                    "the request is for the host {name}, so a web page may have sent it; fix: use \
-                     localhost or an IP address; behind a proxy, start the gateway with \
-                     --allow-host {name}, or with --listen-token-file"
-                ))
-            });
-    }
-    check_token(gateway, &token_in(headers))
-}
-
-/// The token that a caller has sent; empty if it has sent none.
-pub(super) fn token_in(headers: &HeaderMap) -> Vec<u8> {
-    let header = headers.get(AUTHORIZATION);
-    header
-        .and_then(|it| caller::token(it.as_bytes()))
-        .unwrap_or_default()
-}
-
-/// Refuses a token that is not in force now, if the gateway needs one.
-pub(super) fn check_token(gateway: &Gateway, shown: &[u8]) -> Result<(), HttpError> {
-    let token = gateway.token.as_ref();
-    if token.is_none_or(|token| !shown.is_empty() && token.admits(shown)) {
-        return Ok(());
-    }
-    let text = "the token is missing or wrong; fix: send the header `Authorization: Bearer` with \
-                the token of the gateway's --listen-token-file";
-    Err(HttpError::new(401, "unauthorized", text))
 }
 
 #[cfg(test)]

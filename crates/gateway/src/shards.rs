@@ -3,16 +3,18 @@
 //! A batch cannot be taken back from the producer. So a large one goes there only if its shard has
 //! just answered, and each shard has a share of the memory. A shard is *stuck* if it has owed an
 //! answer for a second. Its bodies then give way to those of other shards, and records without a
-//! key avoid it.
+//! key avoid it. All callers of a stream share this knowledge, and the memory.
 
 use super::HttpError;
+use millrace_client::Scope;
 use millrace_client::driver::tokio::Pending;
 use millrace_client::driver::{Cursors, ErrorKind};
 use millrace_wire::limits::{
     GATEWAY_BATCHES_BYTES, GATEWAY_OPENING_READS, GATEWAY_SHARD_BYTES, GATEWAY_SMALL_BYTES,
 };
 use millrace_wire::types::{Epoch, Offset};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 use tokio::task::JoinHandle;
@@ -25,10 +27,55 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// What a batch costs beside its records, with the task that waits for it.
 const BATCH_COST_BYTES: usize = 1024;
 
+/// The shards of a stream, for one caller.
 pub(super) struct Shards {
     cursors: Cursors,
     /// How long a request waits for a shard that acknowledges nothing.
     patience: Duration,
+    common: Arc<Common>,
+    /// Never held while the common table is being locked.
+    denials: Mutex<Vec<Denials>>,
+}
+
+/// What one shard has denied to one caller.
+#[derive(Clone, Copy, Default)]
+struct Denials {
+    /// The caller has no right to read, so it cannot probe.
+    is_unreadable: bool,
+    /// When the last batch was denied.
+    append: Option<Instant>,
+}
+
+/// The [`Common`] of each stream that has clients, by its id and its number of shards.
+#[derive(Default)]
+pub(super) struct Tables(Mutex<BTreeMap<(u64, usize), Weak<Common>>>);
+
+impl Tables {
+    pub(super) fn of(&self, scope: &Scope, count: usize) -> Arc<Common> {
+        let key = match scope {
+            Scope::Stream(entry) => (entry.key.id, count),
+            _ => (0, count),
+        };
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(common) = all.get(&key).and_then(Weak::upgrade) {
+            return common;
+        }
+        let common = Arc::new(Common {
+            table: Mutex::new(Table {
+                shards: vec![Shard::default(); count],
+                ..Table::default()
+            }),
+            changed: Notify::new(),
+            opening: Vec::from_iter((0..count).map(|_| Semaphore::new(GATEWAY_OPENING_READS))),
+        });
+        all.retain(|_, it| it.strong_count() > 0);
+        all.insert(key, Arc::downgrade(&common));
+        common
+    }
+}
+
+/// What all callers of a stream share.
+pub(super) struct Common {
     table: Mutex<Table>,
     changed: Notify,
     /// Places for the reads of each shard that wait for their first answer.
@@ -58,8 +105,6 @@ struct Shard {
     /// Since when probes have had no answer.
     probes_since: Option<Instant>,
     is_probed: bool,
-    /// The gateway has no right to read, so it cannot probe.
-    is_unreadable: bool,
     out_bytes: usize,
     /// The highest epoch that the shard is known to have had.
     epoch: Epoch,
@@ -70,10 +115,6 @@ fn is_within(time: Option<Instant>, age: Duration) -> bool {
 }
 
 impl Shard {
-    fn is_fresh(&self) -> bool {
-        self.is_unreadable || is_within(self.heard, FRESH)
-    }
-
     fn is_stuck(&self) -> bool {
         let owed = [self.batches_since, self.probes_since];
         owed.iter().flatten().any(|it| it.elapsed() >= FRESH)
@@ -82,14 +123,14 @@ impl Shard {
 
 impl Table {
     /// Whether a batch of a body with `bytes` of records may go to the producer.
-    fn admits(&self, shard: &Shard, bytes: usize) -> bool {
+    fn admits(&self, shard: &Shard, is_fresh: bool, bytes: usize) -> bool {
         if bytes <= GATEWAY_SMALL_BYTES {
             return true;
         }
         // The second half is kept for shards that have nothing out.
         let has_share = self.out_bytes < GATEWAY_BATCHES_BYTES / 2;
         let has_share = has_share && shard.out_bytes < GATEWAY_SHARD_BYTES;
-        shard.is_fresh() && (has_share || shard.out_bytes == 0)
+        is_fresh && (has_share || shard.out_bytes == 0)
     }
 
     /// Whether `shard` is stuck, and a body for a working shard waits for memory.
@@ -121,34 +162,40 @@ pub(super) fn silent(shard: u16) -> HttpError {
 }
 
 impl Shards {
-    pub(super) fn new(cursors: Cursors, count: usize, patience: Duration) -> Shards {
-        let shards = vec![Shard::default(); count];
-        let opening = || Semaphore::new(GATEWAY_OPENING_READS);
+    pub(super) fn new(cursors: Cursors, common: Arc<Common>, patience: Duration) -> Shards {
         Shards {
             cursors,
             patience,
-            opening: shards.iter().map(|_| opening()).collect(),
-            table: Mutex::new(Table {
-                shards,
-                ..Table::default()
-            }),
-            changed: Notify::new(),
+            denials: Mutex::new(vec![Denials::default(); common.opening.len()]),
+            common,
         }
     }
 
     pub(super) fn count(&self) -> usize {
-        self.opening.len()
+        self.common.opening.len()
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
-        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+        self.common
+            .table
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn denials(&self) -> MutexGuard<'_, Vec<Denials>> {
+        self.denials.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether the shard has just answered, or the caller cannot find out.
+    fn is_fresh(&self, table: &Table, number: usize) -> bool {
+        is_within(table.shards[number].heard, FRESH) || self.denials()[number].is_unreadable
     }
 
     /// Waits until `there` returns a value.
     async fn until<V>(&self, mut there: impl FnMut(&mut Table) -> Option<V>) -> V {
         loop {
             // Made before the check, so that it sees a change by another thread right after it.
-            let changed = self.changed.notified();
+            let changed = self.common.changed.notified();
             if let Some(value) = there(&mut self.lock()) {
                 return value;
             }
@@ -158,8 +205,9 @@ impl Shards {
 
     /// Asks a shard's leader for a sign of life, unless there is a recent one.
     fn probe(self: &Arc<Self>, table: &mut Table, number: u16) {
+        let is_fresh = self.is_fresh(table, number.into());
         let shard = &mut table.shards[usize::from(number)];
-        if shard.is_fresh() || shard.is_probed {
+        if is_fresh || shard.is_probed {
             return;
         }
         shard.is_probed = true;
@@ -167,17 +215,21 @@ impl Shards {
         let this = self.clone();
         tokio::spawn(async move {
             let kind = this.cursors.offsets(number).await.err().map(|it| it.kind());
-            let is_silent = kind == Some(ErrorKind::Unavailable);
-            if is_silent {
+            if kind == Some(ErrorKind::Unavailable) {
                 sleep(POLL_INTERVAL).await;
             }
             let shard = &mut this.lock().shards[usize::from(number)];
             shard.is_probed = false;
-            shard.is_unreadable = kind == Some(ErrorKind::PermissionDenied);
-            if !is_silent {
-                (shard.heard, shard.probes_since) = (Some(Instant::now()), None);
+            match kind {
+                Some(ErrorKind::Unavailable) => {}
+                // Any node may have said so, and not only the leader.
+                Some(ErrorKind::PermissionDenied | ErrorKind::Unauthenticated) => {
+                    this.denials()[usize::from(number)].is_unreadable = true;
+                    shard.probes_since = None;
+                }
+                _ => (shard.heard, shard.probes_since) = (Some(Instant::now()), None),
             }
-            this.changed.notify_waiters();
+            this.common.changed.notify_waiters();
         });
     }
 
@@ -185,7 +237,7 @@ impl Shards {
     pub(super) async fn until_heard(self: &Arc<Self>, shard: u16) -> Result<(), HttpError> {
         let heard = self.until(|table| {
             self.probe(table, shard);
-            table.shards[usize::from(shard)].is_fresh().then_some(())
+            self.is_fresh(table, shard.into()).then_some(())
         });
         timeout(self.patience, heard)
             .await
@@ -197,16 +249,20 @@ impl Shards {
         let began = Instant::now();
         let chosen = self.until(|table| {
             let (count, turn) = (table.shards.len(), table.turn);
-            let is_refusing = |it: &Shard| it.is_stuck() || is_within(it.failed, self.patience);
+            let is_refusing = |table: &Table, number: usize| {
+                let shard = &table.shards[number];
+                let failed = shard.failed.max(self.denials()[number].append);
+                shard.is_stuck() || is_within(failed, self.patience)
+            };
             // Then the append shall meet the cause itself.
-            let all_refuse = table.shards.iter().all(is_refusing);
+            let all_refuse = (0..count).all(|number| is_refusing(table, number));
             for number in (turn..count).chain(0..turn) {
                 self.probe(table, number as u16);
                 let shard = &table.shards[number];
-                if is_refusing(shard) && !all_refuse {
+                if is_refusing(table, number) && !all_refuse {
                     continue;
                 }
-                if shard.is_fresh() {
+                if self.is_fresh(table, number) {
                     table.turn = (number + 1) % count;
                     return Some(number as u16);
                 }
@@ -233,7 +289,7 @@ impl Shards {
         let admitted = self.until(|table| {
             waiting.retain(|&number| {
                 let shard = &table.shards[usize::from(number)];
-                if table.admits(shard, bytes) {
+                if table.admits(shard, self.is_fresh(table, number.into()), bytes) {
                     return false;
                 }
                 let since = shard.acked.unwrap_or(began).max(began);
@@ -278,15 +334,19 @@ impl Shards {
                 Ok(_) => {
                     (shard.heard, shard.acked, shard.batches_since) = (now, now, now);
                     (shard.failed, shard.probes_since) = (None, None);
+                    this.denials()[usize::from(number)].append = None;
                 }
-                // A shard that is full, or that the gateway may not append to.
-                Err(refusal) if matches!(refusal.status, 403 | 503) => shard.failed = now,
+                Err(refusal) if refusal.status == 403 => {
+                    this.denials()[usize::from(number)].append = now;
+                }
+                // For example, the shard is full.
+                Err(refusal) if refusal.status == 503 => shard.failed = now,
                 Err(_) => shard.batches_since = now,
             }
             if shard.out_bytes == 0 {
                 shard.batches_since = None;
             }
-            this.changed.notify_waiters();
+            this.common.changed.notify_waiters();
             outcome
         })
     }
@@ -299,13 +359,17 @@ impl Shards {
 
     pub(super) fn wait_for_memory(&self, shard: Option<u16>) -> WaitingBody<'_> {
         self.lock().waiting_bodies.push(shard);
-        self.changed.notify_waiters();
+        self.common.changed.notify_waiters();
         WaitingBody(self, shard)
     }
 
     /// A place for a read until its first answer, so that a silent shard cannot take all places.
     pub(super) async fn open_read(&self, shard: u16) -> Result<SemaphorePermit<'_>, HttpError> {
-        let place = timeout(self.patience, self.opening[usize::from(shard)].acquire()).await;
+        let place = timeout(
+            self.patience,
+            self.common.opening[usize::from(shard)].acquire(),
+        )
+        .await;
         place.ok().and_then(Result::ok).ok_or_else(|| silent(shard))
     }
 

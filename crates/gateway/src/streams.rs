@@ -11,7 +11,6 @@ use millrace_client::Scope;
 use millrace_client::driver::{Retention, StreamInfo, Streams, StreamsConfig};
 use millrace_wire::streams::DEFAULT;
 use serde_json::{Map, Value, json};
-use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::OnceCell;
@@ -20,40 +19,42 @@ use tokio::time::{Instant, timeout};
 const FRESH: Duration = Duration::from_secs(1);
 /// A known stream goes on working while the catalog has no leader.
 const RECHECK_MOST: Duration = Duration::from_millis(250);
-/// The clients of a stream without requests are closed after this time.
-const UNUSED: Duration = Duration::from_secs(300);
 
-/// The gateway for each stream that was asked for, and when its name was last looked up.
-type Views = BTreeMap<String, (Arc<Gateway>, Instant)>;
-
-/// See the module.
-#[derive(Default)]
-pub(super) struct Known {
+/// What a gateway has read of the catalog.
+pub(super) struct Lookups {
+    /// Only the gateway for `default` reads the catalog.
     catalog: OnceCell<Arc<Streams>>,
-    views: Mutex<Views>,
+    /// When the stream's name was last looked up. None if it is in doubt.
+    last: Mutex<Option<Instant>>,
 }
 
-impl Known {
-    fn views(&self) -> MutexGuard<'_, Views> {
-        self.views.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Lets the next request look this name up.
-    pub(super) fn doubt(&self, name: &str) {
-        if let Some((_, at)) = self.views().get_mut(name) {
-            *at = at.checked_sub(FRESH).unwrap_or(*at);
+impl Lookups {
+    pub(super) fn new() -> Lookups {
+        Lookups {
+            catalog: OnceCell::new(),
+            last: Mutex::new(Some(Instant::now())),
         }
     }
 
-    /// The known gateway for a name, and whether this request must look the name up again.
-    fn get(&self, name: &str) -> Option<(Arc<Gateway>, bool)> {
-        let mut views = self.views();
-        let (known, at) = views.get_mut(name)?;
-        let is_due = at.elapsed() >= FRESH;
+    fn last(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.last.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether this request must look the name up again.
+    fn take_turn(&self) -> bool {
+        let mut last = self.last();
+        let is_due = last.is_none_or(|at| at.elapsed() >= FRESH);
         if is_due {
-            *at = Instant::now();
+            *last = Some(Instant::now());
         }
-        Some((known.clone(), is_due))
+        is_due
+    }
+}
+
+/// Lets the caller's next request look this name up.
+pub(super) fn doubt(gateway: &Gateway, name: &str) {
+    if let Some(known) = gateway.callers.get(gateway.caller.id, name) {
+        *known.lookups.last() = None;
     }
 }
 
@@ -61,7 +62,7 @@ async fn connect(gateway: &Gateway, config: StreamsConfig) -> Result<Streams, Ht
     // These keep the list of nodes fresh.
     gateway.clients().await?;
     let patience = gateway.settings.timeout;
-    let config = config.credentials(gateway.settings.credentials.clone());
+    let config = config.credentials(gateway.caller.credentials.clone());
     Ok(Streams::connect(
         &gateway.nodes(),
         &config.timeout(patience).connect_timeout(patience),
@@ -70,24 +71,15 @@ async fn connect(gateway: &Gateway, config: StreamsConfig) -> Result<Streams, Ht
 }
 
 async fn catalog(gateway: &Gateway) -> Result<Arc<Streams>, HttpError> {
-    if let Some(known) = gateway.streams.catalog.get() {
+    if let Some(known) = gateway.lookups.catalog.get() {
         return Ok(known.clone());
     }
     let found = Arc::new(connect(gateway, StreamsConfig::new().only_lists()).await?);
     // Without a catalog this client sends nothing, so it would never learn of a new pool.
     if found.pool_size() > 0 {
-        let _ = gateway.streams.catalog.set(found.clone());
+        let _ = gateway.lookups.catalog.set(found.clone());
     }
     Ok(found)
-}
-
-fn is_same(one: &Scope, other: &Scope) -> bool {
-    match (one, other) {
-        (Scope::Stream(one), Scope::Stream(other)) => {
-            (one.key.id, &one.logs) == (other.key.id, &other.logs)
-        }
-        _ => false,
-    }
 }
 
 /// The gateway for the stream of this name. `gateway` is that of `default`.
@@ -96,27 +88,20 @@ pub(super) async fn open(gateway: &Arc<Gateway>, name: &str) -> Result<Arc<Gatew
         return Ok(gateway.clone());
     }
     let look_up = async { Ok::<_, HttpError>(catalog(gateway).await?.scope(name).await?) };
-    let found = match gateway.streams.get(name) {
+    let found = match gateway.callers.get(gateway.caller.id, name) {
         None => look_up.await,
-        Some((known, false)) => return Ok(known),
-        Some((known, true)) => timeout(RECHECK_MOST, look_up)
+        Some(known) if !known.lookups.take_turn() => return Ok(known),
+        Some(known) => timeout(RECHECK_MOST, look_up)
             .await
             .unwrap_or(Ok(known.scope.clone())),
     };
-    let mut views = gateway.streams.views();
-    views.retain(|_, (_, at)| at.elapsed() < UNUSED);
-    let (known, scope) = (views.remove(name), found?);
-    let view = match known {
-        Some((known, _)) if is_same(&known.scope, &scope) => known,
-        _ => Arc::new(Gateway {
-            shared: gateway.shared.clone(),
-            scope,
-            seeds: gateway.nodes(),
-            clients: OnceCell::new(),
-        }),
-    };
-    views.insert(name.to_owned(), (view.clone(), Instant::now()));
-    Ok(view)
+    let scope = found.inspect_err(|refusal| match refusal.status {
+        404 => gateway.callers.forget_stream(name),
+        _ => doubt(gateway, name),
+    })?;
+    let (shared, caller) = (gateway.shared.clone(), gateway.caller.clone());
+    let new = Gateway::new(shared, caller, scope, gateway.nodes());
+    Ok(gateway.callers.keep(name, new))
 }
 
 fn described(stream: &StreamInfo) -> Value {
@@ -188,7 +173,7 @@ pub(super) async fn create(
     let (shards, retention) = settings(body)?;
     let streams = connect(gateway, StreamsConfig::new()).await?;
     let made = streams.create(name, shards.unwrap_or(1), retention).await?;
-    gateway.streams.doubt(name);
+    doubt(gateway, name);
     Ok(json_answer(described(&made)))
 }
 
@@ -207,6 +192,6 @@ pub(super) async fn delete(gateway: &Gateway, name: &str) -> Result<Response, Ht
         .await?
         .delete(name)
         .await?;
-    gateway.streams.views().remove(name);
+    gateway.callers.forget_stream(name);
     Ok(StatusCode::NO_CONTENT.into_response())
 }

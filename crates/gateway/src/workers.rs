@@ -118,7 +118,7 @@ async fn restore(
     let config = config.restore(token.worker.clone(), only_renews);
     gateway
         .readers
-        .lend(&gateway.scope, Kind::Worker, 0, &config, || gateway.nodes())
+        .lend(gateway, Kind::Worker, 0, &config)
         .await
 }
 

@@ -28,8 +28,8 @@ use tokio::time::{Instant, Sleep, sleep};
 
 /// Connections that wait to be accepted. The kernel lowers it to `net.core.somaxconn`.
 const BACKLOG: i32 = 4096;
-/// What a plain connection may buffer in each direction. The longest address of a request fits.
-const PLAIN_BUFFER_BYTES: usize = 68 << 10;
+/// What a lasting connection may buffer in each direction. The longest address of a request fits.
+const LASTING_BUFFER_BYTES: usize = 68 << 10;
 /// Pause after a failed `accept`, which usually means that no file descriptor is free.
 const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(100);
 
@@ -45,22 +45,25 @@ pub struct Limits {
     pub traffic_renews: bool,
 }
 
-/// Serves a port without TLS. Each request carries its connection's [`Activity`].
-pub async fn serve_plain(
+/// As [`serve_each`], for connections that may be held for hours, and so must take little memory.
+pub async fn serve_lasting<
+    S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    I: Clone + Send + Sync + 'static,
+>(
     port: std::net::TcpListener,
     limits: Limits,
     router: Router,
     stop: impl Future<Output = ()>,
+    open: impl Fn(Bounded) -> (S, I),
 ) -> io::Result<()> {
     let open = |tcp: Bounded| {
         // A held connection has no timeout, so only this notices a client that has vanished.
         let probes = socket2::TcpKeepalive::new().with_time(limits.timeout);
         let _ = SockRef::from(&tcp.stream).set_tcp_keepalive(&probes);
-        let activity = tcp.activity.clone();
-        (tcp, activity)
+        open(tcp)
     };
     let mut http = Builder::new();
-    http.max_buf_size(PLAIN_BUFFER_BYTES);
+    http.max_buf_size(LASTING_BUFFER_BYTES);
     serve_each(port, limits, http, router, stop, open).await
 }
 
@@ -258,6 +261,11 @@ impl Bounded {
     /// The address of the client.
     pub fn peer_addr(&self) -> io::Result<std::net::SocketAddr> {
         self.stream.peer_addr()
+    }
+
+    /// What the connection and its requests know of each other.
+    pub fn activity(&self) -> Activity {
+        self.activity.clone()
     }
 
     fn check(&mut self, context: &mut Context<'_>) -> io::Result<()> {

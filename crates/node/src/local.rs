@@ -14,8 +14,6 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::path::PathBuf;
 
-/// The token of a gateway on this machine, which never takes the operator's.
-const GATEWAY_TOKEN: &str = "gateway.token";
 
 /// The node's configuration, and the files beside it that the node accepts and this user may read.
 struct Folder {
@@ -55,10 +53,7 @@ pub unsafe fn export_variables(with_token: bool) {
         return;
     };
     let address = &config.node.public_address;
-    let own = config_file()
-        .map(|it| it.with_file_name(GATEWAY_TOKEN))
-        .filter(|it| it.exists());
-    let token = if with_token { token } else { own };
+    let token = token.filter(|_| with_token);
     for (name, value) in [
         ("MILLRACE_NODES", Some(OsString::from(address))),
         ("MILLRACE_CA_FILE", ca.map(OsString::from)),

@@ -824,7 +824,7 @@ pub const GATEWAY_BATCHES_BYTES: usize = 32 << 20;
 pub const GATEWAY_SHARD_BYTES: usize = 4 << 20;
 /// Bytes of all answers at the gateway that wait for their clients. Further ones are short.
 pub const GATEWAY_ANSWERS_BYTES: usize = 16 << 20;
-/// Size at which the gateway ends an answer that does not follow.
+/// Size at which the gateway ends a worker's answer, and begins to stream that of a read.
 pub const GATEWAY_ANSWER_BYTES: usize = 1 << 20;
 /// Reads that the gateway runs at once. Each has its own connections and buffers.
 pub const GATEWAY_READS: usize = 256;
@@ -834,6 +834,11 @@ pub const GATEWAY_OPENING_READS: usize = 16;
 pub const GATEWAY_TURNS: usize = 8;
 /// Bytes that a read asks a node for at a time.
 pub const GATEWAY_FETCH_BYTES: u32 = 256 << 10;
+/// Pairs of a token and a stream whose connections to the nodes a gateway keeps. A further pair
+/// closes those of the pair that was unused longest.
+pub const GATEWAY_CLIENTS: usize = 256;
+/// New tokens that a gateway tries at the nodes at once; further ones wait.
+pub const GATEWAY_TOKEN_CHECKS: usize = 32;
 /// Connections of the gateway. At this limit, a new one replaces the one that was idle longest.
 pub const GATEWAY_CONNECTIONS: usize = 1024;
 

@@ -255,9 +255,11 @@ impl Report {
             (true, false) => "library producers",
             (false, _) => "connections",
         };
+        // The library forms its own batches.
+        let unit = if self.library { "call" } else { "batch" };
         let _ = writeln!(
             out,
-            "load        {} bytes of {} a record, {} records a batch, codec {}, level {}, rate {}",
+            "load        {} bytes of {} a record, {} records a {unit}, codec {}, level {}, rate {}",
             self.record_bytes, self.payload, self.batch_records, self.codec, self.level, self.rate,
         );
         let _ = writeln!(

@@ -208,6 +208,33 @@ impl Group {
 }
 
 #[test]
+fn http_workers_that_always_ask_rarely_make_progress() {
+    let script = |seed, trace| {
+        let mut it = Group::new(seed, &[3], as_drawn, trace)?;
+        it.pass(8 * SECOND)?;
+        it.world.clients_active = false;
+        let every_us = *it.world.rng.pick(&[11, 15, 23, 23, 31, 45, 70]) * SECOND;
+        let workers = it.world.rng.between(2, 3);
+        for _ in 0..workers {
+            let handler = &mut it.add(Habit::Http, |_| {}).handler;
+            (handler.work_us, handler.sleep_us) = (10, every_us);
+            match it.world.rng.flip() {
+                true => it.pass(every_us / workers)?,
+                false => it.pass_up_to(every_us)?,
+            }
+        }
+        // Each worker finds its place, gets a record, and commits it. A tenth of answers is lost.
+        it.pass(12 * every_us)?;
+        let committed: u64 = it.cursors().iter().sum();
+        ensure(committed >= 4, Name::Stuck, || {
+            format!("{workers} workers, every {every_us} us: {:?}", it.cursors())
+        })?;
+        Ok(it.world.finish())
+    };
+    crate::runs::runs_exactly(script, "rare_workers", 24);
+}
+
+#[test]
 fn a_shard_behind_a_record_that_keeps_failing_does_not_wait_in_silence() {
     let script = |seed, trace| {
         let mut it = Group::new(seed, &[3], as_drawn, trace)?;

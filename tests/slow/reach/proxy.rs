@@ -232,14 +232,17 @@ fn only_a_page_of_the_proxys_own_origin_may_append() {
 #[test]
 fn behind_a_plain_proxy_a_follow_that_breaks_off_does_not_look_complete() {
     let node = Cluster::new(1).shards(1).started();
-    let Gateway { mut process, http } = Gateway::with(&node, "--allow-host logs.example.com");
+    let Gateway { mut process, http } = Gateway::with(&node, "--proxy 127.0.0.1");
+    let token = succeeds(node.command_on(1, "token new app --append --read"));
+    let token = token.trim();
     let site = "server { listen 127.0.0.1:8080; location / { proxy_pass http://127.0.0.1:7080; \
                 proxy_set_header Host $host; } }";
     let (_nginx, proxy) = nginx(&node, site, &http.address);
-    http.post(SHARD, "one").ok();
-    let curl = |host: &str, query: &str| {
+    http.with_token(token).post(SHARD, "one").ok();
+    let curl = |token: Option<&str>, query: &str| {
         let mut command = Command::new("curl");
-        command.args(["-sN", "--fail", "-H", &format!("Host: {host}")]);
+        command.args(["-sN", "--fail", "-H", "Host: logs.example.com"]);
+        command.args(token.iter().flat_map(|it| ["--oauth2-bearer", it]));
         command.arg(format!(
             "http://{proxy}{SHARD}?follow=1&format=lines{query}"
         ));
@@ -250,12 +253,11 @@ fn behind_a_plain_proxy_a_follow_that_breaks_off_does_not_look_complete() {
         wait_until("curl ends", || curl.0.try_wait().unwrap().is_some());
         curl.0.wait().unwrap().code().unwrap()
     };
-    assert_eq!(exit_code(curl("other.example.com", "")), 22);
-    let log = fs::read_to_string(node.file("gateway.log")).unwrap();
-    assert!(log.contains("--allow-host other.example.com"), "{log}");
-    assert_eq!(exit_code(curl("logs.example.com", "&count=1")), 0);
+    // nginx runs as the gateway's own user.
+    assert_eq!(exit_code(curl(None, "")), 22);
+    assert_eq!(exit_code(curl(Some(token), "&count=1")), 0);
     for is_killed in [false, true] {
-        let following = curl("logs.example.com", "");
+        let following = curl(Some(token), "");
         wait_until("the record passes the proxy", || {
             fs::read(node.file("followed")).unwrap() == b"one\n"
         });
@@ -266,6 +268,6 @@ fn behind_a_plain_proxy_a_follow_that_breaks_off_does_not_look_complete() {
         }
         // A partial transfer.
         assert_eq!(exit_code(following), 18);
-        process = Gateway::at(&node, &http.address, "--allow-host logs.example.com").process;
+        process = Gateway::at(&node, &http.address, "--proxy 127.0.0.1").process;
     }
 }

@@ -7,7 +7,7 @@ use millrace::gateway::body::{Collector, Format, Records, position};
 use millrace::gateway::media::format_of;
 use millrace::gateway::query::Query;
 use millrace::gateway::token::Token;
-use millrace::gateway::{read_all, streams};
+use millrace::gateway::{Proxy, streams};
 use millrace::wire::catalog::{PoolLeaders, Table};
 use millrace::wire::cursors::Change;
 use millrace::wire::streams::Tag;
@@ -52,8 +52,18 @@ pub fn play(bytes: &[u8]) {
     streams::settings(bytes).map_or_else(names_a_fix, drop);
     Token::in_body(bytes).map_or_else(names_a_fix, drop);
     assert!(Saved::read(bytes).is_none_or(|it| it.shards() < bytes.len()));
-    let named = read_all::positions(&first_line);
-    assert!(named.is_none_or(|it| it.len() == first_line.split(',').count()));
+    let named = first_line.parse::<millrace::client::Bookmark>();
+    assert!(
+        named
+            .iter()
+            .all(|it| it.shards.len() <= first_line.split(',').count())
+    );
+    assert!(
+        first_line
+            .parse::<Proxy>()
+            .err()
+            .is_none_or(|it| it.contains("fix: "))
+    );
 }
 
 fn records(body: &[u8]) {
