@@ -10,7 +10,7 @@ mod output;
 mod sink;
 
 use super::append::{INTERRUPTED_CODE, catch_signals, is_interrupted};
-use super::committed::{Committed, EMPTY, behind, committed_end, readable_end};
+use super::committed::{behind, committed_end, readable_end};
 use super::credentials::credentials;
 use super::cursor;
 use super::nodes::Nodes;
@@ -19,20 +19,18 @@ use super::times::{milliseconds, time_us};
 use super::{Failure, MS_MOST};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
-use millrace::client::Failure::OutOfRange;
+use millrace::client::Failure::{NotTaken, OutOfRange};
 use millrace::client::driver::blocking::{Cursors, Reader};
 use millrace::client::driver::{ClientError, CursorsConfig, ErrorKind, ReaderConfig};
 use millrace::client::{Begin, Ends, Records, Start};
 use millrace::types::{Offset, OriginId, ReadLevel, whole};
 use millrace::wire::body::MetadataOk;
+use millrace::wire::code::Code;
 use millrace::wire::streams::DEFAULT;
 use output::Output;
 use std::process::ExitCode;
-use std::thread;
 use std::time::Duration;
 
-/// Poll interval for a lagging node.
-const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// How often a waiting read looks for a signal, and whether its node is cut off.
 const WAKE_EVERY: Duration = Duration::from_millis(250);
 /// The flags that only a read of a shard takes. clap waives `requires` beside a flag that excludes
@@ -116,7 +114,8 @@ pub(super) struct Arguments {
     /// If retention overtakes the read, go on at the oldest record, and say how many are missing.
     #[arg(long)]
     skip_missed: bool,
-    /// Which records may be returned; default: committed in a set, local in a mesh.
+    /// Which records may be returned. By default, the read fails after its records unless the
+    /// leader confirms the end.
     #[arg(long, value_enum, ignore_case = true)]
     level: Option<At>,
     /// How a record is printed.
@@ -189,7 +188,7 @@ impl Arguments {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 enum At {
-    /// Below the high watermark.
+    /// What the node knows to be committed. Its end may be stale.
     Committed,
     /// All records that the node holds, including uncommitted ones.
     Local,
@@ -262,14 +261,14 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     } else {
         open_one
     };
-    let (mut reader, first, mut committed) = open(arguments, config)?;
+    let (mut reader, first) = open(arguments, config)?;
     if arguments.cursor().is_some() || arguments.exec.is_some() {
         catch_signals();
         // SAFETY: sets no handler. A closed pipe must not end a worker that still holds shards.
         unsafe { libc::signal(libc::SIGPIPE, libc::SIG_IGN) };
     }
     let mut output = Output::new(arguments)?;
-    let ended = print_all(arguments, first, &mut reader, &mut committed, &mut output);
+    let ended = print_all(arguments, first, &mut reader, &mut output);
     // What was read before a failure is printed too.
     let flushed = output.flush();
     let finished = match reader.finish() {
@@ -295,8 +294,8 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     Ok(code)
 }
 
-/// A reader, a lower bound of its first offset, and how far its node must catch up.
-type Opened = (Reader, u64, Committed);
+/// A reader, and a lower bound of its first offset.
+type Opened = (Reader, u64);
 
 fn open_all(arguments: &Arguments, config: ReaderConfig) -> Result<Opened, Failure> {
     if arguments.names_offset() {
@@ -332,7 +331,7 @@ fn open_all(arguments: &Arguments, config: ReaderConfig) -> Result<Opened, Failu
     let reader = Reader::connect(&arguments.nodes.addresses, &config)?;
     refuse_unknown_origin(arguments, &reader.cluster().origins)?;
     arguments.warn_if_diverged(&reader.cluster());
-    Ok((reader, 0, Committed::nothing()))
+    Ok((reader, 0))
 }
 
 fn open_one(arguments: &Arguments, config: ReaderConfig) -> Result<Opened, Failure> {
@@ -342,7 +341,7 @@ fn open_one(arguments: &Arguments, config: ReaderConfig) -> Result<Opened, Failu
     refuse_bad_range(arguments, cluster.leaders.len())?;
     refuse_unknown_origin(arguments, &cluster.origins)?;
     arguments.warn_if_diverged(&cluster);
-    let (first, committed) = begin(arguments, &cluster, &mut reader)?;
+    let first = begin(arguments, &cluster, &mut reader)?;
     let first = match &arguments.cursor {
         Some(name) => {
             let config = match (arguments.from_time, arguments.from) {
@@ -357,7 +356,7 @@ fn open_one(arguments: &Arguments, config: ReaderConfig) -> Result<Opened, Failu
         }
         None => first,
     };
-    Ok((reader, first, committed))
+    Ok((reader, first))
 }
 
 /// Refuses what the read would refuse once it holds the cursor. Opening a cursor takes it from its
@@ -434,46 +433,36 @@ fn config(arguments: &Arguments) -> ReaderConfig {
     }
 }
 
-/// Moves the reader to its start. Returns a lower bound of the first offset, and how far the node
-/// must catch up.
-fn begin(
-    arguments: &Arguments,
-    cluster: &MetadataOk,
-    reader: &mut Reader,
-) -> Result<(u64, Committed), Failure> {
+/// Moves the reader to its start. Returns a lower bound of the first offset.
+fn begin(arguments: &Arguments, cluster: &MetadataOk, reader: &mut Reader) -> Result<u64, Failure> {
     let (nodes, shard) = (arguments.nodes.addresses.clone(), arguments.place());
     let patience = Duration::from_millis(arguments.timeout_ms);
-    let may_be_behind = may_be_behind(arguments, cluster);
-    let (first, committed) = match arguments.from {
+    let first = match arguments.from {
         // A follower's own end may be stale, so count back from the leader's.
-        Position::BeforeEnd(records) if may_be_behind => {
-            let end = committed_end(nodes, shard, patience)?;
-            (end.saturating_sub(records), Committed::known(end, patience))
+        Position::BeforeEnd(records) if may_be_behind(arguments, cluster) => {
+            committed_end(nodes, shard, patience)?.saturating_sub(records)
         }
         Position::BeforeEnd(records) => {
-            let end = readable_end(nodes, config(arguments))?;
-            (end.saturating_sub(records), Committed::nothing())
+            let config = match ReadLevel::from_number(cluster.default_read_level) {
+                Some(level) if arguments.level.is_none() => config(arguments).level(level),
+                _ => config(arguments),
+            };
+            readable_end(nodes, config)?.saturating_sub(records)
         }
-        from if may_be_behind && !arguments.follow => {
-            (from.offset(), Committed::ask(nodes, shard, patience))
-        }
-        from => (from.offset(), Committed::nothing()),
+        from => from.offset(),
     };
     reader.seek(match (arguments.from_time, arguments.from) {
         (Some(time_us), _) => Start::Time(time_us),
         (None, Position::Start) => Start::First,
         (None, _) => Start::Offset(Offset(first)),
     });
-    Ok((first, committed))
+    Ok(first)
 }
 
-/// Whether the node being read may still lack committed records.
+/// Whether the node being read may lack records that the read must show.
 fn may_be_behind(arguments: &Arguments, cluster: &MetadataOk) -> bool {
-    let is_committed = match arguments.level {
-        Some(At::Committed) => true,
-        Some(At::Local | At::Confirmed) => false,
-        None => cluster.default_read_level == ReadLevel::Committed.number(),
-    };
+    let is_committed =
+        arguments.level.is_none() && cluster.default_read_level == ReadLevel::Committed.number();
     let in_set = cluster.origins.len() == 1;
     let leader = cluster.leaders.get(usize::from(arguments.shard()));
     let is_one_node = arguments.nodes.addresses.len() == 1;
@@ -484,7 +473,6 @@ fn print_all(
     arguments: &Arguments,
     first: u64,
     reader: &mut Reader,
-    committed: &mut Committed,
     output: &mut Output,
 ) -> Result<ExitCode, Failure> {
     refuse_late_start(arguments, first)?;
@@ -494,7 +482,7 @@ fn print_all(
         if output.left == 0 || arguments.to.is_some_and(|to| next >= to) {
             return Ok(ExitCode::SUCCESS);
         }
-        let Some(records) = next_records(arguments, reader, committed, is_first)? else {
+        let Some(records) = next_records(arguments, reader, is_first)? else {
             reader.done()?;
             return at_end(arguments, reader.ends(), next);
         };
@@ -518,18 +506,16 @@ fn print_all(
     Ok(ExitCode::from(INTERRUPTED_CODE))
 }
 
-/// The next records. Returns `None` at the end of the log, but first waits until the node has all
-/// records that were committed when the command began. While it waits, the list is empty.
+/// The next records; `None` at the end of the log. While it waits, the list is empty.
 fn next_records(
     arguments: &Arguments,
     reader: &mut Reader,
-    committed: &mut Committed,
     is_first: bool,
 ) -> Result<Option<Records>, Failure> {
     let skips_trimmed = is_first && matches!(arguments.from, Position::BeforeEnd(_));
     loop {
-        let (ends, failure) = match reader.poll_list(WAKE_EVERY) {
-            Ok(Some(records)) => return Ok(Some(records)),
+        match reader.poll_list(WAKE_EVERY) {
+            Ok(records) => return Ok(records),
             Err(error)
                 if let Some(&OutOfRange { offset, start, .. }) = error.failure()
                     && offset < start
@@ -538,33 +524,23 @@ fn next_records(
                 let shard = error.shard().map_or(arguments.shard(), |it| it.0);
                 return Err(missed(arguments, name, shard, offset, start));
             }
-            // A node reports no end offsets for an empty log.
-            Ok(None) => (reader.ends().unwrap_or(EMPTY), None),
             Err(ClientError::Failed(OutOfRange { offset, start, .. }))
                 if skips_trimmed && offset < start =>
             {
                 reader.seek(Start::First);
-                continue;
             }
-            // The node may still be behind the first record that is wanted.
-            Err(ClientError::Failed(failure @ OutOfRange { end, .. })) => {
-                let end = Offset(end);
-                let (readable, held) = (end, end);
-                (Ends { readable, held }, Some(failure))
+            Err(ClientError::Failed(OutOfRange { offset, start, end })) => {
+                return Err(outside(offset, start, end));
+            }
+            Err(error)
+                if let Some(NotTaken { code, .. }) = error.failure()
+                    && *code == Some(Code::EndUnconfirmed)
+                    && let Some(ends) = reader.ends().filter(|it| it.held > it.readable) =>
+            {
+                return Err(Failure::Failed(format!("{}; {error}", behind(ends))));
             }
             Err(error) => return Err(error.into()),
-        };
-        let is_missing = committed.is_missing_at(ends)?;
-        match failure {
-            Some(OutOfRange { offset, end, .. }) if is_missing && offset > end => {
-                reader.seek(Start::Offset(Offset(offset)));
-            }
-            Some(OutOfRange { offset, start, end }) => return Err(outside(offset, start, end)),
-            Some(failure) => return Err(ClientError::from(failure).into()),
-            None if is_missing => {}
-            None => return Ok(None),
         }
-        thread::sleep(POLL_INTERVAL);
     }
 }
 

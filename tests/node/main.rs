@@ -22,6 +22,7 @@ mod cores;
 mod cursors;
 mod damage;
 mod disks;
+mod ends;
 mod examples;
 mod first_start;
 mod gateway;

@@ -221,6 +221,7 @@ impl Cluster {
     /// All records of a shard on one node.
     pub fn read(&self, node: usize, shard: u16) -> Vec<Message> {
         let config = ReaderConfig::new(shard).at_seed();
+        let config = config.level(millrace::ReadLevel::Committed);
         let mut reader = Reader::connect([self.address(node)], &config).unwrap();
         std::iter::from_fn(|| reader.next_record().unwrap()).collect()
     }

@@ -428,6 +428,10 @@ impl Consuming {
     }
 
     fn next_ready(&mut self, now: Time) -> Option<Ready> {
+        // A worker without shards reads nothing that could fail.
+        if let Some(failure) = self.fatal().filter(|_| self.reading.delivery.is_empty()) {
+            return Some(Ready::Failed(self.plan.options.shard, failure.clone()));
+        }
         let mut expects_more = false;
         if let Some(holding) = &mut self.holding {
             if let Some(shard) = holding.troubles.deleted {

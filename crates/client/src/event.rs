@@ -197,6 +197,11 @@ impl fmt::Display for Failure {
                 "refused with a code that this version does not know; \
                  fix: use a client of the node's version",
             ),
+            Failure::NotTaken {
+                code: Some(code @ Code::EndUnconfirmed),
+                problem,
+                ..
+            } => write!(f, "{}: {problem}; fix: {}", code.text(), code.fix()),
             // After `NotPrimary` a producer tries to reach the primary cluster. If there is a
             // connection problem, that is the real cause, and the next arm reports it.
             Failure::NotTaken {
@@ -258,12 +263,12 @@ impl Failure {
                 f,
                 "two different clusters answer with the id {known}: one was restored, recovered, \
                  or founded anew on empty disks; fix: stop the one that you have given up, and \
-                 name only the nodes of the other"
+                 restart this client with only the nodes of the other"
             ),
             Failure::OtherCluster { known, found } => write!(
                 f,
                 "a node of cluster {found} answered, not of cluster {known}; \
-                 fix: correct the addresses"
+                 fix: correct the addresses, and restart this client"
             ),
             Failure::Truncated { last_common } => write!(
                 f,

@@ -50,6 +50,11 @@ const DETOUR_US: u64 = 30_000_000;
 /// A busy session requests the star's topology this often. It must learn of new clusters while its
 /// current cluster still answers.
 const TOPOLOGY_US: u64 = 1_000_000;
+/// A busy reader requests the metadata this often. A former leader serves reads too, so no refusal
+/// would send the reader on.
+const LEADERS_US: u64 = 5_000_000;
+/// The ids of a hub from [`Hub::toward_primary`] lie above this.
+pub(super) const OF_PRIMARY: u64 = 1 << 62;
 /// The slowest line may take seconds for five appends of this size. The hub asks for reports of
 /// progress before it sends one, because a later request would wait behind it.
 const LARGE_BYTES: usize = 4096;
@@ -144,6 +149,8 @@ pub(super) struct Hub {
     twins: Twins,
     /// From this time on, the next request is accompanied by a topology request.
     topology_at: Time,
+    /// When the latest metadata of the session's cluster arrived.
+    learned_at: Time,
     out: Outbox,
 }
 
@@ -167,8 +174,25 @@ impl Hub {
             scouts: Scouts::new(moves),
             twins: Twins::default(),
             topology_at: Time(0),
+            learned_at: Time(0),
             out: Outbox::default(),
         }
+    }
+
+    /// A second hub for the same logs, which finds the primary through this hub's nodes.
+    pub(super) fn toward_primary(&self, now: Time) -> Hub {
+        let open = self.links.values().filter(|it| it.state == State::Ready);
+        let mut seeds = Vec::from_iter(open.map(|it| it.address.clone()).take(1));
+        let others = self.seeds.iter().filter(|it| !seeds.contains(it));
+        seeds.extend(Vec::from_iter(others.cloned()));
+        let mut hub = Hub {
+            scouts: self.scouts.toward_primary(),
+            out: Outbox::above(OF_PRIMARY),
+            ..Hub::new(seeds, Moves::ToPrimary)
+        };
+        hub.routes.scope = self.routes.scope.clone();
+        hub.tick(now);
+        hub
     }
 
     /// Why the session cannot reach a node: the last error, or else what the session waits for.
@@ -197,6 +221,11 @@ impl Hub {
     /// Whether the session's cluster is known to be part of a star.
     pub(super) fn is_in_star(&self) -> bool {
         self.scouts.lists(self.home())
+    }
+
+    /// Whether another cluster of the star is known to be the primary.
+    pub(super) fn is_secondary(&self) -> bool {
+        self.scouts.primary().is_some_and(|it| it != self.home())
     }
 
     /// Whether the cluster's operator has switched on compact batches.
@@ -254,7 +283,7 @@ impl Hub {
         node: NodeId,
         shard: ShardId,
     ) -> Option<ConnectionId> {
-        if self.twins.awaits_any() || self.has_met_twin() {
+        if self.twins.awaits_any() || self.other_cluster().is_some() {
             return None;
         }
         let Some(route) = self.routes.route_to(node, shard) else {
@@ -294,8 +323,17 @@ impl Hub {
         }
     }
 
-    fn has_met_twin(&self) -> bool {
-        matches!(self.fatal, Some(Failure::OtherCluster { .. }))
+    /// The failure of all requests, once the session has ended because it met another cluster.
+    pub(super) fn other_cluster(&self) -> Option<&Failure> {
+        let fatal = self.fatal.as_ref();
+        fatal.filter(|it| matches!(it, Failure::OtherCluster { .. }))
+    }
+
+    /// Asks this connection's node who leads, unless the metadata is recent. Nothing waits for it.
+    pub(super) fn keep_leaders_fresh(&mut self, now: Time, connection: ConnectionId) {
+        if now.since_us(self.learned_at) >= LEADERS_US {
+            self.ask_metadata_once(now, connection);
+        }
     }
 
     /// Learns the leader of a shard anew, from the node that led it if possible.
@@ -705,8 +743,13 @@ impl Hub {
         known: &MetadataOk,
         payload: &[u8],
     ) -> News {
-        if self.kin(now, connection, known, payload) == Kin::Twin {
-            return self.leave_twin(now, connection);
+        match self.kin(now, connection, known, payload) {
+            Kin::Same => {}
+            Kin::Recovered => return self.leave_twin(now, connection, false),
+            Kin::Twin => {
+                let is_replaced = self.is_replaced(connection, known);
+                return self.leave_twin(now, connection, is_replaced);
+            }
         }
         let is_home = self.routes.learn(known);
         let address = &self.links[&connection].address;
@@ -714,8 +757,9 @@ impl Hub {
             self.scouts.note_seed(address, known.cluster);
         }
         if !is_home {
-            return self.leave_foreign(now, connection, known.cluster);
+            return self.leave_foreign(now, connection, known);
         }
+        self.learned_at = now;
         self.first_node.get_or_insert(known.node);
         self.switched_on = Capabilities::from_payload(payload);
         self.scouts.heard_home();
@@ -758,24 +802,40 @@ impl Hub {
                 }
                 self.twins.begin(others);
             }
-            return self.twins.judge(number, false);
+            return self.twins.judge(number, &[], false);
         };
         if home.cluster != found.cluster {
             return Kin::Same;
         }
+        let formers = cluster_number::formers_from_payload(payload);
         let is_gone = self.links.values().all(|it| it.state != State::Ready);
-        let is_replaced = home.nodes.iter().all(|it| twins::lists(found, &it.address));
-        self.twins.judge(number, is_gone && is_replaced)
+        self.twins.judge(number, &formers, is_gone)
     }
 
-    fn leave_twin(&mut self, now: Time, connection: ConnectionId) -> News {
+    /// Whether the cluster `found` has taken the place of the session's: it has an address of one
+    /// of those nodes, and no other node can be reached. A session in a star may still move on.
+    fn is_replaced(&self, connection: ConnectionId, found: &MetadataOk) -> bool {
+        let Some(home) = self.routes.cluster().filter(|_| !self.is_in_star()) else {
+            return false;
+        };
+        let here = &self.links[&connection].address;
+        let is_taken = |address: &String| address == here || twins::lists(found, address);
+        // The first failure may be only the loss of a connection.
+        let is_down = |address: &String| self.failed.get(address).is_some_and(|it| it.0 > 1);
+        let mut addresses = home.nodes.iter().map(|it| &it.address);
+        self.links.values().all(|it| it.state != State::Ready)
+            && addresses.clone().any(is_taken)
+            && addresses.all(|it| is_taken(it) || is_down(it))
+    }
+
+    fn leave_twin(&mut self, now: Time, connection: ConnectionId, is_replaced: bool) -> News {
         let id = self.home().0;
         let failure = Failure::OtherCluster {
             known: id,
             found: id,
         };
         let why = failure.to_string();
-        if self.twins.awaits_any() {
+        if self.twins.awaits_any() || is_replaced {
             self.fatal = Some(failure);
         }
         News::Lost(self.close(now, connection, &why))
@@ -783,14 +843,17 @@ impl Hub {
 
     /// Closes a connection that reached another cluster. This is recorded as a problem only if that
     /// cluster is outside the session's star.
-    fn leave_foreign(&mut self, now: Time, connection: ConnectionId, found: OriginId) -> News {
+    fn leave_foreign(&mut self, now: Time, connection: ConnectionId, found: &MetadataOk) -> News {
         let failure = Failure::OtherCluster {
             known: self.home().0,
-            found: found.0,
+            found: found.cluster.0,
         };
-        let before = self.problem.clone();
-        let lost = self.close(now, connection, &failure.to_string());
-        if self.scouts.lists(found) {
+        let (why, before) = (failure.to_string(), self.problem.clone());
+        if self.is_replaced(connection, found) {
+            self.fatal = Some(failure);
+        }
+        let lost = self.close(now, connection, &why);
+        if self.scouts.lists(found.cluster) {
             self.problem = before;
         }
         News::Lost(lost)

@@ -633,7 +633,7 @@ impl<T> Producing<T> {
     /// longer retried.
     fn stop_if_failed(&mut self) {
         let stops = self.options.stop_at_failure;
-        match self.stopped.clone() {
+        match self.hub.other_cluster().or(self.stopped.as_ref()).cloned() {
             Some(failure) => self.stop(failure),
             None if stops && self.done.iter().any(|done| done.outcome.is_err()) => {
                 self.stop(Failure::Stopped);

@@ -1,19 +1,21 @@
 //! Reads shards forward, at a given node or at their leaders.
 //!
 //! A reader reports the end of a log only if a request sent after the application's call found no
-//! records; a prefetch, or the request of a cancelled call, does not count. So the reader sees
-//! every record that was acknowledged before the call. In a secondary cluster of a star, it sees
-//! every record that its node had mirrored by then. That holds only if the node is current. A
-//! *confirmed* reader makes sure of it: it reads where appends go, and a majority confirms.
+//! records; a prefetch, or the request of a cancelled call, does not count. By default the leader
+//! must then confirm that end (`confirming.rs`), so the reader has every record that was
+//! acknowledged before the call. A reader that names a level takes its node's end instead. A
+//! *confirmed* reader reads where appends go, and a majority confirms every answer.
 //!
 //! `reading/all.rs` reads a set of shards, and one shard is a set of one. `shard.rs` fetches each,
 //! and `delivery.rs` keeps the records. `consuming.rs` adds cursors and groups.
 
 pub(super) mod all;
 pub(super) mod begin;
+mod confirming;
 mod decoding;
 pub(super) mod delivery;
 mod handled;
+mod hubs;
 mod last_batch;
 pub(super) mod locating;
 pub(super) mod records;
@@ -70,7 +72,8 @@ pub struct ReaderOptions {
     pub origin: Option<OriginId>,
     /// Where to begin.
     pub start: Start,
-    /// Which records may be returned; none: the cluster's default.
+    /// Which records may be returned. With a level, the end of the log may be stale. None: the
+    /// cluster's default level, and an end that the leader confirms.
     pub level: Option<ReadLevel>,
     /// Which node to ask.
     pub at: At,

@@ -6,7 +6,7 @@
 //! effect (`shard/stamps.rs`). All others are safe to repeat. `hub.rs` has the connections.
 
 use super::event::{Action, Event, Failure, Session};
-use super::hub::pauses::pause_us;
+use super::hub::pauses::{SEARCH_MOST_US, pause_us};
 use super::hub::routes::Refusal;
 use super::hub::scope::Scope;
 use super::hub::scouts::Moves;
@@ -268,11 +268,18 @@ impl<T> Requests<T> {
     }
 
     fn pump(&mut self, now: Time) {
+        if self.hub.other_cluster().is_some() {
+            // A caller that repeats failed requests must not spin.
+            for open in &mut self.open {
+                open.deadline = open.deadline.min(now.plus_us(SEARCH_MOST_US));
+            }
+        }
         while let Some(place) = self.open.iter().position(|it| it.deadline <= now) {
             let open = &self.open[place];
             let may_be_in = open.was_repeated || open.may_act();
             let failure = match &open.body {
                 Body::Cursor(body) if may_be_in && body.name.is_some() => Failure::Unknown,
+                _ if let Some(failure) = self.hub.other_cluster() => failure.clone(),
                 _ => Failure::NotTaken {
                     code: open.refusal.0,
                     details: open.refusal.1,

@@ -14,7 +14,6 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::path::PathBuf;
 
-
 /// The node's configuration, and the files beside it that the node accepts and this user may read.
 struct Folder {
     config: Config,

@@ -5,6 +5,8 @@
 //! changes. Older nodes ignore the log of that request, and older clients name none.
 
 use crate::capability::Capabilities;
+use crate::catalog::PoolLeaders;
+use crate::field::Field;
 use crate::types::{LogId, OriginId, ShardId};
 
 /// No cluster has this log.
@@ -30,9 +32,47 @@ pub fn from_payload(payload: &[u8]) -> Option<u64> {
     (number != 0).then_some(number)
 }
 
+/// Where the leaders of the pool begin in the payload.
+const POOL_AT: usize = 2 * size_of::<u64>();
+
+/// Appends the numbers that the cluster had before its recoveries, after the leaders of the pool.
+pub fn add_formers(payload: &mut Vec<u8>, formers: &[u64]) {
+    if formers.is_empty() {
+        return;
+    }
+    if payload.len() == POOL_AT {
+        PoolLeaders::default().put(payload);
+    }
+    formers.to_vec().put(payload);
+}
+
+/// The numbers that the cluster had before its recoveries. An older node tells none.
+pub fn formers_from_payload(payload: &[u8]) -> Vec<u64> {
+    let mut rest = payload.get(POOL_AT..).unwrap_or_default();
+    let formers = PoolLeaders::take(&mut rest).and_then(|_| Vec::take(&mut rest));
+    formers.unwrap_or_default()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::types::{Epoch, NodeId};
+
+    #[test]
+    fn former_numbers_follow_the_pool_also_if_there_is_none() {
+        for logs in [0, 3] {
+            let pool = PoolLeaders {
+                leaders: vec![NodeId(2); logs],
+                epochs: vec![Epoch(5); logs],
+            };
+            let mut payload = to_payload(Capabilities::HERE, Some(9));
+            pool.add_to(&mut payload);
+            add_formers(&mut payload, &[7, 8]);
+            assert_eq!(formers_from_payload(&payload), [7, 8]);
+            assert_eq!(PoolLeaders::from_payload(&payload), pool);
+            assert!((0..payload.len()).all(|len| formers_from_payload(&payload[..len]).is_empty()));
+        }
+    }
 
     #[test]
     fn the_number_follows_the_capabilities() {

@@ -321,6 +321,9 @@ codes! {
          set, upgrade the nodes";
     NoMajority 106 Later "the leader cannot reach a majority to confirm the read",
         "start the other nodes, or read with level committed";
+    EndUnconfirmed 107 Later "records may be missing, because the end of the log is not confirmed",
+        "see `millrace status`; to accept an end that may be stale, read with level committed, or \
+         in a mesh with level local";
     StreamTooLarge 110 Final "a node's disk has no room for the segment files of the new stream",
         "create it with fewer shards, delete a stream, or free space on that node";
     ShutOut 111 Later "the cluster was recovered without this node",

@@ -285,6 +285,8 @@ pub enum Fault {
     DonePassesGiven,
     /// Let the answer to a cancelled call prove the end.
     StaleEnd,
+    /// As a reader with default settings, take any node's end for the end of the log.
+    UnconfirmedEnd,
     /// Apply a start time to a cursor that exists.
     BeginOverrulesCursor,
     /// Let a worker look at other shards only below its quota.
@@ -576,6 +578,7 @@ impl Fault {
         (Fault::BatchCountsAsGiven, "batch_counts_as_given"),
         (Fault::DonePassesGiven, "done_passes_given"),
         (Fault::StaleEnd, "stale_end"),
+        (Fault::UnconfirmedEnd, "unconfirmed_end"),
         (Fault::BeginOverrulesCursor, "begin_overrules_cursor"),
         (Fault::NoCheck, "no_check"),
         (Fault::NewestAskerWins, "newest_asker_wins"),

@@ -66,6 +66,10 @@ pub struct App {
     next: BTreeMap<ShardId, u64>,
     /// When a call last ended without being cancelled.
     answered_us: u64,
+    /// The committed ends at the first call since the last end.
+    first_ends: Option<Vec<u64>>,
+    /// How often it has heard the end.
+    pub ends_heard: u64,
     token: Vec<u8>,
     exchange: Option<Exchange>,
     /// A call has returned an error, so its loop ends.
@@ -96,11 +100,27 @@ impl App {
             until_us: u64::MAX,
             next: BTreeMap::new(),
             answered_us: world.now_us,
+            first_ends: None,
+            ends_heard: 0,
             token,
             exchange: None,
             error: None,
             rng,
         }
+    }
+
+    /// Lets a new application connect to this site of a star instead.
+    pub fn connect_to(&mut self, world: &World, site: usize) {
+        let seeds = world.entries(site).into_iter().map(|it| it.address);
+        self.session = Consuming::new(seeds.collect(), Scope::Default, self.plan.clone());
+        self.line.sees_star = true;
+    }
+
+    /// Whether it has got every record below these ends of the shards that it reads.
+    pub fn has_read(&self, ends: &[u64]) -> bool {
+        let next = |shard: &ShardId| self.next.get(shard).copied().unwrap_or(0);
+        let shards = self.session.shards();
+        shards.iter().all(|it| next(it) >= ends[usize::from(it.0)])
     }
 
     pub fn is_gone(&self) -> bool {
@@ -271,8 +291,12 @@ impl App {
         let patience_us = *self
             .rng
             .pick(&[self.line.latency_us, longest_us, longest_us]);
+        let mut ends = account::ends(world);
+        if self.plan.to_current_end {
+            ends = self.first_ends.get_or_insert(ends).clone();
+        }
         (
-            Doing::Calling(account::ends(world), world.now_us),
+            Doing::Calling(ends, world.now_us),
             world.now_us + patience_us,
         )
     }
@@ -418,7 +442,8 @@ impl App {
     }
 
     /// Each shard was read to its end, is committed there, or has a holder that lives.
-    fn check_end(&self, world: &mut World, account: &Account, ends: &[u64]) -> Checked {
+    fn check_end(&mut self, world: &mut World, account: &Account, ends: &[u64]) -> Checked {
+        (self.first_ends, self.ends_heard) = (None, self.ends_heard + 1);
         world.report.count("end_of_read", 1);
         for (shard, end) in ends
             .iter()

@@ -1,7 +1,8 @@
 //! The connections of one real client session to the world's machines.
 //!
 //! It stands in for the client's driver and for the node's shell: it answers `Metadata`, and passes
-//! every other request to its log. In a star, the addresses lead to the machines of the primary.
+//! every other request to its log. In a star, the addresses of this file lead to the machines of the
+//! primary, and the session hears of no other site. With `sees_star`, it uses the world's addresses.
 
 use crate::set::client::ClientRequest;
 use crate::set::node::{Arrival, LOG};
@@ -9,11 +10,11 @@ use crate::set::world::{GUESTS, Task, World};
 use bytes::Bytes;
 use millrace::client::{Action, Event};
 use millrace::limits::FRAME_HEADER;
-use millrace::shard::{self, CursorOrder, Request};
+use millrace::shard::{self, CursorOrder, Request, Role};
 use millrace::types::{ConnectionId, Level, NodeId, ReadLevel};
 use millrace::wire::body::{self, Body, CONFIRMED, MetadataOk, NodeAddress, PROTOCOL};
 use millrace::wire::code::Code;
-use millrace::wire::frame;
+use millrace::wire::{frame, topology};
 use std::collections::{BTreeMap, VecDeque};
 
 pub fn address(machine: usize) -> String {
@@ -48,6 +49,8 @@ pub struct Line {
     pub cuts_reads: Option<bool>,
     /// The nodes are too old to know a marked retry.
     pub is_older: bool,
+    /// The nodes tell their site and the topology.
+    pub sees_star: bool,
     links: BTreeMap<ConnectionId, Link>,
     inbox: VecDeque<(u64, Event)>,
 }
@@ -101,6 +104,8 @@ impl Line {
                 let machine = machines(world)
                     .enumerate()
                     .find_map(|(place, it)| (address(place) == to).then_some(it))
+                    .filter(|_| !self.sees_star)
+                    .or_else(|| world.machines().find(|it| world.address(*it) == to))
                     .expect("a known address");
                 let (node, there) = (
                     machine * world.options.shards,
@@ -161,7 +166,22 @@ impl Line {
             correlation: header.correlation,
         };
         if let Body::Metadata(_) = body {
-            return self.hear(world.now_us, request, &metadata(world, link).into(), &[]);
+            let mut known = metadata(world, link);
+            if self.sees_star {
+                show_site(world, link, &mut known);
+            }
+            return self.hear(world.now_us, request, &known.into(), &[]);
+        }
+        if self.sees_star && matches!(body, Body::Star(_)) {
+            let topology = world.nodes[link.node]
+                .live()
+                .and_then(|it| it.star.topology.clone());
+            return self.hear(
+                world.now_us,
+                request,
+                &body::StarOk { topology }.into(),
+                &[],
+            );
         }
         let (node, run) = (link.node + usize::from(header.log.shard.0), link.run);
         if let Body::Append(append) = body {
@@ -271,5 +291,25 @@ fn metadata(world: &World, link: Link) -> MetadataOk {
         origin: LOG.origin,
         origins: vec![LOG.origin],
         default_read_level: ReadLevel::Committed.number(),
+    }
+}
+
+/// Names the machine's own site. A mirror names itself in the place of a leader, as a node does.
+fn show_site(world: &World, link: Link, known: &mut MetadataOk) {
+    let site = world.nodes[link.node].site;
+    let entry = |it: topology::Node| NodeAddress {
+        node: it.id,
+        address: it.address,
+        cores: 1,
+    };
+    known.cluster = world.sites[site].cluster;
+    known.nodes = world.entries(site).into_iter().map(entry).collect();
+    for (leader, node) in known.leaders.iter_mut().zip(world.beside(link.node)) {
+        if world.nodes[node]
+            .live()
+            .is_some_and(|it| it.role == Role::Mirror)
+        {
+            *leader = known.node;
+        }
     }
 }

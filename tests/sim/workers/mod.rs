@@ -4,11 +4,12 @@
 //! failing ones, or all kinds amid faults and retention. Then only sound workers stay. They must
 //! handle every record, share the shards evenly, and move none again.
 //!
-//! `handlers.rs` has more plots. `app.rs` is one application, `handler.rs` its work, `line.rs` its
-//! network, and `account.rs` the checker.
+//! `handlers.rs` and `ends.rs` have more plots. `app.rs` is one application, `handler.rs` its work,
+//! `line.rs` its network, and `account.rs` the checker.
 
 mod account;
 mod app;
+mod ends;
 mod handler;
 pub mod handlers;
 pub mod line;
@@ -147,12 +148,13 @@ impl Group {
         self.add(habit, |_| {}).handler.fails_once_percent = 4 * u32::from(fails);
     }
 
-    /// A confirmed reader without a cursor, which reads to the end again and again.
+    /// A reader without a cursor, which reads to the end again and again.
     fn add_plain_reader(&mut self) {
         let shard = self.world.rng.flip().then_some(ShardId(0));
+        let is_confirmed = self.world.options.shards == 2;
         self.add(Habit::Sound, |plan| {
             *plan = Plan::new(shard);
-            (plan.is_confirmed, plan.skip_missed) = (true, true);
+            (plan.is_confirmed, plan.skip_missed) = (is_confirmed, true);
         });
     }
 
@@ -293,11 +295,7 @@ impl Group {
                 (Some(app), _) => app.line.reset(&mut self.world),
                 (None, 0) => _ = self.add(Habit::NeverCommits, |_| {}),
                 (None, 1) => _ = self.add(Habit::Hangs, |_| {}),
-                (None, 2 | 3) => {
-                    _ = self.add(Habit::Sound, |it| {
-                        (it.options.follow, it.is_confirmed) = (false, true)
-                    })
-                }
+                (None, 2 | 3) => _ = self.add(Habit::Sound, |it| it.options.follow = false),
                 (None, _) => self.add_sound(),
             }
             self.pass_up_to(5 * SECOND)?;

@@ -160,7 +160,8 @@ impl ReaderConfig {
     }
 
     /// Stop where each shard ended at the first read, even if it grows. After `None`, a further
-    /// read goes to the ends of that time. `follow` overrules it.
+    /// read goes to the ends of that time. `follow` overrules it. If a leader does not confirm its
+    /// end within 2 s, the read begins anyway, and stops where the shard ends once it does.
     pub fn to_current_end(mut self) -> ReaderConfig {
         self.plan.to_current_end = true;
         self
@@ -208,16 +209,19 @@ impl ReaderConfig {
         self
     }
 
-    /// Which records may be returned. Default: as the cluster says (committed in a set, local in a
-    /// mesh).
+    /// Which records may be returned. With a level, the reader takes its node's end for the end of
+    /// the log, although acknowledged records may be missing.
+    ///
+    /// Default: committed records in a set, and local ones in a mesh. The reader reports the end
+    /// only once the leader has confirmed it, in a star the primary's. If that is not possible, it
+    /// returns the records that it can get, and then fails with the kind `Unavailable`.
     pub fn level(mut self, level: ReadLevel) -> ReaderConfig {
         self.plan.options.level = Some(level);
         self
     }
 
-    /// Make reads linearizable: the reader reports the end of the log only after every record that
-    /// was acknowledged at `quorum` before the call. It reads at the leader, in a star at the
-    /// primary's, and each request costs that leader one round trip to a majority.
+    /// Confirm every answer, and not only the end of the log. The reader reads at the leader, in a
+    /// star at the primary's, and each request costs that leader one round trip to a majority.
     ///
     /// Reading fails with the kind `Unsupported` in a mesh, and at a leader of an older version.
     /// `connect` fails if the level is `Local`, or with `at_node` or `at_seed`.

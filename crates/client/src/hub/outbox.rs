@@ -17,6 +17,15 @@ pub(crate) struct Outbox {
 }
 
 impl Outbox {
+    /// Its connection and correlation ids lie above `base`.
+    pub(crate) fn above(base: u64) -> Outbox {
+        Outbox {
+            last_connection: base,
+            last_correlation: base,
+            actions: VecDeque::new(),
+        }
+    }
+
     pub(crate) fn pop(&mut self) -> Option<Action> {
         self.actions.pop_front()
     }

@@ -70,6 +70,19 @@ impl Scouts {
         }
     }
 
+    /// For a second hub, which goes to the primary and begins with the same topology.
+    pub(crate) fn toward_primary(&self) -> Scouts {
+        Scouts {
+            topology: self.topology.clone(),
+            ..Scouts::new(Moves::ToPrimary)
+        }
+    }
+
+    /// The primary by the known topology.
+    pub(crate) fn primary(&self) -> Option<OriginId> {
+        Some(self.topology.as_ref()?.primary)
+    }
+
     pub(crate) fn may_move(&self) -> bool {
         self.moves != Moves::Never
     }

@@ -3,7 +3,8 @@
 //! Only their random numbers tell the two apart. Old nodes that return after a restore still list
 //! the restored one, so the session asks all seeds before its first request. Should one of them
 //! belong to a twin, nothing shows which cluster is the right one, so the session ends. Later it
-//! stays where it is.
+//! stays where it is, and ends if a twin has taken its cluster's place. Only `millrace recover`
+//! changes a cluster's number, and its nodes then tell the former numbers too.
 
 use millrace_wire::body::MetadataOk;
 
@@ -12,6 +13,8 @@ use millrace_wire::body::MetadataOk;
 pub(super) enum Kin {
     /// It belongs to that cluster, or tells no number.
     Same,
+    /// It belongs to that cluster after a recovery, but nodes with the old number still answer.
+    Recovered,
     Twin,
 }
 
@@ -38,15 +41,18 @@ impl Twins {
         !self.awaited.is_empty()
     }
 
-    /// `is_successor`: the node's cluster has taken the place of the session's, as after a restore.
-    pub(super) fn judge(&mut self, number: Option<u64>, is_successor: bool) -> Kin {
-        if self
-            .number
-            .zip(number)
-            .is_some_and(|(own, found)| own != found)
-            && !is_successor
+    /// Judges a node by its cluster's number and former numbers. `is_gone`: the session has no
+    /// connection left to its own cluster.
+    pub(super) fn judge(&mut self, number: Option<u64>, formers: &[u64], is_gone: bool) -> Kin {
+        if let (Some(own), Some(found)) = (self.number, number)
+            && own != found
         {
-            return Kin::Twin;
+            if !formers.contains(&own) {
+                return Kin::Twin;
+            }
+            if !is_gone {
+                return Kin::Recovered;
+            }
         }
         self.number = number.or(self.number);
         Kin::Same

@@ -10,6 +10,7 @@
 use super::begin::Place;
 use super::decoding::Room;
 use super::delivery::Delivery;
+use super::hubs::Hubs;
 use super::records::RecordBatch;
 use super::shard::{FixedEnd, Outcome, Question, ShardReader};
 use super::{At, Ends, ReaderOptions, Start};
@@ -116,7 +117,7 @@ pub(crate) struct Mode {
 pub struct ReadingAll {
     pub(crate) delivery: Delivery,
     pub(crate) mode: Mode,
-    hub: Hub,
+    hubs: Hubs,
     options: ReaderOptions,
     is_confirmed: bool,
     slots: BTreeMap<ShardId, Slot>,
@@ -160,7 +161,7 @@ impl ReadingAll {
         ReadingAll {
             delivery: Delivery::default(),
             mode: Mode::default(),
-            hub: Hub::new(seeds, moves),
+            hubs: Hubs::new(Hub::new(seeds, moves)),
             options,
             is_confirmed,
             slots: BTreeMap::new(),
@@ -184,7 +185,7 @@ impl ReadingAll {
 
     /// Works on these logs instead of the configured shards.
     pub fn within(mut self, scope: Scope) -> Self {
-        self.hub.routes.scope = scope;
+        self.hubs.home.routes.scope = scope;
         self
     }
 
@@ -283,7 +284,7 @@ impl ReadingAll {
 /// For `consuming.rs`. A change without a time takes effect with the next `give_turns`.
 impl ReadingAll {
     pub(crate) fn scope(&self) -> &Scope {
-        &self.hub.routes.scope
+        &self.hubs.home.routes.scope
     }
 
     pub(crate) fn call(&self) -> u64 {
@@ -347,7 +348,7 @@ impl ReadingAll {
         if !self.mode.is_single {
             options.wait_ms = options
                 .wait_ms
-                .max(WAIT_MS_PER_SHARD * self.hub.routes.shards() as u32);
+                .max(WAIT_MS_PER_SHARD * self.hubs.home.routes.shards() as u32);
         }
         let mut reader =
             ShardReader::new(options, self.is_confirmed, self.left_waiting.remove(&shard));
@@ -434,7 +435,7 @@ impl ReadingAll {
     /// who leads, because a former leader would answer too.
     pub(crate) fn restart(&mut self, now: Time, options: ReaderOptions) {
         if self.mode.is_single {
-            self.hub.doubt_leader(now, options.shard);
+            self.hubs.home.doubt_leader(now, options.shard);
         }
         self.options = options;
     }
@@ -479,9 +480,20 @@ impl ReadingAll {
         }
         self.ask_again(self.call);
         self.give_turns(now);
-        self.slots
-            .values()
-            .all(|it| it.phase == Phase::Ended(self.call))
+        let ended = Phase::Ended(self.call);
+        if self.slots.values().any(|it| it.phase != ended) {
+            return false;
+        }
+        // The leaders are asked last, so a missing one keeps no records from the application.
+        let mut unproven = self.shards_in_turn();
+        unproven.retain(|shard| !self.slots[shard].reader.is_end_proven(&self.hubs));
+        for &shard in &unproven {
+            let max_bytes = self.options.max_bytes;
+            self.prepare_turn(now, shard, false, max_bytes);
+            self.slot(shard).reader.confirm();
+            self.advance(now, shard);
+        }
+        unproven.is_empty()
     }
 
     pub(crate) fn give_turns(&mut self, now: Time) {
@@ -589,10 +601,14 @@ impl ReadingAll {
     }
 
     fn begin_turn(&mut self, now: Time, shard: ShardId, waits: bool, max_bytes: u32) {
+        self.prepare_turn(now, shard, waits, max_bytes);
+        self.advance(now, shard);
+    }
+
+    fn prepare_turn(&mut self, now: Time, shard: ShardId, waits: bool, max_bytes: u32) {
         let max_bytes = max_bytes.min(self.mode.fetch_bytes.unwrap_or(u32::MAX));
         self.slot(shard).phase = Phase::Asking(self.call);
         self.slot(shard).reader.begin_turn(now, waits, max_bytes);
-        self.advance(now, shard);
     }
 
     fn end_turn(&mut self, shard: ShardId, next: Phase) {
@@ -675,10 +691,10 @@ impl ReadingAll {
         if !matches!(slot.phase, Phase::Asking(_)) {
             return;
         }
-        if let Some(outcome) = slot.reader.pump(&mut self.hub, now) {
+        if let Some(outcome) = slot.reader.pump(&mut self.hubs, now) {
             return self.settle(now, shard, outcome);
         }
-        let (asked, wake_at) = (slot.reader.asked(), slot.reader.wake_at(&self.hub, now));
+        let (asked, wake_at) = (slot.reader.asked(), slot.reader.wake_at(&self.hubs, now));
         self.set_timer(shard, Some(wake_at));
         if let Some(number) = asked {
             self.asked.insert(number, shard);
@@ -748,7 +764,7 @@ impl ReadingAll {
         };
         let room = self.room_for(shard);
         let reader = &mut self.slots.get_mut(&shard).expect("it has asked").reader;
-        match reader.answer(&mut self.hub, now, answer, room) {
+        match reader.answer(&mut self.hubs, now, answer, room) {
             Some(outcome) => self.settle(now, shard, outcome),
             None => self.advance(now, shard),
         }
@@ -766,14 +782,14 @@ impl ReadingAll {
 
 impl Session for ReadingAll {
     fn handle(&mut self, now: Time, event: Event) {
-        let news = self.hub.handle(now, event);
+        let news = self.hubs.handle(now, event);
         let may_have_routes = !matches!(news, News::Answer(..));
         match news {
             News::None => {}
             News::Answer(number, answer) => self.answer(now, number, answer),
             News::Lost(numbers) => self.lose(now, numbers),
         }
-        let lost = self.hub.tick(now);
+        let lost = self.hubs.tick(now);
         self.lose(now, lost);
         let expired = self.timers.iter().take_while(|(at, _)| *at <= now);
         let mut woken = Vec::from_iter(expired.map(|(_, shard)| *shard));
@@ -800,33 +816,34 @@ impl Session for ReadingAll {
     }
 
     fn receiving(&mut self, now: Time, connection: ConnectionId) {
-        self.hub.receiving(now, connection);
+        let hub = self.hubs.of(connection);
+        hub.receiving(now, connection);
         for slot in self.slots.values_mut() {
-            slot.reader.receiving(&self.hub, now, connection);
+            slot.reader.receiving(hub, now, connection);
         }
     }
 
     fn poll_action(&mut self) -> Option<Action> {
-        self.hub.poll_action()
+        self.hubs.poll_action()
     }
 
     fn poll_timeout(&self) -> Option<Time> {
         let first = self.timers.first().map(|(at, _)| *at);
-        [first, self.starved_at, self.hub.deadline()]
+        [first, self.starved_at, self.hubs.deadline()]
             .into_iter()
             .flatten()
             .min()
     }
 
     fn cluster(&self) -> Option<&MetadataOk> {
-        self.hub.cluster()
+        self.hubs.home.cluster()
     }
 
     fn fatal(&self) -> Option<&Failure> {
-        self.hub.fatal.as_ref()
+        self.hubs.home.fatal.as_ref()
     }
 
     fn problem(&self) -> &str {
-        self.hub.problem()
+        self.hubs.home.problem()
     }
 }

@@ -3,23 +3,33 @@
 //! It works in *turns*, which `all.rs` begins. A turn ends with one outcome, and keeps no records.
 //! Each request carries the epoch and offset of the last batch. A node that no longer has that
 //! batch answers `Truncated`. `last_batch.rs` adds a check for logs that use an epoch again.
+//!
+//! With default settings, an end counts only once `confirming.rs` has confirmed it. If the node
+//! lacks records below the confirmed end, the turn waits for them until its deadline.
 
 use super::begin::{Mark, Place};
+use super::confirming::{Confirming, Progress};
 use super::decoding::{Decoding, Room};
+use super::hubs::Hubs;
 use super::last_batch::{Held, LastBatch};
 use super::locating::{Locating, probe};
 use super::records::RecordBatch;
 use super::{At, Ends, ReaderOptions};
 use crate::event::Failure;
-use crate::hub::pauses::pause_us;
+use crate::hub::pauses::{SEARCH_MOST_US, backoff_us, pause_us};
 use crate::hub::routes::Refusal;
 use crate::hub::{Answer, Hub};
 use bytes::Bytes;
 use millrace_wire::body::{Body, CONFIRMED, Find, Read, ReadOk};
 use millrace_wire::code::{CUT_OFF, Code, Retry};
+use millrace_wire::faults::{self, Fault};
 use millrace_wire::limits::SLOW_ATTEMPTS;
 use millrace_wire::streams::StreamStart;
 use millrace_wire::types::{ConnectionId, Epoch, Offset, ReadLevel, Time};
+
+/// How long a read up to the current end waits for the leader before it returns its first records.
+/// An election fits, and so does a first connection to a distant primary.
+const FIRST_CONFIRMATION_US: u64 = 2_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
@@ -32,6 +42,7 @@ enum Purpose {
     /// The last batch again, to compare it.
     Check,
     Locate,
+    Confirm,
 }
 
 /// A request in flight.
@@ -91,7 +102,14 @@ pub(super) struct ShardReader {
     /// The read began at a place that the log has reached.
     is_at_cursor: bool,
     fixed_end: FixedEnd,
+    /// The fixed end is a confirmed one.
+    is_fixed_end_confirmed: bool,
     locating: Option<Locating>,
+    confirming: Option<Confirming>,
+    /// The leader has confirmed an end during the latest turn.
+    has_confirmed: bool,
+    /// The latest confirmed end. A node that ends below it is behind.
+    confirmed_end: Offset,
     /// About so many packed bytes fit the room for an answer.
     packed_bytes: u32,
     question: Option<Question>,
@@ -138,7 +156,11 @@ impl ShardReader {
             at_first: false,
             is_at_cursor: false,
             fixed_end: FixedEnd::Nowhere,
+            is_fixed_end_confirmed: false,
             locating: None,
+            confirming: None,
+            has_confirmed: false,
+            confirmed_end: Offset(0),
             packed_bytes: u32::MAX,
             question: None,
             left_waiting,
@@ -170,9 +192,33 @@ impl ShardReader {
         self.stuck = None;
     }
 
-    /// Call it between turns, unless the end is lifted.
+    /// Call it between turns, unless the end is lifted. A given offset must come from the leader.
     pub fn fix_end(&mut self, end: FixedEnd) {
         self.fixed_end = end;
+        self.confirming = None;
+        (self.is_fixed_end_confirmed, self.confirmed_end) = match end {
+            FixedEnd::At(end) if self.confirms_ends() => (true, end),
+            _ => (false, Offset(0)),
+        };
+    }
+
+    fn confirms_ends(&self) -> bool {
+        self.options.level.is_none() && !self.is_confirmed && !faults::active(Fault::UnconfirmedEnd)
+    }
+
+    /// Whether the end that the last turn found may be reported. A secondary may hold other records
+    /// below a confirmed fixed end.
+    pub fn is_end_proven(&self, hubs: &Hubs) -> bool {
+        !self.confirms_ends()
+            || self.has_confirmed
+            || self.is_fixed_end_confirmed && !hubs.are_two()
+    }
+
+    /// Makes the present turn ask the leader where the log ends, before it reads on.
+    pub fn confirm(&mut self) {
+        let last_batch = self.position.filter(|_| self.last_epoch.0 > 0);
+        let last_batch = last_batch.map(|offset| (offset, self.last_epoch));
+        self.confirming = Some(Confirming::new(last_batch, None));
     }
 
     /// Whether the next turn only asks where the log ends.
@@ -218,6 +264,12 @@ impl ShardReader {
         self.options.follow = waits;
         self.options.max_bytes = max_bytes.min(self.packed_bytes);
         self.locating = self.must_locate().then(|| Locating::ends(self.before_end));
+        self.has_confirmed = false;
+        self.confirming = None;
+        if self.fixed_end == FixedEnd::Wanted && self.confirms_ends() {
+            let patience_us = FIRST_CONFIRMATION_US.min(self.options.timeout_us);
+            self.confirming = Some(Confirming::new(None, Some(now.plus_us(patience_us))));
+        }
         self.losses = 0;
         self.extend_deadline(now);
         self.silent_since = self.silent_since.or(Some(self.answer_due(now)));
@@ -235,36 +287,73 @@ impl ShardReader {
     }
 
     /// Sends the turn's next request if one is due. Ends a turn that needs none, or is late.
-    pub fn pump(&mut self, hub: &mut Hub, now: Time) -> Option<Outcome> {
-        if let Some(failure) = self.stuck.clone() {
+    pub fn pump(&mut self, hubs: &mut Hubs, now: Time) -> Option<Outcome> {
+        if let Some(failure) = hubs.home.other_cluster().or(self.stuck.as_ref()).cloned() {
+            self.question = None;
             return self.fail(failure);
         }
+        if self.postponed_at().is_some_and(|at| at <= now) {
+            self.postpone_confirmation(now);
+        }
         // Without a batch, the node has not checked the position yet.
-        if self.last_batch.is_some() && self.position >= Some(self.until()) {
+        let is_through = self.last_batch.is_some() && self.position >= Some(self.until());
+        if is_through && self.confirming.is_none() {
             self.silent_since = None;
             return Some(Outcome::End);
         }
         if self.deadline <= now {
-            let ((code, details), problem) = (self.refusal, hub.problem().to_owned());
             self.question = None;
-            return Some(Outcome::Failed(Failure::NotTaken {
-                code,
-                details,
-                problem,
-            }));
+            return Some(Outcome::Failed(self.time_out(hubs, now)));
         }
-        if hub.routes.cluster().is_some() && self.question.is_none() && now >= self.retry_at {
-            self.ask(hub, now);
+        if hubs.home.routes.cluster().is_some() && self.question.is_none() && now >= self.retry_at {
+            self.ask(hubs, now);
         }
         None
     }
 
+    fn time_out(&mut self, hubs: &mut Hubs, now: Time) -> Failure {
+        let (mut code, details) = self.refusal;
+        let mut problem = hubs.home.problem().to_owned();
+        if self.confirming.take().is_some() {
+            problem = match (code, hubs.of_appends(now).problem()) {
+                (Some(code), _) if code != Code::NotPrimary => code.text().to_owned(),
+                (_, "") => "no leader is known".to_owned(),
+                (_, problem) => problem.to_owned(),
+            };
+            code = Some(Code::EndUnconfirmed);
+        } else if code == Some(Code::EndUnconfirmed) {
+            let [here, confirmed] = details;
+            problem = format!("the node being read ends at {here}, but the leader at {confirmed}");
+        }
+        // A forced promotion may shorten the log, so the next attempt asks again.
+        (self.is_fixed_end_confirmed, self.confirmed_end) = (false, Offset(0));
+        if code == Some(Code::EndUnconfirmed) {
+            self.refusal = (None, [0; 2]);
+        }
+        Failure::NotTaken {
+            code,
+            details,
+            problem,
+        }
+    }
+
+    fn postponed_at(&self) -> Option<Time> {
+        self.confirming.as_ref()?.postponed_at
+    }
+
+    /// Goes on with the end of the node being read. The leader is asked again at that end.
+    fn postpone_confirmation(&mut self, now: Time) {
+        (self.confirming, self.question) = (None, None);
+        (self.tries, self.retry_at, self.refusal) = (0, now, (None, [0; 2]));
+        self.extend_deadline(now);
+    }
+
     /// When to pump again.
-    pub fn wake_at(&self, hub: &Hub, now: Time) -> Time {
+    pub fn wake_at(&self, hubs: &Hubs, now: Time) -> Time {
         let retry = Some(self.retry_at).filter(|at| *at > now);
-        retry
+        [retry, hubs.retry_at(now), self.postponed_at()]
             .into_iter()
-            .chain(hub.retry_at(now))
+            .flatten()
             .fold(self.deadline, Time::min)
     }
 
@@ -331,19 +420,31 @@ impl ShardReader {
         }
     }
 
-    fn ask(&mut self, hub: &mut Hub, now: Time) {
-        let Some(connection) = self.connection(hub, now) else {
-            return;
+    fn ask(&mut self, hubs: &mut Hubs, now: Time) {
+        let (purpose, connection, body) = if let Some(confirming) = &mut self.confirming {
+            let Some((connection, body)) = confirming.request(hubs, now, &self.options) else {
+                return;
+            };
+            (Purpose::Confirm, connection, body)
+        } else {
+            let Some(connection) = self.connection(&mut hubs.home, now) else {
+                return;
+            };
+            let (purpose, body) = self.request(self.level(&hubs.home), connection);
+            (purpose, connection, body)
         };
-        let (purpose, body) = self.request(self.level(hub), connection);
+        let mut log = hubs.home.routes.log(self.options.shard);
+        log.origin = self.options.origin.unwrap_or(log.origin);
+        let hub = hubs.of(connection);
         self.question = self
             .left_waiting
             .take_if(|it| it.purpose == purpose && hub.awaits(it.number, connection));
         if self.question.is_some() {
             return;
         }
-        let mut log = hub.routes.log(self.options.shard);
-        log.origin = self.options.origin.unwrap_or(log.origin);
+        if self.options.at == At::Leader && !faults::active(Fault::UnconfirmedEnd) {
+            hub.keep_leaders_fresh(now, connection);
+        }
         let number = hub.ask(now, connection, log, body, Bytes::new());
         self.question = Some(Question {
             number,
@@ -395,7 +496,7 @@ impl ShardReader {
     /// Takes in the answer to the request in flight. None if the turn goes on.
     pub fn answer(
         &mut self,
-        hub: &mut Hub,
+        hubs: &mut Hubs,
         now: Time,
         answer: Answer,
         room: Room,
@@ -408,6 +509,10 @@ impl ShardReader {
             }
             answer => answer,
         };
+        if asked.purpose == Purpose::Confirm {
+            return self.take_confirmation(hubs, now, asked.connection, &answer);
+        }
+        let hub = &mut hubs.home;
         if asked.purpose == Purpose::Check {
             self.checked(asked.connection, &answer);
             return None;
@@ -447,12 +552,77 @@ impl ShardReader {
                 if !self.is_cut_off {
                     self.note_ends(Ends { readable, held });
                 }
+                if !self.waits() && self.position < Some(self.confirmed_end) {
+                    self.wait_for_node(now, readable);
+                    return None;
+                }
                 self.answered();
                 self.is_at_end = true;
                 Some(Outcome::End)
             }
             Answer::Refused(refusal) => self.refused(hub, now, &refusal),
         }
+    }
+
+    fn take_confirmation(
+        &mut self,
+        hubs: &mut Hubs,
+        now: Time,
+        connection: ConnectionId,
+        answer: &Answer,
+    ) -> Option<Outcome> {
+        let confirming = self.confirming.as_mut()?;
+        match confirming.answer(hubs, now, connection, answer) {
+            Progress::AskNext => {}
+            Progress::Confirmed(end) => return self.confirmed(now, end),
+            Progress::Refused(refusal) => {
+                self.refusal = (refusal.code, refusal.details);
+                if refusal.retry == Retry::Elsewhere && self.tries == 0 {
+                    self.tries = 1;
+                } else {
+                    self.pause(now, &refusal);
+                }
+            }
+            Progress::Failed(_) if confirming.postponed_at.is_some() => {
+                self.postpone_confirmation(now);
+            }
+            Progress::Failed(failure @ Failure::Truncated { .. }) => return self.stick(failure),
+            Progress::Failed(failure) => return self.fail(failure),
+        }
+        None
+    }
+
+    /// Ends the turn if the reader is at the leader's `end`. Otherwise the turn reads on.
+    fn confirmed(&mut self, now: Time, end: Offset) -> Option<Outcome> {
+        (self.confirming, self.has_confirmed) = (None, true);
+        self.answered();
+        self.extend_deadline(now);
+        let was_wanted = self.fixed_end == FixedEnd::Wanted;
+        match self.fixed_end {
+            FixedEnd::At(_) if self.is_fixed_end_confirmed => {}
+            FixedEnd::At(_) | FixedEnd::Wanted => self.fix_end(FixedEnd::At(end)),
+            FixedEnd::Nowhere => self.confirmed_end = end,
+        }
+        if was_wanted {
+            self.note_ends(Ends {
+                readable: end,
+                held: end,
+            });
+            return self.before_end.is_none().then_some(Outcome::Located(None));
+        }
+        if self.position != Some(self.confirmed_end) {
+            return None;
+        }
+        self.is_at_end = true;
+        Some(Outcome::End)
+    }
+
+    /// The node ends at `end`, below the confirmed end. Asks it again soon.
+    fn wait_for_node(&mut self, now: Time, end: Offset) {
+        self.refusal = (Some(Code::EndUnconfirmed), [end.0, self.confirmed_end.0]);
+        self.retry_at = now.plus_us(backoff_us(self.tries).min(SEARCH_MOST_US / 4));
+        self.tries = self.tries.saturating_add(1);
+        self.was_answered = true;
     }
 
     /// A node that reports the log's ends always sends `held >= readable`. Ignores other numbers.
@@ -540,6 +710,15 @@ impl ShardReader {
             (Some(Code::OutOfRange), _) if may_be_ahead && !self.is_confirmed && offset > two => {
                 hub.refresh(now);
                 self.pause(now, refusal);
+            }
+            (Some(Code::OutOfRange), _) if offset > two && offset <= self.confirmed_end.0 => {
+                self.wait_for_node(now, Offset(two));
+            }
+            // Only the leader knows that the offset does not exist yet.
+            (Some(Code::OutOfRange), _)
+                if offset > two && self.confirms_ends() && !self.has_confirmed =>
+            {
+                self.confirm();
             }
             (Some(Code::OutOfRange), _) => {
                 let (start, end) = (one, two);

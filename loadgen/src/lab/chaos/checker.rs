@@ -5,7 +5,9 @@
 //! at `leader` may be missing only if a node reported its truncation or a disk was damaged soon
 //! after; it never moves or repeats. An unknown append is there at most once, a refused append
 //! never. A producer's records keep their order. Records read as committed stay. All nodes hold the
-//! same records. The trimmed part of a log is what its readers saw. Read `history.rs` first.
+//! same records. The trimmed part of a log is what its readers saw. A read with default settings
+//! that reports the end has every record that was acknowledged at `quorum` before it began. Read
+//! `history.rs` first.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -36,6 +38,8 @@ pub enum Kind {
     Contradicted,
     /// Two nodes, or the two levels of one, do not hold the same.
     Differing,
+    /// A read reported the end before a record that was acknowledged earlier.
+    StaleEnd,
 }
 
 impl Kind {
@@ -50,6 +54,7 @@ impl Kind {
             Kind::Stranger => "strange",
             Kind::Contradicted => "contradicted",
             Kind::Differing => "differing",
+            Kind::StaleEnd => "stale ends",
         }
     }
 }
@@ -161,6 +166,7 @@ pub fn check(history: &History) -> Verdict {
         });
     }
     reads(history, &logs, &mut verdict);
+    ends(history, &mut verdict);
     verdict
 }
 
@@ -336,6 +342,37 @@ fn reads(history: &History, logs: &BTreeMap<u16, Log>, verdict: &mut Verdict) {
                 verdict.add(Kind::Contradicted, || {
                     let (shard, place) = (reads.shard, &reads.place);
                     format!("offset {offset} of shard {shard}, read as committed at {place}")
+                });
+            }
+        }
+    }
+}
+
+/// Holds the ends that readers heard against the acks at `quorum` that came before.
+fn ends(history: &History, verdict: &mut Verdict) {
+    for reads in &history.reads {
+        let is_promised = |it: &&Append| it.shard == reads.shard && it.level == Level::Quorum;
+        let promised = history.appends().filter(is_promised);
+        let mut acks = Vec::from_iter(promised.filter_map(|it| match it.end {
+            End::Acked(offset) => Some((it.ended_us, offset)),
+            End::Failed | End::Unknown => None,
+        }));
+        acks.sort_unstable();
+        let (mut acks, mut acked_end) = (acks.into_iter().peekable(), 0);
+        for end in &reads.ends {
+            while let Some((_, offset)) = acks.next_if(|(at_us, _)| *at_us < end.began_us) {
+                acked_end = acked_end.max(offset + 1);
+            }
+            if end.offset < acked_end {
+                verdict.add(Kind::StaleEnd, || {
+                    format!(
+                        "shard {} ended at {} for a read that began at {} us, but offset {} was \
+                         acknowledged by then",
+                        reads.shard,
+                        end.offset,
+                        end.began_us,
+                        acked_end - 1
+                    )
                 });
             }
         }

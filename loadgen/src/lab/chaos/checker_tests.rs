@@ -1,6 +1,6 @@
 //! Tests of the checker: a valid history passes, and each violation is reported with its kind.
 
-use super::super::history::{Producer, Readback, Reads};
+use super::super::history::{HeardEnd, Producer, Readback, Reads};
 use super::*;
 
 /// Three records of producer 1 and one of producer 2 in shard 0, at two nodes.
@@ -44,7 +44,7 @@ fn sound() -> History {
             shard: 0,
             place: "node 2".to_owned(),
             records: records[..2].to_vec(),
-            refusals: Vec::new(),
+            ..Reads::default()
         }],
         readbacks: vec![
             readback(1, "committed"),
@@ -236,4 +236,13 @@ fn a_log_begins_above_zero_only_with_retention() {
     };
     finds(starts_late(true), Kind::Differing, 0);
     finds(starts_late(false), Kind::Differing, 1);
+}
+
+#[test]
+fn an_end_is_stale_only_below_an_earlier_ack() {
+    // Offsets 0 to 2 are acknowledged at 20 us. The outcome of offset 3 is unknown.
+    for (began_us, offset, stale) in [(20, 0, 0), (21, 2, 1), (21, 3, 0)] {
+        let hear = |it: &mut History| it.reads[0].ends.push(HeardEnd { began_us, offset });
+        finds(hear, Kind::StaleEnd, stale);
+    }
 }

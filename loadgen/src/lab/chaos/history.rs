@@ -87,6 +87,17 @@ pub struct Reads {
     pub records: Vec<(u64, Content)>,
     /// What it was told that must not be told of committed records.
     pub refusals: Vec<String>,
+    /// The ends that it heard, if it has default settings.
+    pub ends: Vec<HeardEnd>,
+}
+
+/// A read that reported the end of its log.
+#[derive(Clone, Copy, Debug)]
+pub struct HeardEnd {
+    /// When the read began.
+    pub began_us: u64,
+    /// The reader's next offset.
+    pub offset: u64,
 }
 
 /// All records of one log at one node, at the end.

@@ -15,7 +15,7 @@ use millrace_client::driver::{ClientError, ProducerConfig, ReaderConfig};
 use millrace_client::{Failure as ClientFailure, NewRecord, Start};
 use millrace_wire::types::{Level, Offset, ReadLevel};
 
-use super::history::{Append, Content, End, Producer, Readback, Reads};
+use super::history::{Append, Content, End, HeardEnd, Producer, Readback, Reads};
 use crate::Failure;
 use crate::lab::go_on;
 use crate::random::Random;
@@ -96,8 +96,8 @@ pub struct Clients {
 
 impl Clients {
     /// Starts `producers` producers that together append `rate` records a second. Every fourth uses
-    /// level `leader`, the others `quorum`. Also starts two readers per shard: one at its leader
-    /// and one at a fixed node.
+    /// level `leader`, the others `quorum`. Also starts two readers per shard: one with default
+    /// settings, and one at a fixed node.
     pub fn start(setting: &Setting, producers: u32, rate: u64) -> Result<Clients, Failure> {
         // Some give up early: they leave appends with an unknown end.
         let timeouts_s = (1..=producers).map(|number| [30, 2, 8][number as usize % 3]);
@@ -269,12 +269,11 @@ fn follow(setting: &Setting, shard: u16, node: Option<u16>) -> Reads {
         ..Reads::default()
     };
     let mut config = ReaderConfig::new(shard)
-        .level(ReadLevel::Committed)
         .timeout(PATIENCE)
         .connect_timeout(PATIENCE);
     let mut addresses = setting.addresses.clone();
     if let Some(node) = node {
-        (addresses, config) = setting.at_node(node, config);
+        (addresses, config) = setting.at_node(node, config.level(ReadLevel::Committed));
     }
     while !setting.is_over() {
         let from = reads.records.last().map_or(0, |(offset, _)| offset + 1);
@@ -282,7 +281,9 @@ fn follow(setting: &Setting, shard: u16, node: Option<u16>) -> Reads {
         let Ok(mut reader) = blocking::Reader::connect(addresses.clone(), &config) else {
             continue;
         };
+        let mut trimmed_end = 0;
         while !setting.is_over() {
+            let began_us = setting.now_us();
             match reader.next_batch() {
                 Ok(Some(batch)) => {
                     let records = batch.records();
@@ -290,11 +291,19 @@ fn follow(setting: &Setting, shard: u16, node: Option<u16>) -> Reads {
                         .map(|(offset, record)| (offset.0, Content::of(setting.run, record.value)));
                     reads.records.extend(seen);
                 }
-                Ok(None) => thread::sleep(PAUSE),
+                Ok(None) => {
+                    if node.is_none() {
+                        let next = reads.records.last().map_or(0, |(offset, _)| offset + 1);
+                        let offset = next.max(trimmed_end);
+                        reads.ends.push(HeardEnd { began_us, offset });
+                    }
+                    thread::sleep(PAUSE);
+                }
                 // Retention does not wait for a reader.
                 Err(ClientError::Failed(ClientFailure::OutOfRange { offset, start, .. }))
                     if offset < start =>
                 {
+                    trimmed_end = start;
                     reader.seek(Start::Offset(Offset(start)));
                 }
                 Err(error) => {

@@ -246,12 +246,14 @@ fn figures(seen: &Seen) -> String {
     let [made, acked, failed, unknown] = seen.history.counts();
     let verdict = &seen.verdict;
     let reads = seen.history.reads.iter();
+    let ends: usize = reads.clone().map(|reads| reads.ends.len()).sum();
     let reads: usize = reads.map(|reads| reads.records.len()).sum();
     format!(
         "appends     {} in {:.0} s: acked {} ({:.1} percent), refused {}, \
          unknown {} of which {} are there\n\
          logs        {} records, {} acks proven, {} acks at `leader` cut as allowed; {} \
-         committed reads; {} bytes of segments compared; {} bytes changed on the way\n\
+         committed reads; {} ends checked; {} bytes of segments compared; {} bytes changed on the \
+         way\n\
          retention   {} files reused, {} packed; {} acks trimmed before a reader saw them\n",
         grouped(made),
         seen.lasted_us as f64 / 1e6,
@@ -264,6 +266,7 @@ fn figures(seen: &Seen) -> String {
         grouped(verdict.proven),
         grouped(verdict.cut),
         grouped(reads as u64),
+        grouped(ends as u64),
         grouped(seen.compared_bytes),
         grouped(seen.flips),
         grouped(seen.reused),

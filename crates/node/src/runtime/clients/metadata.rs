@@ -48,6 +48,7 @@ fn frame(core: &Core, correlation: u64, log: LogId) -> Vec<u8> {
         let number = members.cluster_number(&core.node.config);
         payload = cluster_number::to_payload(members.finalized(), number);
         pool.add_to(&mut payload);
+        cluster_number::add_formers(&mut payload, &members.standing().recoveries.formers);
     }
     let head = Body::from(known).encode(correlation, log, payload.len());
     [head, payload].concat()
