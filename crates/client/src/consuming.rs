@@ -822,6 +822,10 @@ impl Consuming {
         self.asks().next().is_none() && self.uncommitted_done().is_none()
     }
 
+    fn has_taken(&self) -> bool {
+        self.holding.as_ref().is_some_and(Holding::has_taken)
+    }
+
     /// Whether the worker has taken or given up a shard since the start.
     pub fn has_changed(&self) -> bool {
         self.holding.as_ref().is_some_and(Holding::has_changed)

@@ -21,7 +21,7 @@ use millrace_client::{Begin, Failure, Notice, Scope};
 use millrace_http::room::outgoing;
 use millrace_wire::cursors::Name;
 use millrace_wire::limits::{GATEWAY_ANSWER_BYTES, WORKER_LEASE_MOST_S, WORKER_LEASE_MS};
-use millrace_wire::types::{Offset, ShardId};
+use millrace_wire::types::{Offset, ShardId, Time};
 use serde_json::{Value, json};
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
@@ -91,7 +91,8 @@ async fn tokens(
         worker: Saved::new(
             RandomState::new().hash_one(0).max(1),
             clients.shards.count(),
-        ),
+        )
+        .answered_at(Time(order::now_us())),
     };
     let sent = Token::in_body(&upload.receive(gateway, clients, None).await?.bytes)?;
     let whose = |it: &Token| (it.stream, it.group, it.worker.shards());

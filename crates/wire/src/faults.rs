@@ -287,6 +287,8 @@ pub enum Fault {
     StaleEnd,
     /// As a reader with default settings, take any node's end for the end of the log.
     UnconfirmedEnd,
+    /// Answer a worker over HTTP without records if it has given up any shard.
+    ReleaseEndsRequest,
     /// Apply a start time to a cursor that exists.
     BeginOverrulesCursor,
     /// Let a worker look at other shards only below its quota.
@@ -579,6 +581,7 @@ impl Fault {
         (Fault::DonePassesGiven, "done_passes_given"),
         (Fault::StaleEnd, "stale_end"),
         (Fault::UnconfirmedEnd, "unconfirmed_end"),
+        (Fault::ReleaseEndsRequest, "release_ends_request"),
         (Fault::BeginOverrulesCursor, "begin_overrules_cursor"),
         (Fault::NoCheck, "no_check"),
         (Fault::NewestAskerWins, "newest_asker_wins"),

@@ -299,9 +299,13 @@ fn a_secondary_reads_from_the_end_while_its_primary_is_down() {
     assert_eq!(before.http.get("/v1/shards/0?from=-1").records().len(), 1);
     a.kill(1);
     for gateway in [before, Gateway::start(&b)] {
-        let end = gateway.http.get("/v1/shards/0?from=end");
-        assert_eq!(end.headers["millrace-next"], "10");
-        assert_eq!(gateway.http.get("/v1/shards/0?from=-3").records().len(), 3);
+        let get = |from| {
+            gateway
+                .http
+                .get(&format!("/v1/shards/0?level=committed&from={from}"))
+        };
+        assert_eq!(get("end").headers["millrace-next"], "10");
+        assert_eq!(get("-3").records().len(), 3);
     }
 }
 

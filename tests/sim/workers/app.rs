@@ -70,6 +70,8 @@ pub struct App {
     first_ends: Option<Vec<u64>>,
     /// How often it has heard the end.
     pub ends_heard: u64,
+    /// A tenth of the gateway's answers do not arrive.
+    pub loses_answers: bool,
     token: Vec<u8>,
     exchange: Option<Exchange>,
     /// A call has returned an error, so its loop ends.
@@ -102,6 +104,7 @@ impl App {
             answered_us: world.now_us,
             first_ends: None,
             ends_heard: 0,
+            loses_answers: true,
             token,
             exchange: None,
             error: None,
@@ -357,7 +360,7 @@ impl App {
         self.hear(world, account, reply.notices)?;
         if reply.is_refused {
             self.error = reply.failure;
-        } else if self.rng.below(10) == 0 {
+        } else if self.rng.below(10) == 0 && self.loses_answers {
             world.report.count("lost_answer", 1);
             return Ok(Some(Vec::new()));
         } else {

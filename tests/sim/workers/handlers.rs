@@ -214,21 +214,24 @@ fn http_workers_that_always_ask_rarely_make_progress() {
         it.pass(8 * SECOND)?;
         it.world.clients_active = false;
         let every_us = *it.world.rng.pick(&[11, 15, 23, 23, 31, 45, 70]) * SECOND;
-        let workers = it.world.rng.between(2, 3);
+        let (workers, began_us) = (it.world.rng.between(2, 3), it.world.now_us);
         for _ in 0..workers {
-            let handler = &mut it.add(Habit::Http, |_| {}).handler;
-            (handler.work_us, handler.sleep_us) = (10, every_us);
+            let app = it.add(Habit::Http, |_| {});
+            (app.handler.work_us, app.handler.sleep_us) = (10, every_us);
+            app.loses_answers = false;
             match it.world.rng.flip() {
                 true => it.pass(every_us / workers)?,
                 false => it.pass_up_to(every_us)?,
             }
         }
-        // Each worker finds its place, gets a record, and commits it. A tenth of answers is lost.
-        it.pass(12 * every_us)?;
-        let committed: u64 = it.cursors().iter().sum();
-        ensure(committed >= 4, Name::Stuck, || {
-            format!("{workers} workers, every {every_us} us: {:?}", it.cursors())
-        })?;
+        // A worker takes the shards, takes them back with a longer lease, reads, and commits.
+        for (rounds, least) in [(4, 1), (12, 6)] {
+            it.pass(began_us + rounds * every_us + 5 * SECOND - it.world.now_us)?;
+            let committed: u64 = it.cursors().iter().sum();
+            ensure(committed >= least, Name::Stuck, || {
+                format!("{workers} workers, every {every_us} us: {:?}", it.cursors())
+            })?;
+        }
         Ok(it.world.finish())
     };
     crate::runs::runs_exactly(script, "rare_workers", 24);

@@ -1,8 +1,9 @@
 //! The connections of one real client session to the world's machines.
 //!
 //! It stands in for the client's driver and for the node's shell: it answers `Metadata`, and passes
-//! every other request to its log. In a star, the addresses of this file lead to the machines of the
-//! primary, and the session hears of no other site. With `sees_star`, it uses the world's addresses.
+//! every other request to its log. In a star, the addresses of this file lead to the machines of
+//! the primary, and the session hears of no other site. With `sees_star`, it uses the world's
+//! addresses.
 
 use crate::set::client::ClientRequest;
 use crate::set::node::{Arrival, LOG};

@@ -1,8 +1,8 @@
 //! One request of a worker that lives in a token, as the gateway's workers do.
 //!
 //! The session is restored and started before. The exchange waits for its commits and checks, then
-//! for records, and then for those of the other shards. An answer that has taken or given up a
-//! shard has no records, so the previous token always holds the shards of the client's records.
+//! for records, and then for those of the other shards. An answer that has taken a shard has no
+//! records, so the previous token always holds the shards of the client's records.
 //!
 //! The client cannot seek. So a shard that fails is given up, or ends the worker with an error.
 
@@ -72,7 +72,7 @@ impl Exchange {
                 Stage::Settling | Stage::SettlingAgain => session.is_settled(),
                 Stage::Waiting => {
                     self.has_records(session, now)
-                        || session.has_changed()
+                        || withholds(session)
                         || session.has_notices()
                         || self.failure.is_some()
                 }
@@ -83,12 +83,13 @@ impl Exchange {
                 return Some(self.until);
             }
             let (stage, lasts_us) = match self.stage {
-                Stage::Settling if !session.plan.only_renews && !session.has_changed() => {
+                Stage::Settling if !session.plan.only_renews && !withholds(session) => {
                     session.begin_call(now, false);
                     (Stage::Waiting, self.wait_us)
                 }
                 Stage::Waiting if session.has_changed() => (Stage::SettlingAgain, SETTLE_US),
-                Stage::Waiting => (Stage::Gathering, GATHER_US),
+                Stage::SettlingAgain if withholds(session) => (Stage::Over, 0),
+                Stage::Waiting | Stage::SettlingAgain => (Stage::Gathering, GATHER_US),
                 _ => (Stage::Over, 0),
             };
             (self.stage, self.until) = (stage, now.plus_us(lasts_us));
@@ -129,7 +130,7 @@ impl Exchange {
     pub fn give(&mut self, session: &mut Consuming, now: Time, bytes: usize) -> Option<Records> {
         if session.plan.only_renews
             || !self.has_records(session, now)
-            || session.has_changed()
+            || withholds(session)
             || self.must_end()
         {
             return None;
@@ -152,6 +153,11 @@ impl Exchange {
             failure: self.failure,
         }
     }
+}
+
+/// Whether the answer can have no records.
+fn withholds(session: &Consuming) -> bool {
+    session.has_taken() || session.has_changed() && faults::active(Fault::ReleaseEndsRequest)
 }
 
 /// Every worker of the group would meet this failure, until an operator decides.

@@ -115,8 +115,8 @@ pub(super) struct Holding {
     idle_repeats: u32,
     /// A log has answered a claim, so this worker has its rights.
     is_admitted: bool,
-    /// The worker has taken or given up a shard.
-    has_changed: bool,
+    has_taken: bool,
+    has_given_up: bool,
     /// Another request may have sent the same commits.
     is_restored: bool,
     is_closing: bool,
@@ -140,7 +140,8 @@ impl Holding {
             idle_after: None,
             idle_repeats: 0,
             is_admitted: false,
-            has_changed: false,
+            has_taken: false,
+            has_given_up: false,
             is_restored: false,
             is_closing: false,
             wake_at: Some(now),
@@ -173,6 +174,10 @@ impl Holding {
         self.away_us = (saved.answered.0 > 0).then(|| cx.now.since_us(saved.answered));
         self.lease = saved.lease;
         self.lease.came_back(cx.now, self.away_us.unwrap_or(0));
+        if saved.shards.iter().all(|it| it.given.is_none()) {
+            // It would lose every shard that it takes now, before it has read any.
+            self.note_lateness(cx);
+        }
         (self.id, self.worker, self.is_restored) = (saved.worker, Some(worker), true);
     }
 
@@ -194,7 +199,11 @@ impl Holding {
     }
 
     pub fn has_changed(&self) -> bool {
-        self.has_changed
+        self.has_taken || self.has_given_up
+    }
+
+    pub fn has_taken(&self) -> bool {
+        self.has_taken
     }
 
     pub fn former(&self, shard: ShardId) -> Range<Offset> {
@@ -395,13 +404,17 @@ impl Holding {
         let failure = cx.reading.failures().get(&shard).cloned();
         self.troubles.shards.extend(failure.map(|it| (shard, it)));
         cx.reading.remove(cx.now, shard);
-        self.has_changed = true;
+        self.has_given_up = true;
     }
 
-    fn lose(&mut self, cx: &mut Context, shard: ShardId) {
+    fn note_lateness(&mut self, cx: &Context) {
         if let Some(away_us) = self.away_us.take() {
             self.lease.lost(cx.now, away_us, cx.plan.lease_s);
         }
+    }
+
+    fn lose(&mut self, cx: &mut Context, shard: ShardId) {
+        self.note_lateness(cx);
         self.give_up(cx, shard);
         self.worker.iter_mut().for_each(|it| it.released(shard));
     }
@@ -606,7 +619,7 @@ impl Holding {
         }
         self.troubles.shards.remove(&shard);
         self.is_admitted = true;
-        self.has_changed = true;
+        self.has_taken = true;
     }
 
     fn open_failed(

@@ -1,8 +1,8 @@
 //! How long a worker that lives in a token keeps its shards between two requests.
 //!
 //! The client may choose a lease. One that is too short would let the workers take the same records
-//! from each other for ever. So the lease grows whenever the worker comes too late and has lost a
-//! shard. It shrinks again later, because a dead worker's shards wait that long.
+//! from each other for ever. So the lease grows whenever the worker comes too late, and has lost a
+//! shard or holds none. It shrinks again later, because a dead worker's shards wait that long.
 
 use millrace_wire::faults::{self, Fault};
 use millrace_wire::limits::{WORKER_LEASE_MOST_S, WORKER_LEASE_MS};
@@ -41,7 +41,7 @@ impl Lease {
         }
     }
 
-    /// The worker has lost a shard while it was away for so long.
+    /// The worker was away for so long, and has lost a shard or holds none.
     pub fn lost(&mut self, now: Time, away_us: u64, chosen_s: Option<u32>) {
         let had_s = self
             .seconds(chosen_s)

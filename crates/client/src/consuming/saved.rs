@@ -83,6 +83,11 @@ impl Saved {
         }
     }
 
+    /// The client gets it at this time, so its next request shows how rarely it asks.
+    pub fn answered_at(self, answered: Time) -> Saved {
+        Saved { answered, ..self }
+    }
+
     /// How many shards its stream has.
     pub fn shards(&self) -> usize {
         self.shards.len()
