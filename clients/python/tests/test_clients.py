@@ -288,7 +288,7 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[str, Pat
     token.write_bytes(subprocess.check_output(command.split(), cwd=folder, env={}))
     files = {"cert_file": "node.pem", "key_file": "node.key", "client_ca_file": "ca.pem"}
     settings = [f"tls.{key}={folder / name}" for key, name in files.items()]
-    settings += ["tls.clients=require", f"access.file={access}"]
+    settings += ["tls.clients=require", f"access.file={access}", "access.own_user=false"]
     with contextlib.closing(Node.by_hand(folder, *settings)) as node:
         node.retry("status", "--ca-file", folder / "ca.pem", "--token-file", token)
         yield node.address, folder
@@ -339,6 +339,9 @@ def test_credentials_come_from_the_environment(
         next(reader)
     with pytest.raises(millrace.PermissionDenied), api.Cursors(node.address) as cursors:
         cursors.list(1)
+    monkeypatch.setenv("MILLRACE_TOKEN_FILE", str(tmp_path / "missing"))
+    with pytest.raises(millrace.InvalidInput, match="missing"), api.Reader(node.address, 1):
+        pass
     monkeypatch.setenv("MILLRACE_TOKEN_FILE", str(node.folder / "operator.token"))
     with api.Streams(node.address) as streams:
         streams.create("by-token")

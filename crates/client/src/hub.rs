@@ -126,6 +126,8 @@ pub(super) struct Hub {
     pub(super) routes: Routes,
     pub(super) fatal: Option<Failure>,
     pub(super) problem: String,
+    /// A node has refused the token, and none has accepted it since.
+    is_token_refused: bool,
     /// How many shards the stream `default` has, whatever the scope.
     pub(super) default_shards: usize,
     /// The node that answered first.
@@ -160,6 +162,7 @@ impl Hub {
             routes: Routes::default(),
             fatal: None,
             problem: String::new(),
+            is_token_refused: false,
             default_shards: 0,
             first_node: None,
             switched_on: Capabilities::NONE,
@@ -329,6 +332,15 @@ impl Hub {
         fatal.filter(|it| matches!(it, Failure::OtherCluster { .. }))
     }
 
+    /// The failure of the waiting requests, if the token has cost the session its last connection.
+    /// The session goes on dialing, because a token file may change.
+    pub(super) fn take_token_refusal(&mut self) -> Option<Failure> {
+        let is_out =
+            self.is_token_refused && self.links.values().all(|it| it.state != State::Ready);
+        self.is_token_refused &= !is_out;
+        is_out.then(|| Failure::refused(Code::WrongToken))
+    }
+
     /// Asks this connection's node who leads, unless the metadata is recent. Nothing waits for it.
     pub(super) fn keep_leaders_fresh(&mut self, now: Time, connection: ConnectionId) {
         if now.since_us(self.learned_at) >= LEADERS_US {
@@ -407,7 +419,10 @@ impl Hub {
     fn ask_for_cluster(&mut self, now: Time) {
         self.refreshes = self.refreshes.saturating_add(1);
         let home = self.home();
-        self.scouts.search(now, home, &mut self.out);
+        // A scout's answer is judged by the home cluster's metadata.
+        if self.routes.cluster().is_some() {
+            self.scouts.search(now, home, &mut self.out);
+        }
         let nodes = self.routes.cluster().map_or(&[][..], |known| &known.nodes);
         let seeds = self.seeds.iter();
         let seeds = seeds.filter(|seed| !self.scouts.is_foreign(seed, home));
@@ -727,6 +742,7 @@ impl Hub {
             details: refusal.details,
         };
         let why = failure.to_string();
+        self.is_token_refused |= refusal.code == Some(Code::WrongToken);
         let opening = |link: &Link| link.state != State::Ready;
         let unknown = self.routes.cluster().is_none();
         let opening = self.links.get(&connection).is_some_and(opening);
@@ -759,7 +775,7 @@ impl Hub {
         if !is_home {
             return self.leave_foreign(now, connection, known);
         }
-        self.learned_at = now;
+        (self.learned_at, self.is_token_refused) = (now, false);
         self.first_node.get_or_insert(known.node);
         self.switched_on = Capabilities::from_payload(payload);
         self.scouts.heard_home();

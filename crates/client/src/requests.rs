@@ -268,18 +268,22 @@ impl<T> Requests<T> {
     }
 
     fn pump(&mut self, now: Time) {
+        let refusal = self.hub.take_token_refusal();
+        let refusal = refusal.or_else(|| self.hub.other_cluster().cloned());
         if self.hub.other_cluster().is_some() {
             // A caller that repeats failed requests must not spin.
             for open in &mut self.open {
                 open.deadline = open.deadline.min(now.plus_us(SEARCH_MOST_US));
             }
+        } else if refusal.is_some() {
+            self.open.iter_mut().for_each(|it| it.deadline = now);
         }
         while let Some(place) = self.open.iter().position(|it| it.deadline <= now) {
             let open = &self.open[place];
             let may_be_in = open.was_repeated || open.may_act();
             let failure = match &open.body {
                 Body::Cursor(body) if may_be_in && body.name.is_some() => Failure::Unknown,
-                _ if let Some(failure) = self.hub.other_cluster() => failure.clone(),
+                _ if let Some(failure) = &refusal => failure.clone(),
                 _ => Failure::NotTaken {
                     code: open.refusal.0,
                     details: open.refusal.1,

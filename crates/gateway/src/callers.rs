@@ -15,7 +15,7 @@ use axum::http::header::AUTHORIZATION;
 use millrace_client::Scope;
 use millrace_client::driver::{ClientError, Credentials, Cursors, CursorsConfig, ErrorKind};
 use millrace_http::caller::{self, Names, other_page};
-use millrace_wire::limits::{GATEWAY_CLIENTS, GATEWAY_TOKEN_CHECKS, TOKEN_BYTES};
+use millrace_wire::limits::{GATEWAY_CLIENTS, GATEWAY_TOKEN_CHECKS};
 use millrace_wire::streams::DEFAULT;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -53,18 +53,12 @@ impl Caller {
     }
 
     fn with_token(shared: &Shared, token: &[u8]) -> Result<Caller, HttpError> {
-        let malformed = || {
-            HttpError::unauthorized(format!(
-                "a token is one word of 1 to {TOKEN_BYTES} ASCII characters; fix: send \
-                 `Authorization: Bearer` with a token from `millrace token new`"
-            ))
-        };
-        let text = str::from_utf8(token).map_err(|_| malformed())?;
-        let credentials = shared.settings.credentials.clone().token(text);
+        let text = String::from_utf8_lossy(token);
+        let credentials = shared.settings.credentials.clone().token(&text);
         let hash = digest(&SHA256, token);
         Ok(Caller {
             id: CallerId::Token(hash.as_ref().try_into().expect("SHA-256 has 32 bytes")),
-            credentials: credentials.map_err(|_| malformed())?,
+            credentials: credentials.map_err(|it| HttpError::unauthorized(it.to_string()))?,
         })
     }
 }

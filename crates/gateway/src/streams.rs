@@ -7,7 +7,6 @@ use super::error::json_answer;
 use super::{Gateway, HttpError};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
-use millrace_client::Scope;
 use millrace_client::driver::{Retention, StreamInfo, Streams, StreamsConfig};
 use millrace_wire::streams::DEFAULT;
 use serde_json::{Map, Value, json};

@@ -113,10 +113,7 @@ fn a_revoked_token_is_refused_and_its_follows_end() {
 fn many_tokens_keep_a_bounded_number_of_connections() {
     let node = Cluster::new(1).shards(1).founded();
     let tokens = Vec::from_iter((0..2 * GATEWAY_CLIENTS).map(|it| format!("token-{it}")));
-    let hashes = tokens.iter().map(|token| {
-        let hash = rules::hash(token.as_bytes()).map(|byte| format!("{byte:02x}"));
-        format!("sha256:{}", hash.concat())
-    });
+    let hashes = tokens.iter().map(|token| rules::hash(token.as_bytes()));
     let hashes = Vec::from_iter(hashes);
     let file = node.home(1).token_file().with_file_name("access.toml");
     let before = fs::read_to_string(&file).unwrap();
@@ -146,7 +143,9 @@ fn every_caller_in_a_mesh_uses_the_logs_of_one_node() {
     let keys = Cluster::new(1).founded();
     let mut mesh = keys.secondary_by_hand(2, 2);
     mesh.join.clear();
+    (1..=2).for_each(|node| mesh.unset_node(node, "cluster.stream_shards"));
     let mut mesh = mesh.with("cluster.kind = 'mesh'").started();
+    mesh.wait_until_equal();
     mesh.stop(1);
     let gateway = Gateway::start(&mesh);
     gateway.http.post(SHARD, "at node 2").ok();

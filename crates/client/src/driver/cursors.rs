@@ -240,13 +240,6 @@ impl Cursors {
         self.0.0.cluster()
     }
 
-    /// Fails if another cluster has taken the place of this client's. It sends no request.
-    #[doc(hidden)]
-    pub fn check_cluster(&self) -> Result<(), Error> {
-        let fatal = crate::Session::fatal(&self.0.0.lock().session).cloned();
-        fatal.map_or(Ok(()), |failure| Err(failure.into()))
-    }
-
     /// The cursors of a shard, by name.
     pub async fn list(&self, shard: u16) -> Result<Vec<Cursor>, Error> {
         self.order(shard, request(Operation::List, None)).await

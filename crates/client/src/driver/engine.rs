@@ -101,6 +101,7 @@ impl<S: Machine> Engine<S> {
         timeout: Duration,
         credentials: &Credentials,
     ) -> Result<Arc<Engine<S>>, Error> {
+        credentials.check()?;
         let core = Core {
             session,
             links: BTreeMap::new(),

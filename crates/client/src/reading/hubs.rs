@@ -1,4 +1,4 @@
-//! A reader's connections: to the cluster that it reads, and if that is a secondary, to the primary.
+//! A reader's connections: to the cluster that it reads, and from a secondary to the primary.
 //!
 //! Records come from the home cluster. The primary is dialed only when it must confirm an end.
 

@@ -288,7 +288,8 @@ impl ShardReader {
 
     /// Sends the turn's next request if one is due. Ends a turn that needs none, or is late.
     pub fn pump(&mut self, hubs: &mut Hubs, now: Time) -> Option<Outcome> {
-        if let Some(failure) = hubs.home.other_cluster().or(self.stuck.as_ref()).cloned() {
+        let lasting = hubs.home.other_cluster().or(self.stuck.as_ref()).cloned();
+        if let Some(failure) = lasting.or_else(|| hubs.home.take_token_refusal()) {
             self.question = None;
             return self.fail(failure);
         }

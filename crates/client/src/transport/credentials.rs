@@ -70,7 +70,7 @@ impl Credentials {
     /// What the machine offers, which is looked up at the first connection. These are the files
     /// that `MILLRACE_TOKEN_FILE`, `MILLRACE_CA_FILE`, `MILLRACE_CERT_FILE` and `MILLRACE_KEY_FILE`
     /// name. Without those, it is the operator's token of this machine's node, if this user may
-    /// read it. If a named file is of no use, every connection fails with the reason.
+    /// read it. If a named file is of no use, `connect` fails with the reason.
     pub fn found() -> Credentials {
         Credentials {
             found: Some(Arc::default()),
@@ -183,6 +183,14 @@ impl Credentials {
         }
     }
 
+    /// Fails if the environment names a file that is of no use.
+    pub(crate) fn check(&self) -> Result<(), CredentialsError> {
+        match self.look_up() {
+            Some(Err(error)) => Err(error.clone()),
+            _ => Ok(()),
+        }
+    }
+
     fn look_up(&self) -> Option<&Result<Credentials, CredentialsError>> {
         Some(self.found.as_ref()?.get_or_init(Credentials::search))
     }
@@ -275,9 +283,9 @@ impl Credentials {
             Some(tls) => Stream::with_tls(tcp, &tls, address, |_| ()),
             None if self.token.is_some() && !tcp.peer_addr()?.ip().to_canonical().is_loopback() => {
                 Err(io::Error::other(
-                    "the token was not sent: it carries no CA, and would cross the network in \
-                     clear; fix: pass the cluster's ca.pem (--ca-file or MILLRACE_CA_FILE), or \
-                     make a token with `millrace token new`",
+                    "the token was not sent: it carries no CA or is cut off, and would cross the \
+                     network in clear; fix: use a whole token from `millrace token new`, or pass \
+                     the cluster's ca.pem (--ca-file or MILLRACE_CA_FILE)",
                 ))
             }
             None => Ok(Stream::plain(tcp)),

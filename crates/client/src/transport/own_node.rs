@@ -2,7 +2,7 @@
 //!
 //! Commands and libraries use them if they are given no credentials. The nodes that they dial may
 //! be of another cluster, so the operator's token leaves only over TLS that this CA has verified.
-//! Any other node gets a plain connection without a token: see [`Strangers`].
+//! Any other node gets a plain connection without a token: see `Strangers`.
 
 use super::Stream;
 use std::collections::BTreeSet;
