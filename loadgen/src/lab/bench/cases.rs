@@ -82,7 +82,7 @@ pub struct Variant {
     pub is_old: bool,
     /// Whether that build's load generator and client library make the load.
     pub has_old_client: bool,
-    /// Whether the load uses TLS.
+    /// Whether the load uses TLS. At a cluster from `init`, it also sends a token.
     pub is_tls: bool,
     /// Whether `init` chooses the shards and the cores.
     pub is_untouched: bool,
@@ -588,6 +588,7 @@ fn library() -> Vec<Case> {
     let bulks = "--library --readers 1 --bulk";
     let paced = [Load("--library --readers 1 --rate 450000")];
     let keyed = [Load("--library --readers 1 --key-count 20000 --connections 1 --in-flight 2560")];
+    let everyday = [Prepare(EVERYDAY), Load(EVERYDAY)];
     let keyed_bulk =
         [Load("--library --readers 1 --key-count 20000 --connections 1 --in-flight 2560 --bulk")];
     let spread = |name, about, shards| {
@@ -620,6 +621,19 @@ fn library() -> Vec<Case> {
             .ratio("100b", "old-100b", RecordsPerS)
             .ratio("1k", "old-1k", RecordsPerS)
             .ratio("1k-tls", "1k", RecordsPerS),
+        case("remote", "clients as the node's user, and with TLS and a token")
+            .with(variant("100b", &[Load(BULK_100B)]))
+            .with(variant("100b-tls", &[Load(BULK_100B)]).tls())
+            .with(variant("1k", &large))
+            .with(variant("1k-tls", &large).tls())
+            .with(variant("keys", &keyed).shards(12))
+            .with(variant("keys-tls", &keyed).shards(12).tls())
+            .with(variant("10k", &everyday).shards(12))
+            .with(variant("10k-tls", &everyday).shards(12).tls())
+            .ratio("100b-tls", "100b", RecordsPerS)
+            .ratio("1k-tls", "1k", RecordsPerS)
+            .ratio("keys-tls", "keys", RecordsPerS)
+            .ratio("10k-tls", "10k", P50Ms),
         case("latency", "`headline` at 450,000 records/s of 100 B")
             .with(variant("old", &paced).old_with_client())
             .with(variant("send", &paced))

@@ -23,9 +23,9 @@ fn every_released_case_is_in_its_group() {
         names(Group::Used),
         "reads follow read-latency awaited keys producers everyday everyday-full rounds \
          rounds-64 rounds-full rounds-1 rounds-1000 rounds-wan core-tuning batch-tuning \
-         size-tuning two-cores logs-32 loads headline bulk latency quarter keys-64 keys-1024 \
-         fifo-1k fifo-16k packing zero-copy shards pool busy-shard memory cores idle-cores \
-         steady packing-full shard-count"
+         size-tuning two-cores logs-32 loads headline bulk remote latency quarter keys-64 \
+         keys-1024 fifo-1k fifo-16k packing zero-copy shards pool busy-shard memory cores \
+         idle-cores steady packing-full shard-count"
     );
     assert_eq!(
         names(Group::Kafka),

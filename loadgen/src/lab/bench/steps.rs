@@ -226,6 +226,9 @@ impl Steps<'_> {
         }
         if self.side.variant.is_tls {
             load = load.flag(format!("--ca-file={}", cluster.ca_file().display()));
+            if cluster.is_made_by_init() {
+                load = load.flag(format!("--token-file={}", cluster.token_file().display()));
+            }
         }
         if self.side.variant.has_stream() {
             load = load.flag(format!("--stream={}", workers::STREAM));
