@@ -101,7 +101,7 @@ pinned! {
     a_mirror_that_skipped_just_past_the_fork_is_diverged: 38000380,
     empty_nodes_do_not_outvote_the_restored_one: 39002412,
     a_replica_heals_a_damaged_header_before_an_unwritten_block: 42001449,
-    a_diverged_follower_neither_votes_nor_holds_up_an_election: 43000881,
+    a_diverged_follower_does_not_regain_its_vote: 43000881,
     the_copies_of_a_restored_node_reuse_no_epoch: 45002385,
     a_mirror_that_joined_a_foreign_cluster_is_emptied_again: 47000007,
     a_shortened_file_takes_new_blocks_after_a_truncation: 48004870,

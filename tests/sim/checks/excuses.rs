@@ -88,7 +88,7 @@ rules! {
     REOPEN = "operating/operations.md": "Apply the fix in the log line and restart the node.";
     /// The operator who forced the promotion runs `star rejoin`.
     GAP = "operating/star.md":
-        "a former primary that lacks the promotion may hold records that were never mirrored";
+        "a former primary that missed the promotion may hold records that were never mirrored";
     /// The operator rebuilds a mirror whose damaged block is on no other disk. Before the last
     /// scrub, the world undoes such damage on any node of a star. If a promotion has left that
     /// block behind, it need not be on any disk.

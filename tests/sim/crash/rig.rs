@@ -145,8 +145,10 @@ impl Rig {
             Output::Found { .. } => panic!("nobody searches here"),
             Output::Space { .. } | Output::Truncating { .. } | Output::Kept { .. } => {}
             Output::Health(Health::Packed) => {}
+            Output::Health(Health::Scrubbed(report))
+                if !self.model.may_rot && report.found == 0 => {}
             Output::Health(health) if self.model.may_rot => self.health.push(health),
-            Output::Health(health) => panic!("nothing rots here: {health:?}"),
+            Output::Health(health) => verdict!(damage_without_rot, "{health:?}"),
             Output::Failed(what) => self.failed = Some(what),
             Output::Release(buffer) => self.buffers.release(buffer),
             Output::Stopped => self.stopped = true,

@@ -500,36 +500,59 @@ fn an_old_primary_keeps_its_tail_and_feeds_it_to_nobody() {
 }
 
 /// Node 5 has more of A's blocks than its set. It joins first, and is down during the election.
+fn leave_behind(it: &mut Operator) -> Checked {
+    it.world.crash_machines(3..5, false);
+    await_progress(it, &Vec::from_iter(logs_of(5..6)))?;
+    it.world.crash_machines(0..3, false);
+    it.pass(SECOND / 2)?;
+    it.world.isolate(&Vec::from_iter(logs_of(5..6)), true);
+    it.world.start_machines(3..5)?;
+    it.pass(SECOND)?;
+    for log in logs_of(3..5) {
+        it.world.nodes[log].hangs_until_us = it.world.now_us + 3 * SECOND;
+    }
+    it.order(B, &Order::Force)?;
+    it.pass(SECOND / 2)?;
+    it.world.net.heal(it.world.now_us);
+    it.wait("a member", |it| {
+        logs_of(5..6).all(|log| it.world.nodes[log].state().is_none())
+    })?;
+    it.pass(SECOND / 2)?;
+    it.world.crash_machines(5..6, false);
+    it.await_acks(B)?;
+    it.world.start_machines(5..6)?;
+    it.wait("divergence", |it| {
+        it.world.nodes[logs_of(5..6)].iter().all(is_diverged)
+    })
+}
+
 #[test]
 fn a_member_that_its_promoted_set_left_behind_is_diverged() {
     let script = |seed, trace| {
         let mut it = found(sites(&[3, 3], seed, trace))?;
-        it.world.crash_machines(3..5, false);
-        await_progress(&mut it, &Vec::from_iter(logs_of(5..6)))?;
-        it.world.crash_machines(0..3, false);
-        it.pass(SECOND / 2)?;
-        it.world.isolate(&Vec::from_iter(logs_of(5..6)), true);
-        it.world.start_machines(3..5)?;
-        it.pass(SECOND)?;
-        for log in logs_of(3..5) {
-            it.world.nodes[log].hangs_until_us = it.world.now_us + 3 * SECOND;
-        }
-        it.order(B, &Order::Force)?;
-        it.pass(SECOND / 2)?;
-        it.world.net.heal(it.world.now_us);
-        it.wait("a member", |it| {
-            logs_of(5..6).all(|log| it.world.nodes[log].state().is_none())
-        })?;
-        it.pass(SECOND / 2)?;
-        it.world.crash_machines(5..6, false);
-        it.await_acks(B)?;
-        it.world.start_machines(5..6)?;
-        it.wait("divergence", |it| {
-            it.world.nodes[logs_of(5..6)].iter().all(is_diverged)
-        })?;
+        leave_behind(&mut it)?;
         it.finish()
     };
     runs(script, "left_behind", 2);
+}
+
+/// After a loss of power, a bare majority waits for a voter that may hold its last writes.
+#[test]
+fn no_election_waits_for_a_member_that_was_left_behind() {
+    let script = |seed, trace| {
+        let mut it = sites(&[3, 3], seed, trace);
+        it.world.tune(B).link.crash_wait_us = HOUR;
+        let mut it = found(it)?;
+        leave_behind(&mut it)?;
+        it.world.crash_machines(3..5, true);
+        it.pass(SECOND)?;
+        it.world.start_machines(3..5)?;
+        it.await_acks(B)?;
+        let is_left = it.world.nodes[logs_of(5..6)].iter().all(is_diverged);
+        ensure(is_left, Name::Stuck, || "it took a rejoin".to_owned())?;
+        it.finish()
+    };
+    runs(script, "left_behind_election", 2);
 }
 
 /// Promotes B while A is cut off, and lets `writer` go on for a while.
