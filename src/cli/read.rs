@@ -1,10 +1,10 @@
 //! `millrace read`: the records of all shards or of one, one line each.
 //!
 //! It starts at the given position or time. It stops at `--to`, after `--count` records, or without
-//! `--follow` at the log's end. Several shards are read at their leaders, and so is one shard if
-//! several nodes are named. Otherwise it reads the named node's copy. On a follower it waits for
-//! all records that were committed when the command began (`committed.rs`). `read/output.rs` prints
-//! and commits.
+//! `--follow` at the log's end. It reads at the leaders, unless a single node is named: then it
+//! reads that node's copy of one shard, or its copies of all shards if the level accepts a stale
+//! end. On a follower it waits for all records that were committed when the command began
+//! (`committed.rs`). `read/output.rs` prints and commits.
 
 mod output;
 mod sink;
@@ -419,7 +419,10 @@ fn config(arguments: &Arguments) -> ReaderConfig {
         .credentials(credentials())
         .timeout(patience)
         .connect_timeout(patience);
-    if arguments.nodes.addresses.len() == 1 && !arguments.reads_all() {
+    // Whoever accepts a stale end may have to read while the leaders are down.
+    let takes_any_copy = matches!(arguments.level, Some(At::Committed | At::Local));
+    let is_at_node = !arguments.reads_all() || takes_any_copy && arguments.cursor().is_none();
+    if arguments.nodes.addresses.len() == 1 && is_at_node {
         config = config.at_seed_or_leader();
     }
     if let Some(origin) = arguments.origin {

@@ -113,6 +113,25 @@ fn a_reader_leaves_a_cut_off_leader_and_a_pinned_one_fails() {
 }
 
 #[test]
+fn the_last_node_serves_all_shards_at_the_level_that_the_error_names() {
+    let mut set = Cluster::new(3).shards(3).started();
+    set.append(0..2);
+    set.wait_until_equal();
+    let (_, all) = read_at(&set.address(1), "");
+    let read = |set: &Cluster| {
+        let (code, printed) = read_at(&set.address(1), "--level committed");
+        (code, printed.lines().count())
+    };
+    wait_until("node 1 knows the commits", || {
+        read(&set) == (Some(0), all.lines().count())
+    });
+    (2..=3).for_each(|node| set.kill(node));
+    assert_eq!(read_at(&set.address(1), "").0, Some(1));
+    assert_eq!(read(&set), (Some(0), all.lines().count()));
+    assert!(!all.is_empty());
+}
+
+#[test]
 fn a_secondary_without_its_primary_delivers_and_then_fails() {
     let [mut primary, secondary] = star(1);
     let (address, config) = (secondary.address(1), ReaderConfig::new(0));
