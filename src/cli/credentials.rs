@@ -23,9 +23,9 @@ pub(super) fn act_as_node(config: &Config) -> Result<Arc<Security>, ConfigError>
     Ok(security.clone())
 }
 
-/// The credentials of [`act_as_node`].
+/// The credentials of [`act_as_node`], or else those of the process.
 pub(super) fn of_node() -> Credentials {
-    member::credentials(NODE.get().expect("the command acts as a node"))
+    NODE.get().map_or_else(credentials, member::credentials)
 }
 
 /// Those of this machine's node, if this user may read them.

@@ -259,11 +259,6 @@ impl Arguments {
         self.address.as_ref().expect("only --renew lacks one")
     }
 
-    /// The running node that supplies the settings.
-    fn asked(&self) -> Option<&String> {
-        self.join.as_ref().or(self.mirror_of.as_ref())
-    }
-
     fn chosen_settings(&self) -> Result<Vec<(String, String)>, Failure> {
         let chosen = ConfigArguments::pairs(&self.set)?;
         for (key, fix) in RESERVED {

@@ -151,12 +151,13 @@ fn part(ids: &[u32], new: &[String], options: &Options, secrets: &Secrets) -> Re
         return Ok(());
     }
     let config = secrets.own.arguments().load().ok();
+    let config = config.filter(|it| !identity::has_removed(it, it.node.id));
     let number = config.and_then(|it| identity::standing(&it).ok());
     let replaced = if number.is_some_and(|it| it.membership.cluster == status.number()) {
         super::secrets::replace(&secrets.own)
     } else {
         Err(Failure::Failed(
-            "this user runs no node of that cluster here; fix: run `millrace secrets replace` on \
+            "this user runs no member here; fix: run `millrace secrets replace` on \
              a member, as root or as the node's user"
                 .to_owned(),
         ))

@@ -176,14 +176,15 @@ fn programs_that_append_write_to_the_same_entries() {
     let producer = Producer::connect([&case.node.address[..]], &ProducerConfig::new()).unwrap();
     let record = NewRecord::new("value").key("cam").timestamp_us(400);
     producer.send(record.label("n", "4")).unwrap();
-    // Acknowledged, and not the record of that time: the first one stays.
+    // That time is taken, so this record gets the next one.
     let other = NewRecord::new("other").key("cam").timestamp_us(400);
     producer.send(other).unwrap().wait().unwrap();
     producer.close().unwrap();
     wait_until("the record arrives", || {
-        case.read("cam?ts=400").status == 200
+        case.read("cam?ts=401").status == 200
     });
-    let read = case.read("cam");
+    assert_eq!(&case.read("cam?ts=401").body[..], b"other");
+    let read = case.read("cam?ts=400");
     assert_eq!(
         (&read.body[..], read.header("x-reduct-label-n")),
         (&b"value"[..], "4")

@@ -226,27 +226,16 @@ fn changes_need_the_right_cursors_and_marks_need_control() {
     ] {
         fails(by(&node, name, words), &[right]);
     }
-    succeeds(by(
-        &node,
-        "admin",
-        "cursor set billing --shard 0 --from 0 --trim-after 1h",
-    ));
-    assert!(
-        succeeds(by(
-            &node,
-            "billing",
-            "cursor set billing --shard 0 --from end"
-        ))
-        .contains("1 h")
-    );
-    fails(
+    let set = |name, flags| {
         by(
             &node,
-            "billing",
-            "cursor set billing --shard 0 --from 0 --no-trim",
-        ),
-        &["control"],
-    );
+            name,
+            &format!("cursor set billing --shard 0 {flags}"),
+        )
+    };
+    succeeds(set("admin", "--from 0 --trim-after 1h"));
+    assert!(succeeds(set("billing", "--from end")).contains("1 h"));
+    fails(set("billing", "--from 0 --no-trim"), &["control"]);
     fails(
         by(&node, "billing", "cursor delete billing --shard 0"),
         &["control"],

@@ -148,7 +148,7 @@ fn a_directory_in_memory_needs_a_key() {
 
     let allowed = |words: &str| command(&format!("{words} --set node.allow_tmpfs=true"), &by_hand);
     succeeds(allowed(&restore));
-    let _node = Node::spawn(allowed("serve"), &place.address());
+    let _node = Node::spawn_as_given(allowed("serve"), &place.address());
     wait_until("status warns", || {
         let mut status = millrace();
         status.args(["status", "--node", &place.address()]);

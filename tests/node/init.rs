@@ -106,7 +106,7 @@ fn init_overwrites_nothing_and_a_failure_leaves_nothing() {
     }
     let said = succeeds(a.init(""));
     assert!(
-        said.contains("shards: 12") && said.contains("NOT authenticated"),
+        said.contains("shards: 12") && said.contains("own user needs no token"),
         "{said}"
     );
     let word = fs::read(a.file("join.token")).unwrap();
@@ -141,13 +141,17 @@ fn a_join_token_with_an_outdated_secret_is_refused() {
     fs::write(a.file("secret"), "n".repeat(32)).unwrap();
     a.start();
     let mut b = Machine::new();
+    fs::copy(a.file("join.token"), b.file("old.token")).unwrap();
+    let invitation = format!("{} --token-file old.token", a.address);
     for role in ["--join", "--mirror-of"] {
-        let init = b.init(&a.invitation().replace("--join", role));
+        let init = b.init(&format!("{role} {invitation}"));
         fails(init, &["another secret", "--set cluster.secret_file=new"]);
         assert!(!b.file("millrace.toml").exists());
     }
     fs::copy(a.file("secret"), b.file("new")).unwrap();
-    succeeds(b.init(&format!("{} --set cluster.secret_file=new", a.invitation())));
+    succeeds(b.init(&format!(
+        "--join {invitation} --set cluster.secret_file=new"
+    )));
     assert_eq!(b.id(), 2, "a refusal uses up no id");
     b.start();
     succeeds(a.command(&format!("node add {}", b.address)));

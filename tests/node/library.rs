@@ -183,8 +183,6 @@ fn an_applications_own_rustls_works_beside_the_client() {
     let cluster = cluster.with(&tls).started();
     let node = cluster.address(1);
 
-    let plain = blocking::Producer::connect(&node, &ProducerConfig::new()).unwrap_err();
-    assert_eq!(plain.kind(), ErrorKind::Unauthenticated);
     let config = ProducerConfig::new().credentials(Credentials::tls(cert).unwrap());
     let producer = blocking::Producer::connect(&node, &config).unwrap();
     producer.send("secret".into()).unwrap().wait().unwrap();

@@ -46,7 +46,14 @@ fn append(node: &Node, input: &[u8], more: &[&str]) -> String {
 /// All that a node holds of an origin, one record a line.
 fn read(node: &Node, origin: usize) -> String {
     let mut command = millrace();
-    command.args(["read", "--node", &node.address, "--origin"]);
+    command.args([
+        "read",
+        "--node",
+        &node.address,
+        "--level",
+        "local",
+        "--origin",
+    ]);
     command.arg(origin.to_string());
     let output = finish(command);
     assert!(output.status.success(), "{}", text(&output.stderr));

@@ -129,6 +129,13 @@ fn assert_truncated(mut reader: Reader, at: u64) {
     assert_eq!(last_common, at);
 }
 
+#[track_caller]
+fn assert_other_cluster(mut reader: Reader) {
+    let error = reader.next_record().unwrap_err();
+    let is_other = matches!(error.failure(), Some(Failure::OtherCluster { .. }));
+    assert!(is_other, "{error}");
+}
+
 /// The restart opens the epoch after the backup's last one. The second round restores the same
 /// backup again.
 #[test]
@@ -142,6 +149,7 @@ fn a_reader_beyond_the_backup_learns_of_each_restore() {
     single.append(100..150);
     for end in [150, 180] {
         let reader = reader_at(&single, end as usize);
+        let (offset, epoch) = reader.bookmark().shards[&millrace::types::ShardId(0)];
         single.stop_all();
         single.erase(1);
         // Restores within a quarter of a second may get the same epoch.
@@ -149,7 +157,9 @@ fn a_reader_beyond_the_backup_learns_of_each_restore() {
         succeeds(single.command_on(1, &format!("restore --from {backup} --new-cluster")));
         single.start_all();
         single.append(100..end + 30);
-        assert_truncated(reader, 100);
+        assert_other_cluster(reader);
+        let resumed = ReaderConfig::new(0).resume(offset.0, epoch);
+        assert_truncated(Reader::connect(single.addresses(), &resumed).unwrap(), 100);
     }
 }
 
@@ -173,7 +183,6 @@ fn a_reader_learns_of_a_recovery_after_a_majority_lost_data() {
     assert_truncated(reader, 100);
 }
 
-/// Nothing tells this node that its epoch was used before.
 #[test]
 fn a_reader_learns_that_the_log_was_emptied_but_not_of_a_restart() {
     let mut single = Cluster::by_hand(1).started();
@@ -183,7 +192,7 @@ fn a_reader_learns_that_the_log_was_emptied_but_not_of_a_restart() {
     single.erase(1);
     single.found_again();
     single.append(0..80);
-    assert_truncated(reader, 0);
+    assert_other_cluster(reader);
 
     reader = reader_at(&single, 80);
     single.stop_all();

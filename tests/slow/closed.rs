@@ -6,7 +6,7 @@
 mod walk;
 
 use crate::room::Room;
-use crate::support::{fails, finish, refuses, succeeds, text};
+use crate::support::{fails, finish, refuses, succeeds, text, wait_until};
 use std::fs;
 use walk::{RECORD, walk};
 
@@ -27,6 +27,10 @@ fn init(room: &mut Room, machine: &str, host: &str, flags: &str) {
         &format!("millrace init --address {host}:7100 {ports} {flags}"),
     );
     room.enter(machine, "millrace serve 2>log &");
+    room.enter(
+        machine,
+        "until ss --listening --tcp --numeric | grep -q :7100; do sleep 0.1; done",
+    );
 }
 
 /// Gives a stranger something to find.
@@ -43,14 +47,19 @@ fn fill(room: &mut Room, machine: &str) {
 
 /// Walks all ports of a node from these machines, and checks that nothing has changed.
 fn assert_closed(room: &mut Room, machine: &str, ports: usize, callers: &[&str]) {
-    let state = "millrace status --wait 30 >/dev/null && millrace read --format json | sort && \
-                 millrace cursor list | cut -c 1-24; ls data | grep -v -- -; cat data/*.toml | cksum";
+    let state = "millrace read --format json | sort && \
+                 millrace cursor list | cut -c 1-24; \
+                 ls data | grep -v -- -; cat data/*.toml | cksum";
     let before = room.enter(machine, state);
     assert!(
         before.contains(RECORD) && before.contains("billing"),
         "{before}"
     );
-    let listening = room.enter(machine, "ss --listening --tcp --numeric --no-header");
+    let mut listening = String::new();
+    wait_until("all ports are open", || {
+        listening = room.enter(machine, "ss --listening --tcp --numeric --no-header");
+        listening.lines().count() >= ports
+    });
     let addresses = listening
         .lines()
         .filter_map(|it| it.split_whitespace().nth(3));
@@ -133,7 +142,11 @@ fn a_file_written_by_hand_is_open_only_with_the_key_and_status_says_so() {
     for (key, more) in [
         ("node.address", ""),
         ("node.admin", ""),
-        ("kafka.listen", "--set cluster.stream_shards=4"),
+        (
+            "kafka.listen",
+            "--set cluster.stream_shards=4 --set node.admin=127.0.0.1:7900 \
+             --set node.admin_control=true",
+        ),
         (
             "bucket.listen",
             "--set bucket.name=edge --set bucket.token_file=token",
@@ -240,7 +253,7 @@ fn close_shows_who_lacks_a_token_and_then_closes_all_sites_for_good() {
     assert_closed(&mut room, "c", 4, &["f"]);
 
     room.nodes.remove("a");
-    room.enter("a", "sed -i /insecure/d millrace.toml");
+    room.enter("a", "sed -i '/^insecure/d' millrace.toml");
     room.enter("a", "millrace serve 2>log &");
     assert_closed(&mut room, "a", 5, &["f"]);
     init(&mut room, "b", "10.0.0.2", &format!("--mirror-of {from_a}"));

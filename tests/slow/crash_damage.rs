@@ -205,7 +205,7 @@ fn status_names_the_node_that_a_majority_waits_for_and_a_new_disk_ends_the_wait(
     set.start_node(3);
     let fix = format!("node replace 3 {}", set.address(3));
     set.wait_until_status_says(&fix);
-    crate::support::succeeds(set.command(&fix));
+    crate::support::succeeds(set.command_on(1, &format!("{fix} --node {}", set.address(1))));
     set.append(10..20);
     set.assert_holds(0..20);
 }

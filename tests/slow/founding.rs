@@ -59,7 +59,7 @@ fn a_wiped_founder_is_taken_back_until_it_is_removed() {
     );
     a.start();
     assert_whole(&a);
-    succeeds(b.command("node remove 1 3 --copies 1"));
+    succeeds(b.command("node remove 1 3 --copies 1 --keep-secrets"));
     for removed in [&mut a, &mut c] {
         removed.wipe();
         removed.start();
@@ -91,7 +91,8 @@ fn the_wiped_founder_of_a_star_waits() {
     (secondary.id, secondary.join) = (2, vec![a.address.clone()]);
     let secret = a.file("secret");
     secondary.set(&format!(
-        "cluster.secret_file = {secret:?}\ntls = {{ mode = 'require', clients = 'off' }}"
+        "cluster.secret_file = {secret:?}\ntls = {{ mode = 'require', clients = 'off' }}\n\
+         access.insecure = true"
     ));
     secondary.start_all();
     let clusters = [(1, a.address.clone()), (2, secondary.address(1))].map(|(id, address)| {
@@ -173,13 +174,10 @@ fn root_prepares_a_node_for_the_user_of_the_package() {
         fs::read(example).unwrap()
     );
     let is_roots = |name| fs::metadata(a.file(name)).unwrap().uid() == 0;
-    assert!(
-        ["node.toml", "join.token", "operator.token"]
-            .into_iter()
-            .all(is_roots)
-    );
+    assert!(["node.toml", "join.token"].into_iter().all(is_roots));
     let of_node = [
         "secret",
+        "operator.token",
         "node.key",
         "access.toml",
         "lib",

@@ -223,7 +223,7 @@ fn appends_at_level_leader_are_not_linearizable() {
 }
 
 #[test]
-fn unconfirmed_reads_are_not_linearizable() {
+fn reads_at_level_committed_are_not_linearizable() {
     let confirms = false;
     assert_illegal_with(Modes {
         confirms,

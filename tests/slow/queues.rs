@@ -56,7 +56,7 @@ fn fill_and_drain(mut set: Cluster, small: &[usize]) {
         assert!((0..1000).any(|_| !append() && small.iter().all(is_full)));
         let said = text(&finish(set.command("status")).stdout);
         assert!(
-            said.contains("is full") && !said.contains("retention"),
+            said.contains("is full") && !said.contains("log.retention"),
             "{said}"
         );
         let end = commit_each(&set);

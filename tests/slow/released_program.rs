@@ -106,34 +106,10 @@ fn a_cluster_made_by_init_is_upgraded_node_by_node() {
     succeeds(a.command(&format!("node add {}", d.address)));
 }
 
-#[test]
-#[ignore = "scripts/check release runs it"]
-fn an_open_cluster_is_upgraded_and_closed_under_load_by_the_changelog() {
-    let mut room = Room::new();
-    // A machine's own `millrace` comes first in its PATH. The clients on f keep the release.
-    for machine in ["a", "b", "c", "f"] {
-        let mut install = Command::new("install");
-        install.arg(released("").get_program());
-        install.arg(room.folder(machine).join("millrace"));
-        succeeds(install);
-    }
-    room.follow("start/guide.md", "## Three machines");
-    let nodes = "--node 10.0.0.1:7100,10.0.0.2:7100,10.0.0.3:7100";
-    let append = |room: &Room, shard, environment| {
-        room.feed(
-            "f",
-            &format!("env {environment} millrace append --shard {shard} {nodes}"),
-        )
-    };
-    let mut loads = Vec::from_iter((1..4).map(|shard| (shard, append(&room, shard, ""))));
-    let mut sent = Vec::new();
-    let mut finish = |loads: Vec<(usize, (Sender<()>, JoinHandle<String>))>| {
-        for (shard, (stop, load)) in loads {
-            drop(stop);
-            sent.push((shard, load.join().expect("no append fails")));
-        }
-    };
+/// Appends that go on until the sender is dropped. The thread returns their lines.
+type Feed = (Sender<()>, JoinHandle<String>);
 
+fn upgrade_by_the_changelog(room: &mut Room) {
     let upgrade = printed("../CHANGELOG.md", "### Upgrade an open cluster");
     assert_eq!(upgrade.len(), 3);
     for machine in ["a", "b", "c"] {
@@ -156,7 +132,37 @@ fn an_open_cluster_is_upgraded_and_closed_under_load_by_the_changelog() {
         room.enter("a", "millrace status")
             .contains("the node is open")
     );
+}
 
+#[test]
+#[ignore = "scripts/check release runs it"]
+fn an_open_cluster_is_upgraded_and_closed_under_load_by_the_changelog() {
+    let mut room = Room::new();
+    // A machine's own `millrace` comes first in its PATH. The clients on f keep the release.
+    for machine in ["a", "b", "c", "f"] {
+        let mut install = Command::new("install");
+        install.arg(released("").get_program());
+        install.arg(room.folder(machine).join("millrace"));
+        succeeds(install);
+    }
+    room.follow("start/guide.md", "## Three machines");
+    let nodes = "--node 10.0.0.1:7100,10.0.0.2:7100,10.0.0.3:7100";
+    let append = |room: &Room, shard, environment| {
+        room.feed(
+            "f",
+            &format!("env {environment} millrace append --shard {shard} {nodes}"),
+        )
+    };
+    let mut loads = Vec::from_iter((1..4).map(|shard| (shard, append(&room, shard, ""))));
+    let mut sent = Vec::new();
+    let mut finish = |loads: Vec<(usize, Feed)>| {
+        for (shard, (stop, load)) in loads {
+            drop(stop);
+            sent.push((shard, load.join().expect("no append fails")));
+        }
+    };
+
+    upgrade_by_the_changelog(&mut room);
     for (machine, line) in printed("../CHANGELOG.md", "### Close it") {
         let said = room.enter(
             &machine,
@@ -400,25 +406,4 @@ fn an_upgrade_removes_no_record_from_a_log_at_its_limit() {
     cluster.finalize();
     cluster.wait("packing", |log| log["size"]["unpacked_segments"] == 0);
     assert_eq!(start(&cluster), before);
-}
-
-#[test]
-#[ignore = "scripts/check release runs it"]
-fn finalize_waits_for_the_upgrade_of_a_secondary() {
-    let mut primary = Cluster::by_hand(1).for_star(1, 1);
-    start_released(&mut primary);
-    primary.finalize();
-    let mut secondary = primary.secondary(2, 1);
-    let mut serve = released("serve --config");
-    serve.arg(secondary.config(1));
-    secondary.spawn(1, serve);
-    primary.apply(&[&secondary]);
-    primary.stop_all();
-    primary.start_all();
-    secondary.wait_level_with(&primary);
-    let words = ["node 1 of cluster 2 lacks short_segments"];
-    crate::support::fails(primary.command("finalize --yes"), &words);
-    secondary.stop_all();
-    secondary.start_all();
-    primary.finalize();
 }

@@ -5,11 +5,11 @@
 
 use crate::support::load::{Load, now_ms, verify};
 use crate::support::{
-    Cluster, Node, Place, append, assert_appended, die_with_us, finish, lines, millrace, ports,
-    prints, read, text, wait_until,
+    Cluster, Place, append, assert_appended, die_with_us, finish, lines, millrace, ports, prints,
+    read, text, wait_until,
 };
 use serde_json::Value;
-use std::fs::{self, File, Permissions};
+use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -107,6 +107,7 @@ fn a_node_that_refuses_is_not_reported_as_down() {
     let mut set = Cluster::by_hand(3).shards(2);
     set.set(&private(&set, "cluster.secret_file", &"s".repeat(32)));
     let rules = private(&set, "access.file", "[anonymous]\nappend = [0]\n");
+    let rules = rules + "\naccess.own_user = false\naccess.insecure = true";
     set.set_node(2, &rules);
     set.set_node(3, &rules);
     set.start_all();
@@ -153,7 +154,8 @@ fn a_following_reader_leaves_a_removed_mirror() {
     assert_next(&mut reader, 10);
     // With one address the command may not move.
     fails(b.command("read --follow"), &["its cluster was removed"]);
-    assert_eq!(succeeds(b.command("read")).lines().count(), 10);
+    let read = succeeds(b.command("read --level committed"));
+    assert_eq!(read.lines().count(), 10);
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! The bucket of a node: its records by key and time, and the tasks that forward them to other stores.
+//! The bucket of a node: its records by key and time, and the tasks that forward them.
 //!
 //! An *entry* is all records with one key in one shard (`rules/names.rs`). A *reference* names a
 //! record of an entry by its time (`times.rs`). A *ring* is a file that queues the references that

@@ -80,7 +80,6 @@ use super::frame;
 use super::grants::Grant;
 use super::streams;
 use super::topology::{Topology, Version};
-use super::trust::SecretStep;
 use crate::limits::FRAME_HEADER;
 use crate::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId};
 
@@ -88,6 +87,17 @@ use crate::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId};
 /// each other. To allow rolling upgrades, consecutive releases keep this number and differ only in
 /// capabilities (`capability.rs`).
 pub const PROTOCOL: u16 = 4;
+
+/// A step of a change of the secret; see `trust.rs`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SecretStep {
+    /// Accept the new secret too.
+    Accept,
+    /// Prove with the new secret, and still accept the old one.
+    Use,
+    /// Refuse the old secret.
+    Retire,
+}
 
 /// The `level` of a `Read` that a majority confirms. Older nodes answer `UnknownLevel`.
 pub const CONFIRMED: u8 = 3;

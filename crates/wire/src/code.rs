@@ -252,8 +252,8 @@ codes! {
         "run the client as that user and pass no token; or give the node access.file, or set \
          access.insecure = true";
     TlsRequired 70 Final "the node requires TLS, and the other side does not use it",
-        "give a client a token from `millrace token new`, or the CA (--ca-file); give a node \
-         tls.mode = accept or require";
+        "give a client a file from `millrace token new` in MILLRACE_TOKEN_FILE, or the CA too \
+         (--ca-file) if its token has none; give a node tls.mode = accept or require";
     NotANode 71 Final "the other side has not proved that it is a node",
         "have tls.node_ca_file sign a current certificate for its host in [[cluster.nodes]]; \
          without that CA, set cluster.secret_file";
@@ -322,14 +322,15 @@ codes! {
     NoMajority 106 Later "the leader cannot reach a majority to confirm the read",
         "start the other nodes, or read with level committed";
     EndUnconfirmed 107 Later "records may be missing, because the end of the log is not confirmed",
-        "see `millrace status`; to accept an end that may be stale, read with level committed, or \
-         in a mesh with level local";
+        "see `millrace status`; to accept an end that may be stale, read at one node with level \
+         committed, or in a mesh with level local";
     StreamTooLarge 110 Final "a node's disk has no room for the segment files of the new stream",
         "create it with fewer shards, delete a stream, or free space on that node";
     ShutOut 111 Later "the cluster was recovered without this node",
         "stop this node, and name only nodes of the recovered cluster";
     TokensUnknown 112 Later "this empty node has not got the cluster's tokens yet",
-        "ask another node; to add this one, run the command in the folder of a member";
+        "ask another node; to add this one, run the command in the folder of a member; if the \
+         secrets were replaced after its `init`, first copy `secret` and `operator.token` to it";
 }
 
 impl Code {

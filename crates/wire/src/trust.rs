@@ -23,7 +23,7 @@
 //! frames are neither encrypted nor authenticated.
 //!
 //! A node proves with its first secret and accepts a second one too. So the secret changes without
-//! an outage if all nodes take each [`SecretStep`] before any takes the next.
+//! an outage if all nodes take each `SecretStep` before any takes the next.
 
 use super::body::{Body, Challenge, Hello, Proof, ProofOk};
 use super::code::Code;
@@ -39,17 +39,6 @@ pub const HAS_SECRET: u64 = 1;
 /// Labels of a voucher and of its answer: see `security/member.rs`.
 const VOUCHES: &[u8; 16] = b"millrace vouches";
 const ANSWERS: &[u8; 16] = b"millrace answers";
-
-/// A step of a change of the secret.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum SecretStep {
-    /// Accept the new secret too.
-    Accept,
-    /// Prove with the new secret, and still accept the old one.
-    Use,
-    /// Refuse the old secret.
-    Retire,
-}
 
 /// A nonce or a proof.
 type Bytes = [u8; 32];

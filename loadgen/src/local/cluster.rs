@@ -737,6 +737,13 @@ impl Cluster {
             Some(2) => return Err(Failure::BadInput(text)),
             _ => return Err(Failure::Failed(text)),
         }
+        if self.is_made_by_init() && through != 1 {
+            // Node 1 has left, so nothing replaces the secrets in its folder.
+            for name in ["secret", "operator.token"] {
+                let path = self.home(through).folder.join(name);
+                fs::copy(&path, self.dir.join(name)).map_err(|error| Failure::at(&path, error))?;
+            }
+        }
         let path = self.dir.join("cluster.toml");
         let file = File::create(&path).map_err(|error| Failure::at(&path, error))?;
         succeed(self.command(through, &["resize"]).stdout(file)).map_err(Failure::Failed)

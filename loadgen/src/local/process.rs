@@ -158,8 +158,8 @@ impl Daemon {
         self.config.with_extension("pid")
     }
 
-    /// Starts the node with this command, which runs [`Daemon::program`]. `founds` says that this is
-    /// the first start of a hand-written node.
+    /// Starts the node with this command, which runs [`Daemon::program`]. `founds` says that this
+    /// is the first start of a hand-written node.
     pub fn start(&self, command: &mut Command, founds: bool) -> Result<(), Failure> {
         serve(command, &self.config);
         if founds && guards_its_directory(&self.program) {

@@ -115,7 +115,7 @@ fn kafka(open: &dyn Fn() -> Stream) {
             // No client id, and a body of zeros: empty lists and texts.
             let head = [key, version, 0, 1, -1].map(i16::to_be_bytes).concat();
             let request = [&42_i32.to_be_bytes()[..], &head, &[0; 32]].concat();
-            assert_eq!(exchange(open(), &request), [], "API {key}");
+            assert_eq!(exchange(open(), &request), b"", "API {key}");
         }
     }
 }

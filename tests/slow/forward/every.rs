@@ -6,7 +6,7 @@ use super::kit::proxy::Proxy;
 use super::kit::store::Store;
 use super::site::Site;
 use crate::kafka::{free_address, produce};
-use crate::support::{Cluster, copies, succeeds, wait_until, wait_up_to};
+use crate::support::{Cluster, copies, finish, text, wait_until, wait_up_to};
 use loadgen::random::Random;
 use millrace::client::NewRecord;
 use millrace::client::driver::ProducerConfig;
@@ -49,12 +49,16 @@ fn assert_arrive(target: &Api, expected: &Contents) {
 #[track_caller]
 fn backfill(edge: &Cluster, node: usize, task: &str) {
     wait_until("the index is complete", || {
-        let bucket = &edge.status(node)["bucket"];
-        bucket["rebuilds"] == false && bucket["problem"].is_null()
+        let mut command = edge.operator();
+        command.args(["forward", "backfill", task, "--node", &edge.address(node)]);
+        let output = finish(command);
+        let said = text(&output.stderr);
+        assert!(
+            output.status.success() || said.contains("being rebuilt"),
+            "{said}"
+        );
+        output.status.success()
     });
-    let mut command = edge.operator();
-    command.args(["forward", "backfill", task, "--node", &edge.address(node)]);
-    succeeds(command);
 }
 
 #[test]
@@ -235,7 +239,7 @@ mod counted {
         let mut random = Random::new(seed());
         let stores = [Store::start(), Store::start_millrace()];
         let lines = stores.each_ref().map(|store| Proxy::to(&store.address()));
-        let to = |name, at: usize| task(name, &lines[at].url(), &stores[at], "capacity = 8");
+        let to = |name, at: usize| task(name, &lines[at].url(), &stores[at], "capacity = 24");
         let mut edge = Cluster::new(3).shards(SHARDS);
         for (node, tasks) in [(1, to("far", 0) + &to("near", 1)), (2, to("near", 1))] {
             edge.set_node(node, "bucket = { name = 'edge', listen = 'off' }");

@@ -44,10 +44,10 @@ fn is_loss(error: &Error) -> bool {
 
 impl<'a> Client<'a> {
     pub fn connect(nodes: Vec<String>, history: &'a History, modes: Modes) -> Client<'a> {
-        let mut config = ReaderConfig::new(0);
-        if modes.confirms {
-            config = config.confirmed();
-        }
+        let config = match modes.confirms {
+            true => ReaderConfig::new(0).confirmed(),
+            false => ReaderConfig::new(0).level(millrace::ReadLevel::Committed),
+        };
         Client {
             producer: Producer::connect(&nodes, &ProducerConfig::new().level(modes.level)).unwrap(),
             cursors: Cursors::connect(&nodes, &CursorsConfig::new()).unwrap(),

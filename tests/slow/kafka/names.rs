@@ -48,6 +48,7 @@ fn assert_is_text(place: &str, said: &str) {
 /// Commits under each name, and sends it where the port refuses it.
 fn use_names(cluster: &Cluster, names: &BTreeSet<String>) {
     let script = "import json, sys, wire; to = wire.Connection(sys.argv[1])\n\
+        wire.succeeding(lambda: to.ask('FindCoordinator', 3, Key='any'))\n\
         each = [{'PartitionIndex': 0, 'CommittedOffset': 1}]\n\
         topics = [{'Name': 'orders', 'Partitions': each}]\n\
         for name in json.load(sys.stdin):\n  \

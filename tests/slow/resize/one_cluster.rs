@@ -32,7 +32,9 @@ fn an_erased_removed_node_acknowledges_nothing_to_a_client_that_sees_the_cluster
     Gateway::start(&rig.cluster)
         .http
         .get("/healthz")
-        .refused(503, "two different clusters");
+        .refused(503, "the gateway's log");
+    let log = std::fs::read_to_string(rig.cluster.file("gateway.log")).unwrap();
+    assert!(log.contains("two different clusters"), "{log}");
 
     // This producer knows only the old address, and tries it while the real node is down.
     rig.cluster.stop(2);

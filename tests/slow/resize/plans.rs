@@ -56,7 +56,7 @@ fn concurrent_plans(pairs: u64) {
             says_why || pair % 2 == 1 && lost.status.success(),
             "{outputs:?}"
         );
-        succeeds(rig.command(&format!("node remove {}", new[winner])));
+        succeeds(rig.command(&format!("node remove {} --keep-secrets", new[winner])));
         new.into_iter().for_each(|node| rig.cluster.kill(node));
     }
     load.finish(&rig);

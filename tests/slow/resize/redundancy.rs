@@ -22,7 +22,7 @@ fn fewer_copies_never_keep_a_dead_one_for_a_live_one() {
         &["drop a live copy", "node 5"],
     );
     fails(rig.command("node remove 5"), &["--copies 4"]);
-    succeeds(rig.command("node remove 5 --copies 3"));
+    succeeds(rig.command("node remove 5 --copies 3 --keep-secrets"));
     rig.status_says("all is well");
 }
 

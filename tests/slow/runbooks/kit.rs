@@ -62,16 +62,6 @@ pub fn printed<'a>(said: &'a str, start: &str) -> &'a str {
     found.unwrap_or_else(|| panic!("no `{start}` in: {said}"))
 }
 
-/// Types the indented lines of an output, which must be `count`.
-#[track_caller]
-pub fn follow(machine: &Machine, said: &str, count: usize) {
-    let lines = Vec::from_iter(said.lines().filter_map(|it| it.strip_prefix("    ")));
-    assert_eq!(lines.len(), count, "{said}");
-    lines
-        .iter()
-        .for_each(|line| drop(succeeds(machine.shell(line))));
-}
-
 /// What `status` prints, once it has these words.
 #[track_caller]
 pub fn status_with(machine: &Machine, words: &str) -> String {

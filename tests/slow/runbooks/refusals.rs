@@ -52,6 +52,8 @@ fn a_refused_command_changes_nothing() {
         (&a, "star apply star.toml --yes".to_owned(), "clusters"),
         (&a, "star switch 2 --yes".to_owned(), "star"),
         (&a, "star promote --force --yes".to_owned(), "star"),
+        (&a, "secrets replace".to_owned(), "locked out"),
+        (&a, "close --config nowhere".to_owned(), "nowhere"),
         (&a, "token new shop".to_owned(), "no right"),
         (
             &a,

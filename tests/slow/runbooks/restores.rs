@@ -46,7 +46,9 @@ fn a_drill_restores_a_star_with_new_secrets_and_stops_nothing() {
         &[&a],
     );
     assert_eq!(fs::read_dir(drill.file("")).unwrap().count(), 0);
-    assert!(succeeds(drill.init(&from)).contains("clients are authenticated"));
+    assert!(
+        succeeds(drill.init(&from)).contains("for all other clients, see `millrace token new`")
+    );
     drill.start();
     let status = status_with(&drill, "if this is a drill");
     succeeds(drill.shell(printed(&status, "rm ")));

@@ -3,9 +3,9 @@
 use super::kit::*;
 use millrace::Credentials;
 use millrace::client::driver::blocking::Client;
+use millrace::wire::body::SecretStep;
 use millrace::wire::body::{NewSecret, Tokens};
 use millrace::wire::grants::Grant;
-use millrace::wire::trust::SecretStep;
 use std::time::Duration;
 
 fn connect(machine: &Machine, token: &str) -> Result<Client, millrace::Error> {
@@ -158,7 +158,7 @@ fn two_sites_get_new_secrets_under_load_and_restart_with_them() {
     let mut replace = book.typed(&machines[2], "millrace secrets replace");
     let mut replace = loadgen::local::process::Process::start(&mut replace).unwrap();
     let append = || {
-        let sent = producer.send(millrace::RecordRef::new("x").shard(1));
+        let sent = producer.send(millrace::NewRecord::new("x").shard(1));
         sent.and_then(|it| it.wait()).expect("no append fails");
     };
     wait_until("the command ends", || {

@@ -202,7 +202,7 @@ fn a_client_learns_that_its_certificate_is_out_of_date() {
         "access.toml",
         "[a]\ncertificates = [\"holder.example\"]\nread = true\n",
     );
-    let more = "client_ca_file = \"clients.pem\"\n[access]\nfile = \"access.toml\"\n";
+    let more = "client_ca_file = 'clients.pem'\n[access]\nfile = 'access.toml'\nown_user = false\n";
     let plan = single("require", more);
     let _node = site.start(&plan);
     let read = |valid| {

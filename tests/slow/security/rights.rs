@@ -40,7 +40,8 @@ fn guard(site: &Site, mode: &str, plan: fn(&str) -> Plan) -> (Plan, String, Node
     let api = free_address();
     let more = format!(
         "[tls]\nmode = {mode:?}\n{CERTIFIED}client_ca_file = \"ca.pem\"\n\
-         [access]\nfile = \"access.toml\"\nown_user = false\n[bucket]\nname = \"edge\"\nlisten = {api:?}\n"
+         [access]\nfile = \"access.toml\"\nown_user = false\n\
+         [bucket]\nname = \"edge\"\nlisten = {api:?}\n"
     );
     let plan = plan(&more);
     let node = site.start(&plan);

@@ -423,7 +423,7 @@ fn link_local_addresses_with_a_zone_work_with_tls() {
         let site = Site::new();
         pki::issue(site.path(), "node", "ca", "IP:fe80::1");
         let tls = format!("[tls]\nmode = \"require\"\nnode_ca_file = \"ca.pem\"\n{CERTIFIED}");
-        let mut plans = Plan::cluster::<2>(1, &tls);
+        let mut plans = Plan::cluster::<2>(1, &(tls + "[access]\ninsecure = true\n"));
         let zoned = |address: &str| address.replace("127.0.0.1", "[fe80::1%lo]");
         let nodes = plans.each_mut().map(|plan| {
             // The standard library, which waits for the port, knows zones only by number.

@@ -107,8 +107,8 @@ impl JoinToken {
         pem("CERTIFICATE", &self.ca)
     }
 
-    /// A new certificate for these hosts, and its key, in PEM. It does not expire in practice, because
-    /// nothing would renew it.
+    /// A new certificate for these hosts, and its key, in PEM. It does not expire in practice,
+    /// because nothing would renew it.
     pub fn certify(&self, hosts: &[&str]) -> io::Result<(String, String)> {
         let made = || {
             let issuer = Issuer::new(authority(), KeyPair::try_from(&self.ca_key[..])?);

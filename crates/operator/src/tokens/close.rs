@@ -46,8 +46,8 @@ pub fn run(world: &mut dyn World, mut sites: Sites, consent: Consent) -> Result<
     change::fail_for_silent(&sites, title)?;
     Ok(say!(
         world,
-        "closed on {nodes} node(s): clients need TLS and a token. Now remove access.insecure from \
-         each node's configuration; that needs no restart."
+        "closed on {nodes} node(s): clients need TLS and a token. Remove access.insecure from any \
+         configuration that has it; that needs no restart."
     )?)
 }
 

@@ -9,8 +9,8 @@ use crate::{Failure, Order, World};
 use millrace_node::security::rules::hash;
 use millrace_node::security::secret_change::{NewSecret, operator_token};
 use millrace_wire::body;
+use millrace_wire::body::SecretStep;
 use millrace_wire::grants::Grant;
-use millrace_wire::trust::SecretStep;
 
 const OPERATOR: &str = "operator";
 

@@ -135,7 +135,11 @@ impl Machines {
         })?;
         self.last = new;
         self.start_with_new_settings(new)?;
-        operator.run("node replace", &[&id.to_string(), &home.address])?;
+        // The secondary is switched off, and would miss a new secret.
+        operator.run(
+            "node replace --keep-secrets",
+            &[&id.to_string(), &home.address],
+        )?;
         if let Some(mut removed) = self.running.remove(&old) {
             let status = removed.wait(PATIENCE);
             require(status.is_some_and(|it| it.success()), || {

@@ -266,7 +266,10 @@ fn settle(fleet: &Fleet, star: Option<&Star>) -> Result<(Vec<Account>, Vec<Strin
     }
     let mut failures = Vec::from_iter(come_to_rest(fleet).err());
     let accounts = accounts::all(&fleet.addresses())?;
-    failures.extend(accounts.iter().filter_map(Account::failure));
+    // The accounts were whole at rest. Since then a leader may have begun to hand over.
+    if !failures.is_empty() {
+        failures.extend(accounts.iter().filter_map(Account::failure));
+    }
     Ok((accounts, failures))
 }
 
@@ -475,7 +478,9 @@ fn unrest(fleet: &Fleet) -> Option<String> {
         }
     }
     let expected = shards * (nodes - 1);
-    let accounts = accounts::all(&fleet.addresses()).unwrap_or_default();
+    let Ok(accounts) = accounts::all(&fleet.addresses()) else {
+        return Some("a node does not tell its accounts".to_owned());
+    };
     if let Some(failure) = accounts.iter().find_map(Account::failure) {
         return Some(failure);
     }

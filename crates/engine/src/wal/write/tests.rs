@@ -291,7 +291,11 @@ fn what_may_lag_is_saved_after_a_quiet_second() {
     rig.log.on_time(due, &mut rig.pool);
     rig.run();
     assert_eq!(rig.log.checkpoint().scan_from, BlockNo(1));
-    assert_eq!(rig.log.poll_timeout(), None);
+    let next = rig.log.poll_timeout();
+    assert!(
+        next > Some(due.plus_us(600_000_000)),
+        "only the scrub is left"
+    );
     let rig = rig.restart();
     assert_eq!(rig.report().high_watermark, BlockNo(1));
 }

@@ -15,7 +15,7 @@ use crate::datadir::identity;
 use std::{fs, io};
 
 /// Keeps the flag in force across restarts, until the nodes of a new cluster have met.
-const MARK: &str = "new-cluster";
+const MARK: &str = "founding";
 
 /// Whether this start may found a cluster. Refuses a start that must not happen. Changes nothing.
 pub(crate) fn check(config: &Config, options: &ServeOptions) -> Result<bool, ConfigError> {
