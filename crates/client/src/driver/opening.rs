@@ -1,9 +1,9 @@
 //! Opens connections with credentials, a few at a time for each address.
 //!
-//! That work runs on tokio's blocking threads, because it reads the certificate files again. After
-//! a failover all sessions of a program dial at once. Hundreds of threads would starve the thread
-//! that runs the sessions, and would go on with attempts that have timed out. So an attempt waits
-//! for a turn first, where giving up costs nothing. A node that hangs holds only its own turns.
+//! That work runs on tokio's blocking threads, because it reads the certificate files again. An
+//! attempt at a node that hangs keeps its thread until it times out, and a program with many
+//! sessions would spend all threads on that node. So an attempt first waits for one of its
+//! address's turns, where giving up costs nothing.
 
 use super::Credentials;
 use super::setup::CONNECT_TIMEOUT;
