@@ -14,10 +14,17 @@ jobs:
     timeout-minutes: 150
     # scripts/setup installs Debian's packages. The tests need io_uring, mounts and network namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: python:3.15-bookworm
       options: --privileged --init --ulimit memlock=-1
     steps:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: rustup component add clippy rustfmt
+      - uses: dtolnay/rust-toolchain@master
+        with: {toolchain: "1.100", components: "clippy, rustfmt"}
+      - uses: actions/setup-node@v4
+        with: {node-version: 26}
+      - uses: actions/setup-java@v4
+        with: {distribution: temurin, java-version: 25}
+      - uses: stCarolas/setup-maven@v5
+        with: {maven-version: 3.10.3}
       - run: .ci/run

@@ -128,7 +128,7 @@ impl Rig {
     fn call_under_faults(&mut self, history: &History, faults: &[Fault]) {
         let (permits, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
         let began = Instant::now();
-        let take = || permits.fetch_update(Relaxed, Relaxed, |it| it.checked_sub(1));
+        let take = || permits.try_update(Relaxed, Relaxed, |it| it.checked_sub(1));
         let let_call = |calls| {
             permits.store(calls, Relaxed);
             wait_until("the clients call", || permits.load(Relaxed) == 0);

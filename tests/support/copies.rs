@@ -120,7 +120,7 @@ pub fn segments(log: &Path) -> BTreeMap<String, Vec<u8>> {
 
 fn has_leftovers(log: &Path) -> bool {
     let bytes = fs::read(log.join("checkpoint")).unwrap_or_default();
-    let mut copies = bytes.chunks_exact(CHECKPOINT_COPY);
+    let mut copies = bytes.as_chunks::<CHECKPOINT_COPY>().0.iter();
     copies.any(|copy| checkpoint::read(copy).is_some_and(|it| it.has_leftovers))
 }
 

@@ -78,7 +78,7 @@ pub fn data<'a>(name: &str, value: &'a Any<'_>) -> PyResult<Cow<'a, [u8]>> {
     }
 }
 
-/// The stable interface of Python 3.10 reaches a buffer only through a memoryview.
+/// A memoryview takes buffers of any item type and layout.
 fn buffer(name: &str, value: &Any<'_>) -> PyResult<Vec<u8>> {
     let wrong = || wrong_type(name, value, "bytes, a str, or a buffer such as an array");
     let view = PyMemoryView::from(value).map_err(|_| wrong())?;

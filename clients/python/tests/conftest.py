@@ -71,7 +71,7 @@ class Node:
             )
 
     @staticmethod
-    def init(folder: Path, *settings: str, founder: "Node | None" = None) -> "Node":
+    def init(folder: Path, *settings: str, founder: Node | None = None) -> Node:
         """Founds a cluster, or prepares a node that `node add` can add to the founder's."""
         address = free_address()
         flags = setting_flags(f"node.admin={free_address()}", "cores.count=1", *settings)
@@ -83,7 +83,7 @@ class Node:
     @staticmethod
     def by_hand(
         folder: Path, *settings: str, addresses: Sequence[str] = (), number: int = 1
-    ) -> "Node":
+    ) -> Node:
         """A cluster of one node, or the node `number` of the set `addresses`, without `init`."""
         addresses = addresses or [free_address()]
         flags = ["--node-id", str(number), "--cluster-id", "1", "--data-dir", str(folder / "data")]
@@ -174,7 +174,7 @@ class Driven:
     def __exit__(self, *error: object) -> None:
         self._call(self._inner.__aexit__, *error)
 
-    def __iter__(self) -> "Driven":
+    def __iter__(self) -> Driven:
         return self
 
     def __next__(self) -> Any:

@@ -52,7 +52,7 @@ def mail(nodes: str, operator: millrace.Credentials) -> Iterator[millrace.Produc
 
 
 @contextlib.contextmanager
-def worker(nodes: str, output: Path, mode: str) -> Iterator["subprocess.Popen[bytes]"]:
+def worker(nodes: str, output: Path, mode: str) -> Iterator[subprocess.Popen[bytes]]:
     """Kills the worker at the end."""
     command = [sys.executable, "-c", WORKER.format(recipes=RECIPES), nodes, mode]
     with output.open("a") as file, subprocess.Popen(command, env=ENVIRONMENT, stdout=file) as child:
@@ -74,7 +74,7 @@ def numbers(first: int, end: int) -> list[bytes]:
     return [b"%d" % it for it in range(first, end)]
 
 
-def resident_kib(child: "subprocess.Popen[bytes]") -> int:
+def resident_kib(child: subprocess.Popen[bytes]) -> int:
     return int(Path(f"/proc/{child.pid}/status").read_text().split("VmRSS:")[1].split()[0])
 
 

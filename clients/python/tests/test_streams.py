@@ -71,7 +71,7 @@ class Service:
     def own(self, node: Node) -> Node:
         return self.stack.enter_context(contextlib.closing(node))
 
-    def example(self, *words: str) -> "subprocess.Popen[bytes]":
+    def example(self, *words: str) -> subprocess.Popen[bytes]:
         environment = ENVIRONMENT | {"MILLRACE_NODES": ",".join(self.addresses)}
         self.outputs.append(self.folder / f"output-{len(self.outputs)}")
         with self.outputs[-1].open("w") as output:
@@ -101,7 +101,7 @@ class Service:
                 assert time.monotonic() < deadline, "the workers do not finish"
                 time.sleep(0.2)
 
-    def wait_for_invoices(self, placing: "subprocess.Popen[bytes]", count: int) -> None:
+    def wait_for_invoices(self, placing: subprocess.Popen[bytes], count: int) -> None:
         assert placing.wait(60) == 0
         deadline = time.monotonic() + 90
         while len(set(self.values("invoices"))) < count:

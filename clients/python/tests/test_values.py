@@ -7,7 +7,7 @@ import pickle
 import time
 from collections.abc import Callable
 from concurrent.futures import ProcessPoolExecutor
-from datetime import datetime, timedelta, timezone
+from datetime import UTC, datetime, timedelta, timezone
 from typing import Any
 
 import millrace
@@ -87,7 +87,7 @@ def test_time_in_another_unit_is_refused_at_every_entrance(api: Any, nodes: str)
             (str(now), "like seconds"),
             (datetime.fromisoformat("2026-12-24 18:00"), "time zone"),
             ("2026-12-24T18:00:00", "time zone"),
-            (datetime(1969, 1, 1, tzinfo=timezone.utc), "1970"),
+            (datetime(1969, 1, 1, tzinfo=UTC), "1970"),
         ]
         for enter in entrances:
             for mistake, words in mistakes:

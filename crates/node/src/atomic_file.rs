@@ -50,7 +50,7 @@ pub fn commit(temporary: &Path, path: &Path) -> io::Result<()> {
 }
 
 fn directory_of(path: &Path) -> &Path {
-    let parent = path.parent().filter(|parent| *parent != "");
+    let parent = path.parent().filter(|parent| !parent.is_empty());
     parent.unwrap_or(Path::new("."))
 }
 

@@ -119,7 +119,8 @@ pub fn serve(
     let lock = identity::lock(&config.node.data_dir)?;
     identity::check(&config, false)?;
     if identity::has_removed(&config, config.node.id) {
-        return Ok(removed());
+        say_removed();
+        return Ok(ExitCode::SUCCESS);
     }
     preflight::stored_members(&config)?;
     options.check(&config)?;
@@ -169,10 +170,9 @@ pub fn serve(
     wait(&node, signals, &ended, before_stop)
 }
 
-/// The end of a node that its cluster has removed.
-fn removed() -> ExitCode {
+/// The last line of a node that its cluster has removed.
+fn say_removed() {
     tracing::info!("{}", Code::Removed.explain([0, 0]));
-    ExitCode::SUCCESS
 }
 
 fn thread_refused(error: std::io::Error) -> ConfigError {
@@ -377,7 +377,7 @@ fn wait(
             break signal;
         }
         if node.members.has_removed(node.config.node.id) {
-            removed();
+            say_removed();
             break "none";
         }
         // An executor ends before a signal only if it could not start.

@@ -32,52 +32,64 @@ macro_rules! number {
 
 number!(
     /// One process of a cluster.
-    NodeId, u32
+    NodeId,
+    u32
 );
 number!(
     /// Where a log's writes are first accepted. In a set (nodes that elect a leader for each log),
     /// this is the cluster's id. In a mesh (each node leads its own logs), it is the node's id.
-    OriginId, u32
+    OriginId,
+    u32
 );
 number!(
     /// Index of a shard, `0..shards`, fixed for the life of a cluster.
-    ShardId, u16
+    ShardId,
+    u16
 );
 number!(
     /// A leader's term in one log, as in Raft. 0 means "none yet"; epochs count from 1.
-    Epoch, u32
+    Epoch,
+    u32
 );
 number!(
     /// Number of a block in its log, counted from 0 without gaps.
-    BlockNo, u64
+    BlockNo,
+    u64
 );
 number!(
     /// Number of a record in its log, counted from 0 without gaps.
-    Offset, u64
+    Offset,
+    u64
 );
 number!(
     /// Append time at the leader in microseconds, strictly increasing in a log.
-    Tick, u64
+    Tick,
+    u64
 );
 number!(
     /// Wall clock at start plus elapsed monotonic time, microseconds since the Unix epoch.
-    Time, u64
+    Time,
+    u64
 );
 number!(
     /// Names one disk operation of one log; never reused within a process.
-    Ticket, u64
+    Ticket,
+    u64
 );
 number!(
     /// Names one aligned buffer in the I/O layer's pool.
-    BufferId, u32
+    BufferId,
+    u32
 );
 number!(
     /// Names one connection of a core; never reused within a process.
-    ConnectionId, u64
+    ConnectionId,
+    u64
 );
 number!(
     /// Names one open file of one log; chosen by the WAL, never reused within a process.
-    FileId, u64
+    FileId,
+    u64
 );
 
 impl BlockNo {

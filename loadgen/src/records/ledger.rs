@@ -206,7 +206,7 @@ impl Ledger {
         }
         ledger.entries.reserve_exact(count as usize);
         let mut left = acked;
-        for entry in entries.chunks_exact(ENTRY) {
+        for entry in entries.as_chunks::<ENTRY>().0 {
             let mut entry = decode(entry, &origins)?;
             let taken = if entry.is_acked() {
                 u64::from(entry.count)
@@ -267,8 +267,8 @@ impl Ledger {
         bytes[29] = u8::from(self.by_record);
         bytes[32..40].copy_from_slice(&(self.entries.len() as u64).to_le_bytes());
         bytes[40..44].copy_from_slice(&self.key_count.to_le_bytes());
-        for (place, origin) in bytes[ORIGINS..].chunks_exact_mut(4).zip(origins) {
-            place.copy_from_slice(&origin.0.to_le_bytes());
+        for (place, origin) in bytes[ORIGINS..].as_chunks_mut().0.iter_mut().zip(origins) {
+            *place = origin.0.to_le_bytes();
         }
         let crc = crc_with_zeroed(&bytes, HEADER_CRC);
         bytes[HEADER_CRC..HEADER_CRC + 4].copy_from_slice(&crc.to_le_bytes());
@@ -306,8 +306,8 @@ fn parse_header(bytes: &[u8]) -> Result<(Ledger, Vec<OriginId>, u64), LedgerErro
         by_record: header[29] != 0,
         entries: Vec::new(),
     };
-    let origins = header[ORIGINS..].chunks_exact(4);
-    let origins = origins.map(|origin| OriginId(u32_at(origin, 0)));
+    let origins = header[ORIGINS..].as_chunks().0.iter();
+    let origins = origins.map(|origin| OriginId(u32::from_le_bytes(*origin)));
     let origins = origins.take(u32_at(header, 16) as usize).collect();
     Ok((ledger, origins, u64_at(header, 32)))
 }

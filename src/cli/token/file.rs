@@ -87,7 +87,7 @@ fn edit<T>(
         unusable(&path, &Unusable::new(error, fix))
     };
     // The lock keeps two commands from losing each other's change.
-    let folder = path.parent().filter(|folder| *folder != "");
+    let folder = path.parent().filter(|folder| !folder.is_empty());
     let folder = File::open(folder.unwrap_or(Path::new("."))).map_err(unwritable)?;
     folder.lock().map_err(unwritable)?;
     let mut document = document(&path).map_err(|why| unusable(&path, &why))?;

@@ -392,8 +392,8 @@ impl Model {
 /// How a block on the disk differs from what was sealed.
 fn difference(pages: &Pages, block: &Block) -> Option<String> {
     let first = block.position as usize / DISK_ALIGNMENT;
-    let parts = block.bytes.chunks_exact(DISK_ALIGNMENT).enumerate();
-    for (index, part) in parts {
+    let (parts, _) = block.bytes.as_chunks::<DISK_ALIGNMENT>();
+    for (index, part) in parts.iter().enumerate() {
         if (first + index) as u64 * DISK_ALIGNMENT as u64 >= pages.len() {
             return Some("its file ends before it".to_string());
         }

@@ -76,8 +76,8 @@ impl Pages {
     /// Overwrites whole pages.
     pub fn set_pages(&mut self, position: u64, bytes: &[u8]) {
         let first = position as usize / DISK_ALIGNMENT;
-        for (index, page) in bytes.chunks_exact(DISK_ALIGNMENT).enumerate() {
-            let copy = || Rc::<[u8]>::from(page).try_into().expect("a whole page");
+        for (index, page) in bytes.as_chunks::<DISK_ALIGNMENT>().0.iter().enumerate() {
+            let copy = || Rc::new(*page);
             self.0[first + index] = (!is_zero(page)).then(copy);
         }
     }
@@ -206,6 +206,6 @@ impl Content {
 /// The sectors of a write: number and bytes of each.
 pub fn sectors(position: u64, bytes: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
     let first = position / SECTOR as u64;
-    let parts = bytes.chunks_exact(SECTOR).enumerate();
-    parts.map(move |(index, part)| (first + index as u64, part))
+    let parts = bytes.as_chunks::<SECTOR>().0.iter().enumerate();
+    parts.map(move |(index, part)| (first + index as u64, &part[..]))
 }

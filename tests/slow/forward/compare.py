@@ -115,7 +115,7 @@ async def main() -> int:
             read(options.source, {entry: entry for entry in options.entries}, options.label),
             read(options.target, at_target, others=options.no_others),
         )
-    except (ReductError, aiohttp.ClientError, asyncio.TimeoutError, OSError, ValueError) as error:
+    except (TimeoutError, ReductError, aiohttp.ClientError, OSError, ValueError) as error:
         print(f"compare.py: cannot read: {error!r}", file=sys.stderr)
         return 3
     different = [key for key in sorted(source | target) if source.get(key) != target.get(key)]

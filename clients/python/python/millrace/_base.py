@@ -2,11 +2,11 @@
 
 import inspect
 import logging
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Buffer, Callable, Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
 from functools import partial
-from typing import Literal, NoReturn, Protocol, TypeVar
+from typing import Literal, Never
 
 from . import _failures
 from . import _native as native
@@ -14,14 +14,6 @@ from ._errors import Error
 from ._native import Credentials
 from ._waiting import Seconds
 
-
-class Buffer(Protocol):
-    """`collections.abc.Buffer`, which Python has only from 3.12 on."""
-
-    def __buffer__(self, flags: int, /) -> memoryview: ...
-
-
-T = TypeVar("T")
 Data = bytes | bytearray | memoryview | str | Buffer
 Labels = Mapping[str, Data] | Mapping[bytes, Data]
 Nodes = str | list[str] | tuple[str, ...]
@@ -233,7 +225,7 @@ class Reader(Client):
         self._created()
 
     @staticmethod
-    def _lists(take: Callable[[int], list[T]], max_records: int) -> Iterator[list[T]]:
+    def _lists[T](take: Callable[[int], list[T]], max_records: int) -> Iterator[list[T]]:
         """The records that have arrived. No Python code runs in it, and so no signal handler."""
         return iter(partial(take, max_records), [])
 
@@ -245,7 +237,7 @@ class Reader(Client):
         for fields in self._native.notices():
             self._on_notice(Notice(*fields))
 
-    def done(self, *refused: NoReturn, **also_refused: NoReturn) -> None:
+    def done(self, *refused: Never, **also_refused: Never) -> None:
         """Says that all returned records are handled. It takes no argument.
 
         It does not wait: a cursor or a group is committed in the background, and by `close`.

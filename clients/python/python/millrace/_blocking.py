@@ -2,17 +2,14 @@
 
 import contextlib
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Literal
+from typing import Literal, Self
 
 from . import _base, _failures
-from ._base import Data, Labels, Records, Stream, T, Time
+from ._base import Data, Labels, Records, Stream, Time
 from ._errors import Error
 from ._native import Ack, Cursor, Outcome, Record
 from ._waiting import Seconds, seconds, time_left
 from ._waiting import wait as _wait
-
-if TYPE_CHECKING:
-    from typing_extensions import Self
 
 
 class _Client(_base.Client):
@@ -23,7 +20,7 @@ class _Client(_base.Client):
         """Closes the connections. A reader first commits what is done, and nothing else."""
         _wait(self._native.close())
 
-    def __enter__(self) -> "Self":
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -149,7 +146,7 @@ class Producer(_base.Producer, _Client):
 class Reader(_base.Reader, _Client):
     """An iterator over the records of one or all shards. An interrupted read loses no record."""
 
-    def __iter__(self) -> "Reader":
+    def __iter__(self) -> Reader:
         return self
 
     def __next__(self) -> Record:
@@ -202,7 +199,7 @@ class Reader(_base.Reader, _Client):
         """Like `read_many`, but returns only the values. This is the fastest way to read."""
         return self._read_list(self._native.take_values, max_records, timeout)
 
-    def _read_list(
+    def _read_list[T](
         self, take: Callable[[int], list[T]], max_records: int, timeout: Seconds | None
     ) -> list[T]:
         timeout = seconds(timeout)

@@ -1,8 +1,6 @@
 """The labels of a record that was read."""
 
-from typing import Any, TypeVar, overload
-
-T = TypeVar("T")
+from typing import Any, overload
 
 
 def _encoded(name: Any) -> Any:
@@ -29,19 +27,19 @@ class Labels(dict[bytes, bytes]):
     @overload
     def get(self, name: bytes | str, default: None = None, /) -> bytes | None: ...
     @overload
-    def get(self, name: bytes | str, default: bytes | T, /) -> bytes | T: ...
+    def get[T](self, name: bytes | str, default: bytes | T, /) -> bytes | T: ...
     def get(self, name: bytes | str, default: object = None, /) -> object:
         return super().get(_encoded(name), default)
 
     @overload
     def pop(self, name: bytes | str, /) -> bytes: ...
     @overload
-    def pop(self, name: bytes | str, default: bytes | T, /) -> bytes | T: ...
+    def pop[T](self, name: bytes | str, default: bytes | T, /) -> bytes | T: ...
     def pop(self, name: bytes | str, /, *default: object) -> object:
         return super().pop(_encoded(name), *default)
 
     def setdefault(self, name: bytes | str, default: bytes, /) -> bytes:
         return super().setdefault(_encoded(name), default)
 
-    def copy(self) -> "Labels":
+    def copy(self) -> Labels:
         return Labels(self)

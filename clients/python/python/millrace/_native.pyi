@@ -1,9 +1,7 @@
 from collections.abc import Iterable
 from os import PathLike
 from types import GenericAlias
-from typing import Generic, TypeAlias, TypeVar, final
-
-from typing_extensions import Self
+from typing import Self, final
 
 from . import _labels
 from ._base import Data, Labels, Nodes, Time
@@ -27,11 +25,10 @@ __all__ = [
     "Watch",
 ]
 
-_T = TypeVar("_T")
-_Path: TypeAlias = str | PathLike[str]
-_Cursors: TypeAlias = list[Cursor]
-_Stream: TypeAlias = tuple[str, int, int | None, int | None, bool, bool]
-_Streams: TypeAlias = list[_Stream]
+type _Path = str | PathLike[str]
+type _Cursors = list[Cursor]
+type _Stream = tuple[str, int, int | None, int | None, bool, bool]
+type _Streams = list[_Stream]
 
 VERSION: str
 
@@ -124,10 +121,10 @@ class Bell:
     def drain(self) -> list[int]: ...
 
 @final
-class Call(Generic[_T]):
+class Call[T]:
     def __class_getitem__(cls, key: object) -> GenericAlias: ...
-    def wait(self, seconds: float) -> _T | Call[_T]: ...
-    def poll(self, bell: Bell, token: int) -> _T | Call[_T]: ...
+    def wait(self, seconds: float) -> T | Call[T]: ...
+    def poll(self, bell: Bell, token: int) -> T | Call[T]: ...
     def cancel(self) -> None: ...
 
 @final

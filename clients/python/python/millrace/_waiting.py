@@ -9,12 +9,10 @@ import time
 import weakref
 from collections.abc import Callable
 from datetime import timedelta
-from typing import Any, TypeVar, overload
+from typing import Any, overload
 
 from ._errors import InvalidInput
 from ._native import Bell, Call
-
-T = TypeVar("T")
 
 Seconds = float | timedelta
 
@@ -46,10 +44,10 @@ def timed_out(timeout: float | None) -> TimeoutError:
 
 
 @overload
-def wait(step: Call[T], timeout: float | None = None, *, idle: bool = False) -> T: ...
+def wait[T](step: Call[T], timeout: float | None = None, *, idle: bool = False) -> T: ...
 @overload
-def wait(step: T | Call[T], timeout: float | None = None, *, idle: bool = False) -> T: ...
-def wait(step: T | Call[T], timeout: float | None = None, *, idle: bool = False) -> T:
+def wait[T](step: T | Call[T], timeout: float | None = None, *, idle: bool = False) -> T: ...
+def wait[T](step: T | Call[T], timeout: float | None = None, *, idle: bool = False) -> T:
     """Waits for a native call. An interrupt or a timeout cancels the call.
 
     An `idle` wait is that of a daemon: it runs no signal handler, and keeps no event loop alive.
@@ -69,7 +67,7 @@ def wait(step: T | Call[T], timeout: float | None = None, *, idle: bool = False)
         call.cancel()
 
 
-def _sleep(call: Call[T], timeout: float | None, every: float) -> T | Call[T]:
+def _sleep[T](call: Call[T], timeout: float | None, every: float) -> T | Call[T]:
     deadline = math.inf if timeout is None else time.monotonic() + timeout
     while True:
         step = call.wait(min(every, deadline - time.monotonic()))
@@ -98,7 +96,7 @@ class _Greenlets:
         self.busy += change
         self.watcher.ref = self.busy > 0
 
-    def wait(self, call: Call[T], timeout: float | None, idle: bool) -> T | Call[T]:
+    def wait[T](self, call: Call[T], timeout: float | None, idle: bool) -> T | Call[T]:
         token = next(self.tokens)
         event = self.events[token] = self.new_event()
         self._count(int(not idle))

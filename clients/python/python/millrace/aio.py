@@ -10,7 +10,7 @@ import itertools
 import time
 import weakref
 from collections.abc import Callable, Generator, Iterable
-from typing import TYPE_CHECKING, Any, Literal, TypeVar
+from typing import Any, Literal, Self
 
 from . import _base, _failures
 from ._base import Data, Labels, Records, Stream, Time
@@ -18,12 +18,8 @@ from ._errors import Error
 from ._native import Ack, Bell, Call, Cursor, Outcome, Record
 from ._waiting import Seconds, seconds, time_left, timed_out
 
-if TYPE_CHECKING:
-    from typing_extensions import Self
-
 __all__ = ["Cursors", "Pending", "PendingBulk", "Producer", "Reader", "Streams", "Transaction"]
 
-T = TypeVar("T")
 
 # Sends and reads rarely have to wait. They still let other tasks run this often, in seconds.
 _SHARE_LOOP_EVERY = 0.005
@@ -54,7 +50,7 @@ def _wake(future: asyncio.Future[None]) -> None:
 _waiters = weakref.WeakKeyDictionary[asyncio.AbstractEventLoop, _Waiters]()
 
 
-async def _wait(step: T | Call[T], timeout: float | None = None) -> T:
+async def _wait[T](step: T | Call[T], timeout: float | None = None) -> T:
     """Waits for a native call. A cancellation or a timeout cancels the call."""
     if not isinstance(step, Call):
         return step
@@ -82,7 +78,7 @@ async def _wait(step: T | Call[T], timeout: float | None = None) -> T:
 class _Client(_base.Client):
     _shared_loop_at = 0.0
 
-    async def connect(self) -> "Self":
+    async def connect(self) -> Self:
         """Connects, and returns this client."""
         self.shards = await _wait(self._native.connect())
         return self
@@ -91,7 +87,7 @@ class _Client(_base.Client):
         """Closes the connections. A reader first commits what is done, and nothing else."""
         await _wait(self._native.close())
 
-    async def __aenter__(self) -> "Self":
+    async def __aenter__(self) -> Self:
         return await self.connect()
 
     async def __aexit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
@@ -238,7 +234,7 @@ class Producer(_base.Producer, _Client):
 class Reader(_base.Reader, _Client):
     """An iterator over the records of one or all shards. A cancelled read loses no record."""
 
-    def __aiter__(self) -> "Reader":
+    def __aiter__(self) -> Reader:
         return self
 
     async def __anext__(self) -> Record:
@@ -291,7 +287,7 @@ class Reader(_base.Reader, _Client):
         """Like `read_many`, but returns only the values. This is the fastest way to read."""
         return await self._read_list(self._native.take_values, max_records, timeout)
 
-    async def _read_list(
+    async def _read_list[T](
         self, take: Callable[[int], list[T]], max_records: int, timeout: Seconds | None
     ) -> list[T]:
         timeout = seconds(timeout)

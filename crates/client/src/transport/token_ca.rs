@@ -40,12 +40,12 @@ pub(super) fn read(token: &str) -> Result<Option<RootCertStore>, Unusable> {
     let parts = parts
         .filter(|_| sealed(text) == token)
         .ok_or_else(damaged)?;
-    let anchor = |pair: &[Vec<u8>]| TrustAnchor {
-        subject: pair[0].clone().into(),
-        subject_public_key_info: pair[1].clone().into(),
+    let anchor = |[subject, key]: &[Vec<u8>; 2]| TrustAnchor {
+        subject: subject.clone().into(),
+        subject_public_key_info: key.clone().into(),
         name_constraints: None,
     };
-    Ok(Some(parts.chunks_exact(2).map(anchor).collect()))
+    Ok(Some(parts.as_chunks().0.iter().map(anchor).collect()))
 }
 
 fn sealed(text: &str) -> String {

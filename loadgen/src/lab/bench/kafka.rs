@@ -43,7 +43,7 @@ pub fn check(jars: Option<&Path>) -> Result<PathBuf, Failure> {
     java::jar(jars, "kafka_")?;
     for program in ["java", "javac"] {
         if let Err(error) = Command::new(program).arg("--version").output() {
-            let fix = "install a JDK of Java 17 or later (Debian: default-jdk-headless)";
+            let fix = "install a JDK of Java 25 or later";
             return Err(Failure::Failed(format!("{program}: {error}; fix: {fix}")));
         }
     }

@@ -377,7 +377,8 @@ impl Files {
         let at = usize::from(input.u16()) % CHECKPOINT_COPY;
         let run = input.run();
         let bytes = self.bytes(FileName::Checkpoint);
-        for (copy, bytes) in bytes.chunks_exact_mut(CHECKPOINT_COPY).take(2).enumerate() {
+        let (copies, _) = bytes.as_chunks_mut::<CHECKPOINT_COPY>();
+        for (copy, bytes) in copies.iter_mut().take(2).enumerate() {
             if which % 3 != copy as u8 {
                 lay(bytes, at, run);
                 let fixed = checksums::checkpoint(bytes);
