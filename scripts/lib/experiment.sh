@@ -42,13 +42,11 @@ build_commit() {
         # Not in $work: the disk under test may be small, or forbid running build scripts.
         tree="$target/commits/tree-$$"
         from="$tree/target/release"
-        mkdir -p "$from/deps"
+        mkdir -p "$from"
         git -C "$root" archive "$hash" | tar -x -C "$tree"
         # Reuse this tree's built dependencies, but nothing of its own packages.
-        cp -a "$bin/build" "$bin/.fingerprint" "$from"
-        rm -rf "$from"/.fingerprint/{millrace,loadgen}-*
-        find "$bin/deps" -name '*.*' ! -name '*millrace*' ! -name '*loadgen*' \
-            -exec cp -a -t "$from/deps" {} +
+        cp -a "$bin/build" "$from"
+        rm -rf "$from"/build/{millrace*,loadgen}
         (cd "$tree" && CARGO_TARGET_DIR="$tree/target" cargo build --release --locked \
             --workspace --bins ${features:+--features "millrace/$features"})
     fi
