@@ -8,11 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 /// Advice that names a flag or a call of Rust, and the same in Python.
 const ADVICE: [(&str, &str); 6] = [
-    ("(--ca-file)", "(credentials=Credentials(ca_file=...))"),
-    (
-        "(--token-file)",
-        "(credentials=Credentials(token_file=...))",
-    ),
+    ("(--ca-file", "(credentials=Credentials(ca_file=...)"),
+    ("(--token-file", "(credentials=Credentials(token_file=...)"),
     ("make a token with --", "run millrace token new with --"),
     (
         "a token made with --",
