@@ -25,7 +25,7 @@ cargo() {
         run)
             grep -q '^millrace = .*"client"' Cargo.toml
             test -e worker || rustc --edition 2024 -D warnings src/main.rs -o worker \
-                --extern "millrace=$LIBRARY" -L "dependency=${LIBRARY%/*}"
+                @<(echo "$LIBRARIES")
             echo 'the worker starts'
             ./worker ;;
         *) command cargo "$@" ;;
@@ -47,20 +47,28 @@ fn example() -> String {
     format!("{before}\ncat >src/main.rs <<'END'\n{worker}END\n{after}\n")
 }
 
-/// The path of the library that `cargo test --workspace` builds. Only cargo knows its name.
-fn library() -> String {
+/// The flags of rustc, one on each line, for the libraries that `cargo test --workspace` builds.
+/// Only cargo knows their paths.
+fn libraries() -> String {
     let mut cargo = build_test("tidy");
     cargo.args(["--message-format", "json"]);
     // There is no time limit, because cargo may wait for another build.
     let output = cargo.output().expect("cargo runs");
     assert!(output.status.success(), "{}", text(&output.stderr));
-    let library = text(&output.stdout).lines().find_map(|line| {
-        let message: Value = serde_json::from_str(line).ok()?;
-        let file = message["filenames"][0].as_str()?;
-        let is_ours = message["target"]["name"] == "millrace" && file.ends_with(".rlib");
-        is_ours.then(|| file.to_owned())
-    });
-    library.expect("cargo names the library")
+    let mut flags = Vec::new();
+    for line in text(&output.stdout).lines() {
+        let message: Value = serde_json::from_str(line).unwrap();
+        let files = message["filenames"].as_array().into_iter().flatten();
+        for file in files.filter_map(Value::as_str) {
+            let (folder, name) = file.rsplit_once('/').expect("a whole path");
+            flags.push(format!("-Ldependency={folder}"));
+            if name.starts_with("libmillrace-") {
+                flags.push(format!("--extern=millrace={file}"));
+            }
+        }
+    }
+    flags.dedup();
+    flags.join("\n")
 }
 
 #[test]
@@ -83,7 +91,7 @@ fn the_example_bills_each_order_once() {
         .arg(format!("{PRELUDE}{}wait $!", example()))
         .current_dir(clone)
         .env("PROGRAM", millrace().get_program())
-        .env("LIBRARY", library())
+        .env("LIBRARIES", libraries())
         .env("CARGO_NET_OFFLINE", "true")
         .env(SYSTEM_CONFIG_VARIABLE, "")
         .env_remove("MILLRACE_NODES");

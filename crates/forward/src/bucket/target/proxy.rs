@@ -42,7 +42,7 @@ impl Proxy {
         if first(&["no_proxy", "NO_PROXY"]).is_some_and(|(_, list)| is_listed(host, &list)) {
             return Ok(None);
         }
-        let problem = match ureq::Proxy::new(value.trim()) {
+        let problem = match ureq::Proxy::new(value.trim()).and_then(|it| with_tunnel(&it)) {
             Ok(setting)
                 if matches!(
                     setting.protocol(),
@@ -74,6 +74,19 @@ impl fmt::Display for Proxy {
         let (host, port) = (self.setting.host(), self.setting.port());
         write!(formatter, "{host}:{port} of {}", self.variable)
     }
+}
+
+/// The same proxy, with a tunnel even for `http://`. Its own refusals would otherwise look like
+/// the target's.
+fn with_tunnel(proxy: &ureq::Proxy) -> Result<ureq::Proxy, ureq::Error> {
+    let mut builder = ureq::Proxy::builder(proxy.protocol()).force_tunnel(true);
+    if let Some(name) = proxy.username() {
+        builder = builder.username(name);
+    }
+    if let Some(password) = proxy.password() {
+        builder = builder.password(password);
+    }
+    builder.host(proxy.host()).port(proxy.port()).build()
 }
 
 /// Whether a list such as `no_proxy` has this host: by its name, a domain above it, its address or
