@@ -1,6 +1,6 @@
 //! Replays every corpus file through its fuzz target's function, on stable Rust.
 //!
-//! `cargo fuzz` is slow and needs a nightly compiler. Its interesting inputs are kept in
+//! `cargo fuzz` is too slow for the gate. Its interesting inputs are kept in
 //! `tests/fuzz/corpus` and replayed here in seconds, as regression tests. Read
 //! `targets/mod.rs` for the invariants, and `scripts/fuzz` for how to find more inputs.
 
