@@ -145,7 +145,7 @@ fn a_read_at_a_follower_has_all_that_was_committed_before() {
     set.stop(3);
     set.erase(3);
     set.start_node(3);
-    assert!(read(&set, 3) == expected, "a blank node");
+    assert_eq!(read(&set, 3).replacen(&expected, "all", 1), "all");
 }
 
 /// The variable is for commands: a node that inherits it starts.

@@ -798,6 +798,10 @@ impl ShardReader {
         }
         self.not_before = decoding.not_before;
         self.position = Some(decoded.end);
+        if let Some(ends) = &mut self.ends {
+            ends.readable = ends.readable.max(decoded.end);
+            ends.held = ends.held.max(decoded.end);
+        }
         self.at_first = false;
         self.is_at_end = decoded.end >= ok.high_watermark.max(ok.next);
         self.last_epoch = decoded.epoch;

@@ -123,6 +123,22 @@ proptest! {
 /// The reader reports the end of the log only if a request sent after the application's call found
 /// no records.
 #[test]
+fn the_reported_ends_never_lie_before_a_record_that_was_read() {
+    let level = Some(ReadLevel::Committed);
+    let mut run = Run::new(ReaderOptions {
+        level,
+        ..committed()
+    });
+    run.add(&[(1, "a")]);
+    run.world.logs[0].committed = 0;
+    assert_eq!(run.next(), Next::End);
+    run.world.logs[0].committed = 1;
+    assert!(matches!(run.next(), Next::Batch(_)));
+    let ends = run.session.ends().expect("the node has reported them");
+    assert_eq!((ends.readable, ends.held), (Offset(1), Offset(1)));
+}
+
+#[test]
 fn a_record_acked_before_the_read_is_seen() {
     let mut run = Run::new(committed());
     run.add(&[(1, "a")]);
