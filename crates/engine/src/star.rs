@@ -820,9 +820,15 @@ impl Star {
             MirrorState::Replicating if !self.is_sound(replica, log) => MirrorState::NoSource,
             state => state,
         };
-        if let Part::Mirror(mirroring) = &mut self.part
-            && mirroring.set_state(state, self.now)
-        {
+        // A skip waits for absent nodes until the patience ends, so it must not renew the patience.
+        let is_settled = state == MirrorState::Replicating && !choice.has_gap_to_source();
+        let Part::Mirror(mirroring) = &mut self.part else {
+            return;
+        };
+        if is_settled {
+            mirroring.settled_at = self.now;
+        }
+        if mirroring.set_state(state, self.now) {
             let message = match state {
                 MirrorState::Replicating | MirrorState::Removed => Message::MirrorChanged,
                 MirrorState::NoSource | MirrorState::Stalled => Message::MirrorWaits,

@@ -91,6 +91,12 @@ impl<'a> Choice<'a> {
         current.any(|it| it.report.member && it.report.fed || self.is_gateway(&it))
     }
 
+    /// Whether the current source has trimmed the blocks that continue this log.
+    pub fn has_gap_to_source(&self) -> bool {
+        let mut current = self.sources.seen().filter(|it| self.is_current(it));
+        current.any(|it| !self.continues(&it))
+    }
+
     /// Whether a usable source has a committed block that this log lacks.
     pub fn is_behind(&self) -> bool {
         self.usable().any(|it| self.is_ahead(&it))

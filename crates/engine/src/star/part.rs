@@ -106,9 +106,6 @@ impl Part {
 impl Mirroring {
     /// Returns whether the state has another name than before.
     pub fn set_state(&mut self, state: MirrorState, now: Time) -> bool {
-        if state == MirrorState::Replicating {
-            self.settled_at = now;
-        }
         let is_new = core::mem::replace(&mut self.state, state).name() != state.name();
         if is_new {
             self.since = now;

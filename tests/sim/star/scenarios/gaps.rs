@@ -235,3 +235,16 @@ fn a_former_primary_with_a_gap_waits_for_its_operator() {
     };
     runs(script, "former_primary_with_gap", 4);
 }
+
+#[test]
+fn a_mirror_skips_a_gap_while_a_node_of_its_cluster_is_down() {
+    let script = |seed, trace| {
+        let mut it = trimming(&[1, 3], &[A], seed, trace)?;
+        it.world.crash_machines(1..4, false);
+        overtake(&mut it, 1)?;
+        it.world.start_machines(1..3)?;
+        await_progress(&mut it, &Vec::from_iter(logs_of(1..3)))?;
+        it.finish()
+    };
+    runs(script, "skip_beside_absent_node", 4);
+}
