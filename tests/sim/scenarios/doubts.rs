@@ -186,6 +186,22 @@ fn a_file_that_ends_within_a_page_is_repaired() {
     runs_exactly(cut_within_a_page, "cut_within_a_page", 2);
 }
 
+/// What is left of the file is longer than a segment of the node's new setting.
+fn cut_after_a_lower_setting(seed: u64, trace: Traced) -> Ran {
+    let mut world = idle(seed, options(seed), trace)?;
+    world.commit_blocks(20)?;
+    let first = behind_then_crashed(&mut world, 2)?;
+    world.damage_block(FIRST, Damage::Shortened, first, 0);
+    world.options.segment_sizes = vec![64 << 10];
+    world.start_all(&[FIRST, SECOND])?;
+    world.waits_then_rests()
+}
+
+#[test]
+fn a_short_file_is_doubted_after_the_segment_size_was_lowered() {
+    runs(cut_after_a_lower_setting, "cut_after_a_lower_setting", 2);
+}
+
 /// The first block of an epoch is damaged. The node that is behind has it, but not the next one.
 /// Then the damaged node crashes again, with a shorter torn tail.
 fn damaged_start_of_an_epoch(seed: u64, trace: Traced) -> Ran {

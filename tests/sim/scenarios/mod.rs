@@ -30,6 +30,7 @@ mod producers;
 mod pulses;
 mod reboots;
 mod recover;
+mod repairs;
 mod script;
 mod sequences;
 mod stops;

@@ -463,3 +463,26 @@ fn a_pause_ends_by_the_name_that_began_it() {
     };
     runs(script, "pause_outlasts_leader", 3);
 }
+
+/// The leader still counts the voter's old acks. Only its roster report tells of the damage.
+#[test]
+fn a_damaged_voter_settles_no_roster() {
+    let script = |seed, trace| {
+        let mut options = Options::quiet(4);
+        options.election_seed = seed;
+        let mut world = World::resized(options, 3, Rng::new(seed), trace)?;
+        world.run_for(1_500_000)?;
+        world.clients_active = false;
+        world.run_for(1_500_000)?;
+        world.crash(&[2]);
+        world.crash_node(1, true);
+        let last = world.nodes[1].image.end() - 1;
+        world.flip_in_block(1, last);
+        world.run_for(1_000)?;
+        world.move_to(&[0, 1, 3]);
+        world.start_node(1)?;
+        world.run_for(1_000_000)?;
+        world.ended()
+    };
+    runs(script, "damaged_voter", 4);
+}

@@ -1,12 +1,16 @@
 //! Directed runs under pressure: background work beside steady appends, and nodes without CPU.
 
+use super::doubts;
 use super::election::electing;
 use super::{FIRST, LEADER, SECOND, Traced, small_blocks, world};
 use crate::checks::verdict::{Name, Verdict, ensure};
 use crate::parts::rng::Chance;
 use crate::runs::report::Report;
 use crate::runs::{runs, runs_exactly};
-use millrace::shard::{Event, LinkConfig};
+use crate::set::options::Options;
+use crate::set::world::World;
+use millrace::shard::{Event, LinkConfig, Request};
+use millrace::wal::op::DiskOp;
 
 const SECOND_US: u64 = 1_000_000;
 
@@ -112,4 +116,62 @@ fn starved(seed: u64, trace: Traced) -> Result<Report, Verdict> {
 #[test]
 fn starved_nodes_keep_a_leader_and_later_fail_over_as_fast_as_ever() {
     runs(starved, "starved", 10);
+}
+
+/// A busy log leaves files to reuse. Then their segments end by age, while one slow write of zeros
+/// over the leftovers is in flight.
+#[test]
+fn a_roll_waits_for_the_zeros_that_are_written_ahead() {
+    let script = |seed, trace| {
+        let mut options = Options::quiet(1);
+        (options.retention.age_us, options.shortest_segment_us) = (Some(400_000), Some(100_000));
+        (options.client_every_us, options.packs_from_us) = (2_000, Some(0));
+        let mut world = world(seed, options, trace)?;
+        world.run_for(SECOND_US)?;
+        world.options.client_every_us = 60_000;
+        let is_zeroing = |it: &World| {
+            let disk = &it.nodes[LEADER].disk;
+            disk.in_flight().any(|op| {
+                matches!(op, DiskOp::Write { position, len, .. }
+                    if position + *len as u64 == it.options.disk.segment_bytes)
+            })
+        };
+        world.run_for(SECOND_US / 10)?;
+        world.step_until("zeros", is_zeroing)?;
+        world.slow_disk(LEADER, 2 * SECOND_US / 10);
+        world.step_until("more zeros", |it| !is_zeroing(it))?;
+        world.sound_disk(LEADER);
+        world.run_for(SECOND_US / 2)?;
+        world.rests()
+    };
+    runs(script, "zeros_ahead", 4);
+}
+
+/// Only a few loads run at once, so a search for nobody would hold up the reads of live clients.
+#[test]
+fn a_search_by_time_ends_when_its_client_leaves() {
+    let script = |seed, trace| {
+        let mut options = doubts::options(seed);
+        options.scrub_bytes_per_s = 0;
+        let mut world = doubts::idle(seed, options, trace)?;
+        world.commit_blocks(300)?;
+        let timestamp = world.now_us;
+        world.commit_blocks(100)?;
+        world.deliver(LEADER, Event::MemoryShort { bytes: usize::MAX })?;
+        let connection = world.net.fresh_id();
+        let request = Request {
+            connection,
+            correlation: 1,
+        };
+        let before = world.nodes[LEADER].disk.counts().read;
+        world.deliver(LEADER, Event::Find { request, timestamp })?;
+        world.deliver(LEADER, Event::ClientGone { connection })?;
+        world.run_for(SECOND_US / 10)?;
+        let reads = world.nodes[LEADER].disk.counts().read - before;
+        ensure(reads == 1, Name::Stuck, || {
+            format!("the search made {reads} reads")
+        })?;
+        world.rests()
+    };
+    runs(script, "search_for_nobody", 2);
 }

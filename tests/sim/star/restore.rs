@@ -6,10 +6,12 @@
 use super::operator::Operator;
 use super::scenarios::sites;
 use crate::checks::ledger::Key;
-use crate::checks::verdict::{Checked, Name, ensure};
+use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::content::Content;
 use crate::parts::disk::Disk;
+use crate::runs::report::Report;
 use crate::runs::runs;
+use crate::scenarios::Traced;
 use crate::set::known_disks;
 use crate::set::node::{listed, node_index};
 use crate::set::world::World;
@@ -182,6 +184,13 @@ impl Backup {
 
     /// All clusters are lost. The site is restored, and takes appends alone.
     pub fn restore_alone(&self, it: &mut Operator) -> Checked {
+        let (branch, empty) = self.write_alone(it)?;
+        self.start_alone(it, &empty)?;
+        self.check_restored(it, branch)
+    }
+
+    /// Returns the new branch, and the nodes that stay empty.
+    fn write_alone(&self, it: &mut Operator) -> Result<(u32, Vec<usize>), Verdict> {
         it.repairs = false;
         it.world.give_disks_back()?;
         let alone = it.world.is_star().then(|| self.leave_star(it));
@@ -193,7 +202,12 @@ impl Backup {
         world.restores += u32::from(alone.is_none());
         let branch = alone.map_or(world.restores, |it| it.version.branch());
         world.checker.restore(branch);
-        // A majority starts first. Its empty nodes vote at once, except in a mesh.
+        Ok((branch, empty))
+    }
+
+    /// A majority starts first. Its empty nodes vote at once, except in a mesh.
+    fn start_alone(&self, it: &mut Operator, empty: &[usize]) -> Checked {
+        let world = &mut it.world;
         let machines = world.machines_of(self.site);
         let voters = machines.len() / 2 * world.options.shards;
         for node in empty.iter().take(voters) {
@@ -212,7 +226,11 @@ impl Backup {
         it.wait("a leader", |it| {
             it.world.sites[self.site].acks != before || it.world.now_us > until_us
         })?;
-        it.world.start_machines(machines)?;
+        it.world.start_machines(machines)
+    }
+
+    /// Waits for new commits, which must continue the backup's blocks.
+    fn check_restored(&self, it: &mut Operator, branch: u32) -> Checked {
         it.await_acks(self.site)?;
         // The ack of a retry needs no new commit.
         it.wait("a commit", |it| {
@@ -220,7 +238,7 @@ impl Backup {
                 .shards()
                 .all(|shard| it.world.checker.branch(shard, branch).committed_end() > 0)
         })?;
-        for node in empty {
+        for node in it.world.nodes_of(self.site) {
             it.world.nodes[node].new_member = false;
         }
         for (shard, copied) in self.logs.iter().enumerate() {
@@ -250,20 +268,58 @@ impl Backup {
     }
 }
 
-/// The restart after the backup opens the epoch that a restore must not use again.
+/// A star and a backup of its primary. A restart then opens the epoch that a restore must not use.
+fn backed_up(size: usize, seed: u64, trace: Traced) -> Result<(Operator, Backup), Verdict> {
+    let mut it = sites(&[size, 1], seed, trace);
+    it.world.start_machines(it.world.machines())?;
+    it.apply(&[0, 1])?;
+    it.await_acks(0)?;
+    it.pass(500_000)?;
+    let backup = Backup::take(&it.world, 0).expect("all nodes run");
+    it.world.crash_machines(it.world.machines_of(0), true);
+    it.world.start_machines(it.world.machines_of(0))?;
+    it.await_acks(0)?;
+    Ok((it, backup))
+}
+
 #[test]
 fn a_restored_cluster_uses_no_epoch_of_the_lost_history() {
     let script = |seed, trace| {
-        let mut it = sites(&[[1, 3, 2][seed as usize % 3], 1], seed, trace);
-        it.world.start_machines(it.world.machines())?;
-        it.apply(&[0, 1])?;
-        it.await_acks(0)?;
-        let backup = Backup::take(&it.world, 0).expect("all nodes run");
-        it.world.crash_machines(it.world.machines_of(0), true);
-        it.world.start_machines(it.world.machines_of(0))?;
-        it.await_acks(0)?;
+        let (mut it, backup) = backed_up([1, 3, 2][seed as usize % 3], seed, trace)?;
         backup.restore_alone(&mut it)?;
         it.finish()
     };
     runs(script, "restore", 3);
+}
+
+/// Both empty nodes copy this part of shard 0. Then the restored node is away for a while.
+fn restored_node_leaves(percent: u64, seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let (mut it, backup) = backed_up(3, seed, trace)?;
+    let (branch, _) = backup.write_alone(&mut it)?;
+    for log in it.world.nodes_on(1..2) {
+        it.world.nodes[log].new_member = true;
+    }
+    it.world.tune(0).link.initial_credit_bytes = 8 << 10;
+    it.world.start_machines(0..3)?;
+    let end = backup.logs[0].restored.end.block.0 * percent / 100;
+    it.world.step_until("copies", |it| {
+        [2, 4].iter().all(|log| it.nodes[*log].image.end() >= end)
+    })?;
+    it.world.cut_off(0, true);
+    it.pass(3_000_000)?;
+    it.world.cut_off(0, false);
+    backup.check_restored(&mut it, branch)?;
+    it.finish()
+}
+
+#[test]
+fn empty_nodes_do_not_outvote_the_restored_one() {
+    let script = |seed, trace| restored_node_leaves(50, seed, trace);
+    runs(script, "half_copied", 2);
+}
+
+#[test]
+fn the_copies_of_a_restored_node_reuse_no_epoch() {
+    let script = |seed, trace| restored_node_leaves(100, seed, trace);
+    runs(script, "wholly_copied", 2);
 }

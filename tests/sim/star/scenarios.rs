@@ -3,6 +3,7 @@
 //! `scripts/mutants` runs these against the star's deliberate faults.
 
 mod defects;
+mod forks;
 mod gaps;
 mod pool;
 mod replacements;

@@ -248,3 +248,35 @@ fn a_mirror_skips_a_gap_while_a_node_of_its_cluster_is_down() {
     };
     runs(script, "skip_beside_absent_node", 4);
 }
+
+/// Its only source fails while the first block after the gap is written. As a member it could not
+/// feed an emptied node.
+#[test]
+fn a_mirror_joins_its_set_only_with_a_committed_block() {
+    let script = |seed, trace| {
+        let mut it = trimming(&[1, 3], &[A, B], seed, trace)?;
+        it.world.crash_machines(2..4, false);
+        overtake(&mut it, 2)?;
+        it.pass(SECOND)?;
+        it.world.crash_machines(0..2, false);
+        let (source, skipper, end) = (2, 4, it.world.nodes[4].image.end());
+        it.world.start_machines(2..4)?;
+        it.world.block_both(source, 6, true);
+        it.force(B)?;
+        it.world.start_machines(1..2)?;
+        let is_skipping = |log: &Node| {
+            let live = log.live();
+            live.is_some_and(|it| it.log_start.0 > end && it.high_watermark <= it.log_start)
+        };
+        it.world
+            .step_until("skip", |it| is_skipping(&it.nodes[skipper]))?;
+        it.world.nodes[skipper].hangs_until_us = it.world.now_us + 2 * SECOND;
+        it.world.crash_machines(1..2, false);
+        it.wait("a member", |it| it.world.nodes[skipper].state().is_none())?;
+        ensure(!is_skipping(&it.world.nodes[skipper]), Name::Stuck, || {
+            "it has joined without a committed block".to_owned()
+        })?;
+        it.finish()
+    };
+    runs(script, "join_during_skip", 2);
+}

@@ -3,12 +3,16 @@
 use super::{A, B, C, SECOND, apart, await_progress, found, is_diverged, quiet};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::rng::Rng;
+use crate::runs::report::Report;
 use crate::runs::runs;
 use crate::scenarios::Traced;
+use crate::set::options::Fault;
+use crate::set::rot::Damage;
 use crate::set::tenants::{label, limited};
 use crate::star::operator::Operator;
 use millrace::shard::Role;
 use millrace::star::MirrorState;
+use millrace::star::change::Order;
 use millrace::wire::node_facts::TrimLimits;
 use millrace::wire::topology::Version;
 
@@ -229,6 +233,72 @@ fn no_delete_in_the_new_primary_drops_the_tail_of_the_old_one() {
     runs(script, "tail_in_pool", 16);
 }
 
+/// A's records are older than its stream's limit. After its restart, a later change of the topology
+/// hides the fork from it, because its log ends before that change.
+#[test]
+fn a_former_primary_follows_no_trim_of_the_new_one() {
+    let script = |seed, trace| {
+        let mut it = with_pool(&[1, 1, 1], seed, trace);
+        it.world.options.leaves_pool_free = true;
+        let mut it = found(it)?;
+        let keeps_3_s = TrimLimits {
+            bytes: None,
+            age_s: Some(3),
+        };
+        it.world.order_tag(1, limited(1, keeps_3_s))?;
+        it.pass(SECOND / 2)?;
+        it.world.isolate_site(A, true);
+        it.pass(SECOND / 2)?;
+        let fork = it.world.nodes[3].image.end();
+        it.force(B)?;
+        it.await_acks(B)?;
+        it.world.net.heal(it.world.now_us);
+        it.wait("divergence", |it| it.logs(A).iter().all(is_diverged))?;
+        it.pass(SECOND / 10)?;
+        it.world.crash_machines(0..1, false);
+        leave_behind(&mut it, 1)?;
+        it.apply(&[A, B])?;
+        it.world.start_machines(0..1)?;
+        it.pass(4 * SECOND)?;
+        let start = it.world.nodes[1].image.start();
+        ensure(start <= fork, Name::AckedLost, || {
+            format!("it has trimmed its own blocks from {fork} to {start}")
+        })?;
+        it.finish()
+    };
+    runs(script, "former_primary_trims", 2);
+}
+
+/// Shard 0 has saved the star's first topology, and the pool's log has not. So that log starts as
+/// a mirror. It has lost blocks that the third node never had.
+#[test]
+fn an_added_log_keeps_its_doubt_until_it_is_told_its_role() {
+    let script = |seed, trace| {
+        let mut it = with_pool(&[3, 1], seed, trace);
+        it.world.options.leaves_pool_free = true;
+        it.world.start_machines(0..4)?;
+        it.pass(SECOND)?;
+        it.world.order_tag(1, label(1, None))?;
+        it.await_acks(A)?;
+        it.world.crash_machines(2..3, false);
+        let first = it.world.nodes[5].image.end();
+        it.world
+            .step_until("commit", |it| it.checker.current(1).committed_end() > first)?;
+        it.world.cut_off(3, true);
+        it.order(A, &Order::Apply(it.plan(&[A, B])))?;
+        it.world
+            .step_until("topology", |it| it.nodes[0].saved > Version(0))?;
+        it.world.crash_machines(0..2, false);
+        it.world.damage_block(1, Damage::Shortened, first, 0);
+        it.world.net.heal(it.world.now_us);
+        it.world.start_machines(0..1)?;
+        it.world.start_machines(2..3)?;
+        it.pass(8 * SECOND)?;
+        it.finish()
+    };
+    runs(script, "doubt_of_added_log", 2);
+}
+
 /// A copy of B runs at other addresses, and dials the primary with B's ids. The mirror of a free
 /// log sends few heartbeats, but is alive.
 #[test]
@@ -301,4 +371,51 @@ fn a_delete_frees_the_full_disk_of_a_mirror() {
         it.finish()
     };
     runs(script, "delete_on_full_mirror", 4);
+}
+
+/// A pair B that deletes have overtaken. Its follower had to free its files to skip the gap, and
+/// got no block before the primary failed. Its leader is down.
+fn follower_without_blocks(seed: u64, trace: Traced) -> Result<Operator, Verdict> {
+    let mut it = with_pool(&[1, 2], seed, trace);
+    // Such a log loses its producers' numbers too: `excuses::PROMOTED_IN_GAP`.
+    it.world.options.leaves_pool_free = true;
+    for client in &mut it.world.clients {
+        client.producer = None;
+    }
+    let mut it = found(it)?;
+    it.world.order_tag(1, label(1, Some(256 << 10)))?;
+    it.world.options.faults = vec![Fault::FullDisk];
+    it.world.crash_machines(1..3, true);
+    leave_behind(&mut it, 3)?;
+    it.world.nodes[3].disk.options_mut().full = true;
+    it.world.start_machines(1..2)?;
+    it.wait("free space", |it| {
+        it.world.nodes[3].disk.segments().count() == 0
+    })?;
+    it.world.crash_machines(0..2, false);
+    it.world.nodes[3].disk.options_mut().full = false;
+    Ok(it)
+}
+
+fn promote_pair(mut it: Operator) -> Result<Report, Verdict> {
+    it.world.start_machines(1..3)?;
+    it.force(B)?;
+    it.await_acks(B)?;
+    it.finish()
+}
+
+#[test]
+fn a_fixed_leader_takes_the_start_of_a_voter_that_holds_no_block() {
+    let script = |seed, trace| promote_pair(follower_without_blocks(seed, trace)?);
+    runs(script, "empty_voter", 2);
+}
+
+#[test]
+fn an_emptied_node_waits_for_no_source_without_blocks() {
+    let script = |seed, trace| {
+        let mut it = follower_without_blocks(seed, trace)?;
+        it.world.replace(2, false);
+        promote_pair(it)
+    };
+    runs(script, "source_without_blocks", 2);
 }
