@@ -38,7 +38,6 @@ mod grants;
 mod membership;
 mod mutants;
 mod parts;
-mod pinned;
 mod placement;
 mod runs;
 mod scenarios;

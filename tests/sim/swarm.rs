@@ -134,19 +134,6 @@ fn swarm_of_resized_stars() {
     }
 }
 
-/// In this seed a leader still counts a voter whose roster report says that its history is not
-/// whole. If a change makes the seed miss that moment, `scripts/mutants` fails.
-#[test]
-fn a_damaged_voter_settles_no_roster() {
-    const WANTED: Wanted = Wanted {
-        saves_space: Some(false),
-        is_pinned: true,
-        ..Wanted::ANY
-    };
-    let script = |_, trace| seed::run(WANTED, 3144, trace);
-    runs_exactly(script, "a_damaged_voter_settles_no_roster", 1);
-}
-
 /// The swarm on all cores: two seeds, or as many as `scripts/simulate` asks for.
 #[test]
 fn long_swarm() {

@@ -1,6 +1,6 @@
 //! The known defects that the simulator lets pass: a better design would not have them.
 //!
-//! This list may only shrink. The manual calls each a known defect, and a pinned run must still
+//! This list may only shrink. The manual calls each a known defect, and a directed run must still
 //! reach it, so that a fixed defect leaves the list (`star/scenarios/defects.rs`).
 
 use super::rule::rules;

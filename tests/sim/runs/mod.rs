@@ -73,7 +73,6 @@ pub fn run(
     let trace = Rc::new(RefCell::new(Trace::new(keep)));
     let inside = Rc::clone(&trace);
     let result = catch_unwind(AssertUnwindSafe(|| script(seed, inside)));
-    millrace::faults::set_for_thread(&[]);
     let result = result.unwrap_or_else(|cause| {
         let text = cause.downcast_ref::<String>().cloned();
         let text = text.or_else(|| cause.downcast_ref::<&str>().map(|text| (*text).to_owned()));

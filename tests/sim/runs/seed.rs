@@ -59,8 +59,6 @@ pub struct Wanted {
     pub saves_space: Option<bool>,
     /// See `set/old.rs`.
     pub is_old: Option<bool>,
-    /// See `Options::is_pinned`. The world is then never old.
-    pub is_pinned: bool,
     /// The faults go on until so many batches are acknowledged at `quorum`.
     pub least_acked: u64,
 }
@@ -74,7 +72,6 @@ impl Wanted {
         has_pool: None,
         saves_space: None,
         is_old: None,
-        is_pinned: false,
         least_acked: 0,
     };
 
@@ -90,9 +87,6 @@ impl Wanted {
 
 /// Runs one seed.
 pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> {
-    if wanted.is_pinned {
-        millrace::faults::set_for_thread(crate::pinned::LATER_FIXES);
-    }
     let mut rng = Rng::new(seed);
     let is_resized = wanted.is_resized.unwrap_or(rng.below(3) == 0);
     let is_star = wanted
@@ -158,8 +152,7 @@ fn draw_files(options: &mut Options, wanted: Wanted, rng: &mut Rng) {
         options.packs_from_us =
             *rng.pick(&[None, Some(1_000_000), Some(0), Some(0), Some(0), Some(0)]);
     }
-    options.is_pinned = wanted.is_pinned;
-    if wanted.is_old.unwrap_or(rng.below(3) == 0) && !wanted.is_pinned {
+    if wanted.is_old.unwrap_or(rng.below(3) == 0) {
         options.grow_old(rng);
     }
 }

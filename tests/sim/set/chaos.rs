@@ -220,13 +220,7 @@ impl World {
             Step::PowerLoss { .. } => {}
             Step::DamageBehind { node, behind } => self.damage_behind(node, behind),
             Step::RestartFailed { node, run } if self.runs(node, run) => {
-                let has_gap = !self.nodes[node].rot.gaps().is_empty();
-                let is_refused = has_gap || !self.process(node).has_recovered;
                 self.crash_node(node, false);
-                // Pinned seeds run without the repair of missing files.
-                if self.options.is_pinned && is_refused && self.nodes[node].harm.lacks_file {
-                    self.wipe(node);
-                }
                 return self.start_node(node);
             }
             Step::RestartFailed { .. } => {}
@@ -727,12 +721,10 @@ impl World {
             self.process(node).paused_until_us = Some(until_us);
             self.nodes[node].paused_us += lasting_us;
             self.net.set_paused(self.now_us, node, true);
-            if !self.options.is_pinned {
-                let stalled = Event::Stalled {
-                    lasted_us: lasting_us,
-                };
-                self.deliver_after(lasting_us, node, stalled);
-            }
+            let stalled = Event::Stalled {
+                lasted_us: lasting_us,
+            };
+            self.deliver_after(lasting_us, node, stalled);
         }
         let run = self.nodes[node].run;
         self.after(lasting_us, Task::Unpause { node, run });

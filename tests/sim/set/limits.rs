@@ -29,9 +29,7 @@ impl Segment {
     fn size(&self, options: &Options) -> u64 {
         let padded = PAGE + self.padded;
         let has_small_blocks = padded <= self.blocks * (12 << 10);
-        if options.is_pinned {
-            options.disk.segment_bytes
-        } else if options.packs_from_us != Some(0) || options.varies_packing {
+        if options.packs_from_us != Some(0) || options.varies_packing {
             padded + options.largest_block() as u64
         } else if has_small_blocks && !options.may_lack_space() {
             // A header, a short table, and zeros up to the end of a page.

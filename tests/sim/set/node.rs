@@ -477,10 +477,6 @@ impl Node {
         config.wal.prepares_late = options.prepares_late;
         config.wal.retention = options.retention;
         config.wal.shortest_segment_us = options.shortest_segment_us;
-        if options.is_pinned {
-            let whole_files = |most: u64| most - most % options.disk.segment_bytes;
-            config.wal.retention.trim_bytes = options.retention.trim_bytes.map(whole_files);
-        }
         config.wal.bookkeeping_allowance = options.bookkeeping_allowance;
         config.wal.scrub_bytes_per_s = options.scrub_bytes_per_s;
         config.wal.scrub_interval_us = options.scrub_interval_us;

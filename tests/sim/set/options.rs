@@ -160,8 +160,6 @@ pub struct Options {
     pub packs_from_us: Option<u64>,
     /// Whether the logs get whole files only with their first record.
     pub prepares_late: bool,
-    /// Whether the engine runs with `pinned::LATER_FIXES` undone.
-    pub is_pinned: bool,
     /// Each start of a machine draws one of these sizes. If empty, all have the size of `disk`.
     pub segment_sizes: Vec<u64>,
     /// An age limit ends no segment sooner than this, if it ends any. Microseconds.
@@ -259,7 +257,6 @@ impl Options {
             marks: false,
             packs_from_us: None,
             prepares_late: false,
-            is_pinned: false,
             segment_sizes: Vec::new(),
             shortest_segment_us: None,
             is_old: false,

@@ -12,7 +12,6 @@ use crate::checks::excuses;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::content::{Content, Pages, is_zero};
 use crate::parts::disk::Disk;
-use millrace::faults::{Fault, active};
 use millrace::limits::{DISK_ALIGNMENT, SECTOR};
 use millrace::shard::Event;
 use millrace::types::BlockNo;
@@ -206,7 +205,7 @@ impl Rot {
             for (number, sector) in (position / SECTOR as u64..).zip(bytes.chunks(SECTOR)) {
                 whole.set_sector(number, sector);
             }
-            if !lacks_sectors(file, whole) && !active(Fault::CloseAtMissingFile) {
+            if !lacks_sectors(file, whole) {
                 self.gaps.remove(&base);
             }
         }
@@ -236,10 +235,6 @@ impl Rot {
             let file = disk.content(FileName::Segment(*base));
             let has_successor =
                 has(Ordering::Greater) || next.is_some_and(|it| it.base_block > *base);
-            if active(Fault::CloseAtMissingFile) {
-                return has_successor
-                    && file.map_or(has(Ordering::Less), |it| it.len() < whole.len());
-            }
             let is_held = newest_checkpoint(disk)
                 .map_or(has(Ordering::Less), |it| it.log_start.block <= *base);
             let durable = file.and(disk.durable_content(FileName::Segment(*base)));

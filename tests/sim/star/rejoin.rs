@@ -6,7 +6,6 @@ use crate::checks::facts::BlockFacts;
 use crate::parts::content::Content;
 use crate::set::image::Image;
 use crate::set::world::World;
-use millrace::faults::{Fault, active};
 use millrace::limits::CHECKPOINT_COPY;
 use millrace::shard::rejoined::{self, Chain, Fork};
 use millrace::types::{BlockNo, Epoch, Offset};
@@ -52,9 +51,9 @@ impl World {
         let cluster = self.sites[self.nodes[node].site].cluster;
         let is_whole = fork.takes_whole_log(from, known.log_start.block);
         let is_lost = !rejoined::keeps_vote(&known, cluster, is_whole);
-        // The manual's promise. Pinned seeds need their old course, so they go without it.
+        // The manual's promise.
         let is_secondary = known.topology.iter().any(|it| it.primary != cluster);
-        let is_new_disk = is_whole || !is_secondary || active(Fault::RejoinTakesVote);
+        let is_new_disk = is_whole || !is_secondary;
         let mut known = rejoined::checkpoint_after_cut(known, from, is_lost);
         self.keep_disk_aside(node);
         if is_whole {

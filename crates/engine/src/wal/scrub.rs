@@ -359,8 +359,8 @@ impl Inspection {
             is_paced,
             stored_len: one.least_len(),
             padded_len: match one.packed_len {
-                Some(_) if !active(Fault::CountFiles) => one.end,
-                _ => one.len,
+                Some(_) => one.end,
+                None => one.len,
             },
         }
     }

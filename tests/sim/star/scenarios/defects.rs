@@ -1,4 +1,4 @@
-//! One pinned run for each known defect. If a run no longer reaches its defect, the defect is fixed
+//! One directed run for each known defect. If a run no longer reaches its defect, the defect is fixed
 //! and leaves `checks/defects.rs`, or the run needs another seed.
 
 use super::gaps::{overtake, trimming};
@@ -13,7 +13,7 @@ use crate::scenarios::Traced;
 type Ran = Result<Report, Verdict>;
 
 /// This list may only shrink.
-const PINNED: [(Rule, Script, u64); 3] = [
+const RUNS: [(Rule, Script, u64); 3] = [
     (defects::LAST_BATCH_TRIMMED, reader_at_the_log_start, 0),
     (defects::READER_OF_THE_LOSER, reader_of_the_loser, 0),
     (defects::LEFT_BEHIND, left_behind_and_a_lost_disk, 0),
@@ -23,8 +23,7 @@ const PINNED: [(Rule, Script, u64); 3] = [
 #[ignore = "scripts/check runs it"]
 fn each_known_defect_is_still_reached() {
     assert!(
-        PINNED
-            .iter()
+        RUNS.iter()
             .map(|it| it.0.name)
             .eq(defects::ALL.iter().map(|it| it.name))
     );
@@ -32,7 +31,7 @@ fn each_known_defect_is_still_reached() {
         Ok(report) if report.rules.contains_key(rule.name) => None,
         ended => Some((rule.name, ended.err())),
     };
-    assert_eq!(Vec::from_iter(PINNED.into_iter().filter_map(miss)), []);
+    assert_eq!(Vec::from_iter(RUNS.into_iter().filter_map(miss)), []);
 }
 
 /// The reader's last batch ends at the log's start, and the node has lost that record's epoch.

@@ -98,9 +98,7 @@ pub(crate) fn install((layout, mut found, producers): Scanned, files: &mut Files
 
 fn segment(one: &Found, header: &SegmentHeader, files: &Files) -> Segment {
     let is_sound = !one.has_bad_table && !one.is_rebuilt;
-    let packed_end = one
-        .packed_end
-        .filter(|_| is_sound && !faults::active(Fault::CountFiles));
+    let packed_end = one.packed_end.filter(|_| is_sound);
     Segment {
         header: *header,
         file: Some(one.file),

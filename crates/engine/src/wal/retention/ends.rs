@@ -7,7 +7,6 @@
 
 use super::bookkeeping;
 use crate::buffers::Buffers;
-use crate::faults::{self, Fault};
 use crate::wal::files::Files;
 use crate::wal::job::reader::PIECE;
 use crate::wal::job::walk::sound_header;
@@ -17,9 +16,6 @@ use millrace_wire::types::{BlockNo, FileId};
 
 /// Takes the ends that recovery has seen, or that were `saved` for a segment and its successor.
 pub(super) fn restore(files: &mut Files, saved: impl Fn(&Segment, &Segment) -> Option<u64>) {
-    if faults::active(Fault::CountFiles) {
-        return;
-    }
     let known = files.segments.sealed().filter_map(|(one, next)| {
         let last = files.index.held(next.base().previous()?);
         let seen = last.map(|it| it.position + it.padded_len() as u64);

@@ -48,12 +48,7 @@ pub(crate) fn padded_size(one: &Segment, config: &Config) -> u64 {
 }
 
 fn has_small_blocks(one: &Segment, next: &Segment) -> bool {
-    let size = if faults::active(Fault::CountFiles) {
-        one.len
-    } else {
-        one.end
-    };
-    is_thin(next.base().0 - one.base().0, size)
+    is_thin(next.base().0 - one.base().0, one.end)
 }
 
 /// Whether packing would free much of the file, as in a copy from a node with smaller segments.
@@ -61,7 +56,7 @@ fn has_small_blocks(one: &Segment, next: &Segment) -> bool {
 fn is_too_long(one: &Segment, config: &Config) -> bool {
     let (len, unused) = (one.file_len(), one.file_len() - one.end);
     let allowed = (config.block_bytes() as u64).clamp(len / 8, len / 2);
-    !faults::active(Fault::CountFiles) && unused > allowed
+    unused > allowed
 }
 
 #[derive(Debug, Default)]
@@ -86,7 +81,7 @@ impl Sizes {
             if config.packs && !is_packed && (one.packed_len.is_some() || shrinks()) {
                 sizes.unpacked.push(one.base());
             }
-            sizes.unknown += usize::from(!one.is_end_known && !faults::active(Fault::CountFiles));
+            sizes.unknown += usize::from(!one.is_end_known);
             sizes.stored += if is_packed {
                 one.least_len()
             } else {
@@ -102,7 +97,7 @@ impl Sizes {
     /// What the sealed segment `one` counts for.
     pub(crate) fn of_one(&self, one: &Segment, next: &Segment, files: &Files) -> Counted {
         let config = &files.config;
-        if !one.is_end_known && !faults::active(Fault::CountFiles) {
+        if !one.is_end_known {
             return Counted::default();
         }
         let padded = padded_size(one, config);
