@@ -2,6 +2,7 @@
 
 use millrace::faults::Fault;
 use std::process::Command;
+use strum::VariantNames;
 
 /// The rows of the table: fault, test program, test.
 fn rows() -> Vec<[&'static str; 3]> {
@@ -17,7 +18,8 @@ fn rows() -> Vec<[&'static str; 3]> {
 #[test]
 fn every_fault_has_one_row() {
     let mut listed = Vec::from_iter(rows().into_iter().map(|[fault, ..]| fault));
-    let mut known = Vec::from_iter(Fault::ALL.iter().map(|(_, name)| *name));
+    let mut known = Fault::VARIANTS.to_vec();
+    known.retain(|name| name.parse() != Ok(Fault::Slow5));
     listed.sort_unstable();
     known.sort_unstable();
     assert_eq!(listed, known, "give each fault one row in mutants.txt");

@@ -8,8 +8,10 @@
 /// Whether this build has the faults.
 pub const ARE_BUILT: bool = cfg!(faults);
 
-/// A deliberate fault.
+/// A deliberate fault. `MILLRACE_FAULT` names it in snake case.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "strum", derive(strum::EnumString, strum::VariantNames))]
+#[cfg_attr(feature = "strum", strum(serialize_all = "snake_case"))]
 pub enum Fault {
     /// Count a block as durable when its write is handed to the disk.
     AckEarly,
@@ -56,6 +58,7 @@ pub enum Fault {
     /// Answer a committed read with all locally durable records, committed or not.
     ReadUncommitted,
     /// Count a forwarded record as delivered whenever the target answers 409.
+    #[cfg_attr(feature = "strum", strum(serialize = "trust_409"))]
     Trust409,
     /// Keep accepting appends after logging a topology that makes another cluster the primary.
     AppendBehindTopology,
@@ -437,233 +440,10 @@ pub enum Fault {
     ReuseAhead,
     /// Write a block where zeros are still being written.
     WriteUnderZeros,
-    /// Use 5 percent more CPU time for the same work.
+    /// Use 5 percent more CPU time for the same work. This is the positive control of
+    /// `scripts/bench --compare`. It breaks no rule, so it is no mutant.
+    #[cfg_attr(feature = "strum", strum(serialize = "slow_5"))]
     Slow5,
-}
-
-impl Fault {
-    /// The positive control of `scripts/bench --compare`. It breaks no rule, so it is no mutant.
-    pub const CONTROL: (Fault, &'static str) = (Fault::Slow5, "slow_5");
-
-    /// Every mutant with its name in `MILLRACE_FAULT`.
-    pub const ALL: &'static [(Fault, &'static str)] = &[
-        (Fault::AckEarly, "ack_early"),
-        (Fault::IgnoreShortWrite, "ignore_short_write"),
-        (Fault::EraseFirstFirst, "erase_first_first"),
-        (Fault::SkipCrc, "skip_crc"),
-        (Fault::TruncateBelowCommit, "truncate_below_commit"),
-        (Fault::AckUnbounded, "ack_unbounded"),
-        (Fault::LeakCreditOnNack, "leak_credit_on_nack"),
-        (Fault::ReEncode, "re_encode"),
-        (Fault::OneCheckpointCopy, "one_checkpoint_copy"),
-        (Fault::CompareEpochsOnly, "compare_epochs_only"),
-        (Fault::CommitUnbounded, "commit_unbounded"),
-        (Fault::ForgetFence, "forget_fence"),
-        (Fault::AnswerDuplicateAtOnce, "answer_duplicate_at_once"),
-        (Fault::ForgetProducers, "forget_producers_on_restart"),
-        (Fault::KeepCutProducers, "keep_cut_producers"),
-        (Fault::GrantTwoVotes, "grant_two_votes"),
-        (Fault::NoStepDown, "no_step_down"),
-        (Fault::SkipSync, "skip_sync"),
-        (Fault::AckOutOfOrder, "ack_out_of_order"),
-        (Fault::ReEncodeOnCatchUp, "re_encode_on_catch_up"),
-        (Fault::StaleMajority, "stale_majority"),
-        (Fault::ReadUncommitted, "read_uncommitted"),
-        (Fault::Trust409, "trust_409"),
-        (Fault::AppendBehindTopology, "append_behind_topology"),
-        (Fault::JoinEarly, "join_early"),
-        (Fault::EpochWithoutSlot, "epoch_without_slot"),
-        (Fault::FeedUncommitted, "feed_uncommitted"),
-        (Fault::FeedWhileStale, "feed_while_stale"),
-        (Fault::ForgetOrder, "forget_order"),
-        (Fault::TrimByTick, "trim_by_tick"),
-        (Fault::ReuseLookalikes, "reuse_lookalikes"),
-        (Fault::KeepLeftovers, "keep_leftovers"),
-        (Fault::TrustLeftovers, "trust_leftovers"),
-        (Fault::ReuseBeforeNotification, "reuse_before_notification"),
-        (Fault::IgnoreSilence, "ignore_silence"),
-        (Fault::NoCursorTable, "no_cursor_table"),
-        (Fault::ConditionBeforeRetry, "condition_before_retry"),
-        (Fault::AnswerCommitAtOnce, "answer_commit_at_once"),
-        (Fault::TrimByUncommittedCursor, "trim_by_uncommitted_cursor"),
-        (Fault::CountBookkeeping, "count_bookkeeping"),
-        (Fault::UnboundedCommits, "unbounded_commits"),
-        (Fault::HoldSetback, "hold_setback"),
-        (Fault::TrimPastSetback, "trim_past_setback"),
-        (Fault::IgnoreStamp, "ignore_stamp"),
-        (Fault::RestoreReusesEpoch, "restore_reuses_an_epoch"),
-        (Fault::SkipJoint, "skip_joint"),
-        (Fault::VoteForOlderRoster, "vote_for_older_roster"),
-        (Fault::SettleWithoutSave, "settle_without_save"),
-        (Fault::SettleWithoutBlocks, "settle_without_blocks"),
-        (Fault::CountLaterPromise, "count_later_promise"),
-        (Fault::CountDamagedVoter, "count_damaged_voter"),
-        (Fault::ChangeWithoutStamp, "change_without_stamp"),
-        (Fault::CommitInOneHalf, "commit_in_one_half"),
-        (Fault::DeleteEarly, "delete_early"),
-        (Fault::LearnerWithoutRoster, "learner_without_roster"),
-        (Fault::WholeWithoutRoster, "whole_without_roster"),
-        (Fault::LearnerCounts, "learner_counts"),
-        (Fault::FoundAmongVoters, "found_among_voters"),
-        (Fault::IdleReadsEmpty, "idle_reads_empty"),
-        (Fault::AheadIsOutOfRange, "ahead_is_out_of_range"),
-        (Fault::StartPastEnd, "start_past_end"),
-        (Fault::ConfirmAlone, "confirm_alone"),
-        (Fault::ConfirmByEarlierHeartbeat, "confirm_by_earlier_ping"),
-        (Fault::ConfirmBeforeFirstCommit, "confirm_before_commit"),
-        (Fault::AnswerUnconfirmed, "answer_unconfirmed"),
-        (Fault::RosterFromConfiguration, "roster_from_configuration"),
-        (Fault::DeleteByOldRoster, "delete_by_old_roster"),
-        (
-            Fault::NeverCommittedInOneHalf,
-            "never_committed_in_one_half",
-        ),
-        (Fault::TornVotes, "torn_votes"),
-        (Fault::TornIsLost, "torn_is_lost"),
-        (Fault::ProofIsLost, "proof_is_lost"),
-        (Fault::DoubtInMemory, "doubt_in_memory"),
-        (Fault::DoubtReplaced, "doubt_replaced"),
-        (Fault::DoubtOldEpoch, "doubt_old_epoch"),
-        (Fault::DoubtOneBlock, "doubt_one_block"),
-        (Fault::DoubtEndsEarly, "doubt_ends_early"),
-        (Fault::OwnDoubtIgnored, "own_doubt_ignored"),
-        (Fault::DoubtNeverYields, "doubt_never_yields"),
-        (Fault::BlankIsAbsent, "blank_is_absent"),
-        (Fault::StalePosition, "stale_position"),
-        (Fault::AnyWitness, "any_witness"),
-        (Fault::IgnoreProof, "ignore_proof"),
-        (Fault::MirroredProof, "mirrored_proof"),
-        (Fault::NoGathering, "no_gathering"),
-        (Fault::ForgetCommits, "forget_commits"),
-        (Fault::LazyHints, "lazy_hints"),
-        (Fault::FoundAgain, "found_again"),
-        (Fault::DeafToOwnCluster, "deaf_to_own_cluster"),
-        (Fault::IgnorePlanVersion, "ignore_plan_version"),
-        (Fault::TrimAlone, "trim_alone"),
-        (Fault::AppendWithoutCondition, "append_without_condition"),
-        (Fault::LabelIgnoresStamp, "label_ignores_stamp"),
-        (Fault::LabelIgnoresId, "label_ignores_id"),
-        (Fault::DeleteWithoutMark, "delete_without_mark"),
-        (Fault::ProbeKeepsStamp, "probe_keeps_stamp"),
-        (Fault::AnswerWithoutCommit, "answer_without_commit"),
-        (Fault::RepairFreesUnlisted, "repair_frees_unlisted"),
-        (Fault::RepairSpansCut, "repair_spans_cut"),
-        (Fault::ListTrustsTable, "list_trusts_table"),
-        (Fault::RepairLowersLimit, "repair_lowers_limit"),
-        (Fault::SetLowersOtherLimit, "set_lowers_other_limit"),
-        (Fault::FromNowSkipsCatalog, "from_now_skips_catalog"),
-        (Fault::NoTagAtRoll, "no_tag_at_roll"),
-        (Fault::TagCheckedBeforeQueue, "tag_checked_before_queue"),
-        (Fault::ReadCrossesTag, "read_crosses_tag"),
-        (Fault::TrimByUncommittedTag, "trim_by_uncommitted_tag"),
-        (Fault::CursorsSurviveDelete, "cursors_survive_delete"),
-        (Fault::DivergedMirrorResets, "diverged_mirror_resets"),
-        (Fault::FeedChangesHands, "feed_changes_hands"),
-        (Fault::SecondaryFounds, "secondary_founds"),
-        (Fault::TakeIgnoresLease, "take_ignores_lease"),
-        (Fault::TrimUnconfirmed, "trim_unconfirmed"),
-        (Fault::MirrorTrimsAlone, "mirror_trims_alone"),
-        (Fault::RebootWithoutDoubt, "reboot_without_doubt"),
-        (Fault::RebootForgotten, "reboot_forgotten"),
-        (Fault::StopEndsWait, "stop_ends_wait"),
-        (Fault::ExpiryUntold, "expiry_untold"),
-        (Fault::NoMark, "no_mark"),
-        (Fault::MarkEveryEpoch, "mark_every_epoch"),
-        (Fault::SkipFreesFirst, "skip_frees_first"),
-        (Fault::SkipKeepsNothing, "skip_keeps_nothing"),
-        (Fault::SkipNeedsLeader, "skip_needs_leader"),
-        (Fault::FormerPrimarySkips, "former_primary_skips"),
-        (Fault::SkipWithoutRoom, "skip_without_room"),
-        (Fault::BehindWithoutBlock, "behind_without_block"),
-        (Fault::DivergedMirrorTrims, "diverged_mirror_trims"),
-        (Fault::QueueSurvivesRelease, "queue_survives_release"),
-        (Fault::BatchCountsAsGiven, "batch_counts_as_given"),
-        (Fault::DonePassesGiven, "done_passes_given"),
-        (Fault::StaleEnd, "stale_end"),
-        (Fault::UnconfirmedEnd, "unconfirmed_end"),
-        (Fault::ReleaseEndsRequest, "release_ends_request"),
-        (Fault::BeginOverrulesCursor, "begin_overrules_cursor"),
-        (Fault::NoCheck, "no_check"),
-        (Fault::NewestAskerWins, "newest_asker_wins"),
-        (Fault::NoPause, "no_pause"),
-        (Fault::EndByQuota, "end_by_quota"),
-        (Fault::NoLocalLease, "no_local_lease"),
-        (Fault::FailureIsOnlyNotice, "failure_is_only_notice"),
-        (Fault::HandledCoversEarlier, "handled_covers_earlier"),
-        (Fault::FailedShardKeepsTurn, "failed_shard_keeps_turn"),
-        (Fault::LeaseIsFixed, "lease_is_fixed"),
-        (Fault::EarlierDamageIgnored, "earlier_damage_ignored"),
-        (Fault::LeaderAsksNoOutsider, "leader_asks_no_outsider"),
-        (Fault::CopyDamagedTail, "copy_damaged_tail"),
-        (Fault::NoDetour, "no_detour"),
-        (Fault::RepairFromLaterEpoch, "repair_from_later_epoch"),
-        (Fault::WaitForProof, "wait_for_proof"),
-        (Fault::VoteBeforeLevel, "vote_before_level"),
-        (Fault::CloseAtBareBlocks, "close_at_bare_blocks"),
-        (Fault::WholeByLength, "whole_by_length"),
-        (Fault::LeftBehindIsAbsent, "left_behind_is_absent"),
-        (Fault::CopiesReuseEpoch, "copies_reuse_epoch"),
-        (Fault::ResumeNeedsLeader, "resume_needs_leader"),
-        (Fault::PackUncommitted, "pack_uncommitted"),
-        (Fault::PackUnchecked, "pack_unchecked"),
-        (Fault::SwapBeforeSync, "swap_before_sync"),
-        (Fault::SwapAfterFree, "swap_after_free"),
-        (Fault::SwapDuringRead, "swap_during_read"),
-        (Fault::WriteToPacked, "write_to_packed"),
-        (Fault::CountUnpacked, "count_unpacked"),
-        (Fault::CountFiles, "count_files"),
-        (Fault::TakeAnyBlankDisk, "take_any_blank_disk"),
-        (Fault::DeleteLastCopy, "delete_last_copy"),
-        (Fault::DeleteWithoutLeader, "delete_without_leader"),
-        (Fault::RecoverIgnoresDamage, "recover_ignores_damage"),
-        (Fault::OnlyVotersCount, "only_voters_count"),
-        (Fault::TrustOldCopy, "trust_old_copy"),
-        (Fault::DropUnkept, "drop_unkept"),
-        (Fault::CloseAtMissingFile, "close_at_missing_file"),
-        (Fault::TrimLargeSegment, "trim_large_segment"),
-        (Fault::SealDroppedBlocks, "seal_dropped_blocks"),
-        (Fault::LightWithoutReserve, "light_without_reserve"),
-        (Fault::FixedTimeouts, "fixed_timeouts"),
-        (Fault::WaitForTrim, "wait_for_trim"),
-        (Fault::PaceCountsPadding, "pace_counts_padding"),
-        (Fault::ScrubChasesAppends, "scrub_chases_appends"),
-        (Fault::StartMatchesAll, "start_matches_all"),
-        (Fault::ForgottenIsNew, "forgotten_is_new"),
-        (Fault::OutrunPacking, "outrun_packing"),
-        (Fault::ReuseLiveHeader, "reuse_live_header"),
-        (Fault::SearchBelowBase, "search_below_base"),
-        (Fault::ZeroPartOfPage, "zero_part_of_page"),
-        (Fault::ReuseOnlyWithLimit, "reuse_only_with_limit"),
-        (Fault::ZeroOnlyAtRoll, "zero_only_at_roll"),
-        (Fault::ZeroTwice, "zero_twice"),
-        (Fault::VouchBeforeCommit, "vouch_before_commit"),
-        (Fault::SkipWaitingAppends, "skip_waiting_appends"),
-        (Fault::SearchForNobody, "search_for_nobody"),
-        (Fault::RejoinTakesVote, "rejoin_takes_vote"),
-        (Fault::VouchAlone, "vouch_alone"),
-        (Fault::VouchDespiteDamage, "vouch_despite_damage"),
-        (Fault::DivergeOnlyWithSource, "diverge_only_with_source"),
-        (Fault::RejoinNeedsLeader, "rejoin_needs_leader"),
-        (Fault::DoubtBySetting, "doubt_by_setting"),
-        (Fault::ForgetDoubtUntold, "forget_doubt_untold"),
-        (Fault::JoinDuringSkip, "join_during_skip"),
-        (Fault::RepairAcrossBranches, "repair_across_branches"),
-        (Fault::FollowerAsksNoOutsider, "follower_asks_no_outsider"),
-        (Fault::DamageHidesFork, "damage_hides_fork"),
-        (Fault::CopyFromEmptyVoter, "copy_from_empty_voter"),
-        (Fault::RepairNeedsTwoCommits, "repair_needs_two_commits"),
-        (Fault::FormerPrimaryTrims, "former_primary_trims"),
-        (Fault::IgnoreTwinRoster, "ignore_twin_roster"),
-        (Fault::ReuseAhead, "reuse_ahead"),
-        (Fault::WriteUnderZeros, "write_under_zeros"),
-        (Fault::RecoverKeepsNumber, "recover_keeps_number"),
-        (Fault::AdoptsBeforeNewNumber, "adopts_before_new_number"),
-        (Fault::AdoptsTooMany, "adopts_too_many"),
-        (Fault::IgnoreRecovery, "ignore_recovery"),
-        (Fault::OrderBeforeCheck, "order_before_check"),
-        (Fault::OneVersion, "one_version"),
-        (Fault::RevokeDeletes, "revoke_deletes"),
-    ];
 }
 
 /// Whether `fault` is switched on.
@@ -681,19 +461,8 @@ pub fn active(fault: Fault) -> bool {
     static CHOSEN: OnceLock<Option<Fault>> = OnceLock::new();
     let chosen = CHOSEN.get_or_init(|| {
         let name = std::env::var("MILLRACE_FAULT").ok()?;
-        let mut all = Fault::ALL.iter().chain([&Fault::CONTROL]);
-        let found = all.find(|(_, known)| *known == name);
-        assert!(found.is_some(), "MILLRACE_FAULT={name} is no known fault");
-        found.map(|(fault, _)| *fault)
+        let fault = name.parse();
+        Some(fault.unwrap_or_else(|_| panic!("MILLRACE_FAULT={name} is no known fault")))
     });
-    *chosen == Some(fault) || OF_THREAD.get().contains(&fault)
-}
-
-thread_local! {
-    static OF_THREAD: core::cell::Cell<&'static [Fault]> = const { core::cell::Cell::new(&[]) };
-}
-
-/// Switches on these faults too, for the rest of this thread, if the build has faults.
-pub fn set_for_thread(faults: &'static [Fault]) {
-    OF_THREAD.set(faults);
+    *chosen == Some(fault)
 }
