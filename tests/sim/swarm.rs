@@ -119,7 +119,12 @@ fn swarm_of_stars() {
     if let Some(sum) = swarm(script, "swarm_of_stars", 1, 20) {
         let mut missing = sum.missing_among(&OF_STARS);
         // Too rare for so few seeds. Each has a scenario, and the long swarm requires them.
-        let rare = ["new_address", "blank_disk_in_pair", "restore_alone"];
+        let rare = [
+            "new_address",
+            "blank_disk_in_pair",
+            "restore_alone",
+            "change_after_promotion",
+        ];
         missing.retain(|kind| !rare.contains(kind));
         assert_none(&missing);
     }

@@ -67,7 +67,7 @@ pub const MOVES: [&str; 8] = [
 ];
 
 /// What a thorough run of stars must have seen.
-pub const OF_STARS: [&str; 14] = [
+pub const OF_STARS: [&str; 15] = [
     "switch",
     "forced",
     "forced_twice",
@@ -75,6 +75,7 @@ pub const OF_STARS: [&str; 14] = [
     "add_from_now",
     "add_from_start",
     "remove",
+    "change_after_promotion",
     "restore_secondary",
     "restore_alone",
     "diverged",

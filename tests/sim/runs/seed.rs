@@ -1,9 +1,10 @@
 //! What a seed draws, and the course of its run.
 //!
-//! A seed picks a set, a mesh or a star, then its features and its faults, each independently of
-//! the others. The faults strike while the operator resizes, switches, promotes and restores. Then
-//! they end, and the world must come to rest. `Wanted` fixes some of the draws, to spend a test's
-//! time on one feature. `checks/excuses.rs` lists the combinations that are never drawn.
+//! A seed picks a set, a mesh or a star, then its features and its faults. Two seeds in three have
+//! what `millrace init` gives a cluster: rosters, a pool, and files that are packed and prepared
+//! late. The faults strike while the operator resizes, switches, promotes and restores. Then they
+//! end, and the world must come to rest. `Wanted` fixes some of the draws, to spend a test's time
+//! on one feature. `checks/excuses.rs` lists the combinations that are never drawn.
 
 use super::report::Report;
 use crate::checks::excuses;
@@ -55,8 +56,6 @@ pub struct Wanted {
     pub has_cursors: Option<bool>,
     /// Whether a log is in the pool, with streams and groups.
     pub has_pool: Option<bool>,
-    /// Whether files are packed and prepared late. Otherwise all files are whole from the start.
-    pub saves_space: Option<bool>,
     /// See `set/old.rs`.
     pub is_old: Option<bool>,
     /// The faults go on until so many batches are acknowledged at `quorum`.
@@ -70,7 +69,6 @@ impl Wanted {
         is_resized: None,
         has_cursors: None,
         has_pool: None,
-        saves_space: None,
         is_old: None,
         least_acked: 0,
     };
@@ -88,7 +86,9 @@ impl Wanted {
 /// Runs one seed.
 pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut rng = Rng::new(seed);
-    let is_resized = wanted.is_resized.unwrap_or(rng.below(3) == 0);
+    let is_like_init =
+        rng.below(3) > 0 && ![wanted.is_resized, wanted.has_pool].contains(&Some(false));
+    let is_resized = wanted.is_resized.unwrap_or(is_like_init || seed % 4 == 3);
     let is_star = wanted
         .shape
         .map_or(rng.below(8) == 0, |it| it == Shape::Star);
@@ -109,7 +109,7 @@ pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> 
     };
     let members = wanted.members.unwrap_or(*rng.pick(usual));
     let mut options = Options::of_members(members, &mut rng);
-    if wanted.has_pool.unwrap_or(seed % 3 == 1)
+    if wanted.has_pool.unwrap_or(is_like_init || seed % 3 == 1)
         && !excuses::POOL_NEEDS.forbids(shape == Shape::Mesh)
     {
         while excuses::POOL_NEEDS.forbids(options.max_block_bytes < 16_384) {
@@ -119,7 +119,7 @@ pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> 
     }
     options.draw_cursors(wanted.has_cursors.unwrap_or(rng.flip()), &mut rng);
     // A separate stream keeps the other draws unchanged.
-    draw_files(&mut options, wanted, &mut Rng::new(!seed));
+    draw_files(&mut options, wanted, is_like_init, &mut Rng::new(!seed));
     options.mesh = shape == Shape::Mesh;
     options.electing &= !options.mesh;
     let note = format_args!("seed {seed}: {shape:?}, resized: {is_resized}");
@@ -146,8 +146,8 @@ pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> 
     it.finish()
 }
 
-fn draw_files(options: &mut Options, wanted: Wanted, rng: &mut Rng) {
-    if wanted.saves_space.unwrap_or(rng.below(4) > 0) {
+fn draw_files(options: &mut Options, wanted: Wanted, is_like_init: bool, rng: &mut Rng) {
+    if rng.below(4) > 0 || is_like_init {
         options.prepares_late = true;
         options.packs_from_us =
             *rng.pick(&[None, Some(1_000_000), Some(0), Some(0), Some(0), Some(0)]);
@@ -159,7 +159,7 @@ fn draw_files(options: &mut Options, wanted: Wanted, rng: &mut Rng) {
 
 fn resized_set(options: Options, mut rng: Rng, trace: Traced) -> Result<World, Verdict> {
     let least = if rng.flip() { 3 } else { 1 };
-    let first = *rng.pick(&[1, 2, 3, 3]);
+    let first = options.members.min(*rng.pick(&[1, 2, 3, 3, 5]));
     let mut world = World::resized(options, first.max(least), rng, trace)?;
     world.sites[0].least_copies = least;
     world.resizing_mut().draws = true;
@@ -184,7 +184,7 @@ fn star(
         let trim_bytes = &mut world.tune(site).retention.trim_bytes;
         *trim_bytes = trim_bytes.and_then(|it| *rng.pick(&[None, Some(it), Some(2 * it)]));
         if is_resized && (site == 0 || rng.below(4) > 0) {
-            world.found_resized(site, size.min(*rng.pick(&[1, 2, 3, 3, 3])));
+            world.found_resized(site, size.min(*rng.pick(&[1, 2, 3, 3, 3, 5])));
             world.sites[site].least_copies = world.tune(site).copies.unwrap_or(size);
         }
     }

@@ -92,15 +92,16 @@ fn larger_segments(seed: u64, trace: Traced) -> Result<Report, Verdict> {
             format!("the records below {} are gone", new.log_start_offset)
         })?;
         let [here, there] = [&new, &old].map(|it| it.size.record_bytes + it.size.bookkeeping_bytes);
-        if packs {
-            assert_eq!(here, there, "replicas count the same");
-            assert!(
-                world.sealed_bytes(LEADER) <= world.sealed_bytes(FIRST),
-                "no file grows"
-            );
+        let least = if packs {
+            there
         } else {
-            assert!((world.log_bytes() as u64..=there).contains(&here), "{here}");
-        }
+            world.log_bytes() as u64
+        };
+        ensure((least..=there).contains(&here), Name::TrimmedEarly, || {
+            format!("the leader counts {here} bytes against the limit, and a follower {there}")
+        })?;
+        let has_grown = world.sealed_bytes(LEADER) > world.sealed_bytes(FIRST);
+        assert!(!packs || !has_grown, "no file grows");
     }
     world.give_back_and_rest()
 }

@@ -5,6 +5,7 @@ use super::operator::Operator;
 use super::restore::Backup;
 use crate::checks::excuses;
 use crate::checks::verdict::Checked;
+use millrace::star::change::Order;
 
 pub fn change_the_star(it: &mut Operator) -> Checked {
     it.world.run_for(500_000)?;
@@ -126,9 +127,28 @@ fn change_primary(it: &mut Operator) -> Checked {
         .report
         .count(if is_forced { kind } else { "switch" }, 1);
     linger(it)?;
+    if it.world.rng.flip() {
+        change_before_reunion(it)?;
+    }
     it.world.net.heal(it.world.now_us);
     it.world.start_machines(it.world.machines_of(old))?;
     await_leaders(it)
+}
+
+/// The promoted cluster removes one of two secondaries, if it takes orders by now. So a cluster
+/// that has missed the promotion first hears of a later topology.
+fn change_before_reunion(it: &mut Operator) -> Checked {
+    it.pass(1_000_000)?;
+    let (mut rest, secondaries) = (it.members(), secondaries(it));
+    if let [gone, _] = secondaries[..] {
+        rest.retain(|site| *site != gone);
+        let taken = it.order(it.world.primary(), &Order::Apply(it.plan(&rest)))?;
+        it.world
+            .report
+            .count("change_after_promotion", taken.is_some().into());
+        it.pass(200_000)?;
+    }
+    Ok(())
 }
 
 fn await_copies(it: &mut Operator, sites: &[usize]) -> Checked {
