@@ -167,6 +167,7 @@ mod soak {
     use super::*;
 
     #[test]
+    #[ignore = "scripts/check long runs it"]
     fn a_refused_body_that_trickles_loses_its_connection_after_four_minutes() {
         let set = set_of_three("");
         let gateway = Gateway::start(&set);
