@@ -647,7 +647,8 @@ impl ReplicatedLog {
             Output::Truncating { blocks, records } => {
                 self.receiving.on_truncating(cx, blocks, records)
             }
-            Output::Kept { kept, had_room } => receiving::on_kept(cx, kept, had_room),
+            Output::Kept(kept) => receiving::on_kept(cx, kept),
+            Output::Skip { had_room } => receiving::on_skip(cx, had_room),
             Output::Truncated => {
                 // The durable end moved back: the replacement blocks are not durable yet.
                 self.appends.durable(cx.log.durable_end());

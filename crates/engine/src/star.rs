@@ -361,7 +361,7 @@ impl Star {
         self.sources.heard(self.now, connection);
         let mut result = Err(Code::WrongDirection);
         if self.is_intake(connection) && !replica.is_idle() {
-            let keeps_records = !self.standing.is_on_branch(replica.high_watermark(), log);
+            let keeps_records = !self.is_on_branch(replica, log);
             let may_reset = self.choice(replica, log).skips_to(body.log_start);
             let uncompared_end = Mirror::uncompared_end(body, replica, log);
             let place = match self.standing.fork_below(uncompared_end, log) {
@@ -410,7 +410,13 @@ impl Star {
             && !active(Fault::SkipKeepsNothing)
     }
 
-    /// Says whether those records found room.
+    /// Whether the log holds the last forced promotion, if there was one. Otherwise any of its
+    /// records may be the last copy of one that the old primary has acknowledged.
+    pub fn is_on_branch(&self, replica: &Replica, log: &dyn LogView) -> bool {
+        self.standing.is_on_branch(replica.high_watermark(), log)
+    }
+
+    /// Says whether the records before a gap found room.
     pub fn skip_found_room(&mut self, had_room: bool) {
         self.mirror.set_lacks_room((!had_room).then_some(self.now));
     }
@@ -650,7 +656,7 @@ impl Star {
             self.feeds.end(|_| true, Code::NoSource, &mut self.out);
             self.mirror.forget();
         }
-        if was_levelling && !self.standing.is_on_branch(replica.high_watermark(), log) {
+        if was_levelling && !self.is_on_branch(replica, log) {
             // The promoted cluster has committed the promotion without this replica, which may hold
             // extra blocks from the old primary. As a follower it would truncate them; as a mirror
             // it keeps them.
@@ -1083,14 +1089,9 @@ impl Star {
     }
 
     /// The highest log start of the primary's nodes, and of the nodes that pass its blocks on here.
-    /// It says nothing about the blocks that a forced promotion has left only on this side.
+    /// It counts only for a log that is known to match the primary's.
     pub fn trimmed_elsewhere(&self, replica: &Replica, log: &dyn LogView) -> Option<BlockNo> {
-        let fork = self.standing.fork_below(log.log_end(), log);
-        let may_differ = self.skip(replica, log) == Skip::Forbidden
-            && !self.is_sound(replica, log)
-            && !active(Fault::FormerPrimaryTrims);
-        let differs = self.mirror.diverged_at().or(fork).is_some();
-        if (differs || may_differ) && !active(Fault::DivergedMirrorTrims) {
+        if !self.is_sound(replica, log) && !active(Fault::DivergedMirrorTrims) {
             return None;
         }
         let branch = self.standing.version().branch();

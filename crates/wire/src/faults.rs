@@ -278,7 +278,7 @@ pub enum Fault {
     SkipWithoutRoom,
     /// Let a promoted mirror wait for a source that has no committed block.
     BehindWithoutBlock,
-    /// Let a diverged mirror trim to the primary's log start.
+    /// Let a mirror that may have diverged trim to the primary's log start.
     DivergedMirrorTrims,
     /// Keep the fetched records of a shard that is no longer read.
     QueueSurvivesRelease,
@@ -396,8 +396,12 @@ pub enum Fault {
     CopyFromEmptyVoter,
     /// A leader repairs a committed block only from a voter that knows of the commit.
     RepairNeedsTwoCommits,
-    /// A former primary trims as far as the new one has, before their logs were compared.
-    FormerPrimaryTrims,
+    /// A repair trusts a voter whose log was the best only because another had not caught up yet.
+    RepairFromStaleLog,
+    /// A promoted node resets its log, and keeps none of the old primary's records.
+    PromotionKeepsNothing,
+    /// A restart forgets that an election may have lost acknowledged records.
+    ForgetMark,
     /// A leader ignores a roster that has the same stamp as its own, but different nodes.
     IgnoreTwinRoster,
     /// A recovery ends once each log has a leader, even one that cannot commit.

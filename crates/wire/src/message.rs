@@ -126,9 +126,6 @@ messages! {
         "records left this replica, and are kept in salvaged/: a mirror skipped a gap, they lay \
          behind damage, or the leader may lack them",
         "`millrace status` names the folder, and the command that prints its records";
-    RecordsNotKept 97 Error
-        "records that the leader may lack left this replica, and found no room in salvaged/",
-        "keep more than a tenth of the disk free, and remove old folders from salvaged/";
     LogClosed 19 Error
         "the log is closed until restart",
         "see the fix in the line";

@@ -275,8 +275,9 @@ impl Ledger {
         self.kept.extend(abandoned);
     }
 
-    /// The world has damaged the last copy of a block that a promotion has left behind.
-    pub fn destroyed(&mut self, key: Key) {
+    /// No log needs to keep this block if a promotion leaves it behind: it is in `salvaged/`, or the
+    /// world has damaged its last copy.
+    pub fn settle(&mut self, key: Key) {
         self.kept.insert(key);
     }
 

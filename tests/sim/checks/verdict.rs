@@ -10,6 +10,8 @@ use core::fmt;
 pub enum Name {
     /// An acknowledged batch is not in the log, or not where its answer said.
     AckedLost,
+    /// A node has erased the last copy of a committed block.
+    LastCopyErased,
     /// A batch is in the log twice, or was answered twice.
     AckedTwice,
     /// Batches of one session are not in the order in which they were sent.
@@ -73,6 +75,7 @@ impl Name {
     pub fn text(self) -> &'static str {
         match self {
             Name::AckedLost => "acked_lost",
+            Name::LastCopyErased => "last_copy_erased",
             Name::AckedTwice => "acked_twice",
             Name::Reordered => "reordered",
             Name::RefusedAppended => "refused_appended",

@@ -143,7 +143,10 @@ impl Rig {
                 self.check_load_end(result);
             }
             Output::Found { .. } => panic!("nobody searches here"),
-            Output::Space { .. } | Output::Truncating { .. } | Output::Kept { .. } => {}
+            Output::Space { .. }
+            | Output::Truncating { .. }
+            | Output::Kept(_)
+            | Output::Skip { .. } => {}
             Output::Health(Health::Packed) => {}
             Output::Health(Health::Scrubbed(report))
                 if !self.model.may_rot && report.found == 0 => {}

@@ -177,8 +177,9 @@ fn a_set_of_five_waits_until_its_last_voter_returns_or_is_replaced() {
     runs(script, "five_wait", 4);
 }
 
-/// The other holder misses the election after a kill, or the whole wait after a reboot.
-fn late_voter(seed: u64, trace: Traced) -> Ran {
+/// The other holder misses the election after a kill, or the whole wait after a reboot. Returns
+/// the number and the CRC of the block that only it holds.
+fn miss_the_election(seed: u64, trace: Traced) -> Result<(World, (u64, u32)), Verdict> {
     let mut world = set(seed, true, trace)?;
     world.crash(&[SECOND]);
     let block = world.commit_blocks(1)?;
@@ -198,13 +199,10 @@ fn late_voter(seed: u64, trace: Traced) -> Ran {
     world.pump(FIRST)?;
     world.pump(SECOND)?;
     world.run_for(500_000)?;
-    if seed / 2 % 2 == 1 {
-        // The mark outlives the leader that made it.
-        let leader = world.leader();
-        world.stop_cleanly(leader)?;
-        world.start_node(leader)?;
-        world.must_elect()?;
-    }
+    Ok((world, (block, crc)))
+}
+
+fn come_late(mut world: World, (block, crc): (u64, u32)) -> Ran {
     world.start_node(LEADER)?;
     world.run_for(2_000_000)?;
     ensure(
@@ -217,7 +215,41 @@ fn late_voter(seed: u64, trace: Traced) -> Ran {
 
 #[test]
 fn a_late_voter_keeps_the_records_that_it_must_cut() {
-    runs_exactly(late_voter, "late_voter", scaled(4, 16));
+    let script = |seed, trace| {
+        let (mut world, block) = miss_the_election(seed, trace)?;
+        if seed / 2 % 2 == 1 {
+            // The mark outlives the leader that made it.
+            let leader = world.leader();
+            world.stop_cleanly(leader)?;
+            world.start_node(leader)?;
+            world.must_elect()?;
+        }
+        come_late(world, block)
+    };
+    runs_exactly(script, "late_voter", scaled(4, 16));
+}
+
+#[test]
+fn a_late_voter_keeps_its_records_on_a_disk_that_is_nearly_full() {
+    let script = |seed, trace| {
+        let (mut world, block) = miss_the_election(seed, trace)?;
+        world.nodes[LEADER].disk.options_mut().may_keep = false;
+        come_late(world, block)
+    };
+    runs(script, "late_voter_without_room", 4);
+}
+
+#[test]
+fn a_late_voter_keeps_its_records_after_all_others_have_restarted() {
+    let script = |seed, trace| {
+        let (mut world, block) = miss_the_election(seed, trace)?;
+        world.stop_cleanly(FIRST)?;
+        world.stop_cleanly(SECOND)?;
+        world.start_all(&[FIRST, SECOND])?;
+        world.must_elect()?;
+        come_late(world, block)
+    };
+    runs(script, "late_voter_after_restarts", 4);
 }
 
 #[test]

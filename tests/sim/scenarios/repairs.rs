@@ -11,7 +11,7 @@ use crate::set::options::Options;
 use crate::set::rot::Damage;
 use crate::set::world::World;
 use millrace::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT};
-use millrace::shard::Role;
+use millrace::shard::{Event, Role};
 use millrace::types::{BlockNo, Level};
 use millrace::wal::op::FileName;
 
@@ -91,6 +91,58 @@ fn a_leader_repairs_from_a_voter_that_has_not_heard_of_the_commit() {
         lose_all_proof(world, block)
     };
     runs(script, "unheard_commit", 4);
+}
+
+/// Of five voters, the first leader keeps blocks that were never committed, and a second node lags.
+/// Their links are paused. An emptied node votes with an empty log, and then catches up. So by the
+/// positions of these three, the stale log is the best.
+#[test]
+fn a_leader_takes_no_repair_from_a_voter_with_stale_blocks() {
+    let script = |seed, trace| {
+        let mut options = electing(seed, 5);
+        (options.producers, options.large_append) = (0, Chance::NEVER);
+        let mut world = super::doubts::idle(seed, options, trace)?;
+        let (stale, lagging, fork) = (LEADER, FIRST, world.nodes[LEADER].image.end());
+        world.cut_off(stale, true);
+        world.write_alone(|it| it.nodes[stale].image.end() > fork + 2)?;
+        world.crash(&[stale, lagging]);
+        world.must_elect()?;
+        world.commit_blocks(60)?;
+        world.run_for(1_500_000)?;
+
+        let leader = world.leader();
+        let emptied = if leader == 4 { 3 } else { 4 };
+        world.crash(&[2, 3, 4]);
+        world.net.heal(world.now_us);
+        world.blank_disk(emptied);
+        let promise = world.nodes[leader].promise();
+        world.start_all(&[leader, stale, lagging, emptied])?;
+        world.step_until("a vote", |it| {
+            let vote = it.nodes[stale].promise();
+            vote > promise && vote.is_some_and(|(_, to)| to == Some(it.nodes[leader].id))
+        })?;
+        // A pause counts only once the election is won, and must come before the first blocks.
+        for _ in 0..200 {
+            for peer in [stale, lagging] {
+                world.pause_link(leader, peer, true)?;
+                world.pause_link(peer, leader, true)?;
+            }
+            world.run_for(20)?;
+        }
+        world.step_until("a catch-up", |it| it.nodes[emptied].image.end() > fork + 60)?;
+        world.run_for(200_000)?;
+        let last = world.nodes[stale].image.chained(fork + 2);
+        assert!(last.is_some_and(|it| !world.nodes[leader].image.holds(it)));
+        world.damage_block(leader, Damage::Vanished, fork, 0);
+        world.deliver(leader, Event::Scrub { read: true })?;
+        world.run_for(1_000_000)?;
+        for peer in [stale, lagging] {
+            world.pause_link(leader, peer, false)?;
+            world.pause_link(peer, leader, false)?;
+        }
+        world.rests()
+    };
+    runs(script, "stale_witness", 4);
 }
 
 /// The crash comes before the checkpoint has recorded any block of that file.

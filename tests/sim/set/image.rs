@@ -99,6 +99,12 @@ impl Image {
         self.blocks.get(&block).map(|placed| placed.place)
     }
 
+    /// Whether a block begins at or after this position, in the file whose first block is `base`.
+    pub fn has_blocks_from(&self, base: u64, position: u64) -> bool {
+        let mut later = self.places.range((base, position)..=(base, u64::MAX));
+        later.next().is_some()
+    }
+
     /// Whether the chain contains this exact block, and so all before it. True for trimmed blocks.
     pub fn holds(&self, facts: &BlockFacts) -> bool {
         let mine = self.chained(facts.block);

@@ -20,6 +20,7 @@ pub mod sites;
 pub mod tenants;
 pub mod world;
 
+mod erasures;
 mod late_requests;
 mod old;
 mod salvaged;

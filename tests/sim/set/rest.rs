@@ -287,7 +287,7 @@ impl World {
             let is_last = !self.checker.is_in(branch, key)
                 && !copies.any(|it| it.header_crc == facts.header_crc);
             if excuses::LAST_COPY_DAMAGED.covers(is_last) {
-                self.checker.destroyed(key);
+                self.checker.settle(key);
             }
         }
     }

@@ -1,6 +1,7 @@
 //! The records that nodes keep in `salvaged/`, and the check that a mirror skips no gap without.
 
 use super::world::World;
+use crate::checks::ledger::Key;
 use crate::checks::verdict::{Checked, Name, ensure};
 use millrace::shard::{Kept, Role};
 use millrace::wire::body::Body;
@@ -16,6 +17,7 @@ impl World {
                 && facts.end_offset <= kept.end.0
             {
                 at.salvaged.insert((facts.block, facts.header_crc));
+                self.checker.settle(Key::of(at.shard, &facts));
             }
         }
         if self.process(node).shard.role() == Role::Mirror {

@@ -14,7 +14,7 @@ use super::options::Options;
 use super::sites::Site;
 use super::world_star::VIEW_US;
 use crate::checks::facts::BatchId;
-use crate::checks::ledger::Ledger;
+use crate::checks::ledger::{Key, Ledger};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::network::{NetEvent, Network};
 use crate::parts::rng::Rng;
@@ -27,7 +27,7 @@ use millrace::wire::batch::ClientHalf;
 use millrace::wire::body::{Body, Channel};
 use millrace::wire::capability::Capabilities;
 use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 /// Interval between checks of the control connections.
@@ -57,6 +57,8 @@ pub struct World {
     pub moves: Vec<u16>,
     /// How often a set outside a star was restored. Each restore begins a branch.
     pub restores: u32,
+    /// The blocks that retention has given up, and in which sites.
+    pub trimmed: BTreeMap<Key, BTreeSet<usize>>,
     /// The nodes.
     pub nodes: Vec<Node>,
     /// The clients.
@@ -234,6 +236,7 @@ impl World {
             },
             moves: vec![0; count / options.shards],
             restores: 0,
+            trimmed: BTreeMap::new(),
             sites,
             agenda: BTreeMap::new(),
             agenda_next: 0,

@@ -354,6 +354,7 @@ impl World {
             (_, result) => result.is_ok(),
         };
         let end = self.nodes[node].image.end();
+        let at_risk = self.nodes[node].blocks_at_risk(&op);
         if matches!(op, DiskOp::Write { file, .. } if file == CHECKPOINT_FILE) {
             self.process(node).has_failed_save = !whole;
         }
@@ -384,6 +385,7 @@ impl World {
             at.rot.keep_within(&at.disk);
             at.image = Image::scan(&at.disk, &at.rot);
         }
+        self.check_erasure(node, &at_risk)?;
         let at = &mut self.nodes[node];
         if at.image.end() < end {
             at.harm.truncated(at.image.end());
@@ -479,6 +481,7 @@ impl World {
         memory_held(node, held, bound, "in the middle of a run")?;
         self.nodes[node].watch_retention(self.now_us, &status)?;
         self.count_age(node, &status);
+        self.note_trim(node, &status);
         let (start, end) = (status.log_start, status.log_end);
         ensure(start <= end, Name::ReadWrong, || {
             format!("the status of node {node} has a log from block {start} to {end}")

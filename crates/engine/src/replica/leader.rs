@@ -935,7 +935,12 @@ impl Leader {
         let is_current = log.first_of_epoch(self.epoch()) >= Some(committed);
         let is_witness = |it: &&Member| {
             let has_promised = it.stage() == Stage::Promised && it.counts(self.epoch());
-            has_promised && config.is_voter(it.id()) && it.tail().doubt.is_none()
+            // An ack may have made the member whole since, but has not renewed its position.
+            let was_whole = |at: &Position| at.history == ReplicaHistory::Whole;
+            has_promised
+                && config.is_voter(it.id())
+                && it.tail().doubt.is_none()
+                && (it.position().is_some_and(was_whole) || active(Fault::RepairFromStaleLog))
         };
         let mut witnesses = self.members.iter().filter(is_witness);
         let end = |it: &Member| it.position().map(|at| (at.last_epoch, at.next));

@@ -7,6 +7,7 @@ use super::election::doubts::TailReport;
 use super::election::{Election, Heard};
 use super::roster::Rosters;
 use super::{Config, Output, Promise, SaveToken, StarTerms};
+use crate::faults::{Fault, active};
 use crate::trouble::{EpochWait, Trouble};
 use millrace_wire::body::{Body, CreditLimits, Nack, ReplicaHistory};
 use millrace_wire::code::Code;
@@ -68,6 +69,10 @@ impl State {
         self.started = true;
         self.promise = promise;
         self.high_watermark = high_watermark;
+        // Marks are not saved, so any election before this start may have made one.
+        if !active(Fault::ForgetMark) {
+            self.mark(promise.epoch);
+        }
         self.election.start(self.now, promise, &self.config);
     }
 

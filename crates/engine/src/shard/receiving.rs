@@ -53,8 +53,15 @@ impl Receiving {
             && !cx.star.uses(connection)
         {
             announce_reset(cx, start);
+            let is_on_branch = cx.star.is_on_branch(&cx.replica, &View(&cx.log));
+            let first = if is_on_branch {
+                start.block
+            } else {
+                BlockNo(0)
+            };
+            let keeps = may_be_last_copy(cx, first);
             cx.log.reset(start);
-            keep_if_marked(cx, start.block);
+            cx.log.keep_truncated(keeps.then_some(first));
         }
         let Some((buffer, _)) = payload else {
             return;
@@ -77,8 +84,8 @@ impl Receiving {
                     "they conflict with epoch {}",
                     cx.replica.epoch().max(headers[0].epoch)
                 );
-                self.truncate(cx, from, reason);
-                keep_if_marked(cx, from);
+                let keeps = may_be_last_copy(cx, from);
+                self.truncate(cx, from, reason, keeps);
             }
             Verdict::Reset { start } if cx.star.uses(connection) => {
                 let keeps = cx.star.keeps_skipped(&cx.replica, &View(&cx.log));
@@ -94,11 +101,8 @@ impl Receiving {
 
     /// Truncates the log at a damaged block that is not known to be committed.
     pub fn drop_damaged(&mut self, cx: &mut Context, from: BlockNo) {
-        let was_truncating = cx.log.is_truncating();
-        self.truncate(cx, from, UNREPAIRABLE.to_owned());
-        if !was_truncating && !faults::active(Fault::DropUnkept) {
-            keep_if_marked(cx, from);
-        }
+        let keeps = may_be_last_copy(cx, from) && !faults::active(Fault::DropUnkept);
+        self.truncate(cx, from, UNREPAIRABLE.to_owned(), keeps);
     }
 
     /// Moves a damaged block and all later ones to `salvaged/`, as an operator has ordered.
@@ -108,10 +112,11 @@ impl Receiving {
     }
 
     /// Starts a truncation, unless one is under way.
-    fn truncate(&mut self, cx: &mut Context, from: BlockNo, reason: String) {
+    fn truncate(&mut self, cx: &mut Context, from: BlockNo, reason: String, keeps: bool) {
         if !cx.log.is_truncating() {
             self.truncation_reason = reason;
             cx.log.truncate(from);
+            cx.log.keep_truncated(keeps.then_some(from));
         }
     }
 
@@ -127,38 +132,31 @@ impl Receiving {
     }
 }
 
-/// Keeps the records from `from` on if an election may have lost them (`election/gathering.rs`).
-fn keep_if_marked(cx: &mut Context, from: BlockNo) {
-    if cx
-        .log
-        .epoch_of(from)
-        .is_some_and(|it| it < cx.replica.marked_epoch())
-    {
-        cx.log.keep_truncated();
-    }
+/// Whether the records from `from` on may have been acknowledged, although the leader lacks them.
+/// They then go to `salvaged/`, whatever removes them.
+///
+/// An election may have lost them (`election/gathering.rs`), and a mirror is not told of that. Or a
+/// forced promotion has left them behind.
+fn may_be_last_copy(cx: &Context, from: BlockNo) -> bool {
+    let epoch = cx.log.epoch_of(from);
+    epoch.is_some_and(|it| it < cx.replica.marked_epoch())
+        || cx.star.is_mirror()
+        || !cx.star.is_on_branch(&cx.replica, &View(&cx.log))
+            && !faults::active(Fault::PromotionKeepsNothing)
 }
 
-/// Tells operators, and a mirror that waits to skip, what became of records that were to be kept.
-pub(super) fn on_kept(cx: &mut Context, Kept { from, end, .. }: Kept, had_room: bool) {
-    if cx.star.is_mirror() {
-        cx.star.skip_found_room(had_room);
-        if !had_room {
-            return;
-        }
+/// Tells operators of records that are now in `salvaged/`.
+pub(super) fn on_kept(cx: &mut Context, Kept { from, end, .. }: Kept) {
+    let text = format!("offsets {from} up to {end} leave this log, and are kept in salvaged/");
+    cx.notice(Message::RecordsKept, text);
+}
+
+/// Tells a mirror whether its skip takes place.
+pub(super) fn on_skip(cx: &mut Context, had_room: bool) {
+    cx.star.skip_found_room(had_room);
+    if had_room {
         count_reset(cx);
     }
-    if from >= end {
-        return;
-    }
-    let (message, place) = if had_room {
-        (Message::RecordsKept, "are kept")
-    } else {
-        (Message::RecordsNotKept, "find no room")
-    };
-    cx.notice(
-        message,
-        format!("offsets {from} up to {end} leave this log, and {place} in salvaged/"),
-    );
 }
 
 fn count_reset(cx: &mut Context) {

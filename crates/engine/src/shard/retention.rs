@@ -21,7 +21,8 @@
 //! - A mirror skips a gap. That needs a source that has committed later blocks; the old records are
 //!   kept unless their stream has removed them.
 //! - A follower truncates. That needs blocks of a leader with a majority's durable votes; never
-//!   what the follower knows to be committed.
+//!   what the follower knows to be committed. It keeps what may have been acknowledged all the same
+//!   (`receiving.rs`).
 //! - A leader truncates a damaged block. That needs enough voters that lack the block, so it cannot
 //!   be committed.
 //! - A fixed leader truncates a damaged block whose copy it cannot verify. That needs enough other

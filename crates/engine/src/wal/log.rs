@@ -1063,7 +1063,7 @@ impl Log {
     }
 
     /// As mirror: resets the log, and continues it with the block at the start of `buffer`, which
-    /// the log takes. With `keeps`, the old records go to `salvaged/` first; see [`Output::Kept`].
+    /// the log takes. With `keeps`, the old records go to `salvaged/` first; see [`Output::Skip`].
     pub fn skip(
         &mut self,
         start: LogStart,
@@ -1098,10 +1098,11 @@ impl Log {
         )));
     }
 
-    /// Lets the truncation or reset that has just begun link what it erases into `salvaged/`.
-    pub fn keep_truncated(&mut self) {
-        if let Job::Truncate(truncation) = &mut self.job {
-            truncation.keep_suffix();
+    /// Lets the truncation or reset that has just begun link the blocks from `first` on into
+    /// `salvaged/`.
+    pub fn keep_truncated(&mut self, first: Option<BlockNo>) {
+        if let (Job::Truncate(truncation), Some(first)) = (&mut self.job, first) {
+            truncation.keep_from(first);
         }
     }
 

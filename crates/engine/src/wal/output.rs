@@ -324,11 +324,10 @@ pub enum Output {
         /// The offsets of the records in those blocks.
         records: Range<Offset>,
     },
-    /// Records that are about to leave the log are in `salvaged/`, or found no room there. Without
-    /// room, a skip does not take place.
-    Kept {
-        /// The records.
-        kept: Kept,
+    /// Records that are about to leave the log are in `salvaged/`.
+    Kept(Kept),
+    /// A skip has tried to keep the old records. Without room for them, it does not take place.
+    Skip {
         /// Whether they are in `salvaged/`.
         had_room: bool,
     },

@@ -115,7 +115,8 @@ impl Rig {
             | Output::Saved(_)
             | Output::Truncating { .. }
             | Output::Truncated
-            | Output::Kept { .. }
+            | Output::Kept(_)
+            | Output::Skip { .. }
             | Output::Found { .. }
             | Output::Stopped => {}
         }

@@ -280,3 +280,52 @@ fn a_mirror_joins_its_set_only_with_a_committed_block() {
     };
     runs(script, "join_during_skip", 2);
 }
+
+/// B's first machine is the last holder of records that A has trimmed. It has no room to skip its
+/// gap as a mirror. Then it leads shard 0 and follows in shard 1.
+#[test]
+fn a_promoted_node_keeps_the_records_before_its_gap() {
+    let script = |seed, trace| {
+        let mut it = trimming(&[1, 2], &[A], seed, trace)?;
+        it.world.crash_machines(2..3, false);
+        it.pass(SECOND / 2)?;
+        it.world.crash_machines(1..2, false);
+        overtake(&mut it, 1)?;
+        it.world.start_machines(2..3)?;
+        await_progress(&mut it, &Vec::from_iter(logs_of(2..3)))?;
+        it.world.crash_machines(0..1, false);
+        for log in logs_of(1..2) {
+            it.world.nodes[log].disk.options_mut().may_keep = false;
+        }
+        it.world.start_machines(1..2)?;
+        it.force(B)?;
+        it.await_acks(B)?;
+        it.finish()
+    };
+    runs(script, "promoted_with_gap", 4);
+}
+
+/// Only A's first machine has the records that were never mirrored. The second one has B's log.
+#[test]
+fn a_former_primary_that_is_promoted_again_keeps_its_own_records() {
+    let script = |seed, trace| {
+        let mut it = trimming(&[2, 1], &[B], seed, trace)?;
+        it.world.isolate_site(A, true);
+        it.pass(SECOND / 2)?;
+        it.world.crash_machines(0..2, false);
+        it.force(B)?;
+        overtake(&mut it, 0)?;
+        it.world.replace(1, false);
+        logs_of(1..2).for_each(|log| it.world.nodes[log].joins = true);
+        it.world.net.heal(it.world.now_us);
+        it.world.start_machines(1..2)?;
+        await_progress(&mut it, &Vec::from_iter(logs_of(1..2)))?;
+        it.world.start_machines(0..1)?;
+        it.pass(SECOND)?;
+        it.world.crash_machines(2..3, false);
+        it.force(A)?;
+        it.await_acks(A)?;
+        it.finish()
+    };
+    runs(script, "promoted_again", 4);
+}

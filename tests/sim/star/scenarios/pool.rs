@@ -269,6 +269,40 @@ fn a_former_primary_follows_no_trim_of_the_new_one() {
     runs(script, "former_primary_trims", 2);
 }
 
+/// C has more of A's blocks than B, and A's disk is lost. C's log ends before the change of the
+/// topology that follows the promotion. C has no room to skip its gap.
+#[test]
+fn a_secondary_that_was_ahead_follows_no_trim_of_the_new_primary() {
+    let script = |seed, trace| {
+        let mut it = with_pool(&[1, 1, 1], seed, trace);
+        it.world.options.leaves_pool_free = true;
+        let mut it = found(it)?;
+        let keeps_3_s = TrimLimits {
+            bytes: None,
+            age_s: Some(3),
+        };
+        it.world.order_tag(1, limited(1, keeps_3_s))?;
+        it.pass(SECOND / 2)?;
+        it.world.crash_machines(1..2, false);
+        it.pass(2 * SECOND)?;
+        it.world.crash_machines(2..3, false);
+        it.world.crash_machines(0..1, false);
+        it.world.start_machines(1..2)?;
+        it.force(B)?;
+        it.world.replace(0, false);
+        (0..2).for_each(|log| it.world.nodes[log].joins = true);
+        leave_behind(&mut it, 5)?;
+        it.apply(&[B, C])?;
+        it.world.net.heal(it.world.now_us);
+        it.world.nodes[5].disk.options_mut().may_keep = false;
+        it.world.start_machines(2..3)?;
+        it.pass(4 * SECOND)?;
+        it.world.nodes[5].disk.options_mut().may_keep = true;
+        it.finish()
+    };
+    runs(script, "secondary_ahead_trims", 2);
+}
+
 /// Shard 0 has saved the star's first topology, and the pool's log has not. So that log starts as
 /// a mirror. It has lost blocks that the third node never had.
 #[test]

@@ -5,7 +5,8 @@
 //! voters, and lets a better log go first. Both waits end, so a sick node cannot stall the set.
 //!
 //! A winner that goes on without such a holder *marks* its epoch. Followers learn the mark, and
-//! keep the records of earlier epochs that they must truncate: those may have been acknowledged.
+//! keep the records of earlier epochs that they must truncate: those may have been acknowledged. A
+//! replica that starts takes its last epoch as marked.
 
 use crate::faults::{Fault, active};
 use crate::replica::leader::member::Member;

@@ -53,10 +53,8 @@ enum Stage {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Keeping {
     Nothing,
-    /// The erased suffix, if there is room.
-    Suffix,
-    /// The erased suffix, in any case.
-    LastCopy,
+    /// The blocks from this one on, in any case: they may be the last copy.
+    From(BlockNo),
     /// The whole log. Without room, nothing changes.
     All,
 }
@@ -108,9 +106,9 @@ impl Truncation {
         }
     }
 
-    pub(crate) fn keep_suffix(&mut self) {
+    pub(crate) fn keep_from(&mut self, first: BlockNo) {
         assert!(self.waits(), "nothing is erased yet");
-        self.keeping = Keeping::Suffix;
+        self.keeping = Keeping::From(first);
     }
 
     /// Whether the blocks may stay for lack of room in `salvaged/`.
@@ -135,7 +133,7 @@ impl Truncation {
         files.forget_commits(BlockNo(0));
         Truncation {
             keeping: if keeps {
-                Keeping::LastCopy
+                Keeping::From(BlockNo(0))
             } else {
                 Keeping::Nothing
             },
@@ -147,7 +145,7 @@ impl Truncation {
     pub(crate) fn cut(from: BlockNo, files: &mut Files) -> Self {
         files.forget_commits(from);
         Truncation {
-            keeping: Keeping::LastCopy,
+            keeping: Keeping::From(from),
             ..Truncation::new(from, None, files)
         }
     }
@@ -201,12 +199,14 @@ impl Truncation {
                 }
                 Stage::Drain => self.drain(files)?,
                 &mut Stage::Keep(kept, had_room) => {
-                    files.disk.say(Output::Kept { kept, had_room });
-                    if self.keeping == Keeping::All
-                        && !had_room
-                        && !faults::active(Fault::SkipWithoutRoom)
-                    {
-                        return Some(Err(Obstacle::NoRoom));
+                    if self.keeping == Keeping::All {
+                        files.disk.say(Output::Skip { had_room });
+                        if !had_room && !faults::active(Fault::SkipWithoutRoom) {
+                            return Some(Err(Obstacle::NoRoom));
+                        }
+                    }
+                    if kept.from < kept.end {
+                        files.disk.say(Output::Kept(kept));
                     }
                     if self.is_deletion() {
                         self.keeping = Keeping::Nothing;
@@ -267,7 +267,7 @@ impl Truncation {
             return Some(Stage::Search(self.search(files)));
         };
         if kept.from < kept.end {
-            let is_forced = self.keeping == Keeping::LastCopy;
+            let is_forced = self.keeping != Keeping::All;
             files
                 .steps
                 .push(Work::Keep, [Step::Keep { kept, is_forced }]);
@@ -278,7 +278,7 @@ impl Truncation {
     fn records_to_keep(&self, files: &Files) -> Option<Kept> {
         let first = match self.keeping {
             Keeping::Nothing => return None,
-            Keeping::Suffix | Keeping::LastCopy => self.from.max(files.index.start().block),
+            Keeping::From(first) => first.max(files.index.start().block),
             Keeping::All => files.index.start().block,
         };
         let segment = files.segments.of(first)?.header;

@@ -5,8 +5,8 @@
 //!
 //! 1. A fetched block matches a CRC known locally (from memory, the next segment's header or an
 //!    intact block header). The CRC chain proves the fetched blocks up to it, so they are written.
-//! 2. A fetched block contradicts such a CRC, or has a later epoch than this log's last block:
-//!    nothing is written.
+//! 2. A fetched block contradicts such a CRC or a known epoch, or has a later epoch than this log's
+//!    last block: nothing is written.
 //! 3. No CRC is known: the damage reaches past the fetched blocks. Write those that are surely
 //!    committed on both members, and those with the locally known epoch, since epoch and number
 //!    identify a block.
@@ -36,7 +36,9 @@ pub(crate) fn proven(
         // After a forced promotion, two members may have committed different blocks.
         let is_later =
             header.epoch > files.index.tail().epoch && !active(Fault::RepairFromLaterEpoch);
+        let epoch = files.index.epoch_of(header.block);
         if is_later
+            || epoch.is_some_and(|it| it != header.epoch) && !active(Fault::RepairFromStaleLog)
             || !walk.tail.continued_by(header)
             || known.is_some_and(|crc| crc != header.header_crc)
         {
