@@ -592,7 +592,7 @@ fn a_switch_waits_until_every_node_has_rejoined() {
     });
     fails(
         b.command("star switch 1 --yes"),
-        &["its node 1 could not vote", "star rejoin"],
+        &["its node 1 would hold no copy", "star rejoin"],
     );
     // Node 1 has learnt of the promotion, so it needs no word from the others to vote.
     a.stop_all();

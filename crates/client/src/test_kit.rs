@@ -9,7 +9,8 @@ use super::{Action, Event, Session};
 use bytes::Bytes;
 use millrace_wire::batch::{self, ClientHalf, Kind, LeaderHalf};
 use millrace_wire::body::{
-    AppendOk, Body, Error, FindOk, MetadataOk, NodeAddress, PROTOCOL, Read, ReadOk, StarOk,
+    AppendOk, Body, CONFIRMED, Error, FindOk, MetadataOk, NodeAddress, PROTOCOL, Read, ReadOk,
+    StarOk,
 };
 use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
@@ -200,6 +201,8 @@ pub(super) struct World {
     pub(super) is_opening: bool,
     /// A site whose nodes answer nothing.
     pub(super) hung_site: Option<usize>,
+    /// A secondary that lacks every reader's last batch.
+    pub(super) lagging_site: Option<usize>,
     /// The site that got the last request about a log.
     pub(super) last_site: usize,
     /// If set, nodes are too old for `Star`. Counts their refusals.
@@ -265,6 +268,7 @@ impl World {
             finalized: Default::default(),
             is_opening: false,
             hung_site: None,
+            lagging_site: None,
             last_site: 0,
             unsupported: None,
             links: BTreeMap::new(),
@@ -541,6 +545,12 @@ impl World {
                 }
                 Err((code, detail)) => refuse(code, detail, 0),
             },
+            Body::Read(read) if self.lagging_site == Some(site) => {
+                match self.other_primary(site).filter(|_| read.level == CONFIRMED) {
+                    Some(primary) => refuse(Code::NotPrimary, primary.0.into(), 0),
+                    None => refuse(Code::NotReady, 0, 0),
+                }
+            }
             Body::Read(read) => match self.logs[shard].read(read) {
                 Ok((ok, payload)) => (ok.into(), payload),
                 Err((code, one, two)) => refuse(code, one, two),

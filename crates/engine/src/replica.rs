@@ -30,6 +30,7 @@ mod view;
 
 pub use crate::link::credit::Account;
 pub use crate::link::{LinkView, Pulses, Refused, SendRun};
+pub(crate) use config::slot_of;
 pub use config::{Config, StarTerms};
 pub use election::doubts::DoubtView;
 pub use election::fresh_epoch::fresh_epoch;
@@ -785,10 +786,12 @@ impl Replica {
         }
     }
 
-    /// Candidates of this reign learn that the replica has no history, as if its disk were new. So
-    /// they do not wait for it to settle a doubt.
+    /// Makes the replica a witness in this reign; see `election/promises.rs`.
     pub fn set_missed_reign(&mut self, reign: Option<Version>) {
-        self.follower.missed_reign = reign;
+        let before = core::mem::replace(&mut self.state.missed_reign, reign);
+        if before.is_some() && before != reign {
+            self.follower.make_candidates_ask_again(&mut self.state);
+        }
     }
 
     /// Whether the replica takes part in its set.

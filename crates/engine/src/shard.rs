@@ -511,6 +511,7 @@ impl ReplicatedLog {
     /// Passes outputs between the WAL and the replica until both are idle. Sealing happens here
     /// and not per append, so the appends of one round of events share a block.
     fn pump(&mut self, now: Time, buffers: &mut dyn Buffers) {
+        self.cx.log.advance_time(now);
         let is_routine = loop {
             let repeat = self.run_parts(now, buffers);
             let is_routine = self.is_routine();

@@ -30,7 +30,7 @@ pub use output::{Config, MirrorState, MirrorView, NodeView, Output, Peer, Seat, 
 use crate::faults::{Fault, active};
 use crate::link::{LinkView, Refused};
 use crate::replica::admit::Place;
-use crate::replica::{self, Damaged, LogView, Replica, Role, Verdict};
+use crate::replica::{self, Damaged, LogView, Replica, Role, Verdict, slot_of};
 use crate::trouble::{MirrorCause, Trouble};
 use change::{Order, OrderError};
 use choice::Choice;
@@ -546,7 +546,7 @@ impl Star {
         match &self.part {
             Part::Mirror(_) => {
                 assert!(!self.standing.is_member(), "the state follows the standing");
-                assert!(!replica.is_member(), "a mirror neither votes nor leads");
+                assert!(!replica.is_member(), "a mirror neither follows nor leads");
             }
             Part::Member(_) => {
                 assert!(self.standing.is_member(), "the state follows the standing");
@@ -750,18 +750,16 @@ impl Star {
     /// Whether a majority of the nodes in each other cluster has reported. If a promotion took
     /// effect in one of those clusters, at least one node of that majority knows of it.
     fn have_all_reported(&self) -> bool {
-        let has_reported = |cluster: &Cluster| {
-            let seen = self
-                .sources
-                .seen()
-                .filter(|it| it.peer.cluster == cluster.id);
-            2 * seen.count() > cluster.nodes.len()
-        };
-        self.standing.known().is_some() && self.others().all(has_reported)
+        self.standing.known().is_some() && self.others().all(|it| self.has_reported(it))
+    }
+
+    fn has_reported(&self, cluster: &Cluster) -> bool {
+        let seen = self.sources.seen();
+        2 * seen.filter(|it| it.peer.cluster == cluster.id).count() > cluster.nodes.len()
     }
 
     fn advance_mirror(&mut self, replica: &mut Replica, log: &dyn LogView) {
-        assert!(!replica.is_member(), "a mirror neither votes nor leads");
+        assert!(!replica.is_member(), "a mirror neither follows nor leads");
         // A log without a topology may be a mirror only until shard 0 tells it its role.
         let is_told = self.standing.known().is_some() || active(Fault::ForgetDoubtUntold);
         if is_told && !self.standing.is_primary() {
@@ -1081,6 +1079,19 @@ impl Star {
         } else {
             None
         }
+    }
+
+    /// Whether an epoch above this leader's is one that a forced promotion has left behind. While
+    /// its cluster is silent, it may as well belong to a later promotion.
+    pub fn has_outlived(&self, epoch: Epoch, log: &dyn LogView) -> bool {
+        let Some(known) = self.standing.known().filter(|it| it.version.branch() > 0) else {
+            return false;
+        };
+        let is_settled = match known.clusters.iter().find(|it| it.slot == slot_of(epoch.0)) {
+            Some(it) => it.id == self.config.cluster || it.removed || self.has_reported(it),
+            None => self.have_all_reported(),
+        };
+        is_settled && self.refuses_appends(log).is_none() && !active(Fault::LoserIsAhead)
     }
 
     /// The oldest block that retention should keep for the mirrors that this log feeds.

@@ -330,8 +330,10 @@ pub enum Fault {
     CloseAtBareBlocks,
     /// Regain a lost history with a log that is long enough, but not the leader's.
     WholeByLength,
-    /// Let a doubt wait for a node that a forced promotion has left behind.
+    /// Give no vote to a node that its cluster's forced promotion has left behind.
     LeftBehindIsAbsent,
+    /// Let a reader of the loser of two promotions wait until the winner reaches its epoch.
+    LoserIsAhead,
     /// Skip no epochs if only the copies of a restored node elect a leader.
     CopiesReuseEpoch,
     /// Ignore a resume that names a former leader.

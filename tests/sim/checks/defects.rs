@@ -10,10 +10,4 @@ rules! {
     LAST_BATCH_TRIMMED = "concepts/guarantees.md":
         "A reader that stands exactly at the log's start may not be told that its last batch was \
          truncated";
-    /// At rest, such a reader starts again.
-    READER_OF_THE_LOSER = "concepts/guarantees.md":
-        "a reader of the loser's own records may get a timeout instead of `Truncated`";
-    /// With damage to a second node, the run ends and is counted.
-    LEFT_BEHIND = "concepts/guarantees.md":
-        "A node of a promoted cluster that needs `star rejoin` does not vote";
 }

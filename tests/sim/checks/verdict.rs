@@ -61,9 +61,6 @@ pub enum Name {
     /// A committed block is lost, or a set waits, in a way that the manual excuses (`harm.rs`). The
     /// run ends here, and is counted.
     Undecidable,
-    /// A promoted cluster has no majority: one node has a gap, and another a damaged disk. The run
-    /// ends here, and is counted.
-    LeftBehind,
     /// A required event missed its deadline.
     Stuck,
     /// An assertion of the code under test failed.
@@ -100,7 +97,6 @@ impl Name {
             Name::RosterBroken => "roster_broken",
             Name::VoterDeleted => "voter_deleted",
             Name::Undecidable => "undecidable",
-            Name::LeftBehind => "left_behind",
             Name::Stuck => "stuck",
             Name::Panic => "panic",
         }

@@ -23,6 +23,7 @@ use millrace::types::{BlockNo, FileId, Ticket};
 use millrace::wal::op::{
     CHECKPOINT_FILE, COLD, DiskError, DiskOp, DiskResult, FileEntry, FileName, Kept, REUSED,
 };
+use millrace::wire::block;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
@@ -191,6 +192,21 @@ impl Disk {
     /// Operations in flight, oldest first.
     pub fn in_flight(&self) -> impl ExactSizeIterator<Item = &DiskOp> {
         self.in_flight.iter().map(|entry| &entry.op)
+    }
+
+    /// How many blocks the writes in flight carry.
+    pub fn blocks_in_flight(&self) -> u64 {
+        let blocks = |mut bytes: &[u8]| {
+            let mut count = 0;
+            while !bytes.is_empty() {
+                let header = block::read_header(bytes).ok();
+                count += u64::from(header.is_some());
+                let len = header.map_or(DISK_ALIGNMENT, |it| it.padded_len());
+                bytes = bytes.get(len..).unwrap_or_default();
+            }
+            count
+        };
+        self.in_flight.iter().map(|it| blocks(&it.bytes)).sum()
     }
 
     /// Lets `writes` more segment writes pass, then applies `fault` to the next one.

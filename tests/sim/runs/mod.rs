@@ -10,7 +10,7 @@ pub mod report;
 pub mod seed;
 pub mod trace;
 
-use self::report::{LEFT_BEHIND, Report, UNDECIDABLE};
+use self::report::{Report, UNDECIDABLE};
 use self::trace::Trace;
 use crate::checks::rule;
 use crate::checks::verdict::{Name, Verdict};
@@ -82,13 +82,11 @@ pub fn run(
         })
     });
     let mut result = result.or_else(|verdict| {
-        let ending = match verdict.name {
-            Name::Undecidable => UNDECIDABLE,
-            Name::LeftBehind => LEFT_BEHIND,
-            _ => return Err(verdict),
-        };
+        if verdict.name != Name::Undecidable {
+            return Err(verdict);
+        }
         let mut report = Report::default();
-        report.count(ending, 1);
+        report.count(UNDECIDABLE, 1);
         Ok(report)
     });
     let applied = rule::take_applied();

@@ -148,13 +148,9 @@ pub const KINDS: [&str; 45] = [
 /// Runs that ended in a loss or a wait that the manual excuses.
 pub const UNDECIDABLE: &str = "undecidable";
 
-/// Runs that ended because a promoted cluster had lost its majority.
-pub const LEFT_BEHIND: &str = "left_behind";
-
 /// What follows from damage and power losses. No run needs to reach these.
-pub const AFTERMATH: [&str; 9] = [
+pub const AFTERMATH: [&str; 8] = [
     UNDECIDABLE,
-    LEFT_BEHIND,
     "file_replaced",
     "damaged_packed_file",
     "unpacked",

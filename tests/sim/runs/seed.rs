@@ -215,9 +215,6 @@ fn prolong_faults(it: &mut Operator, least_acked: u64) -> Checked {
         let acked_before = acked(it);
         it.pass(LONGER_BY_US)?;
         let is_late = it.world.now_us + ACKED_WITHIN_US * 2 / 3 > until_us;
-        if is_late {
-            it.repair_leaderless()?;
-        }
         let client_every_us = match is_late {
             false => CLIENT_EVERY_US,
             true if acked(it) > acked_before => LATE_CLIENT_EVERY_US,

@@ -515,7 +515,6 @@ impl World {
             };
             let whole = is_spare || at.remembers() && at.image.end() >= needed;
             self.nodes[node].blank = !whole;
-            self.nodes[node].is_rejoining &= !whole;
         }
     }
 
@@ -663,7 +662,7 @@ impl World {
         for node in self.beside(node) {
             self.note(format_args!("n{node} crashes, power lost: {power_lost}"));
             let at = &mut self.nodes[node];
-            let taken_end = at.image.end() + at.pages_in_flight();
+            let taken_end = at.image.end() + at.disk.blocks_in_flight();
             let cut = at.crash(power_lost, &mut self.chaos.rng);
             if cut.lost + cut.torn + cut.reordered > 0 {
                 at.harm.tear(at.image.end(), taken_end);
@@ -702,6 +701,7 @@ impl World {
         match plan {
             Some((0, lasting_us)) if self.chaos.active => {
                 self.report.count("pause_between_calls", 1);
+                self.note_growth(node);
                 self.pause_for(node, lasting_us);
                 return true;
             }

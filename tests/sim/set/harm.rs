@@ -16,7 +16,6 @@ use crate::checks::verdict::{Checked, Name, Verdict};
 use crate::parts::rng::Chance;
 use millrace::shard::FileName;
 use millrace::types::BlockNo;
-use millrace::wal::op::{CHECKPOINT_FILE, DiskOp};
 use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
 
@@ -130,15 +129,6 @@ impl Harm {
 }
 
 impl Node {
-    /// The pages that its disk is writing, outside the checkpoint. A block fills one at least.
-    pub fn pages_in_flight(&self) -> u64 {
-        let pages = |op: &DiskOp| match *op {
-            DiskOp::Write { file, len, .. } if file != CHECKPOINT_FILE => len as u64 / 4096,
-            _ => 0,
-        };
-        self.disk.in_flight().map(pages).sum()
-    }
-
     /// Whether the node runs, has recovered, and has a disk that is neither slow nor full.
     fn works(&mut self) -> bool {
         let has_recovered = self.process.as_ref().is_some_and(|it| it.has_recovered);

@@ -51,15 +51,6 @@ impl Growth {
         }
     }
 
-    /// The log has reached `end` no later than `at_us`.
-    pub fn backdate(&mut self, end: u64, at_us: u64) {
-        self.0.entry(end).or_insert(at_us);
-        let later = self.0.range_mut(..=end).rev();
-        later
-            .take_while(|(_, at)| **at >= at_us)
-            .for_each(|(_, at)| *at = at_us);
-    }
-
     pub fn age_us(&self, end: u64, now_us: u64) -> u64 {
         self.0.range(end..).next().map_or(0, |(_, at)| now_us - at)
     }

@@ -100,8 +100,6 @@ pub struct Process {
     pub starved: VecDeque<Arrival>,
     /// When its pause ends.
     pub paused_until_us: Option<u64>,
-    /// When it took its last event: with all leaps of time until then, and by its own clock.
-    pub last_event_us: Option<(u64, u64)>,
     /// It will pause after so many polls of its log, and for so long.
     pub pauses_after: Option<(u32, u64)>,
     /// Whether its recovery has ended.
@@ -194,8 +192,6 @@ pub struct Node {
     pub ages: Ages,
     /// Whether it got a blank disk and has not caught up yet.
     pub blank: bool,
-    /// It is blank because it was left behind by its own site, the primary, and was then repaired.
-    pub is_rejoining: bool,
     /// The contents of its replaced disk, kept until the leader learns of the loss. Until then, its
     /// earlier acks may count towards a majority.
     pub before_loss: Option<Image>,
@@ -259,7 +255,6 @@ impl Node {
             summary: Summary::default(),
             ages: Ages::default(),
             blank: false,
-            is_rejoining: false,
             before_loss: None,
             failed_since_us: None,
             boot: 1,
@@ -388,7 +383,6 @@ impl Node {
             inbox: VecDeque::new(),
             starved: VecDeque::new(),
             paused_until_us: None,
-            last_event_us: None,
             pauses_after: None,
             has_recovered: false,
             stopped: false,

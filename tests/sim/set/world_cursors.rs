@@ -244,18 +244,14 @@ impl World {
         )
     }
 
-    /// The blocks that a node closes as its pause ends hold only records of earlier events.
-    pub fn note_late_growth(&mut self, node: usize) {
+    /// Dates the blocks that a node has closed, before a pause keeps them from its disk.
+    pub fn note_growth(&mut self, node: usize) {
         let time = self.nodes[node].time(self.now_us);
-        let process = self.process(node);
-        let Some((at_us, own_us)) = process.last_event_us else {
-            return;
-        };
-        let end = process.shard.status(time).log_end;
+        let end = self.process(node).shard.status(time).log_end.0;
         let at = &mut self.nodes[node];
-        at.ages.growth.backdate(end.0, own_us);
+        at.ages.growth.note(end, self.now_us + at.clock_ahead_us);
         if self.options.is_in_pool(at.shard) {
-            self.growth.backdate(end.0, at_us);
+            self.growth.note(end, self.now_us + self.chaos.leaps_us);
         }
     }
 

@@ -41,10 +41,7 @@ impl World {
             return Ok(());
         }
         self.detail(node, format_args!("<- {event:?}"));
-        let own_us = self.now_us + self.nodes[node].clock_ahead_us;
-        let now_us = (self.now_us + self.chaos.leaps_us, own_us);
         let process = self.process(node);
-        process.last_event_us = Some(now_us);
         // Even after a send that needs no poll, the event follows, so that seeds keep their course.
         let event = match event {
             Event::Sent { connection, bytes }
@@ -718,9 +715,6 @@ impl World {
         self.net.set_paused(self.now_us, node, false);
         // The pause may have come between an event and its actions.
         self.pump(node)?;
-        if self.runs(node, run) {
-            self.note_late_growth(node);
-        }
         let came = std::mem::take(&mut self.process(node).inbox);
         for arrival in came {
             if self.runs(node, run) {

@@ -133,22 +133,8 @@ impl World {
     /// Every reader asks once more with its last batch; then its copy is the committed log.
     pub fn readers_at_end(&mut self) -> Checked {
         self.connect_to_leaders()?;
-        let epochs = Vec::from_iter(
-            self.shards()
-                .map(|shard| self.epoch_of(self.leader_in(self.primary(), shard))),
-        );
         for client in &mut self.clients {
-            let (copy, current) = (&mut client.copy, self.checker.current(client.shard));
-            let is_abandoned = copy
-                .batches()
-                .last()
-                .is_some_and(|it| !current.is_committed(it));
-            if defects::READER_OF_THE_LOSER
-                .covers(is_abandoned && copy.last_epoch() > epochs[client.shard])
-            {
-                copy.begin_at(0);
-            }
-            copy.confirmed = false;
+            client.copy.confirmed = false;
         }
         self.wait_for("the readers to read on", |world| {
             let mut all = true;

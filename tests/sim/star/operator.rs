@@ -4,7 +4,6 @@
 //! the log has really diverged, is a former primary's with a gap, or has damage that nobody can
 //! repair.
 
-use crate::checks::defects;
 use crate::checks::excuses;
 use crate::checks::ledger::Key;
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
@@ -122,33 +121,6 @@ impl Operator {
         })
     }
 
-    /// Whether a shard of the primary has no leader, one damaged replica, and another that the
-    /// promotion left behind: a former primary's with a gap, one that skipped beyond the
-    /// promotion, or one with blocks that the primary lacks. That one may have rejoined or been
-    /// emptied, if it has not caught up yet.
-    fn has_lost_two_ways(&self) -> bool {
-        self.world.shards().any(|shard| {
-            let set = self.world.set(self.world.primary(), shard);
-            let logs = || set.iter().map(|log| &self.world.nodes[*log]);
-            // The node's own word is not enough: the disks must show it too.
-            let is_left = |it: &Node| match it.state() {
-                Some(MirrorState::Gap(..)) => {
-                    self.is_former_primary(it)
-                        && logs().any(|other| other.image.start() > it.image.end())
-                }
-                Some(MirrorState::Diverged(at)) => {
-                    it.image.start() > at.0 || !self.is_clean(it.index)
-                }
-                _ => false,
-            };
-            let lost = || logs().filter(|it| it.has_lost_blocks() && !is_left(it));
-            let is_refilled = logs().any(|it| it.is_rejoining);
-            self.leader(shard).is_none()
-                && (logs().any(is_left) && lost().next().is_some()
-                    || is_refilled && lost().any(|it| !it.is_rejoining))
-        })
-    }
-
     /// Whether a block is damaged in this secondary's log, and trimmed on all other disks.
     fn has_only_copy_damaged(&self, at: &Node) -> bool {
         let damage = at.live().and_then(|it| it.damage.ranges.first());
@@ -258,10 +230,7 @@ impl Operator {
     /// The verdict on a wait that has lasted too long.
     pub fn give_up(&self, why: &str) -> Verdict {
         Verdict {
-            name: match defects::LEFT_BEHIND.covers(self.has_lost_two_ways()) {
-                true => Name::LeftBehind,
-                false => Name::Stuck,
-            },
+            name: Name::Stuck,
             details: format!("{why}:{}", self.describe()),
         }
     }
@@ -381,7 +350,7 @@ impl Operator {
     }
 
     /// An operator who has long waited for a leader does what the primary's nodes ask for.
-    pub fn repair_leaderless(&mut self) -> Checked {
+    fn repair_leaderless(&mut self) -> Checked {
         for log in self.world.nodes_of(self.world.primary()) {
             if self.leader(self.world.nodes[log].shard).is_none() {
                 self.repair(log)?;
@@ -464,9 +433,7 @@ impl Operator {
         self.world.report.count(state.name(), 1);
         if is_damaged {
             // The command refuses a damaged log.
-            self.rebuild(log)?;
-            self.world.nodes[log].is_rejoining |= primary_end.is_some();
-            return Ok(());
+            return self.rebuild(log);
         }
         self.world.crash_node(log, true);
         self.world.rejoin(log, primary_start, primary_end);

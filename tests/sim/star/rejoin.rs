@@ -11,6 +11,7 @@ use millrace::shard::rejoined::{self, Chain, Fork};
 use millrace::types::{BlockNo, Epoch, Offset};
 use millrace::wal::op::FileName;
 use millrace::wire::checkpoint::{self, LogStart};
+use millrace::wire::topology::Topology;
 use std::convert::Infallible;
 
 fn after(facts: &BlockFacts) -> LogStart {
@@ -53,7 +54,11 @@ impl World {
         let is_lost = !rejoined::keeps_vote(&known, cluster, is_whole);
         // The manual's promise.
         let is_secondary = known.topology.iter().any(|it| it.primary != cluster);
-        let is_new_disk = is_whole || !is_secondary;
+        let has_missed = |it: &Topology| it.is_written() && it.reign.0 != known.config_epoch;
+        let is_new_disk = match is_secondary {
+            true => is_whole,
+            false => !known.topology.iter().any(has_missed),
+        };
         let mut known = rejoined::checkpoint_after_cut(known, from, is_lost);
         self.keep_disk_aside(node);
         if is_whole {
@@ -72,7 +77,6 @@ impl World {
         at.image = Image::scan(&at.disk, &at.rot);
         at.harm.truncated(at.image.end());
         at.blank |= is_new_disk;
-        at.is_rejoining = !is_secondary;
         at.status = None;
         if is_new_disk {
             self.disk_checker(node).history_lost(node);

@@ -31,6 +31,9 @@ use millrace_wire::types::{ConnectionId, Epoch, Offset, ReadLevel, Time};
 /// An election fits, and so does a first connection to a distant primary.
 const FIRST_CONFIRMATION_US: u64 = 2_000_000;
 
+/// How often a node of a star may say that it lacks the last batch before the primary is asked.
+const TRIES_BEFORE_DOUBT: u32 = 3;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Purpose {
     /// The records from this mark on.
@@ -108,6 +111,8 @@ pub(super) struct ShardReader {
     confirming: Option<Confirming>,
     /// The leader has confirmed an end during the latest turn.
     has_confirmed: bool,
+    /// The present turn has asked the primary about the last batch, which the node lacks.
+    has_doubted: bool,
     /// The latest confirmed end. A node that ends below it is behind.
     confirmed_end: Offset,
     /// About so many packed bytes fit the room for an answer.
@@ -160,6 +165,7 @@ impl ShardReader {
             locating: None,
             confirming: None,
             has_confirmed: false,
+            has_doubted: false,
             confirmed_end: Offset(0),
             packed_bytes: u32::MAX,
             question: None,
@@ -216,9 +222,18 @@ impl ShardReader {
 
     /// Makes the present turn ask the leader where the log ends, before it reads on.
     pub fn confirm(&mut self) {
-        let last_batch = self.position.filter(|_| self.last_epoch.0 > 0);
-        let last_batch = last_batch.map(|offset| (offset, self.last_epoch));
-        self.confirming = Some(Confirming::new(last_batch, None));
+        self.confirming = Some(Confirming::new(self.last_mark(), None));
+    }
+
+    fn last_mark(&self) -> Option<Mark> {
+        let end = self.position.filter(|_| self.last_epoch.0 > 0)?;
+        Some((end, self.last_epoch))
+    }
+
+    /// As `confirm`, but the turn reads on if the leader does not answer soon.
+    fn try_to_confirm(&mut self, now: Time, last_batch: Option<Mark>) {
+        let patience_us = FIRST_CONFIRMATION_US.min(self.options.timeout_us);
+        self.confirming = Some(Confirming::new(last_batch, Some(now.plus_us(patience_us))));
     }
 
     /// Whether the next turn only asks where the log ends.
@@ -264,11 +279,10 @@ impl ShardReader {
         self.options.follow = waits;
         self.options.max_bytes = max_bytes.min(self.packed_bytes);
         self.locating = self.must_locate().then(|| Locating::ends(self.before_end));
-        self.has_confirmed = false;
+        (self.has_confirmed, self.has_doubted) = (false, false);
         self.confirming = None;
         if self.fixed_end == FixedEnd::Wanted && self.confirms_ends() {
-            let patience_us = FIRST_CONFIRMATION_US.min(self.options.timeout_us);
-            self.confirming = Some(Confirming::new(None, Some(now.plus_us(patience_us))));
+            self.try_to_confirm(now, None);
         }
         self.losses = 0;
         self.extend_deadline(now);
@@ -584,10 +598,10 @@ impl ShardReader {
                     self.pause(now, &refusal);
                 }
             }
+            Progress::Failed(failure @ Failure::Truncated { .. }) => return self.stick(failure),
             Progress::Failed(_) if confirming.postponed_at.is_some() => {
                 self.postpone_confirmation(now);
             }
-            Progress::Failed(failure @ Failure::Truncated { .. }) => return self.stick(failure),
             Progress::Failed(failure) => return self.fail(failure),
         }
         None
@@ -705,6 +719,13 @@ impl ShardReader {
             (Some(Code::OutOfRange), _) if self.at_first && offset < one => {
                 self.position = Some(Offset(one));
             }
+            // A secondary cannot tell whether it lags, or the reader's batch has been left behind.
+            (Some(Code::NotReady | Code::OutOfRange), _)
+                if hub.is_in_star() && self.is_time_to_doubt() =>
+            {
+                self.has_doubted = true;
+                self.try_to_confirm(now, self.last_mark());
+            }
             // The node is behind the reader, which got its position from another node.
             // Retry: the node will catch up, or answer `Truncated` if a forced promotion dropped
             // those records. The refresh may also find a node that is further ahead.
@@ -743,6 +764,14 @@ impl ShardReader {
             _ => self.pause(now, refusal),
         }
         None
+    }
+
+    fn is_time_to_doubt(&self) -> bool {
+        let has_asked = self.has_doubted || self.has_confirmed;
+        self.tries >= TRIES_BEFORE_DOUBT
+            && self.last_epoch.0 > 0
+            && self.confirms_ends()
+            && !has_asked
     }
 
     fn pause(&mut self, now: Time, refusal: &Refusal) {

@@ -487,6 +487,33 @@ fn a_reader_ahead_of_a_mirror_waits_and_then_goes_on_or_is_truncated() {
 }
 
 #[test]
+fn a_reader_asks_the_primary_about_a_batch_that_its_secondary_lacks() {
+    let mut run = Run::in_star(At::Leader, 1);
+    run.world.lagging_site = Some(0);
+    run.world.logs[0] = Default::default();
+    run.add(&[(1, "a")]);
+    run.world.logs[0].push_of_epoch(ShardId(0), &batch(&[(2, "x")]), Epoch(1 << 16));
+    let truncated = Failure::Truncated { last_common: 1 };
+    assert_eq!(run.next(), Next::Failed(truncated));
+}
+
+#[test]
+fn a_reader_outwaits_a_lagging_secondary_with_or_without_the_primary() {
+    for has_primary in [true, false] {
+        let mut run = Run::in_star(At::Leader, 1);
+        run.world.lagging_site = Some(0);
+        run.add(&[(3, "c")]);
+        if !has_primary {
+            run.world.lose_site(&mut run.session, 1, false);
+        }
+        assert!(matches!(run.next(), Next::Failed(Failure::NotTaken { .. })));
+        run.world.lagging_site = None;
+        run.next();
+        assert_eq!((run.offsets(), run.world.last_site), (vec![0, 1, 2], 0));
+    }
+}
+
+#[test]
 fn a_reader_of_one_node_never_changes_its_cluster() {
     for at in [At::Seed, At::Node(NodeId(2))] {
         let mut run = Run::in_star(at, 1);

@@ -188,11 +188,16 @@ pub struct StarTerms {
     pub is_leaving: bool,
 }
 
+/// The slot of the cluster that owns an epoch in a star.
+pub(crate) fn slot_of(epoch: u32) -> u8 {
+    (epoch >> 16 & 15) as u8
+}
+
 impl StarTerms {
     /// Whether blocks of this epoch came from another cluster before this one was promoted by
     /// force. No replica here acknowledged them, and the promotion may leave them behind.
     pub(super) fn may_abandon(&self, epoch: Epoch) -> bool {
-        let is_foreign = |slot| epoch.0 >> 16 & 15 != u32::from(slot);
+        let is_foreign = |slot| slot_of(epoch.0) != slot;
         self.reign.is_forced() && self.slot.is_some_and(is_foreign)
     }
 
@@ -208,9 +213,9 @@ impl StarTerms {
     /// In a star, a cluster owns 2^16 of every 2^20 epochs. Once it has used them, it continues in
     /// its slot of the next range.
     pub(super) fn epoch_from(&self, least: u32) -> Option<Epoch> {
-        let epoch = match self.slot.map(u32::from) {
-            Some(slot) if least >> 16 & 15 != slot && !active(Fault::EpochWithoutSlot) => {
-                let first = least >> 20 << 20 | slot << 16;
+        let epoch = match self.slot {
+            Some(slot) if slot_of(least) != slot && !active(Fault::EpochWithoutSlot) => {
+                let first = least >> 20 << 20 | u32::from(slot) << 16;
                 let first = if first > least {
                     first
                 } else {

@@ -40,8 +40,6 @@ pub struct Follower {
     control: BTreeMap<NodeId, ConnectionId>,
     /// The reign (see `StarTerms`) that the peer announced on each data connection, if any.
     reigns: BTreeMap<ConnectionId, Version>,
-    /// See `Replica::set_missed_reign`.
-    pub missed_reign: Option<Version>,
     /// The stamp of the roster that the peer last sent on each data connection, if any.
     stamps: BTreeMap<ConnectionId, RosterStamp>,
     /// Requests that wait for recovery or for a save.
@@ -427,6 +425,9 @@ impl Follower {
                 let pong = self.on_ping(peer, ping, state, log);
                 state.send(connection, pong);
             }
+            Body::Ping(ping) if state.witnessed_reign().is_some() => {
+                self.witness(connection, peer, ping, state);
+            }
             Body::Sealed(sealed) if may_lead && sealed.epoch == self.epoch => {
                 self.pace.hear(state.now(), sealed);
             }
@@ -460,13 +461,6 @@ impl Follower {
             return true;
         };
         roster::tell(request.connection, state);
-        if code == Code::OtherReign
-            && self.missed_reign == Some(request.reign)
-            && let Some(position) = request.answer_without_history(state)
-        {
-            state.send(request.connection, position);
-            return false;
-        }
         let nack = state.nack(code, BlockNo(0), log.log_end());
         self.refuse(request.connection, nack, state, log);
         false
@@ -483,10 +477,15 @@ impl Follower {
                 self.requests.push_front(request);
                 return state.save(promise);
             }
-            if request.body.epoch.0 > 0 {
+            let is_witness = request.is_to_witness(state);
+            if request.body.epoch.0 > 0 && !is_witness {
                 self.follow(&request, state);
             }
             roster::tell(request.connection, state);
+            if is_witness {
+                state.send(request.connection, Request::empty_position(state));
+                continue;
+            }
             let (_, capabilities) = state.rosters().peer(request.peer);
             if capabilities.has(Capability::Doubts)
                 && let Some(frame) = state.tail().frame()
@@ -572,6 +571,19 @@ impl Follower {
             promised: promise.epoch,
             durable_end,
             sent_at_us: ping.sent_at_us,
+        }
+    }
+
+    /// Confirms a leader, and ends the link on which that leader would wait for credit.
+    fn witness(&mut self, connection: ConnectionId, peer: NodeId, ping: &Ping, state: &mut State) {
+        let pong = Pong {
+            promised: state.promise().epoch,
+            durable_end: BlockNo(0),
+            sent_at_us: ping.sent_at_us,
+        };
+        state.send(connection, pong);
+        if let Some(data) = self.data.get(&peer).filter(|_| ping.epoch.0 > 0) {
+            self.close(*data, Code::OtherReign, state);
         }
     }
 

@@ -14,6 +14,7 @@ use millrace_wire::code::Code;
 use millrace_wire::doubt::Doubt;
 use millrace_wire::message::Message;
 use millrace_wire::roster::Roster;
+use millrace_wire::topology::Version;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use std::collections::VecDeque;
 
@@ -34,6 +35,8 @@ pub struct State {
     started: bool,
     failed: bool,
     membership: Option<StarTerms>,
+    /// See `Replica::set_missed_reign`.
+    pub missed_reign: Option<Version>,
     election: Election,
     outputs: VecDeque<Output>,
 }
@@ -58,6 +61,7 @@ impl State {
             high_watermark: BlockNo(0),
             started: false,
             failed: false,
+            missed_reign: None,
             membership: Some(StarTerms::default()),
             outputs: VecDeque::new(),
         }
@@ -303,6 +307,12 @@ impl State {
     pub fn forget_commits(&mut self, from: BlockNo) {
         assert!(!self.is_whole(), "a voter keeps what it has acknowledged");
         self.high_watermark = self.high_watermark.min(from);
+    }
+
+    /// The reign in which the replica votes without taking blocks.
+    pub fn witnessed_reign(&self) -> Option<Version> {
+        let may_vote = self.membership.is_none() && !active(Fault::LeftBehindIsAbsent);
+        self.missed_reign.filter(|_| may_vote)
     }
 
     /// Saves that the history is whole.

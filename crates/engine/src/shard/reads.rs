@@ -117,6 +117,14 @@ impl Reads {
                 Refusal::Detailed(Code::Overloaded, [WAITING_READS as u64, 0]),
             );
         }
+        if let Some(refusal) = abandoned(cx, &read) {
+            if read.is_confirmed {
+                return cx.refuse(request, refusal);
+            }
+            let frame = refusal.to_frame(cx.users.start_of(request.connection));
+            let deadline = now.plus_us(cx.config.link.rpc_timeout_us);
+            return confirming::reply(cx, request, frame.into(), deadline);
+        }
         cx.log.note_reader(now);
         // A read that need not wait is served even if the queue is full.
         if self.try_read(cx, &read, buffers) {
@@ -547,6 +555,23 @@ fn other_stream(cx: &Context, read: &Read) -> Option<Refusal> {
         return None;
     }
     users::refusal(cx, read.request.connection)
+}
+
+/// The refusal of a reader whose last batch has an epoch that this log will never have. It holds only
+/// if this node still leads.
+fn abandoned(cx: &Context, read: &Read) -> Option<Refusal> {
+    let is_abandoned = read.last_epoch > cx.replica.epoch()
+        && read.offset.0 > 0
+        && read.offset >= cx.log.log_start().offset
+        && cx.role() == Role::Leader
+        && cx.star.has_outlived(read.last_epoch, &View(&cx.log));
+    is_abandoned.then(|| {
+        other_stream(cx, read).unwrap_or_else(|| {
+            let from = cx.log.open_end_offset().min(Offset(read.offset.0 - 1));
+            let epoch = cx.log.epoch_before(from);
+            Refusal::Truncated { from, epoch }
+        })
+    })
 }
 
 /// The reason to refuse a read at once, if there is one.

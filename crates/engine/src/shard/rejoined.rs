@@ -5,6 +5,7 @@
 
 use crate::faults::{Fault, active};
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
+use millrace_wire::topology::Topology;
 use millrace_wire::types::{BlockNo, OriginId};
 
 /// What the primary knows of the block before some position.
@@ -78,24 +79,31 @@ pub fn fork<E>(
 /// node holds the newest topology, and has committed the blocks below `committed`.
 ///
 /// The primary may get no leader before its own logs have rejoined. Those that are outside its
-/// reign have no vote to lose. A log that starts later would seem to share no block with the node.
+/// reign keep their vote. A log that starts later would seem to share no block with the node.
 pub fn needs_no_leader(known: &Checkpoint, cluster: OriginId, committed: BlockNo) -> bool {
-    let topology = known.topology.as_ref();
-    topology.is_some_and(|it| it.primary == cluster && it.reign.0 != known.config_epoch)
+    is_outside_reign(known, cluster)
         && known.log_start.block <= committed
         && !active(Fault::RejoinNeedsLeader)
+}
+
+/// Whether `cluster` is the primary, and this log of it has acknowledged nothing in that reign.
+fn is_outside_reign(known: &Checkpoint, cluster: OriginId) -> bool {
+    let topology = known.topology.as_ref();
+    topology.is_some_and(|it| it.primary == cluster && it.reign.0 != known.config_epoch)
 }
 
 /// Whether a log of `cluster` still votes once its tail is cut, given its checkpoint from before.
 ///
 /// A log that has saved another cluster as the primary votes only in later reigns. Without a tail
 /// that the primary never had, it is like any mirror that lags. A log that loses all its blocks is
-/// like a new disk instead.
+/// like a new disk instead. A witness (`election/promises.rs`) loses nothing that it has vouched for.
 pub fn keeps_vote(known: &Checkpoint, cluster: OriginId, takes_whole_log: bool) -> bool {
-    let primary = known.topology.as_ref().map(|it| it.primary);
+    let may_vote = |it: &Topology| match it.primary == cluster {
+        true => it.is_written() && is_outside_reign(known, cluster),
+        false => !takes_whole_log,
+    };
     known.history == History::Whole
-        && primary.is_some_and(|it| it != cluster)
-        && !takes_whole_log
+        && known.topology.as_ref().is_some_and(may_vote)
         && !active(Fault::RejoinTakesVote)
 }
 

@@ -156,7 +156,7 @@ fn check_target(
     ))))
 }
 
-/// A node that needs `star rejoin` would not vote, and that command needs a leader.
+/// A node that needs `star rejoin` would hold no copy.
 fn check_none_is_left_behind(
     world: &mut dyn World,
     watch: &mut Watch,
@@ -181,7 +181,7 @@ fn check_none_is_left_behind(
             mirrors.find(|it| matches!(it.state, MirrorState::Diverged | MirrorState::Gap))
         {
             return Err(Failure::new(format!(
-                "cluster {to} cannot take over: its node {} could not vote: {}",
+                "cluster {to} cannot take over: its node {} would hold no copy: {}",
                 node.node, mirror.cause
             )));
         }

@@ -179,7 +179,7 @@ fn a_switch_that_could_stall_is_refused() {
         ("is not replicating", |it| {
             it.set(2, "shards.0.star.mirror.state", "stalled")
         }),
-        ("its node 3 could not vote", |it| {
+        ("its node 3 would hold no copy", |it| {
             it.set(23, "shards.1.star.mirror.state", "diverged")
         }),
         ("node 3 has not copied the last forced", |it| {

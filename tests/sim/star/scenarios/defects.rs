@@ -2,10 +2,10 @@
 //! and leaves `checks/defects.rs`, or the run needs another seed.
 
 use super::gaps::{overtake, trimming};
-use super::{A, B, C, SECOND, found, sites};
+use super::{A, B, C, SECOND, found, is_diverged, logs_of, runs, sites};
 use crate::checks::defects;
 use crate::checks::rule::Rule;
-use crate::checks::verdict::Verdict;
+use crate::checks::verdict::{Name, Verdict, ensure};
 use crate::runs::report::Report;
 use crate::runs::{Script, run};
 use crate::scenarios::Traced;
@@ -13,11 +13,7 @@ use crate::scenarios::Traced;
 type Ran = Result<Report, Verdict>;
 
 /// This list may only shrink.
-const RUNS: [(Rule, Script, u64); 3] = [
-    (defects::LAST_BATCH_TRIMMED, reader_at_the_log_start, 0),
-    (defects::READER_OF_THE_LOSER, reader_of_the_loser, 0),
-    (defects::LEFT_BEHIND, left_behind_and_a_lost_disk, 0),
-];
+const RUNS: [(Rule, Script, u64); 1] = [(defects::LAST_BATCH_TRIMMED, reader_at_the_log_start, 0)];
 
 #[test]
 #[ignore = "scripts/check runs it"]
@@ -45,6 +41,11 @@ fn reader_at_the_log_start(seed: u64, trace: Traced) -> Ran {
     world.give_back_and_rest()
 }
 
+#[test]
+fn a_reader_of_the_loser_of_two_promotions_is_told() {
+    runs(reader_of_the_loser, "reader_of_the_loser", 4);
+}
+
 /// A's epochs lie above those of C, which wins.
 fn reader_of_the_loser(seed: u64, trace: Traced) -> Ran {
     let mut it = found(sites(&[1, 1, 1], seed, trace))?;
@@ -58,6 +59,11 @@ fn reader_of_the_loser(seed: u64, trace: Traced) -> Ran {
     it.force(C)?;
     it.await_acks(C)?;
     it.finish()
+}
+
+#[test]
+fn a_node_that_was_left_behind_votes_while_another_gets_a_new_disk() {
+    runs(left_behind_and_a_lost_disk, "left_behind_votes", 4);
 }
 
 /// The node that is far ahead misses the promotion.
@@ -74,6 +80,8 @@ fn left_behind_and_a_lost_disk(seed: u64, trace: Traced) -> Ran {
     it.pass(SECOND)?;
     it.world.start_machines(2..4)?;
     it.await_acks(B)?;
+    let is_left = it.world.nodes[logs_of(3..4)].iter().all(is_diverged);
+    ensure(is_left, Name::Stuck, || "it took a rejoin".to_owned())?;
     it.finish()
 }
 

@@ -6,8 +6,13 @@
 //!
 //! Such a replica may have forgotten blocks that it acknowledged, so its vote could help elect a
 //! leader that lacks acknowledged records.
+//!
+//! A mirror that has missed its own cluster's promotion votes as a *witness*. It has acknowledged
+//! nothing in that reign, so it answers as an empty log would. It confirms the winner's heartbeats,
+//! but takes none of its blocks: its own may be the last copy of the old primary's.
 
 use crate::faults::{Fault, active};
+use crate::link::credit::NOTHING;
 use crate::replica::{LogView, Promise, State};
 use millrace_wire::body::{CreditLimits, Position, ReplicaHistory, Where};
 use millrace_wire::code::Code;
@@ -54,7 +59,9 @@ impl Request {
         }
         // A node that missed a forced promotion must not have its records truncated by a leader of
         // the new reign.
-        if state.is_started() && state.membership().map(|it| it.reign) != Some(self.reign) {
+        let is_witness = self.is_to_witness(state);
+        let is_in_reign = state.membership().map(|it| it.reign) == Some(self.reign);
+        if state.is_started() && !is_in_reign && !is_witness {
             return Err(Code::OtherReign);
         }
         let (promised, epoch) = (state.promise(), self.body.epoch);
@@ -72,7 +79,8 @@ impl Request {
         let last = log.log_end().previous();
         let up_to_date = last.is_none_or(|last| log.epoch_of(last).is_some())
             && (self.body.last_epoch, self.body.log_end) >= (log.last_epoch(), log.log_end());
-        if !won && epoch != promised.epoch && !state.config().is_electable(up_to_date) {
+        let is_electable = state.config().is_electable(up_to_date || is_witness);
+        if !won && epoch != promised.epoch && !is_electable {
             return Err(Code::LogBehind);
         }
         Ok(())
@@ -98,25 +106,32 @@ impl Request {
         (promise != state.promise()).then_some(promise)
     }
 
-    /// An empty position for a candidate that only asks. A sole candidate gets none, because it
-    /// would not ask again.
-    pub fn answer_without_history(&self, state: &State) -> Option<Position> {
-        let only_asks = self.body.epoch.0 == 0 && self.body.won == 0 && state.config().electing;
-        (only_asks && !active(Fault::LeftBehindIsAbsent)).then_some(Position {
-            promised: Epoch(0),
+    /// Whether this replica answers as a witness. A sole candidate would not ask again after an
+    /// answer without a vote.
+    pub fn is_to_witness(&self, state: &State) -> bool {
+        state.witnessed_reign() == Some(self.reign)
+            && (self.body.won, self.body.founding) == (0, 0)
+            && (state.is_whole() || state.config().electing)
+    }
+
+    /// The answer of a witness.
+    pub fn empty_position(state: &State) -> Position {
+        Position {
+            // No promise and no block would pass for a `--new-member`.
+            promised: state.promise().epoch.max(Epoch(1)),
             last_epoch: Epoch(0),
             last_crc: 0,
             next: BlockNo(0),
             durable_end: BlockNo(0),
             committed_end: BlockNo(0),
             log_start: BlockNo(0),
-            history: ReplicaHistory::Lost,
-            hears_leader: 0,
-            limits: CreditLimits {
-                records: 0,
-                bytes: 0,
+            history: match state.is_whole() {
+                true => ReplicaHistory::Whole,
+                false => ReplicaHistory::Lost,
             },
-        })
+            hears_leader: 0,
+            limits: NOTHING,
+        }
     }
 
     pub fn answer(&self, limits: CreditLimits, state: &State, log: &dyn LogView) -> Position {
