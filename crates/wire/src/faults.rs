@@ -334,6 +334,8 @@ pub enum Fault {
     LeftBehindIsAbsent,
     /// Let a reader of the loser of two promotions wait until the winner reaches its epoch.
     LoserIsAhead,
+    /// Drop a stream's records before a gap that `--from-now` has made.
+    GapIsAlwaysTrim,
     /// Skip no epochs if only the copies of a restored node elect a leader.
     CopiesReuseEpoch,
     /// Ignore a resume that names a former leader.

@@ -33,8 +33,8 @@ rules! {
         "a mirror drops the records that a delete or a limit has removed";
     /// A mirror without space for one block is promoted by force, and has no tag and no cursors.
     PROMOTED_IN_GAP = "operating/star.md":
-        "On a full disk, such a mirror frees its old files first. If it is promoted before the \
-         first block after the gap arrives, that shard counts as missing";
+        "When it drops them on a full disk, it frees its old files first. If it is promoted before \
+         the first block after the gap arrives, that shard counts as missing";
     /// Acks before a restore. The backup's own blocks must be there.
     RESTORE = "operating/backup.md":
         "Records appended after the last backup are lost, and new records reuse their offsets.";

@@ -49,7 +49,16 @@ impl World {
         let held = at.image.below(u64::MAX);
         let stream_start = held.iter().filter_map(|it| Some(it.tag?.start.block.0));
         let stream_start = stream_start.max().unwrap_or(0);
-        for facts in held.iter().take_while(|it| it.block < start) {
+        // A stream's limit also covers the older blocks that a primary from now on never had.
+        let decides = status.role != Role::Mirror && self.options.is_in_pool(at.shard);
+        let others = self
+            .nodes
+            .iter()
+            .filter(|it| decides && it.shard == at.shard);
+        let older = others.flat_map(|it| it.image.below(at.image.start()));
+        let older = older.filter(|it| self.checker.is_in(at.branch, Key::of(at.shard, it)));
+        let older = Vec::from_iter(older);
+        for facts in older.iter().chain(&held).filter(|it| it.block < start) {
             let key = Key::of(at.shard, facts);
             // The primary's trims say nothing about the blocks that a promotion has left behind.
             let is_due = status.role != Role::Mirror

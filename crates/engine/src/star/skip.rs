@@ -25,7 +25,11 @@ impl Skip {
     pub fn of(here: OriginId, standing: &Standing, replica: &Replica, log: &dyn LogView) -> Skip {
         let is_on_branch = standing.is_on_branch(replica.high_watermark(), log);
         let is_bare = || log.end_offset_of(log.log_start()) == log.end_offset_of(log.log_end());
-        if log.is_in_pool() && (is_on_branch || is_bare() || active(Fault::DivergedMirrorResets)) {
+        // A cluster that was added from now on lacks blocks that nothing has removed.
+        let mut clusters = standing.known().into_iter().flat_map(|it| &it.clusters);
+        let is_trimmed = (is_on_branch || active(Fault::DivergedMirrorResets))
+            && (clusters.all(|it| it.first <= log.log_end()) || active(Fault::GapIsAlwaysTrim));
+        if log.is_in_pool() && (is_trimmed || is_bare()) {
             return Skip::Dropping;
         }
         let writer = log

@@ -105,6 +105,36 @@ fn leave_behind(it: &mut Operator, log: usize) -> Checked {
     })
 }
 
+/// C is away while B is added from now on, and becomes the primary. No limit has made C's gap.
+#[test]
+fn a_mirror_keeps_the_records_that_a_primary_from_now_on_never_had() {
+    let script = |seed, trace| {
+        let mut it = with_pool(&[1, 1, 1], seed, trace);
+        (
+            it.world.options.leaves_pool_free,
+            it.world.sites[B].from_now,
+        ) = (true, true);
+        it.world.start_machines(0..3)?;
+        it.apply(&[A, C])?;
+        it.wait("the mirror", |it| it.is_complete(C))?;
+        it.world.order_tag(1, label(1, None))?;
+        it.pass(SECOND)?;
+        it.world.crash_machines(2..3, false);
+        it.pass(SECOND)?;
+        it.apply(&[A, B, C])?;
+        it.switch(B)?;
+        it.world.crash_machines(0..1, false);
+        it.world.start_machines(2..3)?;
+        await_progress(&mut it, &[5])?;
+        let has_kept = !it.world.nodes[5].salvaged.is_empty();
+        ensure(has_kept, Name::LastCopyErased, || {
+            "the mirror has dropped its records".to_owned()
+        })?;
+        it.finish()
+    };
+    runs(script, "gap_from_now", 2);
+}
+
 #[test]
 fn a_mirror_passes_the_deletes_of_its_outage() {
     let script = |seed, trace| {
