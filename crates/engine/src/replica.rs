@@ -776,7 +776,7 @@ impl Replica {
 // What a star needs.
 impl Replica {
     /// Sets the conditions that the star imposes on this replica. With `None`, the log is a mirror:
-    /// the replica does not vote, lead or follow, but keeps its control connections.
+    /// the replica neither leads nor follows, but keeps its control connections.
     pub fn set_membership(&mut self, membership: Option<StarTerms>) {
         let state = &mut self.state;
         if state.set_membership(membership) && state.is_running() {

@@ -966,7 +966,7 @@ fn report_recovery(cx: &mut Context, now: Time, recovered: &Recovered) {
         let text = format!("truncated {count} torn or damaged block(s) at block {from}");
         cx.notice(Message::TornTail, text);
     }
-    // A mirror does not vote, so its doubt delays no election.
+    // A mirror's doubt delays no election.
     if cx.replica.is_member()
         && let Some(doubt) = cx.replica.doubt(now)
     {

@@ -517,7 +517,8 @@ impl Star {
         if self.saving == 0 || replica.is_member() {
             replica.set_membership(self.standing.membership(log));
         }
-        replica.set_missed_reign(self.standing.missed_reign(log));
+        let end = self.mirror.diverged_at().unwrap_or(log.log_end());
+        replica.set_missed_reign(self.standing.missed_reign(end, log));
         if self.saving == 0 && self.is_mirror() {
             self.advance_mirror(replica, log);
         }

@@ -483,7 +483,7 @@ impl Follower {
             }
             roster::tell(request.connection, state);
             if is_witness {
-                state.send(request.connection, Request::empty_position(state));
+                state.send(request.connection, Request::empty_position(state, log));
                 continue;
             }
             let (_, capabilities) = state.rosters().peer(request.peer);

@@ -22,7 +22,7 @@ pub enum Role {
     Leader,
     /// Replicates from the leader, or waits for one.
     Follower,
-    /// Copies the primary of a star; never votes or leads.
+    /// Copies the primary of a star; never leads.
     Mirror,
     /// Other nodes hold the log.
     Idle,

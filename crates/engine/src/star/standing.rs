@@ -4,8 +4,8 @@
 //! this shard on any node, or that an operator forced. The *logged* one is the newest in its own
 //! blocks, committed or not.
 //!
-//! A *reign* lasts from one change of the primary to the next. The log is a *member* (it votes,
-//! leads or follows) if the known topology names its cluster as primary and the log has joined that
+//! A *reign* lasts from one change of the primary to the next. The log is a *member* (it leads
+//! or follows) if the known topology names its cluster as primary and the log has joined that
 //! reign. Otherwise it is a *mirror*, which only copies committed blocks. Each forced promotion
 //! starts a new *branch* of the log, which may lack the old primary's last blocks.
 //!
@@ -155,10 +155,11 @@ impl Standing {
     }
 
     /// The reign of this cluster, if the log has not joined it and lacks its forced promotion. It
-    /// then holds no block that it has acknowledged in that reign.
-    pub fn missed_reign(&self, log: &dyn LogView) -> Option<Version> {
+    /// then holds no block that it has acknowledged in that reign. A copy of the promotion from
+    /// `end` on is known not to be the committed one.
+    pub fn missed_reign(&self, end: BlockNo, log: &dyn LogView) -> Option<Version> {
         let is_outside = self.is_primary() && !self.is_member() && !self.is_levelling();
-        (is_outside && !self.is_on_branch(log.log_end(), log)).then(|| self.reign())
+        (is_outside && !self.is_on_branch(end, log)).then(|| self.reign())
     }
 
     /// Whether the log contains the last forced promotion. If not, it may have diverged.

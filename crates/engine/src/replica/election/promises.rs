@@ -114,8 +114,8 @@ impl Request {
             && (state.is_whole() || state.config().electing)
     }
 
-    /// The answer of a witness.
-    pub fn empty_position(state: &State) -> Position {
+    /// The answer of a witness. Damage may hide that it holds the promotion after all.
+    pub fn empty_position(state: &State, log: &dyn LogView) -> Position {
         Position {
             // No promise and no block would pass for a `--new-member`.
             promised: state.promise().epoch.max(Epoch(1)),
@@ -125,7 +125,7 @@ impl Request {
             durable_end: BlockNo(0),
             committed_end: BlockNo(0),
             log_start: BlockNo(0),
-            history: match state.is_whole() {
+            history: match state.is_whole() && log.damaged_from().is_none() {
                 true => ReplicaHistory::Whole,
                 false => ReplicaHistory::Lost,
             },
