@@ -4,7 +4,7 @@
 use super::operator::Operator;
 use super::restore::Backup;
 use crate::checks::excuses;
-use crate::checks::verdict::Checked;
+use crate::checks::verdict::{Checked, Verdict};
 use millrace::star::change::Order;
 
 pub fn change_the_star(it: &mut Operator) -> Checked {
@@ -127,17 +127,20 @@ fn change_primary(it: &mut Operator) -> Checked {
         .report
         .count(if is_forced { kind } else { "switch" }, 1);
     linger(it)?;
-    if it.world.rng.flip() {
-        change_before_reunion(it)?;
-    }
+    let rest = match it.world.rng.flip() {
+        true => change_before_reunion(it)?,
+        false => None,
+    };
     it.world.net.heal(it.world.now_us);
     it.world.start_machines(it.world.machines_of(old))?;
-    await_leaders(it)
+    await_leaders(it)?;
+    // A cluster that is promoted after its removal leaves the star, so the order must not linger.
+    rest.map_or(Ok(()), |rest| it.apply(&rest))
 }
 
 /// The promoted cluster removes one of two secondaries, if it takes orders by now. So a cluster
-/// that has missed the promotion first hears of a later topology.
-fn change_before_reunion(it: &mut Operator) -> Checked {
+/// that has missed the promotion first hears of a later topology. Returns the sites that stay.
+fn change_before_reunion(it: &mut Operator) -> Result<Option<Vec<usize>>, Verdict> {
     it.pass(1_000_000)?;
     let (mut rest, secondaries) = (it.members(), secondaries(it));
     if let [gone, _] = secondaries[..] {
@@ -147,8 +150,9 @@ fn change_before_reunion(it: &mut Operator) -> Checked {
             .report
             .count("change_after_promotion", taken.is_some().into());
         it.pass(200_000)?;
+        return Ok(taken.map(|_| rest));
     }
-    Ok(())
+    Ok(None)
 }
 
 fn await_copies(it: &mut Operator, sites: &[usize]) -> Checked {
