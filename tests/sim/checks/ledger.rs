@@ -275,8 +275,8 @@ impl Ledger {
         self.kept.extend(abandoned);
     }
 
-    /// No log needs to keep this block if a promotion leaves it behind: it is in `salvaged/`, or the
-    /// world has damaged its last copy.
+    /// No log needs to keep this block if a promotion leaves it behind: it is in `salvaged/`, or
+    /// the world has damaged its last copy.
     pub fn settle(&mut self, key: Key) {
         self.kept.insert(key);
     }

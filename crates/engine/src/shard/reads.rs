@@ -557,8 +557,8 @@ fn other_stream(cx: &Context, read: &Read) -> Option<Refusal> {
     users::refusal(cx, read.request.connection)
 }
 
-/// The refusal of a reader whose last batch has an epoch that this log will never have. It holds only
-/// if this node still leads.
+/// The refusal of a reader whose last batch has an epoch that this log will never have. It holds
+/// only if this node still leads.
 fn abandoned(cx: &Context, read: &Read) -> Option<Refusal> {
     let is_abandoned = read.last_epoch > cx.replica.epoch()
         && read.offset.0 > 0

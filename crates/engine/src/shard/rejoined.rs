@@ -96,7 +96,7 @@ fn is_outside_reign(known: &Checkpoint, cluster: OriginId) -> bool {
 ///
 /// A log that has saved another cluster as the primary votes only in later reigns. Without a tail
 /// that the primary never had, it is like any mirror that lags. A log that loses all its blocks is
-/// like a new disk instead. A witness (`election/promises.rs`) loses nothing that it has vouched for.
+/// like a new disk instead. A witness (`election/promises.rs`) has no ack to lose.
 pub fn keeps_vote(known: &Checkpoint, cluster: OriginId, takes_whole_log: bool) -> bool {
     let may_vote = |it: &Topology| match it.primary == cluster {
         true => it.is_written() && is_outside_reign(known, cluster),

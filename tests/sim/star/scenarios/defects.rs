@@ -1,5 +1,5 @@
-//! One directed run for each known defect. If a run no longer reaches its defect, the defect is fixed
-//! and leaves `checks/defects.rs`, or the run needs another seed.
+//! One directed run for each known defect. If a run no longer reaches its defect, the defect is
+//! fixed and leaves `checks/defects.rs`. Its run then stays as a test.
 
 use super::gaps::{overtake, trimming};
 use super::{A, B, C, SECOND, found, is_diverged, logs_of, runs, sites};
