@@ -535,6 +535,11 @@ fn only_a_build_with_faults_has_their_switches() {
     let holds = |word: &str| text.contains(word);
     // A name that every binary knows: the search finds what is there.
     assert!(holds("MILLRACE_LOG"), "the search finds nothing at all");
-    let knows = ["MILLRACE_FAULT", "is no known fault", "MILLRACE_CLOCK_OFFSET_MS"].map(holds);
+    let knows = [
+        "MILLRACE_FAULT",
+        "is no known fault",
+        "MILLRACE_CLOCK_OFFSET_MS",
+    ]
+    .map(holds);
     assert_eq!(knows, [millrace::faults::ARE_BUILT; 3]);
 }

@@ -168,7 +168,7 @@ pub struct Node {
     pub rot: Rot,
     /// What the world has done to the disk.
     pub harm: Harm,
-    /// Number and CRC of the blocks that it has linked into `salvaged/`.
+    /// Number and CRC of the blocks that it has in `salvaged/`.
     pub salvaged: BTreeSet<(u64, u32)>,
     /// The blocks from which members of its own set have sent their logs. It may restart its log
     /// there, and finish that as a mirror.

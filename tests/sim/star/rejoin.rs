@@ -61,6 +61,10 @@ impl World {
         };
         let mut known = rejoined::checkpoint_after_cut(known, from, is_lost);
         self.keep_disk_aside(node);
+        let at = &mut self.nodes[node];
+        let tail = at.image.below(u64::MAX).into_iter();
+        let tail = tail.filter(|it| it.block >= from.0);
+        at.salvaged.extend(tail.map(|it| (it.block, it.header_crc)));
         if is_whole {
             let trimmed = FileName::Segment(BlockNo(0))
                 ..FileName::Segment(rejoined::forget_start(&mut known));
