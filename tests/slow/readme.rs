@@ -25,7 +25,7 @@ cargo() {
         run)
             grep -q '^millrace = .*"client"' Cargo.toml
             test -e worker || rustc --edition 2024 -D warnings src/main.rs -o worker \
-                @<(echo "$LIBRARIES")
+                @/dev/stdin <<<"$LIBRARIES"
             echo 'the worker starts'
             ./worker ;;
         *) command cargo "$@" ;;
