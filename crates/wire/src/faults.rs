@@ -320,7 +320,7 @@ pub enum Fault {
     CopyDamagedTail,
     /// A fixed leader copies only from the best log, even where that is damaged.
     NoDetour,
-    /// Fill damage with committed blocks of a later epoch than the log's last one.
+    /// Fill damage with committed blocks of an epoch that the log cannot have had there.
     RepairFromLaterEpoch,
     /// A fixed leader keeps damaged blocks whose copies it cannot verify.
     WaitForProof,

@@ -121,6 +121,24 @@ fn has_gap(log: &Node) -> bool {
     matches!(log.state(), Some(MirrorState::Gap(..)))
 }
 
+#[test]
+fn a_mirror_skips_to_its_neighbour_while_the_primary_is_down() {
+    let script = |seed, trace| {
+        let mut it = trimming(&[1, 2], &[A, B], seed, trace)?;
+        it.world.crash_machines(2..3, false);
+        overtake(&mut it, 2)?;
+        it.pass(3 * SECOND)?;
+        it.world.crash_machines(0..1, false);
+        it.world.start_machines(2..3)?;
+        it.wait("the skip", |it| {
+            let end = |log: usize| it.world.nodes[log].image.end();
+            logs_of(1..2).map(end).eq(logs_of(2..3).map(end))
+        })?;
+        it.finish()
+    };
+    runs(script, "skip_without_primary", 2);
+}
+
 /// A second node is down, so no leader exists until the sleeper votes.
 #[test]
 fn a_node_that_slept_through_a_promotion_and_a_trim_votes_again() {

@@ -34,11 +34,12 @@ pub(crate) fn proven(
     for (at, header) in headers.iter().enumerate() {
         let known = files.crc_of(header.block);
         // After a forced promotion, two members may have committed different blocks.
-        let is_later =
-            header.epoch > files.index.tail().epoch && !active(Fault::RepairFromLaterEpoch);
-        let epoch = files.index.epoch_of(header.block);
-        if is_later
-            || epoch.is_some_and(|it| it != header.epoch) && !active(Fault::RepairFromStaleLog)
+        let has_other_epoch = match files.index.epoch_of(header.block) {
+            Some(epoch) => header.epoch != epoch,
+            None => header.epoch > files.index.tail().epoch,
+        };
+        let is_ignored = active(Fault::RepairFromLaterEpoch) || active(Fault::RepairFromStaleLog);
+        if has_other_epoch && !is_ignored
             || !walk.tail.continued_by(header)
             || known.is_some_and(|crc| crc != header.header_crc)
         {
