@@ -50,11 +50,11 @@ impl World {
         let stream_start = held.iter().filter_map(|it| Some(it.tag?.start.block.0));
         let stream_start = stream_start.max().unwrap_or(0);
         // A stream's limit also covers the older blocks that a primary from now on never had.
-        let decides = status.role != Role::Mirror && self.options.is_in_pool(at.shard);
+        let is_in_pool = self.options.is_in_pool(at.shard);
         let others = self
             .nodes
             .iter()
-            .filter(|it| decides && it.shard == at.shard);
+            .filter(|it| is_in_pool && it.shard == at.shard);
         let older = others.flat_map(|it| it.image.below(at.image.start()));
         let older = older.filter(|it| self.checker.is_in(at.branch, Key::of(at.shard, it)));
         let older = Vec::from_iter(older);
