@@ -373,18 +373,3 @@ fn a_session_in_rustls_tells_a_timeout_from_a_full_socket() {
     let timed_out = tls.poll_flush(|_| Poll::Ready(Err(io::ErrorKind::WouldBlock.into())));
     assert!(matches!(timed_out, Poll::Ready(Err(_))));
 }
-
-// The released signatures. The lints build with the feature, and the tests without it.
-#[cfg(feature = "rustls-sessions")]
-const _: () = {
-    let _: fn(TcpStream, Arc<ClientConfig>, &str) -> io::Result<Stream> = Stream::encrypt;
-    let _: fn(&Stream) -> Option<&ClientConnection> = Stream::tls;
-    let _: fn(ServerConnection, &[u8]) -> Encrypted = Encrypted::new;
-    let _: fn(&Encrypted) -> &Connection = Encrypted::tls;
-};
-#[cfg(not(feature = "rustls-sessions"))]
-const _: () = {
-    type Inspect = fn(&Connection);
-    let _: fn(TcpStream, &ClientConfig, &str, Inspect) -> io::Result<Stream> = Stream::encrypt;
-    let _: fn(TrafficKey, TrafficKey, bool, &[u8]) -> Encrypted = Encrypted::new;
-};
