@@ -44,7 +44,7 @@ pub struct Participant {
 pub struct LogCopy {
     /// The groups of which the log needs a majority each; empty if the node does not know them.
     pub voters: Vec<Vec<NodeId>>,
-    /// The group with which its move ends; none unless the cluster is resized.
+    /// The group with which its move ends; none for a fixed roster.
     pub target: Option<Group>,
     /// The epoch of its last block, and its end.
     pub position: (Epoch, BlockNo),

@@ -7,8 +7,8 @@
 //! [`Replica::on_time`].
 //!
 //! A cluster has *nodes*. A log's *voters* are the nodes whose votes and acks count. Its *members*
-//! are the nodes that get its blocks: the voters, and any learners. In a resized cluster, a log's
-//! *roster* says which nodes those are.
+//! are the nodes that get its blocks: the voters, and any learners. A log's *roster*
+//! says which nodes those are.
 //!
 //! This file routes the events. To follow an append, read `leader.rs` and `follower.rs`. To follow
 //! an election, read `election.rs`, then `election/opening.rs`.
@@ -53,7 +53,7 @@ use follower::Follower;
 use leader::Leader;
 use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{Body, Channel, Error, Fetch, PauseReason, ReplicaHistory};
-use millrace_wire::capability::Capabilities;
+use millrace_wire::checkpoint::Checkpoint;
 use millrace_wire::code::Code;
 use millrace_wire::doubt::Doubt;
 use millrace_wire::message::Message;
@@ -101,20 +101,10 @@ impl Replica {
         }
     }
 
-    /// Recovery found this roster. Call it before [`Replica::started`].
-    pub fn recovered_roster(&mut self, saved: Option<Roster>, log: &dyn LogView) {
-        let (config, is_saved) = (self.state.config(), saved.is_some());
-        let first = Roster::first(&config.voters, config.log.shard);
-        let nodes = config.cluster_nodes.clone();
-        let rosters = self.state.rosters_mut();
-        let nodes = rosters.take_cluster_nodes().or(nodes);
-        rosters.start(saved.or(first), is_saved);
-        if let Some(nodes) = nodes {
-            rosters.set_cluster_nodes(nodes);
-        }
-        if rosters.is_resized() {
-            self.follow_roster(log);
-        }
+    /// Recovery found this checkpoint. Call it before [`Replica::started`].
+    pub fn recovered_roster(&mut self, saved: &Checkpoint, log: &dyn LogView) {
+        self.state.rosters_mut().start(saved);
+        self.follow_roster(log);
     }
 
     /// Recovery found this doubt, after a stop that `was_clean` or not. Call it before
@@ -126,9 +116,7 @@ impl Replica {
     /// The machine has rebooted after an unclean stop, with this epoch promised. Call it between
     /// [`Replica::recovered_roster`] and [`Replica::started`].
     pub fn rebooted(&mut self, now: Time, promised: Epoch) {
-        let holders = self
-            .roster()
-            .map_or(self.config().voters.len(), |it| it.holders().len());
+        let holders = self.roster().map_or(0, |it| it.holders().len());
         self.state.set_time(now);
         self.state.doubt_epoch(promised);
         // Fewer than three nodes elect no leader without each other anyway.
@@ -149,7 +137,7 @@ impl Replica {
         if state.config().new_member {
             adoption::drop_doubt(state, log);
         }
-        if state.config().new_member && state.rosters().is_resized() {
+        if state.config().new_member && !state.rosters().is_fixed() {
             let at = now.plus_us(2 * state.config().retry_backoff_us + state.config().gather_us);
             state.rosters_mut().adopt_from(at);
         } else if state.config().new_member && promise.history == ReplicaHistory::Blank {
@@ -281,9 +269,7 @@ impl Replica {
         self.state.set_time(now);
         let output = self.state.pop().or_else(|| {
             self.act_on_outdated();
-            if self.state.rosters().is_resized() {
-                self.advance_roster(log);
-            }
+            self.advance_roster(log);
             self.leader.advance(&mut self.state, log);
             self.state.pop()
         });
@@ -313,14 +299,6 @@ impl Replica {
 
 // Events of the network.
 impl Replica {
-    /// A peer announced its capabilities. Call it before each [`Replica::peer_up`].
-    pub fn peer_can(&mut self, peer: NodeId, capabilities: Capabilities) {
-        self.state.rosters_mut().peer_can(peer, capabilities);
-        if let Some(member) = self.leader.member_mut(peer) {
-            member.set_capabilities(capabilities);
-        }
-    }
-
     /// A connection is open. It replaces the peer's older connection of the same kind.
     pub fn peer_up(
         &mut self,
@@ -332,9 +310,7 @@ impl Replica {
     ) {
         let state = &mut self.state;
         state.set_time(now);
-        let config = state.config();
-        let is_resized = config.cluster_nodes.is_some() || state.rosters().is_resized();
-        if peer == config.node || !is_resized && !config.is_voter(peer) {
+        if peer == state.config().node {
             return state.close(connection, Code::WrongNode);
         }
         match channel {
@@ -546,11 +522,12 @@ impl Replica {
 
 // Rosters.
 impl Replica {
-    /// The cluster is resized, and has these nodes.
+    /// The member list has these nodes. The roster is no longer fixed.
     pub fn set_cluster_nodes(&mut self, nodes: ClusterNodes, log: &dyn LogView) {
-        let was_resized = self.state.rosters().is_resized();
+        let was_fixed = self.state.rosters().is_fixed();
         self.state.rosters_mut().set_cluster_nodes(nodes);
-        if !was_resized && self.state.is_started() {
+        if was_fixed && self.state.is_started() {
+            self.leader.moves_mut().wake();
             // A log with a roster keeps its voters, and its leader.
             if self.roster().is_none() {
                 self.follow_roster(log);
@@ -559,13 +536,13 @@ impl Replica {
         }
     }
 
-    /// Begins or redirects a move. Returns false unless this node leads a log of a resized cluster.
+    /// Begins or redirects a move. Returns false unless this node leads, and the log may move.
     pub fn move_to(&mut self, target: Group) -> bool {
         let holders = self.roster().map(Roster::holders).unwrap_or_default();
         let more = target.nodes.iter().filter(|it| !holders.contains(it));
         let fits =
             target.is_sound() && holders.len() + more.count() <= millrace_wire::limits::MAX_NODES;
-        let can = fits && self.leader.is_open() && self.state.rosters().is_resized();
+        let can = fits && self.leader.is_open() && !self.state.rosters().is_fixed();
         if can {
             self.leader.moves_mut().want(target);
         }
@@ -577,17 +554,17 @@ impl Replica {
         self.state.rosters_mut().deleted();
     }
 
-    /// The roster that counts; none unless the cluster is resized and this node knows one.
+    /// The roster that counts; none while this node knows none.
     pub fn roster(&self) -> Option<&Roster> {
-        self.state.rosters().if_resized()
+        self.state.rosters().current()
     }
 
-    /// The nodes of a resized cluster.
+    /// The nodes of the member list; none while the configuration names the nodes.
     pub fn cluster_nodes(&self) -> Option<&[NodeId]> {
         self.state.rosters().cluster_nodes()
     }
 
-    /// Whether this node takes no part in the log of its resized cluster.
+    /// Whether this node takes no part in the log.
     pub fn is_idle(&self) -> bool {
         self.state.is_idle()
     }
@@ -623,9 +600,6 @@ impl Replica {
 
     /// Sends this node's roster and promise to every peer.
     fn tell_roster(&mut self) {
-        if !self.state.rosters().is_resized() {
-            return;
-        }
         let links = self.leader.links_mut().filter_map(|link| link.connection());
         let others = self
             .state
@@ -843,9 +817,9 @@ impl Replica {
         }
     }
 
-    /// Sends the roster to a peer again, if the cluster is resized.
+    /// Sends the roster to a peer again.
     pub fn repeat_roster(&mut self, peer: NodeId) {
-        if let (Some(connection), _) = self.state.rosters().peer(peer) {
+        if let Some(connection) = self.state.rosters().control_of(peer) {
             roster::tell(connection, &mut self.state);
         }
     }
@@ -1056,7 +1030,7 @@ impl Replica {
 
     /// Whether no output is queued, and a leader only replicates.
     pub fn is_routine(&self) -> bool {
-        !self.has_output() && !self.waits_for_space() && !self.leader.has_plans(&self.state)
+        !self.has_output() && !self.waits_for_space() && !self.leader.has_plans()
     }
 
     /// As leader: whether no majority takes further blocks, and a follower's disk is full.

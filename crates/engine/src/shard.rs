@@ -107,7 +107,7 @@ impl ReplicatedLog {
     /// Starts recovery of a log whose directory holds `files`.
     pub fn new(mut config: LogSettings, files: Vec<FileEntry>, now: Time) -> ReplicatedLog {
         (config.wal.repairs, config.wal.is_mesh) = (config.wal.members.len() > 1, config.mesh);
-        (config.wal.node, config.wal.is_resized) = (config.node, config.cluster_nodes.is_some());
+        config.wal.node = config.node;
         ReplicatedLog {
             reads: Reads::new(config.wal.answer_bytes),
             trimming: Trimming::new(&config.wal),
@@ -436,11 +436,7 @@ impl ReplicatedLog {
                 connection,
                 channel,
                 dialed,
-                capabilities,
-            } => {
-                cx.replica.peer_can(peer, capabilities);
-                cx.replica.peer_up(now, peer, connection, channel, dialed);
-            }
+            } => cx.replica.peer_up(now, peer, connection, channel, dialed),
             Event::PeerDown { connection } => {
                 cx.replica.peer_down(now, connection);
                 cx.star.peer_down(connection);
@@ -467,7 +463,6 @@ impl ReplicatedLog {
             Event::ClusterNodes(nodes) => cx.set_cluster_nodes(nodes),
             Event::TrimLimits(limits) => self.trimming.set_limits(limits),
             Event::Pack(packs) => cx.log.set_packing(packs),
-            Event::ShortSegments => cx.log.allow_short_segments(),
             Event::Stalled { lasted_us } => cx.replica.stalled(now, lasted_us),
             Event::Move(target) => _ = cx.replica.move_to(target),
             Event::Adopt(adoption) => self.adopt(now, *adoption),
@@ -876,7 +871,7 @@ impl ReplicatedLog {
         let cx = &mut self.cx;
         let (saved, view) = (cx.log.checkpoint(), View(&cx.log));
         let (topology, joined) = (saved.topology.clone(), Version(saved.config_epoch));
-        cx.replica.recovered_roster(saved.roster(), &view);
+        cx.replica.recovered_roster(saved, &view);
         cx.replica
             .recovered_tail(recovered.doubt, recovered.is_clean);
         if recovered.has_rebooted {

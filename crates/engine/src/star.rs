@@ -9,7 +9,7 @@
 //! changes). Read `star/standing.rs` first: it defines member, mirror, reign and branch. Then read
 //! `star/part.rs` for the states, and `star/feeds.rs` and `star/mirror.rs` for the flow of blocks.
 //!
-//! In a resized cluster, an idle log only watches and reports. It neither takes nor feeds blocks.
+//! An idle log only watches and reports. It neither takes nor feeds blocks.
 
 pub mod change;
 
@@ -569,7 +569,7 @@ impl Star {
         );
     }
 
-    /// Takes over the nodes of a resized cluster. Returns whether they have changed.
+    /// Takes over the nodes of the member list. Returns whether they have changed.
     fn follow_cluster_nodes(&mut self, replica: &Replica) -> bool {
         match replica.cluster_nodes() {
             Some(nodes) if nodes != self.nodes => {

@@ -23,9 +23,9 @@ pub enum Trouble {
 /// Why a candidate cannot open its epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum EpochWait {
-    /// The only copy has lost its history, in a cluster that was never resized.
+    /// The only copy has lost its history, and the roster is fixed.
     Lost,
-    /// The same for this shard of a resized cluster.
+    /// The same for this shard, which could move.
     LostShard(ShardId),
     /// The same in a star, where another cluster may have the records.
     LostInStar,

@@ -55,7 +55,7 @@ pub struct Roster {
     pub step: Step,
 }
 
-/// The nodes of a resized cluster, and what its first rosters follow from.
+/// The nodes of a member list, and what the first rosters follow from.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClusterNodes {
     /// The node ids, ascending.
@@ -64,9 +64,6 @@ pub struct ClusterNodes {
     ring: Vec<NodeId>,
     copies: usize,
 }
-
-/// The released name of [`ClusterNodes`].
-pub type Listed = ClusterNodes;
 
 impl ClusterNodes {
     /// These nodes, each with its rack.
@@ -102,11 +99,7 @@ impl ClusterNodes {
         let mut nodes = Vec::from_iter(around.take(self.copies.max(1)).copied());
         let leader = nodes[0];
         nodes.sort();
-        Some(Roster {
-            stamp: RosterStamp::default(),
-            voters: Group { nodes, leader },
-            step: Step::Stable,
-        })
+        Some(Roster::first_of(Group { nodes, leader }))
     }
 }
 
@@ -188,16 +181,21 @@ impl Step {
 }
 
 impl Roster {
-    /// The roster of a set that is not resized: all `members` vote. None if there is no member.
+    /// The first roster of a log that all `members` hold. None if there is no member.
     pub fn first(members: &[NodeId], shard: ShardId) -> Option<Roster> {
         // Shard `s` prefers node `s mod N`, which spreads the leaders evenly.
         let leader = members[usize::from(shard.0).checked_rem(members.len())?];
         let nodes = members.to_vec();
-        Some(Roster {
+        Some(Roster::first_of(Group { nodes, leader }))
+    }
+
+    /// The roster with which a log of these `voters` begins.
+    pub fn first_of(voters: Group) -> Roster {
+        Roster {
             stamp: RosterStamp::default(),
-            voters: Group { nodes, leader },
+            voters,
             step: Step::Stable,
-        })
+        }
     }
 
     /// The groups that each need a majority.

@@ -141,7 +141,7 @@ fn a_segment_that_ends_by_age_has_few_leftovers_at_its_roll() {
     // Each segment lasts 10 s, and gets 18 of its 31 blocks.
     let mut config = packing(None).config;
     config.retention.age_us = Some(40_000_000);
-    config.shortest_segment_us = Some(10_000_000);
+    config.shortest_segment_us = 10_000_000;
     let mut rig = leading(&config);
     let epoch = rig.log.last_epoch();
     for _ in 0..8 {

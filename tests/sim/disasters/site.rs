@@ -46,7 +46,7 @@ impl Site {
         trace: Traced,
     ) -> Result<Site, Verdict> {
         let (mut options, mut rng) = (small_blocks(), Rng::new(!seed));
-        (options.members, options.copies, options.is_resized) = (nodes, copies, copies.is_some());
+        (options.members, options.copies, options.may_move) = (nodes, copies, copies.is_some());
         (options.electing, options.election_seed) = (true, seed);
         (options.clients, options.producers) = (0, 0);
         options.packs_from_us = rng.flip().then_some(0);

@@ -120,7 +120,7 @@ fn carry_out(world: &mut World, node: usize, order: &Order) -> Checked {
 
 /// None while the node is down.
 fn status(world: &World, node: usize) -> Option<Status> {
-    let (at, is_resized) = (&world.nodes[node], world.options.is_resized);
+    let (at, may_move) = (&world.nodes[node], world.options.may_move);
     let log = at.process.as_ref()?.shard.status(at.time(world.now_us));
     let (standing, list) = (&at.standing, &at.standing.membership);
     let hex = |number: &u64| format!("{number:016x}");
@@ -133,14 +133,14 @@ fn status(world: &World, node: usize) -> Option<Status> {
         member
     };
     let resize = json!({
-        "version": (is_resized && !list.is_none()).then_some(1),
+        "version": (may_move && !list.is_none()).then_some(1),
         "cluster_number": (!list.is_none()).then(|| hex(&list.cluster)),
         "former_numbers": Vec::from_iter(standing.recoveries.formers.iter().map(hex)),
         "shut_out": standing.is_shut_out,
         "disk": hex(&standing.disk),
         "copies": world.options.copies,
         "removed": [],
-        "waiting_disk": (is_resized && list.is_none()).then(|| hex(&standing.disk)),
+        "waiting_disk": (may_move && list.is_none()).then(|| hex(&standing.disk)),
         "needs_join": false,
         "has_secret": false,
         "refuses": "",

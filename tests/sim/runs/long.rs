@@ -77,10 +77,10 @@ fn seed_with_flags(seed: u64, trace: Traced) -> Result<Report, Verdict> {
             #[cfg(feature = "node")]
             "--disasters" => return crate::disasters::run(seed, trace),
             "--star" => wanted.shape = Some(Shape::Star),
-            "--resize" => wanted.is_resized = Some(true),
+            "--resize" => wanted.may_move = Some(true),
             "--old" => wanted.is_old = Some(true),
             "--streams" => wanted.has_pool = Some(true),
-            "--nodes" => (wanted.shape, wanted.is_resized) = (Some(Shape::Set), Some(false)),
+            "--nodes" => (wanted.shape, wanted.may_move) = (Some(Shape::Set), Some(false)),
             "both" => wanted.members = Some([3, 3, 5][seed as usize % 3]),
             members => wanted.members = Some(members.parse().expect("a flag of scripts/simulate")),
         }

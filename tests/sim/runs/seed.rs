@@ -51,7 +51,7 @@ pub struct Wanted {
     pub shape: Option<Shape>,
     /// The nodes of a set.
     pub members: Option<usize>,
-    pub is_resized: Option<bool>,
+    pub may_move: Option<bool>,
     /// Whether clients use cursors and conditions.
     pub has_cursors: Option<bool>,
     /// Whether a log is in the pool, with streams and groups.
@@ -66,17 +66,17 @@ impl Wanted {
     pub const ANY: Wanted = Wanted {
         shape: None,
         members: None,
-        is_resized: None,
+        may_move: None,
         has_cursors: None,
         has_pool: None,
         is_old: None,
         least_acked: 0,
     };
 
-    pub const fn of(shape: Shape, is_resized: bool) -> Wanted {
+    pub const fn of(shape: Shape, may_move: bool) -> Wanted {
         Wanted {
             shape: Some(shape),
-            is_resized: Some(is_resized),
+            may_move: Some(may_move),
             has_pool: Some(false),
             ..Wanted::ANY
         }
@@ -87,8 +87,8 @@ impl Wanted {
 pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut rng = Rng::new(seed);
     let is_like_init =
-        rng.below(3) > 0 && ![wanted.is_resized, wanted.has_pool].contains(&Some(false));
-    let is_resized = wanted.is_resized.unwrap_or(is_like_init || seed % 4 == 3);
+        rng.below(3) > 0 && ![wanted.may_move, wanted.has_pool].contains(&Some(false));
+    let may_move = wanted.may_move.unwrap_or(is_like_init || seed % 4 == 3);
     let is_star = wanted
         .shape
         .map_or(rng.below(8) == 0, |it| it == Shape::Star);
@@ -97,14 +97,14 @@ pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> 
         .map_or(rng.below(5) == 0, |it| it == Shape::Mesh);
     let shape = match is_mesh {
         _ if excuses::MESH_IS_NO_SITE.forbids(is_star) => Shape::Star,
-        true if !excuses::MESH_IS_NOT_RESIZED.forbids(is_resized) => Shape::Mesh,
+        true if !excuses::MESH_IS_NOT_RESIZED.forbids(may_move) => Shape::Mesh,
         _ => Shape::Set,
     };
     let usual: &[usize] = match shape {
         Shape::Mesh => &[2, 3],
-        Shape::Set if is_resized => &[3, 4, 5, 6],
+        Shape::Set if may_move => &[3, 4, 5, 6],
         Shape::Set => &[1, 2, 3, 3, 3, 3, 3, 3, 3, 5, 5, 5],
-        Shape::Star if is_resized => &[2, 3, 4, 4, 5, 6],
+        Shape::Star if may_move => &[2, 3, 4, 4, 5, 6],
         Shape::Star => &[1, 2, 2, 3, 3, 3, 3, 5],
     };
     let members = wanted.members.unwrap_or(*rng.pick(usual));
@@ -122,11 +122,11 @@ pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> 
     draw_files(&mut options, wanted, is_like_init, &mut Rng::new(!seed));
     options.mesh = shape == Shape::Mesh;
     options.electing &= !options.mesh;
-    let note = format_args!("seed {seed}: {shape:?}, resized: {is_resized}");
+    let note = format_args!("seed {seed}: {shape:?}, resized: {may_move}");
     trace.borrow_mut().note(0, note);
     let mut it = Operator::new(match shape {
-        Shape::Star => star(options, usual, is_resized, rng, trace)?,
-        _ if is_resized => resized_set(options, rng, trace)?,
+        Shape::Star => star(options, usual, may_move, rng, trace)?,
+        _ if may_move => resized_set(options, rng, trace)?,
         _ => {
             let mut world = World::new(options, rng, trace);
             world.start()?;
@@ -170,7 +170,7 @@ fn resized_set(options: Options, mut rng: Rng, trace: Traced) -> Result<World, V
 fn star(
     mut options: Options,
     usual: &[usize],
-    is_resized: bool,
+    may_move: bool,
     mut rng: Rng,
     trace: Traced,
 ) -> Result<World, Verdict> {
@@ -183,7 +183,7 @@ fn star(
         world.sites[site].from_now = site > 0 && rng.below(3) == 0;
         let trim_bytes = &mut world.tune(site).retention.trim_bytes;
         *trim_bytes = trim_bytes.and_then(|it| *rng.pick(&[None, Some(it), Some(2 * it)]));
-        if is_resized && (site == 0 || rng.below(4) > 0) {
+        if may_move && (site == 0 || rng.below(4) > 0) {
             world.found_resized(site, size.min(*rng.pick(&[1, 2, 3, 3, 3, 5])));
             world.sites[site].least_copies = world.tune(site).copies.unwrap_or(size);
         }

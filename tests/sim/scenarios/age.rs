@@ -172,7 +172,7 @@ fn quiet_log(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut options = electing(seed, 3);
     (options.disk.segment_bytes, options.pulses) = (4 << 20, seed % 2 == 1);
     options.retention.age_us = Some(4_000_000);
-    options.shortest_segment_us = Some(1);
+    options.shortest_segment_us = 1;
     let mut world = world(seed, options, trace)?;
     world.run_for(300_000)?;
     world.clients_active = false;

@@ -100,7 +100,6 @@ impl Lockstep {
                 request,
                 body,
                 stamp: None,
-                is_finalized: true,
                 may_mark: false,
             }))
         })

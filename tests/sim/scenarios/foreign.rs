@@ -12,7 +12,6 @@ use millrace::types::{
 use millrace::wire::batch::{self, ClientHalf, Kind, LeaderHalf};
 use millrace::wire::block::{self, BatchesCrc, BlockHeader};
 use millrace::wire::body::{self, Body, Channel, Position, ReplicaHistory, Replicate, Where};
-use millrace::wire::capability::Capabilities;
 use millrace::wire::code::Code;
 use millrace::wire::roster::{Group, Roster, RosterStamp, Step};
 
@@ -106,7 +105,6 @@ impl Lone {
             connection: ConnectionId(self.connections),
             channel: Channel::Data,
             dialed: false,
-            capabilities: Capabilities::HERE,
         });
         self.ask(epoch);
         match self.said.pop() {

@@ -12,7 +12,6 @@ use millrace::shard::{
 };
 use millrace::types::{ConnectionId, LogId, NodeId, OriginId, ShardId, Time};
 use millrace::wire::body::{Body, Channel};
-use millrace::wire::capability::Capabilities;
 use millrace::wire::streams::{LogKind, StreamKey};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -203,7 +202,6 @@ impl Lockstep {
                 connection,
                 channel,
                 dialed: id == from,
-                capabilities: Capabilities::HERE,
             };
             self.handle(id, up);
         }

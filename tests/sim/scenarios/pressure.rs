@@ -124,7 +124,7 @@ fn starved_nodes_keep_a_leader_and_later_fail_over_as_fast_as_ever() {
 fn a_roll_waits_for_the_zeros_that_are_written_ahead() {
     let script = |seed, trace| {
         let mut options = Options::quiet(1);
-        (options.retention.age_us, options.shortest_segment_us) = (Some(400_000), Some(100_000));
+        (options.retention.age_us, options.shortest_segment_us) = (Some(400_000), 100_000);
         (options.client_every_us, options.packs_from_us) = (2_000, Some(0));
         let mut world = world(seed, options, trace)?;
         world.run_for(SECOND_US)?;

@@ -314,12 +314,12 @@ impl World {
         let harmed = others
             .filter(|it| it.has_lost_blocks() || it.is_stranger)
             .count();
-        let is_resized = !site.rosters.is_empty();
+        let may_move = !site.rosters.is_empty();
         let minority = ((set.len() - 1) / 2).max(1);
         let is_forbidden = excuses::SOLE_COPY.forbids(set.len() == 1)
             || excuses::MINORITY_OF_DISKS.forbids(harmed >= minority)
             || excuses::FEWER_COPIES
-                .forbids(is_resized && (self.may_have_few_copies(node) || harmed > 0));
+                .forbids(may_move && (self.may_have_few_copies(node) || harmed > 0));
         !is_forbidden && !self.nodes[node].blank && !self.nodes[node].is_stranger
     }
 

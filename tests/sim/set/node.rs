@@ -444,16 +444,16 @@ impl Node {
         let log = LogId { shard, ..LOG };
         let mut config = LogSettings::with_defaults(self.id, leader, log, members);
         config.link = options.link;
-        config.electing = options.electing;
+        config.electing = options.electing || options.may_move || options.first_members.is_some();
         if let Some(first) = options.first_members {
             // The first nodes keep their configuration. That of the others lists all nodes.
             let is_added = node_index(self.id) >= first;
             let members = &mut config.wal.members;
             members.retain(|it| is_added || node_index(*it) < first);
-            (config.leader, config.electing) = (node_id(self.shard % first), members.len() >= 3);
+            config.leader = node_id(self.shard % first);
         }
         let copies = options.copies.unwrap_or(options.members);
-        config.cluster_nodes = options.is_resized.then(|| listed(options.members, copies));
+        config.cluster_nodes = options.may_move.then(|| listed(options.members, copies));
         config.seed = options.election_seed.wrapping_add(self.run << 8);
         if options.is_in_pool(self.shard) {
             config.wal.kind = LogKind::Pool;

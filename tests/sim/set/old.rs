@@ -19,7 +19,7 @@ impl Options {
         self.is_old = true;
         let least = self.disk.segment_bytes;
         self.segment_sizes = vec![least, least + 8192, 2 * least, 4 * least];
-        self.shortest_segment_us = Some(*rng.pick(&[50_000, 300_000]));
+        self.shortest_segment_us = *rng.pick(&[50_000, 300_000]);
         // A star has 16 bits for the epochs of one cluster, and 4 above them for its slot.
         self.skipped_epochs = *rng.pick(&[0, (1 << 16) - 3, (1 << 20) - 3]);
         self.varies_packing = rng.below(3) == 0;

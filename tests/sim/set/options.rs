@@ -137,7 +137,7 @@ pub struct Options {
     /// How many of them found a set that is resized later.
     pub first_members: Option<usize>,
     /// Whether that has happened.
-    pub is_resized: bool,
+    pub may_move: bool,
     /// The copies of each shard in a set that begins resized.
     pub copies: Option<usize>,
     /// Logs on each machine.
@@ -163,7 +163,7 @@ pub struct Options {
     /// Each start of a machine draws one of these sizes. If empty, all have the size of `disk`.
     pub segment_sizes: Vec<u64>,
     /// An age limit ends no segment sooner than this, if it ends any. Microseconds.
-    pub shortest_segment_us: Option<u64>,
+    pub shortest_segment_us: u64,
     /// Whether limits are tiny, and each start draws its settings (`old.rs`).
     pub is_old: bool,
     /// Whether some starts do not pack.
@@ -245,7 +245,7 @@ impl Options {
         Options {
             members,
             first_members: None,
-            is_resized: false,
+            may_move: false,
             copies: None,
             shards: 1,
             has_pool: false,
@@ -258,7 +258,7 @@ impl Options {
             packs_from_us: None,
             prepares_late: false,
             segment_sizes: Vec::new(),
-            shortest_segment_us: None,
+            shortest_segment_us: millrace::wire::limits::SHORTEST_SEGMENT_S * 1_000_000,
             is_old: false,
             varies_packing: false,
             skipped_epochs: 0,

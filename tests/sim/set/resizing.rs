@@ -100,7 +100,7 @@ impl World {
     /// A site is resized from now on, and its other machines start.
     pub fn list_nodes(&mut self, site: usize) -> Checked {
         let options = self.tune(site);
-        options.is_resized = true;
+        options.may_move = true;
         let all = listed(options.members, options.members);
         let first = options.first_members.unwrap_or_default();
         for node in self.nodes_of(site) {

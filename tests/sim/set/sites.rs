@@ -99,7 +99,7 @@ impl World {
     pub fn machines_of(&self, site: usize) -> Range<usize> {
         let (all, options) = (self.sites[site].machines.clone(), self.options_of(site));
         match options.first_members {
-            Some(first) if !options.is_resized => all.start..all.start + first,
+            Some(first) if !options.may_move => all.start..all.start + first,
             _ => all,
         }
     }
@@ -171,7 +171,7 @@ impl World {
     pub fn found_resized(&mut self, site: usize, copies: usize) {
         let options = self.tune(site);
         (options.copies, options.first_members) = (Some(copies), None);
-        options.is_resized = true;
+        options.may_move = true;
         let all = listed(options.members, copies);
         let first = |shard| {
             all.first_roster(ShardId(shard as u16))

@@ -112,7 +112,6 @@ pub fn claim_event(request: Request, kind: Option<ClaimKind>, holder: u64, offse
         body,
         stamp: None,
         claim,
-        is_finalized: true,
         may_mark: false,
     };
     Event::Cursor(Box::new(order))

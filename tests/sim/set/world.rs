@@ -25,7 +25,6 @@ use millrace::shard::Event;
 use millrace::types::{ConnectionId, Epoch, Offset, Ticket};
 use millrace::wire::batch::ClientHalf;
 use millrace::wire::body::{Body, Channel};
-use millrace::wire::capability::Capabilities;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -490,7 +489,6 @@ impl World {
                         connection,
                         channel,
                         dialed,
-                        capabilities: Capabilities::HERE,
                     },
                 };
                 self.deliver(node, event)

@@ -677,7 +677,6 @@ impl World {
             request,
             body: body.clone(),
             stamp,
-            is_finalized: true,
             may_mark: true,
         }))
     }

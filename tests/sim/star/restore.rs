@@ -38,8 +38,8 @@ struct Copied {
 
 /// None unless the site is resized.
 fn copies_after_restore(world: &World, site: usize) -> Option<usize> {
-    let is_resized = world.options_of(site).is_resized;
-    is_resized.then_some(world.sites[site].least_copies)
+    let may_move = world.options_of(site).may_move;
+    may_move.then_some(world.sites[site].least_copies)
 }
 
 fn copy(world: &World, log: usize) -> Option<Copied> {

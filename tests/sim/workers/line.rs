@@ -225,7 +225,6 @@ fn event_of(request: Request, body: Body) -> Option<shard::Event> {
             body,
             stamp,
             claim,
-            is_finalized: true,
             may_mark: false,
         }))
     };

@@ -40,7 +40,7 @@ pub(super) fn enlist(after: Epoch, voters: Group, target: Group, state: &mut Sta
         },
         voters,
     };
-    if roster.is_sound() && state.rosters().is_resized() {
+    if roster.is_sound() && !state.rosters().is_fixed() {
         let text = format!("the roster is now {roster}, as ordered");
         state.notice(Message::RosterChanged, text);
         state.save_roster(roster);

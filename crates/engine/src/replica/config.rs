@@ -9,8 +9,8 @@
 //! * It gets votes even if its log is behind. So it waits up to `gather_us` for all members to
 //!   answer, and copies the most up-to-date voter's log before it opens the epoch.
 //!
-//! In a resized cluster the roster (`roster.rs`) replaces the configured members. During the joint
-//! step of a move, every majority needs both of its *halves*.
+//! The roster (`roster.rs`) says who votes. During the joint step of a move, every majority needs
+//! both of its *halves*.
 
 use crate::faults::{Fault, active};
 use millrace_wire::body::CreditLimits;
@@ -30,11 +30,13 @@ pub struct Config {
     pub leader: NodeId,
     /// Whether the other members are candidates too. Needs a set of at least three.
     pub electing: bool,
+    /// Whether the preferred leader stays the sole candidate, however many nodes vote.
+    pub has_fixed_leader: bool,
     /// The nodes whose votes and acks count. In a joint step, those of both halves.
     pub voters: Vec<NodeId>,
     /// The two groups of `voters` in a joint step.
     pub halves: Option<[Vec<NodeId>; 2]>,
-    /// The nodes of the cluster, if it is resized.
+    /// The nodes of the member list; none while the configuration names the nodes.
     pub cluster_nodes: Option<ClusterNodes>,
     /// The operator confirms that a blank disk means a new member, not lost data.
     pub new_member: bool,
@@ -84,7 +86,8 @@ impl Config {
             }
             Some((Roster { voters, .. }, _)) => {
                 self.voters.clone_from(&voters.nodes);
-                (self.leader, self.electing) = (voters.leader, voters.elects());
+                self.leader = voters.leader;
+                self.electing = voters.elects() && !self.has_fixed_leader;
             }
             None => {}
         }

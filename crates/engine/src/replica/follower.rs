@@ -24,7 +24,6 @@ use millrace_wire::body::{
     Body, CreditLimits, Fetch, Limits, Nack, Pause, PauseReason, Ping, Pong, ReplicaHistory,
     Replicate, ReplicateOk, Resume, Stopped,
 };
-use millrace_wire::capability::Capability;
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
 use millrace_wire::roster::RosterStamp;
@@ -442,7 +441,7 @@ impl Follower {
             | Body::Rest(_)
             | Body::Marked(_) => {}
             // A late answer from a former member.
-            Body::Pong(_) if state.rosters().is_resized() => {}
+            Body::Pong(_) => {}
             _ => return false,
         }
         true
@@ -486,10 +485,7 @@ impl Follower {
                 state.send(request.connection, Request::empty_position(state, log));
                 continue;
             }
-            let (_, capabilities) = state.rosters().peer(request.peer);
-            if capabilities.has(Capability::Doubts)
-                && let Some(frame) = state.tail().frame()
-            {
+            if let Some(frame) = state.tail().frame() {
                 state.send(request.connection, frame);
             }
             let position = request.answer(self.limits_of(request.connection), state, log);
@@ -540,7 +536,7 @@ impl Follower {
             self.unfollow(Code::NotLeader, state);
         }
         self.answer_requests(state, log);
-        if state.rosters().is_resized() && state.promise().epoch > self.epoch {
+        if state.promise().epoch > self.epoch {
             // The answer waits for a roster, but the promise already fences the former leader.
             self.unfollow(Code::NotLeader, state);
         }

@@ -8,7 +8,6 @@
 use super::{LogView, State};
 use crate::faults::{Fault, active};
 use millrace_wire::body::{HasBlock, HasBlockOk};
-use millrace_wire::capability::Capability;
 use millrace_wire::types::Time;
 
 /// What is known about the leader's log.
@@ -39,14 +38,11 @@ impl CopyCheck {
 /// Whether the leader holds the copy's records. The leader's heartbeats lead to further calls,
 /// which repeat a lost question.
 pub fn check(state: &mut State, log: &dyn LogView) -> Finding {
-    let needs_proof = state.membership().is_some() && !log.is_empty();
+    let needs_proof = state.membership().is_some() && !log.is_empty() && !active(Fault::DeleteLastCopy);
     let Some((leader, _)) = state.watched().filter(|_| needs_proof) else {
         return Finding::NotAsked;
     };
-    let (control, capabilities) = state.rosters().peer(leader);
-    if !capabilities.has(Capability::CopyChecks) || active(Fault::DeleteLastCopy) {
-        return Finding::NotAsked;
-    }
+    let control = state.rosters().control_of(leader);
     let (question, now) = (question(state, log), state.now());
     let patience_us = state.config().rpc_timeout_us;
     let check = state.rosters_mut().copy_check();

@@ -116,8 +116,6 @@ impl Leader {
         }
         if self.is_open() {
             self.handover.advance(&self.members, state, log);
-        }
-        if self.is_open() && state.rosters().is_resized() {
             self.moves
                 .advance(&self.members, &mut self.handover, state, log);
             self.tell_idle(state, log);
@@ -409,16 +407,15 @@ impl Leader {
     }
 
     /// Whether it prepares to hand over, to resign or to move the log.
-    pub fn has_plans(&self, state: &State) -> bool {
-        let moves = state.rosters().is_resized() && !self.moves.is_done();
-        self.is_open() && (moves || !self.handover.is_calm() || self.disk_hangs)
+    pub fn has_plans(&self) -> bool {
+        self.is_open() && (!self.moves.is_done() || !self.handover.is_calm() || self.disk_hangs)
     }
 
     /// Whether pulses can replace the heartbeats, because those would carry no news.
     fn may_rest(&self, state: &State, log: &dyn LogView) -> bool {
         let (epoch, end) = (self.epoch(), log.log_end());
         self.is_open()
-            && !self.has_plans(state)
+            && !self.has_plans()
             && state.high_watermark() == end
             && self.members.iter().all(|it| it.may_rest(epoch, end))
             && !self.members.is_empty()
@@ -487,9 +484,8 @@ impl Leader {
         }
         peers.retain(|peer| self.member(*peer).is_none());
         for peer in peers {
-            let (mut member, (control, can)) = (Member::new(peer), state.rosters().peer(peer));
-            member.set_capabilities(can);
-            if let Some(control) = control {
+            let mut member = Member::new(peer);
+            if let Some(control) = state.rosters().control_of(peer) {
                 member.control_up(control, state);
             }
             self.members.push(member);

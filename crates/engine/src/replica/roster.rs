@@ -2,8 +2,11 @@
 //!
 //! Only the leader of an open epoch writes a roster (`moves.rs`). Every node saves the highest
 //! stamp that it sees, and only then acts on it. A node that the roster omits is *idle*: it deletes
-//! its copy, and remembers only who leads. A cluster that was never resized has no rosters, and
-//! sends none.
+//! its copy, and remembers only who leads.
+//!
+//! Every log has a roster. It is *fixed* while the configuration names the cluster's nodes: in a
+//! mesh, with a fixed leader, and in a cluster written by hand until its first resize. All nodes
+//! then derive the same roster, so none saves it, sends it or asks for a newer one.
 //!
 //! Rosters are in the checkpoint and not in the log. `salvage`, `diverge resolve` and `star rejoin`
 //! drop committed blocks, and would so bring back voters that have deleted their copies. And a node
@@ -13,12 +16,11 @@
 use super::adoption;
 use super::election::opening::Phase;
 use super::last_copy::{self, CopyCheck, Finding};
-use super::{LogView, Output, Promise, State};
+use super::{Config, LogView, Output, Promise, State};
 use crate::faults::{Fault, active};
 use millrace_wire::body::{self, Ping, ReplicaHistory};
-use millrace_wire::capability::Capabilities;
-
-use millrace_wire::roster::{ClusterNodes, Roster, RosterStamp, Step};
+use millrace_wire::checkpoint::Checkpoint;
+use millrace_wire::roster::{ClusterNodes, Group, Roster, RosterStamp, Step};
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use std::collections::BTreeMap;
 
@@ -34,7 +36,6 @@ pub struct Report {
 #[derive(Debug, Default)]
 struct Peer {
     control: Option<ConnectionId>,
-    capabilities: Capabilities,
     report: Option<Report>,
 }
 
@@ -49,7 +50,7 @@ pub struct Rosters {
     /// A peer has a different roster with the current one's stamp. Two leaders can have had the
     /// same epoch if a majority has lost its votes.
     has_twin: bool,
-    /// The nodes of a resized cluster.
+    /// The nodes of the member list; none while the configuration names the nodes.
     cluster_nodes: Option<ClusterNodes>,
     peers: BTreeMap<NodeId, Peer>,
     /// The leader that an idle log has heard, with its open epoch and the time.
@@ -61,29 +62,42 @@ pub struct Rosters {
 }
 
 impl Rosters {
-    /// Takes the roster of the checkpoint, or else that of the configuration.
-    pub fn start(&mut self, roster: Option<Roster>, is_saved: bool) {
-        (self.current, self.is_saved) = (roster, is_saved);
+    /// Begins with the roster that the configuration gives.
+    pub fn new(config: &Config) -> Rosters {
+        let (nodes, leader) = (config.voters.clone(), config.leader);
+        let mut rosters = Rosters {
+            current: Some(Roster::first_of(Group { nodes, leader })),
+            ..Rosters::default()
+        };
+        if let Some(nodes) = config.cluster_nodes.clone() {
+            rosters.set_cluster_nodes(nodes);
+        }
+        rosters
     }
 
-    pub fn take_cluster_nodes(&mut self) -> Option<ClusterNodes> {
-        self.cluster_nodes.take()
+    /// Takes the checkpoint's roster. A list of members alone does not say who leads a fixed one.
+    pub fn start(&mut self, saved: &Checkpoint) {
+        let roster = saved.roster();
+        self.is_saved = roster.is_some();
+        if saved.roster.is_some() || self.is_saved && !self.is_fixed() {
+            self.current = roster;
+        }
     }
 
     pub fn cluster_nodes(&self) -> Option<&[NodeId]> {
         self.cluster_nodes.as_ref().map(ClusterNodes::nodes)
     }
 
-    pub fn is_resized(&self) -> bool {
-        self.cluster_nodes.is_some() || !self.stamp().is_first()
+    pub fn is_fixed(&self) -> bool {
+        self.cluster_nodes.is_none() && self.stamp().is_first()
     }
 
     pub fn set_cluster_nodes(&mut self, nodes: ClusterNodes) {
-        let is_news = !self.is_resized();
+        let was_fixed = self.is_fixed();
         self.peers
             .retain(|peer, it| nodes.nodes().contains(peer) || it.control.is_some());
         self.cluster_nodes = Some(nodes);
-        if is_news && !self.is_saved && !active(Fault::RosterFromConfiguration) {
+        if was_fixed && !self.is_saved && !active(Fault::RosterFromConfiguration) {
             // The configuration may name former holders.
             self.current = None;
         }
@@ -93,14 +107,9 @@ impl Rosters {
         self.current.as_ref()
     }
 
-    /// The current roster, if the cluster is resized. Until then a roster only restates the
-    /// configuration, and is neither saved nor shown.
-    pub fn if_resized(&self) -> Option<&Roster> {
-        if self.is_resized() {
-            self.current()
-        } else {
-            None
-        }
+    /// The roster for the next checkpoint. The log's members stand for a fixed one.
+    pub fn to_save(&self) -> Option<&Roster> {
+        self.current().filter(|_| !self.is_fixed())
     }
 
     pub fn stamp(&self) -> RosterStamp {
@@ -139,7 +148,7 @@ impl Rosters {
         self.current().is_none_or(|own| roster.stamp > own.stamp)
     }
 
-    /// Whether the log may be new. In a resized cluster, any of its nodes might know better.
+    /// Whether the log may be new. Any node of the cluster might know better.
     pub fn may_found(&self, node: NodeId) -> bool {
         // A node without a vote saves the first roster only for a log that has a past.
         let votes = |peer| self.current().is_some_and(|it| it.voters.has(peer));
@@ -147,18 +156,18 @@ impl Rosters {
             let is_blank = it.history == ReplicaHistory::Blank;
             it.stamp.is_none_or(RosterStamp::is_first) && (is_blank || votes(peer))
         };
-        !self.is_resized() || self.all_report(node, is_new) || active(Fault::FoundAmongVoters)
+        self.all_report(node, is_new) || active(Fault::FoundAmongVoters)
     }
 
     /// Whether no node of the cluster can have a newer roster than this one.
     pub fn is_informed(&self, node: NodeId) -> bool {
-        !self.is_resized() || !self.is_busy() && self.all_report(node, |_, _| true)
+        !self.is_busy() && self.all_report(node, |_, _| true)
     }
 
     fn all_report(&self, node: NodeId, holds: impl Fn(NodeId, Report) -> bool) -> bool {
         let nodes = self.cluster_nodes().unwrap_or_default();
         let agrees = |peer: &NodeId| self.report_of(*peer).is_some_and(|it| holds(*peer, it));
-        nodes.contains(&node) && nodes.iter().filter(|it| **it != node).all(agrees)
+        self.is_fixed() || nodes.contains(&node) && nodes.iter().filter(|it| **it != node).all(agrees)
     }
 
     pub fn report_of(&self, peer: NodeId) -> Option<Report> {
@@ -182,9 +191,9 @@ impl Rosters {
         }
     }
 
-    /// The frame that tells peers of this node's checkpoint; none unless the cluster is resized.
+    /// The frame that tells peers of this node's checkpoint; none for a fixed roster.
     pub fn frame(&self, promise: Promise) -> Option<body::Roster> {
-        self.is_resized().then(|| body::Roster {
+        (!self.is_fixed()).then(|| body::Roster {
             // Peers count this roster as saved, so one that is only in memory is left out.
             saved: if self.is_saved {
                 self.current.clone()
@@ -194,10 +203,6 @@ impl Rosters {
             promised: promise.epoch,
             history: promise.history,
         })
-    }
-
-    pub fn peer_can(&mut self, peer: NodeId, capabilities: Capabilities) {
-        self.peers.entry(peer).or_default().capabilities = capabilities;
     }
 
     pub fn control_up(&mut self, peer: NodeId, connection: ConnectionId) {
@@ -214,10 +219,8 @@ impl Rosters {
         }
     }
 
-    /// A peer's control connection and capabilities.
-    pub fn peer(&self, peer: NodeId) -> (Option<ConnectionId>, Capabilities) {
-        let known = self.peers.get(&peer);
-        known.map_or_else(Default::default, |it| (it.control, it.capabilities))
+    pub fn control_of(&self, peer: NodeId) -> Option<ConnectionId> {
+        self.peers.get(&peer)?.control
     }
 
     pub fn controls(&self) -> impl Iterator<Item = (NodeId, ConnectionId)> {
@@ -276,7 +279,7 @@ pub enum Change {
 pub fn advance(phase: Phase, state: &mut State, log: &dyn LogView) -> Change {
     let node = state.config().node;
     let is_free = state.is_running() && !state.is_saving() && !state.rosters().is_deleting;
-    if !state.rosters().is_resized() || !is_free {
+    if state.rosters().is_fixed() || !is_free {
         return Change::None;
     }
     if super::election::promises::forgets_roster(state) {
@@ -360,7 +363,7 @@ fn adopt(state: &mut State, log: &dyn LogView) {
     adoption::vote(Epoch(0), state, log);
 }
 
-/// Sends this node's roster to a peer, if the cluster is resized.
+/// Sends this node's roster to a peer.
 pub fn tell(connection: ConnectionId, state: &mut State) {
     // Until recovery has ended, neither the roster nor the promise is known.
     if !state.is_started() {

@@ -45,6 +45,7 @@ impl State {
     pub fn new(config: Config) -> State {
         State {
             election: Election::new(&config),
+            rosters: Rosters::new(&config),
             config,
             now: Time(0),
             promise: Promise {
@@ -55,7 +56,6 @@ impl State {
             tail: TailReport::default(),
             reboot: None,
             marked: Epoch(0),
-            rosters: Rosters::default(),
             saving: None,
             next_token: 0,
             high_watermark: BlockNo(0),
@@ -124,14 +124,14 @@ impl State {
         &mut self.rosters
     }
 
-    /// Lets the roster replace the configured voters.
+    /// Takes the voters and the preferred leader from the roster.
     pub fn follow_roster(&mut self) {
         self.config.follow(self.rosters.current());
     }
 
-    /// Whether this node takes no part in the log of its resized cluster.
+    /// Whether this node takes no part in the log.
     pub fn is_idle(&self) -> bool {
-        self.started && self.rosters.is_resized() && self.rosters.is_idle(self.config.node)
+        self.started && self.rosters.is_idle(self.config.node)
     }
 
     pub fn config(&self) -> &Config {
@@ -353,7 +353,7 @@ impl State {
         );
         let token = SaveToken(self.next_token);
         self.next_token += 1;
-        if let Some(roster) = roster.as_ref().or(self.rosters.if_resized()) {
+        if let Some(roster) = roster.as_ref().or(self.rosters.to_save()) {
             self.push(Output::SaveRoster(Box::new(roster.clone())));
         }
         self.saving = Some((token, promise, roster));

@@ -10,7 +10,6 @@ use super::{
 };
 use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{Body, Channel, CreditLimits, ReplicaHistory};
-use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::limits::{self, MAX_BLOCK_BYTES};
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId};
@@ -108,6 +107,7 @@ pub fn config(node: u32, members: u32) -> Config {
         node: NodeId(node),
         leader: NodeId(1),
         electing: false,
+        has_fixed_leader: false,
         voters: (1..=members).map(NodeId).collect(),
         halves: None,
         cluster_nodes: None,
@@ -265,7 +265,6 @@ impl Net {
         let now = self.now;
         for (end, peer, dialed) in [(from, to, true), (to, from, false)] {
             let it = self.nodes.get_mut(&end).expect("a node");
-            it.replica.peer_can(peer, Capabilities::HERE);
             it.replica.peer_up(now, peer, id, channel, dialed);
         }
         id

@@ -17,7 +17,7 @@ pub struct LogSettings {
     pub node: NodeId,
     /// The configured leader: the only candidate, or the preferred one if the set holds elections.
     pub leader: NodeId,
-    /// Whether every member may lead: a set of at least three.
+    /// Whether three or more voters elect their leader. Not in a mesh, or with a fixed leader.
     pub electing: bool,
     /// Seed for this node's random election timeouts.
     pub seed: u64,
@@ -31,7 +31,7 @@ pub struct LogSettings {
     pub link: LinkConfig,
     /// The operator confirms that a blank disk means a new member, not lost data.
     pub new_member: bool,
-    /// The nodes of the cluster, if it is resized. Rosters then replace `leader` and the members.
+    /// The nodes of the member list. Without them, `leader` and the members are a fixed roster.
     pub cluster_nodes: Option<ClusterNodes>,
     /// How the log finds the other clusters of a star.
     pub star: star::Config,
@@ -121,7 +121,8 @@ impl LogSettings {
             log: self.wal.log,
             node: self.node,
             leader: self.leader,
-            electing: self.electing,
+            electing: self.electing && self.wal.members.len() >= 3,
+            has_fixed_leader: !self.electing,
             voters: self.wal.members.clone(),
             halves: None,
             cluster_nodes: self.cluster_nodes.clone(),

@@ -46,8 +46,12 @@ pub(super) struct Context {
 impl Context {
     /// Starts the recovery of a log whose directory holds `files`.
     pub fn new(config: LogSettings, files: &[FileEntry], now: Time) -> Context {
+        let mut log = Log::new(config.wal.clone(), files, now);
+        if config.cluster_nodes.is_some() {
+            log.forget_configured_members();
+        }
         Context {
-            log: Log::new(config.wal.clone(), files, now),
+            log,
             replica: Replica::new(config.replica()),
             star: Star::new(config.star.clone(), config.wal.kind, config.replica()),
             config,
@@ -91,7 +95,7 @@ impl Context {
 
     pub fn set_cluster_nodes(&mut self, nodes: ClusterNodes) {
         self.replica.set_cluster_nodes(nodes, &View(&self.log));
-        self.log.set_resized();
+        self.log.forget_configured_members();
     }
 
     /// The leader, or else a mirror.

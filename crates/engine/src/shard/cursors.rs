@@ -159,10 +159,10 @@ fn decide(
         }),
         (Operation::Open, None) => Some(Entry {
             holder: body.holder,
-            ..placed(cx, now, body, new(cx, now, order, name)?)?
+            ..placed(cx, now, body, new(cx, now, name)?)?
         }),
         (Operation::Set, _) => {
-            let entry = before.map_or_else(|| new(cx, now, order, name), Ok)?;
+            let entry = before.map_or_else(|| new(cx, now, name), Ok)?;
             Some(Entry {
                 // No reader knows the id of a request.
                 holder: order.stamp.map_or(0, |_| body.holder),
@@ -182,13 +182,9 @@ fn decide(
 }
 
 /// A cursor at offset 0, if the log can take another one.
-fn new(cx: &Context, now: Time, order: &CursorOrder, name: Name) -> Result<Entry, Refusal> {
+fn new(cx: &Context, now: Time, name: Name) -> Result<Entry, Refusal> {
     let count = cx.log.cursors().all().len();
     let most = cursors_of(cx.config.wal.max_block_bytes);
-    // Restored and replaced nodes forget that they were finalized, so only the first cursor asks.
-    if count == 0 && !order.is_finalized {
-        return Err(Refusal::Plain(Code::NotFinalized));
-    }
     if count >= most {
         return Err(Refusal::Detailed(Code::TooManyCursors, [most as u64, 0]));
     }

@@ -9,7 +9,6 @@ use crate::star::{NodeView, Peer};
 use crate::trouble::Trouble;
 use crate::wal::op::{DiskOp, DiskResult};
 use millrace_wire::body::{Body, Channel, Tag};
-use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::cursors::ClaimKind;
 use millrace_wire::message::Message;
@@ -51,8 +50,6 @@ pub struct CursorOrder {
     pub stamp: Option<millrace_wire::cursors::Stamp>,
     /// The kind of a `Claim`, and its worker.
     pub claim: Option<(ClaimKind, u64)>,
-    /// Whether the node is finalized with the capability `cursors`.
-    pub is_finalized: bool,
     /// Whether the client may add, change and remove marks.
     pub may_mark: bool,
 }
@@ -157,8 +154,6 @@ pub enum Event {
         channel: Channel,
         /// Whether this node dialed it.
         dialed: bool,
-        /// The capabilities that the peer announced.
-        capabilities: Capabilities,
     },
     /// A peer connection is gone.
     PeerDown {
@@ -237,14 +232,12 @@ pub enum Event {
         /// The new leader.
         to: NodeId,
     },
-    /// The cluster is resized, and has these nodes. This comes before any frame that relies on it.
+    /// The member list has these nodes. This comes before any frame that relies on it.
     ClusterNodes(ClusterNodes),
     /// The log trims by these limits from now on, instead of the configured ones.
     TrimLimits(TrimLimits),
     /// Whether the log packs its sealed segments from now on.
     Pack(bool),
-    /// The cluster is finalized, so an age limit may end a segment before it is full.
-    ShortSegments,
     /// The core has not run for a while, until now.
     Stalled {
         /// For how long.

@@ -103,7 +103,7 @@ pub struct LogStatus {
     pub workers: BTreeMap<Name, u32>,
     /// This leader's links to its followers.
     pub links: Vec<LinkView>,
-    /// Who holds the log, in a resized cluster.
+    /// Who holds the log; none while this node does not know.
     pub roster: Option<millrace_wire::roster::Roster>,
     /// What this leader's move waits for.
     pub obstacle: Option<Obstacle>,

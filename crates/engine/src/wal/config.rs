@@ -3,7 +3,6 @@
 use super::retention::Retention;
 use super::scrub::budget::ScrubBudget;
 use super::write::hints::HintBudget;
-use crate::faults::{Fault, active};
 use millrace_wire::checkpoint::Checkpoint;
 use millrace_wire::limits;
 use millrace_wire::streams::LogKind;
@@ -17,11 +16,10 @@ pub struct Config {
     /// What the log is for.
     pub kind: LogKind,
     /// The replicas' node ids, ascending. Written into the checkpoint when the log is created.
+    /// Empty if only the log's roster names them.
     pub members: Vec<NodeId>,
     /// This node; 0 for a tool that only inspects the files, and keeps `repairs` as it is.
     pub node: NodeId,
-    /// Whether the cluster is resized. `members` then counts for nothing.
-    pub is_resized: bool,
     /// Bytes of a segment file, a multiple of 4096, header block included.
     pub segment_bytes: u64,
     /// A block is sealed before it would exceed this size, unless a single batch needs more.
@@ -57,8 +55,8 @@ pub struct Config {
     pub reuses_files: bool,
     /// Whether sealed segments of small blocks are packed.
     pub packs: bool,
-    /// An age limit ends no segment sooner than this, µs. `None`: segments end only by size.
-    pub shortest_segment_us: Option<u64>,
+    /// An age limit ends no segment sooner than this, µs.
+    pub shortest_segment_us: u64,
     /// Whether the log gets whole files only once it has records (`write/prepare.rs`).
     pub prepares_late: bool,
     /// Whether other nodes hold the log too, so that damage can be repaired from them. Otherwise
@@ -90,19 +88,9 @@ impl Config {
         self.scrub_bytes_per_s.max(needed)
     }
 
-    /// The members for a new checkpoint.
-    pub fn first_members(&self) -> Vec<NodeId> {
-        // In a resized cluster, the configuration may name former holders.
-        if self.is_resized && !active(Fault::RosterFromConfiguration) {
-            Vec::new()
-        } else {
-            self.members.clone()
-        }
-    }
-
-    /// Lets the roster decide whether damage can be repaired, once the cluster is resized.
+    /// Lets the roster decide whether damage can be repaired.
     pub fn follow(&mut self, checkpoint: &Checkpoint) {
-        if self.node.0 > 0 && (self.is_resized || checkpoint.roster.is_some()) {
+        if self.node.0 > 0 && (self.members.is_empty() || checkpoint.roster.is_some()) {
             self.repairs = checkpoint.has_other_voter(self.node);
         }
     }
@@ -119,7 +107,6 @@ impl Config {
             kind: LogKind::Default,
             members,
             node: NodeId(0),
-            is_resized: false,
             segment_bytes: limits::SEGMENT_BYTES,
             max_block_bytes: limits::MAX_BLOCK_BYTES,
             max_batch_bytes: limits::MAX_BATCH_BYTES,
@@ -137,7 +124,7 @@ impl Config {
             writes_survive: true,
             reuses_files: true,
             packs: false,
-            shortest_segment_us: None,
+            shortest_segment_us: limits::SHORTEST_SEGMENT_S * 1_000_000,
             prepares_late: false,
             repairs: false,
             is_mesh: false,

@@ -121,9 +121,7 @@ impl Files {
                 if header.record_count == 0 {
                     bookkeeping::claim_unused_end(&self.segments, &self.config, &mut self.index);
                 }
-                if self.config.shortest_segment_us.is_some()
-                    && let Some(ended) = self.segments.last_mut()
-                {
+                if let Some(ended) = self.segments.last_mut() {
                     // A quiet log has too few events to zero the rest of a reused file in time.
                     ended.is_reusable &= 2 * ended.end > ended.len;
                 }
@@ -296,7 +294,7 @@ impl Files {
     pub fn save_first(&mut self, history: History) -> SaveId {
         let first = Checkpoint {
             log: self.config.log,
-            members: self.config.first_members(),
+            members: self.config.members.clone(),
             history,
             boot_id: self.config.boot_id,
             volatile: !self.config.writes_survive,
@@ -314,7 +312,7 @@ impl Files {
     }
 
     /// Saves the checkpoint of a clean stop. Until `zero_until`, a call zeroes leftovers instead:
-    /// files without them equal those of other replicas, and older versions open them.
+    /// files without them equal those of other replicas.
     /// Returns whether it has saved.
     pub fn save_clean(&mut self, zero_until: Time, buffers: &mut dyn Buffers) -> bool {
         let Files { segments, disk, .. } = self;

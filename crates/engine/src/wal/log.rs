@@ -40,7 +40,7 @@ use millrace_wire::body::ReplicaHistory;
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
 use millrace_wire::cursors::{Entry, Name};
 use millrace_wire::limits::{
-    BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER, SHORTEST_SEGMENT_S, SPACE_RESERVE,
+    BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER, SPACE_RESERVE,
     STOP_ZERO_MS,
 };
 use millrace_wire::producers::{KnownBatch, Producer};
@@ -831,11 +831,6 @@ impl Log {
         }
     }
 
-    /// Lets an age limit end segments from now on.
-    pub fn allow_short_segments(&mut self) {
-        self.files.config.shortest_segment_us = Some(SHORTEST_SEGMENT_S * 1_000_000);
-    }
-
     /// The newest tag in the sealed blocks.
     pub fn tag(&self) -> Option<&Tag> {
         self.files.producers.tag()
@@ -1213,9 +1208,11 @@ impl Log {
         self.files.config.repairs
     }
 
-    /// The cluster is resized from now on.
-    pub fn set_resized(&mut self) {
-        self.files.config.is_resized = true;
+    /// The member list names the nodes from now on. The configuration may name former holders.
+    pub fn forget_configured_members(&mut self) {
+        if !faults::active(Fault::RosterFromConfiguration) {
+            self.files.config.members.clear();
+        }
     }
 
     /// Starts a pass of the scrub. False if the log is not open.

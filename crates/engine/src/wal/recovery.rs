@@ -189,7 +189,7 @@ fn check_identity(config: &Config, checkpoint: &Checkpoint) -> Result<(), Recove
         let (found, wanted) = (checkpoint.log, config.log);
         let rule = format!("the directory holds log {found}, log {wanted} was expected");
         (rule, "correct data_dir, or the directory's name")
-    } else if checkpoint.members != config.members && !config.is_resized && !has_moved {
+    } else if checkpoint.members != config.members && !config.members.is_empty() && !has_moved {
         let ids = |list: &[millrace_wire::types::NodeId]| {
             let list: Vec<String> = list.iter().map(ToString::to_string).collect();
             list.join(", ")

@@ -203,7 +203,7 @@ fn trimmable(files: &Files) -> impl Iterator<Item = (&Segment, &Segment)> {
 
 fn segment_lasts_us(files: &Files) -> Option<u64> {
     let part_us = files.config.retention.age_us? / SEGMENTS_PER_AGE;
-    Some(part_us.max(files.config.shortest_segment_us?))
+    Some(part_us.max(files.config.shortest_segment_us))
 }
 
 /// How far leftovers may reach by now, in a newest segment that will end by age. After a quarter of

@@ -76,6 +76,10 @@ fn history(
             ReplicaHistory::Lost
         }));
     }
+    let members = match identity::is_resized(config) {
+        true => Vec::new(),
+        false => config.cluster.first_voters(),
+    };
     let settings = wal::Config {
         segment_bytes: config.log.segment_bytes,
         max_block_bytes: config.log.max_block_bytes,
@@ -84,8 +88,7 @@ fn history(
         writes_survive: config.log.dsync,
         repairs: !config.cluster.is_alone(),
         node: config.node.id,
-        is_resized: identity::is_resized(config),
-        ..wal::Config::with_defaults(log, config.cluster.first_voters())
+        ..wal::Config::with_defaults(log, members)
     };
     Ok(dry_run(directory, settings)?.map(|recovered| recovered.history))
 }

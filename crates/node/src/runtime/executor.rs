@@ -184,7 +184,7 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
     LogSettings {
         node: config.node.id,
         leader: config.cluster.leader(log),
-        electing: config.cluster.election,
+        electing: !config.cluster.is_fixed,
         seed: started_at(),
         skipped_epochs: 0,
         mesh: config.cluster.kind == Kind::Mesh,

@@ -17,7 +17,6 @@ use millrace::shard::{Action, Event, LogSettings, LogStatus, Part, ReplicatedLog
 use millrace::types::{ConnectionId, Epoch, Level, NodeId, Offset, OriginId, ReadLevel, Time};
 use millrace::wire::block::{self, BlockHeader};
 use millrace::wire::body::{Body, Channel};
-use millrace::wire::capability::Capabilities;
 use std::collections::{BTreeMap, BTreeSet};
 
 const SELF: NodeId = NodeId(2);
@@ -282,7 +281,6 @@ impl Life {
             connection,
             channel: peer.channel,
             dialed: peer.dialed,
-            capabilities: Capabilities::HERE,
         });
     }
 

@@ -158,7 +158,7 @@ impl DoubtView {
             (None, Some(at)) => Some(at.since_us(now).div_ceil(1_000_000)),
             _ => None,
         };
-        let is_absent = |it: &NodeId| *it != config.node && state.rosters().peer(*it).0.is_none();
+        let is_absent = |it: &NodeId| *it != config.node && state.rosters().control_of(*it).is_none();
         let absent = config.voters.iter().copied().filter(is_absent).collect();
         Some(DoubtView {
             doubt,

@@ -707,10 +707,10 @@ fn explain_wait(members: &[Member], answered: usize, voters: usize, state: &Stat
     if state.is_alone_and_lost() {
         return if is_in_star {
             EpochWait::LostInStar
-        } else if state.rosters().is_resized() {
-            EpochWait::LostShard(state.config().log.shard)
-        } else {
+        } else if state.rosters().is_fixed() {
             EpochWait::Lost
+        } else {
+            EpochWait::LostShard(state.config().log.shard)
         };
     }
     let others = state.config().voters.len() - 1;

@@ -35,8 +35,8 @@ impl Request {
     /// Whether the answer must wait for recovery, a save or a deletion.
     pub fn must_wait(&self, state: &State) -> bool {
         let rosters = state.rosters();
-        // No roster is saved until the node list arrives. Meanwhile only its senders wait.
-        let is_concerned = rosters.is_resized() || self.stamp > rosters.stamp();
+        // No roster is saved until the member list arrives. Meanwhile only its senders wait.
+        let is_concerned = !rosters.is_fixed() || self.stamp > rosters.stamp();
         let is_busy = rosters.is_busy() && is_concerned && !forgets_roster(state);
         !state.is_started() || state.is_saving() || is_busy
     }
@@ -46,12 +46,11 @@ impl Request {
         if state.has_failed() {
             return Err(Code::LogFailed);
         }
-        let rosters = state.rosters();
-        if rosters.is_resized() && self.must_wait(state) {
+        if self.must_wait(state) {
             return Ok(());
         }
         // Otherwise former voters, which missed the newer roster, could elect a leader.
-        if self.stamp < rosters.stamp() && !active(Fault::VoteForOlderRoster) {
+        if self.stamp < state.rosters().stamp() && !active(Fault::VoteForOlderRoster) {
             return Err(Code::StaleRoster);
         }
         if !state.config().is_candidate(self.peer) || state.is_idle() {
@@ -61,11 +60,11 @@ impl Request {
         // the new reign.
         let is_witness = self.is_to_witness(state);
         let is_in_reign = state.membership().map(|it| it.reign) == Some(self.reign);
-        if state.is_started() && !is_in_reign && !is_witness {
+        if !is_in_reign && !is_witness {
             return Err(Code::OtherReign);
         }
         let (promised, epoch) = (state.promise(), self.body.epoch);
-        if !state.is_started() || epoch.0 == 0 {
+        if epoch.0 == 0 {
             return Ok(());
         }
         // An epoch has one winner. A replica follows the winner even if it voted for another node.

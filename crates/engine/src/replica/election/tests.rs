@@ -6,7 +6,6 @@ use crate::replica::{Config, LogView, Output, Promise, Replica, Role, SaveToken}
 use millrace_wire::body::{
     Body, Channel, CreditLimits, Nack, Ping, Position, ReplicaHistory, TakeOver, Where,
 };
-use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::limits::HANDOVER_MS;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
@@ -417,30 +416,6 @@ fn a_stop_hands_over_what_is_under_way() {
     }
     net.advance(100_000);
     assert!([vec![2], vec![3]].contains(&leaders(&net)));
-}
-
-/// A member whose version lacks `TakeOver` is never sent that frame, neither on an operator's
-/// request nor as the preferred leader. After an upgrade the member does receive it.
-#[test]
-fn a_member_that_does_not_know_the_frame_is_not_told_to_take_over() {
-    let mut net = founded();
-    net.append(1, &[1]);
-    net.run();
-    let (now, it) = (net.now, net.node(1));
-    it.replica.peer_can(NodeId(3), Capabilities::NONE);
-    assert_eq!(it.replica.can_promote(NodeId(3), &it.log), Some(false));
-    assert!(!it.replica.promote(now, NodeId(3), &it.log));
-    assert!(it.replica.promote(now, NodeId(2), &it.log), "who knows it");
-    net.advance(100_000);
-    assert_eq!(leaders(&net), [2]);
-    let none = Capabilities::NONE;
-    net.node(2).replica.peer_can(NodeId(1), none);
-    net.advance(2 * HANDOVER_MS * 1000);
-    assert_eq!(leaders(&net), [2], "the preferred one is an older one");
-    let here = Capabilities::HERE;
-    net.node(2).replica.peer_can(NodeId(1), here);
-    net.advance(2 * HANDOVER_MS * 1000);
-    assert_eq!(leaders(&net), [1]);
 }
 
 /// The leader keeps leading if its successor does not take over in time.

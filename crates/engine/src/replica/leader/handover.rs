@@ -11,7 +11,6 @@
 use super::member::{Member, has};
 use crate::replica::{LogView, State};
 use millrace_wire::body::TakeOver;
-use millrace_wire::capability::Capability;
 use millrace_wire::message::Message;
 use millrace_wire::roster::Group;
 use millrace_wire::types::{BlockNo, Epoch, NodeId, Time};
@@ -63,7 +62,7 @@ impl Handover {
     /// Whether a hand-over to `member` can begin now.
     pub fn can_begin(&self, member: &Member, state: &State, log: &dyn LogView) -> bool {
         let ready = member.link().is_healthy() && is_near_end(member.link().matched(), log);
-        self.attempt.is_none() && ready && self.can_invite(member, state)
+        self.attempt.is_none() && ready && could_lead(member, self.epoch, state)
     }
 
     pub fn begin(&mut self, to: NodeId, state: &mut State) {
@@ -95,7 +94,7 @@ impl Handover {
         if attempt.invited || !log.is_sealed() || state.high_watermark() != end {
             return;
         }
-        let ready = |m: &&Member| m.link().matched() == end && self.can_invite(m, state);
+        let ready = |m: &&Member| m.link().matched() == end && could_lead(m, self.epoch, state);
         if let Some(successor) = members.iter().filter(ready).find(|m| m.id() == attempt.to) {
             self.invite(successor, state);
         }
@@ -186,15 +185,11 @@ impl Handover {
     /// Asks the member with the most blocks to take over now, which saves an election timeout. This
     /// is safe: the new leader must still win a majority.
     pub fn at_once(&mut self, members: &[Member], state: &mut State) {
-        let able = members.iter().filter(|m| self.can_invite(m, state));
+        let able = members.iter().filter(|m| could_lead(m, self.epoch, state));
         if let Some(best) = able.max_by_key(|member| member.link().matched()) {
             self.begin(best.id(), state);
             self.invite(best, state);
         }
-    }
-
-    fn can_invite(&self, member: &Member, state: &State) -> bool {
-        member.can(Capability::TakeOver) && could_lead(member, self.epoch, state)
     }
 
     /// Whether to hand over to `member` without an operator's request. A member that declined is
@@ -202,7 +197,7 @@ impl Handover {
     fn is_willing(&self, member: &Member, state: &State) -> bool {
         let recent = |at: &Time| state.now().since_us(*at) < 2 * state.config().handover_us;
         let declined = self.declined_at.get(&member.id()).is_some_and(recent);
-        !declined && member.link().is_healthy() && self.can_invite(member, state)
+        !declined && member.link().is_healthy() && could_lead(member, self.epoch, state)
     }
 }
 

@@ -12,7 +12,6 @@ use crate::replica::{LogView, State, roster};
 use millrace_wire::body::{
     Marked, Ping, Pong, Position, Reign, ReplicaHistory, Rest, Sealed, Stopped, Where,
 };
-use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::checkpoint::LogStart;
 use millrace_wire::code::Code;
 use millrace_wire::message::Message;
@@ -48,7 +47,6 @@ pub enum Stage {
 pub struct Member {
     link: Link,
     control: Option<ConnectionId>,
-    capabilities: Capabilities,
     stage: Stage,
     position: Option<Position>,
     /// The block and offset at which its log starts. Only the nodes of a star report the offset.
@@ -179,14 +177,6 @@ impl Member {
         self.refused == epoch
     }
 
-    pub fn can(&self, capability: Capability) -> bool {
-        self.capabilities.has(capability)
-    }
-
-    pub fn set_capabilities(&mut self, capabilities: Capabilities) {
-        self.capabilities = capabilities;
-    }
-
     /// Whether this is the member's data or control connection.
     pub fn uses(&self, connection: ConnectionId) -> bool {
         [self.link.connection(), self.control].contains(&Some(connection))
@@ -274,9 +264,7 @@ impl Member {
             return;
         }
         self.history = Some(ReplicaHistory::Lost);
-        if let Some(connection) = self.link.connection()
-            && self.can(Capability::StoppedLinks)
-        {
+        if let Some(connection) = self.link.connection() {
             let why = STOPPED_OUTDATED;
             state.send(connection, Stopped { epoch, why, block });
         }
@@ -367,7 +355,6 @@ impl Member {
         };
         let epoch = state.marked();
         if epoch.0 > 0
-            && self.can(Capability::MarkedEpochs)
             && let Some(connection) = self.link.connection()
         {
             state.send(connection, Marked { epoch });
@@ -407,9 +394,7 @@ impl Member {
         if epoch.0 == 0 {
             return;
         }
-        if self.can(Capability::SealedBytes) {
-            state.send(connection, Sealed { epoch, bytes });
-        }
+        state.send(connection, Sealed { epoch, bytes });
         let (why, block) = match self.link.diverged_at() {
             Some(at) => (STOPPED_DIVERGED, at),
             None if self.link.is_paused_by_operator() => (STOPPED_BY_OPERATOR, BlockNo(0)),
@@ -418,7 +403,7 @@ impl Member {
         if why != 0 {
             self.stopped_repeats = STOPPED_REPEATS;
         }
-        if self.stopped_repeats > 0 && self.can(Capability::StoppedLinks) {
+        if self.stopped_repeats > 0 {
             self.stopped_repeats -= 1;
             state.send(connection, Stopped { epoch, why, block });
         }

@@ -50,7 +50,7 @@ pub struct Moves {
     mark: BlockNo,
     wanted: Option<Group>,
     obstacle: Option<Obstacle>,
-    /// The roster is stable and settled.
+    /// The roster is fixed, or stable and settled.
     is_done: bool,
 }
 
@@ -84,6 +84,11 @@ impl Moves {
         (self.wanted, self.is_done) = (Some(target), false);
     }
 
+    /// The roster is no longer fixed.
+    pub fn wake(&mut self) {
+        self.is_done = false;
+    }
+
     /// This leader's latest roster is on disk.
     pub fn adopted(&mut self, log: &dyn LogView) {
         self.mark = log.log_end();
@@ -99,7 +104,7 @@ impl Moves {
     ) {
         let rosters = state.rosters();
         let has_twin = rosters.has_twin();
-        self.is_done &= !has_twin;
+        self.is_done = self.is_done && !has_twin || rosters.is_fixed();
         // One change at a time: the next roster builds on the saved one.
         if self.is_done || state.is_saving() || rosters.is_busy() {
             return;

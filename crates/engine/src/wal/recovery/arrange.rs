@@ -310,7 +310,7 @@ fn checkpoint_for(config: &Config, past: &Past, chain: &Chain) -> Checkpoint {
         let start = first.unwrap_or_default().log_start();
         Checkpoint {
             log: config.log,
-            members: config.first_members(),
+            members: config.members.clone(),
             log_start: start,
             scan_from: start.block,
             ..Checkpoint::default()

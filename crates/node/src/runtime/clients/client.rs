@@ -467,9 +467,6 @@ async fn cursor(
         body,
         stamp,
         claim,
-        // Every node that has a pool knows cursors.
-        is_finalized: node.members.finalized().has(Capability::Cursors)
-            || log.shard.0 > node.config.cluster.shards,
         may_mark: node.config.node.admin_control && has_control,
     };
     submit(core, connection, home, log, Event::Cursor(order.into())).await

@@ -3,7 +3,6 @@
 use super::driver::Core;
 use crate::config::Kind;
 use millrace_engine::shard::Event;
-use millrace_wire::capability::Capability;
 use millrace_wire::node_facts::TrimLimits;
 use std::cell::Cell;
 
@@ -14,7 +13,6 @@ pub(super) struct Told {
     changes: Cell<Option<u64>>,
     trims: Cell<Option<TrimLimits>>,
     packs: Cell<Option<bool>>,
-    has_short_segments: Cell<bool>,
 }
 
 /// Returns whether the node list has changed.
@@ -42,11 +40,6 @@ fn tell_segments(core: &Core) {
     let packs = core.node.packs();
     if core.told.packs.replace(Some(packs)) != Some(packs) {
         core.deliver_to_all(|| Event::Pack(packs));
-    }
-    if core.node.members.finalized().has(Capability::ShortSegments)
-        && !core.told.has_short_segments.replace(true)
-    {
-        core.deliver_to_all(|| Event::ShortSegments);
     }
 }
 

@@ -247,7 +247,6 @@ fn introduce(core: &Core, connection: &Connection, local: usize) {
             connection: connection.id,
             channel,
             dialed,
-            capabilities: core.node.members.announced(node),
         };
         core.deliver(local, event);
     }
