@@ -322,6 +322,13 @@ impl ReplicatedLog {
         self.cx.replica.can_promote(to, &View(&self.cx.log))
     }
 
+    /// Whether a disk error has closed the log, and nothing of it is under way. A new log may then
+    /// recover from its files, as after a restart of the node.
+    pub fn may_reopen(&self) -> bool {
+        let log = &self.cx.log;
+        log.has_disk_error() && !log.has_abandoned_ops() && !self.reads.has_unsent_answers()
+    }
+
     /// Whether this node scrubs the log: it is open, and has a copy here.
     pub fn can_scrub(&self) -> bool {
         self.failed.is_empty() && self.role() != Role::Idle
@@ -886,12 +893,16 @@ impl ReplicatedLog {
         report_recovery(&mut self.cx, now, recovered);
     }
 
-    /// Closes the log until the node restarts.
+    /// Closes the log for good. After a disk error, its owner opens another in its place.
     fn close(&mut self, now: Time, mut text: String) {
         if !text.contains("fix: ") {
             text = format!("{text}; fix: {}", Code::LogFailed.fix());
         }
-        let line = format!("log closed until restart: {text}");
+        let until = match self.cx.log.has_disk_error() {
+            true => "its disk works again",
+            false => "restart",
+        };
+        let line = format!("log closed until {until}: {text}");
         self.cx.notice(Message::LogClosed, line);
         self.failed = text;
         self.cx.replica.latched(now);

@@ -14,7 +14,9 @@
 //!     40    4 origin_epoch      leader
 //!     44    4 origin            leader
 //!     48    2 shard             leader
-//!     50   14 zero
+//!     50    4 epoch_before      leader   in a segment's first batch: the epoch of the last record
+//!                                        before it; else 0, also in batches from before 0.5.0
+//!     54   10 zero
 //!     64    4 record_count      client
 //!     68    4 stored_len        client   bytes of the body that follow the header
 //!     72    4 raw_len           client   bytes of the body before its codec
@@ -48,6 +50,7 @@ const MAGIC: [u8; 4] = *b"MRB1";
 pub const VERSION: u8 = 1;
 const HEADER_CRC: usize = 8;
 const CLIENT_CRC: usize = 12;
+const EPOCH_BEFORE: usize = 50;
 /// Where the client's half of the header begins.
 pub const CLIENT_HALF: usize = 64;
 const CLIENT_ZEROS: usize = 108;
@@ -287,13 +290,30 @@ pub fn write_leader_half(header: &mut [u8], half: &LeaderHalf) -> u32 {
     put(header, 40, &half.origin_epoch.0.to_le_bytes());
     put(header, 44, &half.log.origin.0.to_le_bytes());
     put(header, 48, &half.log.shard.0.to_le_bytes());
-    header[50..CLIENT_HALF].fill(0);
-    put(header, HEADER_CRC, &[0; 4]);
-    let crc = crc32fast::hash(&header[..BATCH_HEADER]);
-    put(header, HEADER_CRC, &crc.to_le_bytes());
+    header[EPOCH_BEFORE..CLIENT_HALF].fill(0);
+    let crc = write_header_crc(header);
     let plausible = check_prefix(&prefix_of(header));
     assert_eq!(plausible, Ok(()), "a batch that no reader takes");
     crc
+}
+
+fn write_header_crc(header: &mut [u8]) -> u32 {
+    put(header, HEADER_CRC, &[0; 4]);
+    let crc = crc32fast::hash(&header[..BATCH_HEADER]);
+    put(header, HEADER_CRC, &crc.to_le_bytes());
+    crc
+}
+
+/// Adds the epoch of the last record before this batch to a finished header. Returns the new CRC.
+pub fn write_epoch_before(header: &mut [u8], epoch: Epoch) -> u32 {
+    put(header, EPOCH_BEFORE, &epoch.0.to_le_bytes());
+    write_header_crc(header)
+}
+
+/// What [`write_epoch_before`] wrote, or else 0. None unless `bytes` begin with a sound header.
+pub fn epoch_before(bytes: &[u8]) -> Option<Epoch> {
+    read_prefix(bytes).ok()?;
+    Some(Epoch(u32_at(bytes, EPOCH_BEFORE)))
 }
 
 /// Reads the prefix of the batch at the start of `bytes`. Checks the header but not the body. Works

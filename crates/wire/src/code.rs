@@ -123,7 +123,7 @@ codes! {
         "too many requests are waiting",
         "retry later or lower the rate";
     LogFailed 18 Elsewhere
-        "the log is closed until restart: its disk failed, or its data is damaged",
+        "the log is closed: its disk failed, or its data is damaged",
         "run `millrace status` on that node for the cause and the fix";
     NoSpace 19 Later
         "the disk is full, or keeps its last space for other streams",

@@ -268,6 +268,8 @@ pub enum Fault {
     MarkEveryEpoch,
     /// Save the log start after a gap before its first block is durable.
     SkipFreesFirst,
+    /// A mirror on a full disk frees its last segment before it has the first block after a gap.
+    FullSkipFreesFirst,
     /// Skip a gap without keeping the old segments.
     SkipKeepsNothing,
     /// Skip a gap only while the primary has a leader.
@@ -434,6 +436,8 @@ pub enum Fault {
     ScrubChasesAppends,
     /// Tell no reader at the log's start that its last batch was truncated.
     StartMatchesAll,
+    /// Only a node that has trimmed a record itself, and saved its summary, knows its epoch.
+    ForgetEpochBefore,
     /// Append the retry of a first batch, although the log may have forgotten its producer.
     ForgottenIsNew,
     /// Provide the next file, however many segments wait to be packed.

@@ -285,6 +285,10 @@ pub const CATCH_UP_REFILL_S: u64 = 12 * 3_600;
 /// Highest default for `catch_up_bytes_per_s`: less than half of a network of 10 Gbit/s.
 pub const CATCH_UP_MOST_BYTES_PER_S: u64 = 512 << 20;
 
+/// The first and the longest pause before a node opens a log again that a disk error has closed. A
+/// disk that keeps failing doubles the pause, because each attempt makes the peers reconnect.
+pub const REOPEN_S: core::ops::RangeInclusive<u64> = 5..=300;
+
 /// Longest time between two attempts to connect (`retry_backoff_ms`).
 pub const RETRY_BACKOFF_MS: u64 = 1_000;
 

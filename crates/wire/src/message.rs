@@ -127,7 +127,7 @@ messages! {
          behind damage, or the leader may lack them",
         "`millrace status` names the folder, and the command that prints its records";
     LogClosed 19 Error
-        "the log is closed until restart",
+        "the log is closed; after an error of its disk, the node opens it again by itself",
         "see the fix in the line";
     DiskFull 20 Error
         "there is no space for the next segment file: appends are refused, replication goes on",

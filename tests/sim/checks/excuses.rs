@@ -1,7 +1,7 @@
 //! What the simulator excuses, and every combination that it does not draw.
 //!
-//! An *excuse* is what no design could avoid, or what the user chose. Anything else that a check
-//! lets pass belongs in `defects.rs`. `rule.rs` says how both lists are used.
+//! An *excuse* is what no design could avoid, or what the user chose. Anything else needs a fix.
+//! `rule.rs` says how the list is used.
 //!
 //! An excuse needs proof from the world: its faults, its clients' requests or its disks. A node's
 //! status may only narrow it.
@@ -31,10 +31,6 @@ rules! {
     /// Those that the old primary's own operator has deleted are on no disk.
     POOL_SKIPS_GAP = "operating/star.md":
         "a mirror drops the records that a delete or a limit has removed";
-    /// A mirror without space for one block is promoted by force, and has no tag and no cursors.
-    PROMOTED_IN_GAP = "operating/star.md":
-        "When it drops them on a full disk, it frees its old files first. If it is promoted before \
-         the first block after the gap arrives, that shard counts as missing";
     /// Acks before a restore. The backup's own blocks must be there.
     RESTORE = "operating/backup.md":
         "Records appended after the last backup are lost, and new records reuse their offsets.";
@@ -84,14 +80,13 @@ rules! {
 
     // Where the world needs its operator to come to rest.
 
-    /// A closed log is restarted.
-    REOPEN = "operating/operations.md": "Apply the fix in the log line and restart the node.";
     /// The operator who forced the promotion runs `star rejoin`.
     GAP = "operating/star.md":
         "a former primary that missed the promotion may hold records that were never mirrored";
     /// The operator rebuilds a mirror whose damaged block is on no other disk. Before the last
     /// scrub, the world undoes such damage on any node of a star. If a promotion has left that
-    /// block behind, it need not be on any disk.
+    /// block behind, it need not be on any disk. If it was the only block after a gap, a promoted
+    /// log has no tag and no cursors.
     LAST_COPY_DAMAGED = "operating/star.md":
         "If the only copy of a block is damaged, that node keeps logging";
     /// Such a mirror rejoins, if it really holds a block that the primary lacks.

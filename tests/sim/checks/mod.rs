@@ -1,10 +1,9 @@
 //! The invariants of every simulated run, and the verdicts that name a violation.
 //!
-//! Start with `checker.rs` and `ledger.rs`. `excuses.rs` and `defects.rs` list what they let pass.
+//! Start with `checker.rs` and `ledger.rs`. `excuses.rs` lists what they let pass.
 //! `checker_red.rs` shows that each checker can fail.
 
 pub mod checker;
-pub mod defects;
 pub mod excuses;
 pub mod facts;
 pub mod ledger;

@@ -2,7 +2,7 @@
 //!
 //! The code that is lenient names its rule, through `covers` or `forbids`, and each run reports the
 //! rules that applied. The tests below fail if the manual loses a sentence, or if a rule is not
-//! used. The rules stand in `excuses.rs` and `defects.rs`.
+//! used. The rules stand in `excuses.rs`.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -53,7 +53,7 @@ pub(super) use rules;
 #[cfg(test)]
 mod tests {
     use super::Rule;
-    use crate::checks::{defects, excuses};
+    use crate::checks::excuses;
     use std::path::Path;
 
     fn read(path: &Path) -> String {
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn every_rule_quotes_the_manual() {
-        let all = excuses::ALL.iter().chain(defects::ALL);
+        let all = excuses::ALL.iter();
         let missing = Vec::from_iter(all.filter(|rule| !is_in_manual(**rule)));
         assert!(missing.is_empty(), "the manual does not say: {missing:#?}");
         let invented = Rule {
@@ -92,32 +92,11 @@ mod tests {
     }
 
     #[test]
-    fn the_manual_lists_exactly_the_known_defects() {
-        let page = read(
-            &Path::new(env!("CARGO_MANIFEST_DIR"))
-                .join("../../docs")
-                .join(defects::ALL[0].page),
-        );
-        let section = page
-            .split("\n## ")
-            .find(|it| it.starts_with("Known defects"))
-            .expect("the section");
-        assert_eq!(section.matches("\n- ").count(), defects::ALL.len());
-        let text = Vec::from_iter(section.split_whitespace()).join(" ");
-        assert!(defects::ALL.iter().all(|it| text.contains(it.sentence)));
-    }
-
-    #[test]
     fn every_rule_is_used() {
         let code = sources(Path::new(env!("CARGO_MANIFEST_DIR")));
         let names = excuses::ALL
             .iter()
             .map(|it| format!("excuses::{}", it.name));
-        let names = names.chain(
-            defects::ALL
-                .iter()
-                .map(|it| format!("defects::{}", it.name)),
-        );
         let unused = Vec::from_iter(names.filter(|it| !code.contains(it)));
         assert!(unused.is_empty(), "delete these rules: {unused:?}");
     }

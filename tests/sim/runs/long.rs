@@ -9,7 +9,7 @@ use super::report::{KINDS, MOVES, OF_AGE, OF_STARS, Report};
 use super::seed::{self, Shape, Wanted};
 use super::{Script, complain, run as run_one};
 use crate::checks::verdict::Verdict;
-use crate::checks::{defects, excuses};
+use crate::checks::excuses;
 use crate::scenarios::Traced;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -201,7 +201,6 @@ fn print_tables(sum: &Report) {
     let events = [&MOVES[..], &OF_STARS, &OF_AGE].concat();
     println!("{sum}\n{}{}", sum.table_of(&events), sum.pairs);
     print!("{}", sum.table_of_rules("excuse", excuses::ALL));
-    print!("{}", sum.table_of_rules("known defect", defects::ALL));
 }
 
 /// Reports gaps in the runs' coverage.

@@ -112,7 +112,7 @@ fn larger_segments_on_one_node_remove_no_record() {
 }
 
 /// The log has three epochs, and begins within the second.
-pub fn trimmed_after_elections(seed: u64, trace: Traced) -> Result<World, Verdict> {
+fn trimmed_after_elections(seed: u64, trace: Traced) -> Result<World, Verdict> {
     let mut options = electing(seed, 3);
     options.retention.trim_bytes = Some(256 << 10);
     let mut world = world(seed, options, trace)?;
@@ -128,7 +128,7 @@ pub fn trimmed_after_elections(seed: u64, trace: Traced) -> Result<World, Verdic
 impl World {
     /// Lets client 0 read on after the last trimmed batch, as if that were of this epoch. Returns
     /// whether the leader told it of a truncation.
-    pub fn read_at_start(&mut self, epoch: u32) -> Result<bool, Verdict> {
+    fn read_at_start(&mut self, epoch: u32) -> Result<bool, Verdict> {
         let trimmed = 0..self.nodes[LEADER].image.start();
         let blocks = trimmed.filter_map(|block| self.checker.committed_block(block));
         let last = blocks
@@ -148,7 +148,7 @@ impl World {
 
 fn reader_at_start(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut world = trimmed_after_elections(seed, trace)?;
-    for _ in ["before a restart", "after it"] {
+    for _ in ["before a restart", "after one that has lost the summary"] {
         for epoch in 1..=3 {
             let is_told = world.read_at_start(epoch)?;
             ensure(is_told == (epoch != 2), Name::ReadWrong, || {
@@ -156,6 +156,7 @@ fn reader_at_start(seed: u64, trace: Traced) -> Result<Report, Verdict> {
             })?;
         }
         world.crash_node(LEADER, false);
+        world.nodes[LEADER].lose_summary();
         world.start_node(LEADER)?;
         world.run_for(3_000_000)?;
     }

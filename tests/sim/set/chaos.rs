@@ -127,8 +127,8 @@ pub enum Step {
         /// The node.
         node: usize,
     },
-    /// An operator restarts a node whose log is closed.
-    RestartFailed {
+    /// A node opens its closed log again. A node has one log here, so that is a restart.
+    Reopen {
         /// The node.
         node: usize,
         /// The process that closed it.
@@ -219,11 +219,11 @@ impl World {
             Step::PowerLoss { node, looks } if self.chaos.active => self.lose_power(node, looks),
             Step::PowerLoss { .. } => {}
             Step::DamageBehind { node, behind } => self.damage_behind(node, behind),
-            Step::RestartFailed { node, run } if self.runs(node, run) => {
+            Step::Reopen { node, run } if self.runs(node, run) => {
                 self.crash_node(node, false);
                 return self.start_node(node);
             }
-            Step::RestartFailed { .. } => {}
+            Step::Reopen { .. } => {}
             Step::HangUp { client } if self.clients_active => return self.hang_up(client),
             Step::HangUp { .. } => {}
             Step::Starve { node, count } => self.starve(node, count),

@@ -132,7 +132,7 @@ impl Node {
     /// Whether the node runs, has recovered, and has a disk that is neither slow nor full.
     fn works(&mut self) -> bool {
         let has_recovered = self.process.as_ref().is_some_and(|it| it.has_recovered);
-        let is_open = has_recovered && self.awake() && self.failed_since_us.is_none();
+        let is_open = has_recovered && self.awake() && !self.is_closed;
         let disk = self.disk.options_mut();
         let is_slow = disk.slow != Chance::NEVER && disk.slow_us >= SLOW_US;
         is_open && !self.is_stranger && !is_slow && !disk.full && disk.no_space == Chance::NEVER

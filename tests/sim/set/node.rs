@@ -106,6 +106,8 @@ pub struct Process {
     pub has_recovered: bool,
     /// Whether it said that it stopped cleanly.
     pub stopped: bool,
+    /// Whether a new log is about to take the place of its closed one.
+    pub reopens: bool,
     /// A virtual instant and the timer wake-ups at that instant. Detects a spinning timer.
     pub timer_spins: (u64, u32),
     /// Committed blocks already reported to the checkers.
@@ -195,8 +197,8 @@ pub struct Node {
     /// The contents of its replaced disk, kept until the leader learns of the loss. Until then, its
     /// earlier acks may count towards a majority.
     pub before_loss: Option<Image>,
-    /// Whether its log was closed by a disk error, and when it will be restarted.
-    pub failed_since_us: Option<u64>,
+    /// Whether its log is closed.
+    pub is_closed: bool,
     /// Number of the kernel's boot.
     pub boot: u8,
     /// Whether the operator says that a blank disk here is a new member.
@@ -256,7 +258,7 @@ impl Node {
             ages: Ages::default(),
             blank: false,
             before_loss: None,
-            failed_since_us: None,
+            is_closed: false,
             boot: 1,
             new_member: false,
             paused_us: 0,
@@ -355,7 +357,7 @@ impl Node {
     pub fn start(&mut self, now_us: u64, options: &Options, star: star::Config) {
         assert!(self.process.is_none(), "one process a node");
         self.run += 1;
-        self.failed_since_us = None;
+        self.is_closed = false;
         self.image = Image::scan(&self.disk, &self.rot);
         self.note_recovery(now_us);
         let mut config = self.config(options);
@@ -386,6 +388,7 @@ impl Node {
             pauses_after: None,
             has_recovered: false,
             stopped: false,
+            reopens: false,
             timer_spins: (0, 0),
             told_committed: 0,
             cut_line: String::new(),

@@ -48,7 +48,7 @@ pub struct Tenants {
     /// By stream, leader and epoch: the holder that was last confirmed, and the leader's time then.
     leases: BTreeMap<(u64, usize, Epoch), (u64, Time)>,
     open: BTreeMap<ConnectionId, (u64, Asked)>,
-    /// Shard and start of each log that held no block during a forced promotion.
+    /// Shard and start of each damaged log that held no block during a forced promotion.
     pub promoted_empty: BTreeSet<(usize, u64)>,
 }
 

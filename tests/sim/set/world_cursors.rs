@@ -208,7 +208,7 @@ impl World {
         let image = &self.nodes[node].image;
         if image.start() == image.end()
             && self.options.is_in_pool(shard)
-            && (self.options.may_lack_space() || self.nodes[node].harm.is_harmed())
+            && self.nodes[node].harm.is_harmed()
             && self.nodes[node].version().is_forced()
         {
             self.tenants.promoted_empty.insert((shard, image.start()));
@@ -220,7 +220,7 @@ impl World {
                 let was_empty = self.tenants.promoted_empty.contains(&(shard, block.block));
                 model.take_in(
                     block,
-                    excuses::PROMOTED_IN_GAP
+                    excuses::LAST_COPY_DAMAGED
                         .covers(was_empty && block.lacks_tag() && model.tag.is_some()),
                 )?;
                 model.end += 1;

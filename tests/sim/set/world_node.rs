@@ -26,8 +26,8 @@ use millrace::wire::message::Message;
 
 /// Maximum actions per event. More means that the shard is looping.
 const ACTIONS_MAX: usize = 100_000;
-/// Time after which an operator restarts a node whose log is closed.
-const FAILED_RESTART_US: u64 = 150_000;
+/// Time after which a node opens its closed log again. Real nodes wait longer.
+const REOPEN_US: u64 = 150_000;
 
 impl World {
     /// Gives an event to a node, now or when its pause is over.
@@ -489,7 +489,7 @@ impl World {
             Role::Recovering => return Ok(status),
             Role::Failed => {
                 // A closed log acknowledges nothing, so its status is not checked.
-                self.restart_failed(node);
+                self.reopen_later(node);
                 return Ok(status);
             }
             Role::Opening | Role::Leader | Role::Follower | Role::Mirror | Role::Idle => {}
@@ -591,15 +591,16 @@ impl World {
         Ok(())
     }
 
-    /// Schedules a restart, the only way to reopen a closed log.
-    fn restart_failed(&mut self, node: usize) {
-        if excuses::REOPEN.covers(self.nodes[node].failed_since_us.is_none()) {
-            self.nodes[node].failed_since_us = Some(self.now_us);
-            let step = super::chaos::Step::RestartFailed {
+    /// Does what a node does with a closed log: if the log allows it, a new one takes its place.
+    fn reopen_later(&mut self, node: usize) {
+        self.nodes[node].is_closed = true;
+        let process = self.process(node);
+        if process.shard.may_reopen() && !std::mem::replace(&mut process.reopens, true) {
+            let step = super::chaos::Step::Reopen {
                 node,
                 run: self.nodes[node].run,
             };
-            self.after(FAILED_RESTART_US, Task::Chaos(step));
+            self.after(REOPEN_US, Task::Chaos(step));
         }
     }
 

@@ -6,7 +6,6 @@
 use super::client::{ClientRequest, Waiting};
 use super::producer::ProducerSide;
 use super::world::World;
-use crate::checks::defects;
 use crate::checks::excuses;
 use crate::checks::facts::BatchFacts;
 use crate::checks::verdict::{Checked, Name, ensure};
@@ -80,19 +79,8 @@ impl World {
         if excuses::LEFT_THE_STAR.covers(!self.sites[self.nodes[node].site].is_attended) {
             return Ok(());
         }
-        let is_at_start = asked == self.observe(node)?.log_start_offset.0;
+        self.observe(node)?;
         let copy = &mut self.clients[client].copy;
-        let current = self.checker.current(self.nodes[node].shard);
-        let is_abandoned = copy
-            .batches()
-            .last()
-            .is_some_and(|it| !current.is_committed(it));
-        let is_told = matches!(body, Body::Error(it) if it.code == Code::Truncated.number());
-        if defects::LAST_BATCH_TRIMMED
-            .covers(is_at_start && is_abandoned && !is_told && copy.goes_on(asked, last_epoch))
-        {
-            copy.begin_at(asked);
-        }
         match body {
             Body::ReadOk(_) if copy.goes_on(asked, last_epoch) => copy.take_in(batches),
             Body::Error(error)

@@ -2,9 +2,9 @@
 //!
 //! `scripts/mutants` runs these against the star's deliberate faults.
 
-mod defects;
 mod forks;
 mod gaps;
+mod left_behind;
 mod pool;
 mod replacements;
 mod resizes;

@@ -61,6 +61,10 @@ impl Answers {
         }
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.connections.is_empty()
+    }
+
     /// Drops the answers of a closed connection.
     pub fn forget(&mut self, connection: ConnectionId) {
         let out = self.connections.remove(&connection);

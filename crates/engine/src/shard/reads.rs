@@ -434,6 +434,10 @@ impl Reads {
         self.room_freed = true;
     }
 
+    pub fn has_unsent_answers(&self) -> bool {
+        !self.answers.is_empty()
+    }
+
     /// Whether a read may go on once an answer has been sent.
     pub fn wants_room(&self) -> bool {
         self.is_room_wanted

@@ -26,7 +26,7 @@ pub enum Role {
     Mirror,
     /// Other nodes hold the log.
     Idle,
-    /// Closed until restart: see `failed`.
+    /// Closed: see `failed`.
     Failed,
 }
 

@@ -126,6 +126,8 @@ pub(crate) struct Disk {
     short_bytes: usize,
     /// The open files that are packed, with their headers.
     packed: BTreeMap<FileId, SegmentHeader>,
+    /// How many operations from before the log closed are still under way.
+    abandoned: usize,
 }
 
 impl Disk {
@@ -410,7 +412,16 @@ impl Disk {
         self.ops.pop_front()
     }
 
+    pub(crate) fn end_abandoned(&mut self) {
+        self.abandoned = self.abandoned.saturating_sub(1);
+    }
+
+    pub(crate) fn has_abandoned(&self) -> bool {
+        self.abandoned > 0
+    }
+
     pub(crate) fn close(&mut self) {
+        self.abandoned += self.in_flight.len() - self.ops.len();
         let buffers: Vec<_> = self.unfinished().filter_map(InFlight::own_buffer).collect();
         self.release(buffers);
         self.ops.clear();

@@ -24,9 +24,10 @@ use super::write::segments::{NextFile, Segment, Segments, Wish};
 use super::write::writer::{Job, Writer};
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
+use millrace_wire::batch;
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
-use millrace_wire::limits::{CATALOG_ROOM, CONTROL_ROOM, FREE_LOG_ROOM, SEGMENT_HEADER};
+use millrace_wire::limits::{BLOCK_HEADER, CATALOG_ROOM, CONTROL_ROOM, FREE_LOG_ROOM, SEGMENT_HEADER};
 use millrace_wire::segment::SegmentHeader;
 use millrace_wire::streams::LogKind;
 use millrace_wire::types::{BlockNo, BufferId, FileId, Tick, Time};
@@ -38,6 +39,8 @@ pub(crate) struct AfterGap {
     pub(crate) header: BlockHeader,
     /// Whether its tag names a stream.
     pub(crate) has_stream: bool,
+    /// Whether the disk has been full since the skip began.
+    pub(crate) lacks_space: bool,
 }
 
 /// The components of one log. Each keeps its own state private.
@@ -126,6 +129,9 @@ impl Files {
                     ended.is_reusable &= 2 * ended.end > ended.len;
                 }
                 self.segments.roll(tail.segment(self.config.log), tick, now);
+                let first_batch = &bytes[start + BLOCK_HEADER..];
+                self.index
+                    .note_epoch_before(header.block, batch::epoch_before(first_batch));
                 self.measure();
             }
             let len = header.padded_len();
@@ -348,7 +354,7 @@ impl Files {
             faulty.truncate(most);
             self.fail(format!(
                 "more than {most} ranges of blocks are damaged: the device cannot be trusted; \
-                 fix: {DEVICE_FIX}"
+                 fix: {DEVICE_FIX}, then restart the node"
             ));
         }
         faulty
@@ -380,7 +386,9 @@ impl Files {
 
     /// Whether the log rolls into sparse files, and keeps none ahead.
     pub(crate) fn is_sparse(&self) -> bool {
-        self.is_light() || self.config.prepares_late && !self.has_load
+        self.is_light()
+            || self.config.prepares_late && !self.has_load
+            || self.after_gap.is_some_and(|it| it.lacks_space)
     }
 
     /// The log needs whole files from now on.
@@ -539,12 +547,11 @@ impl Files {
         }
     }
 
-    /// Segments below this block may be trimmed. A log with a producer table keeps its last
-    /// committed block, whose segment has a snapshot of the table. Later snapshots are not
-    /// committed, so a truncation could remove them all.
+    /// Segments below this block may be trimmed. The last committed block stays, because its
+    /// segment begins with what the log must not forget, such as the producer table. Later
+    /// segments are not committed, so a truncation could remove them all.
     pub(crate) fn trim_end(&self) -> BlockNo {
-        let kept = u64::from(!self.producers.is_empty());
-        BlockNo(self.committed_end().0.saturating_sub(kept))
+        self.committed_end().previous().unwrap_or_default()
     }
 
     /// The first segment that a trim to `to` keeps; none if it removes nothing.
@@ -681,6 +688,21 @@ impl Files {
         self.producers = self.producers.emptied();
         self.truncate(self.index.tail(), SEGMENT_HEADER as u64);
         self.say_durable();
+    }
+
+    /// Frees all that a skip can free before its first block is safe. A whole file might need the
+    /// very space that the skip is to free. Returns whether a trim has begun.
+    pub(crate) fn make_room_for_skip(&mut self) -> bool {
+        if faults::active(Fault::FullSkipFreesFirst) {
+            self.drop_block_after_gap();
+        }
+        let Some(block) = &mut self.after_gap else {
+            return false;
+        };
+        block.lacks_space = true;
+        let start = self.index.start();
+        self.trim(self.committed_end());
+        self.index.start() != start
     }
 
     pub(crate) fn drop_block_after_gap(&mut self) {

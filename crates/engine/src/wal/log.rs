@@ -72,6 +72,7 @@ pub struct Log {
     /// A stopping log zeroes leftovers until this time.
     zero_until: Time,
     has_saved_stop: bool,
+    has_disk_error: bool,
 }
 
 /// Driving the log.
@@ -98,6 +99,7 @@ impl Log {
             quiet_since: now,
             zero_until: now,
             has_saved_stop: false,
+            has_disk_error: false,
             files: Files::new(config),
         };
         log.advance_time(now);
@@ -152,7 +154,7 @@ impl Log {
         buffers: &mut dyn Buffers,
     ) {
         if self.is_closed() {
-            return;
+            return self.files.disk.end_abandoned();
         }
         self.advance_time(now);
         let (purpose, op) = self.files.disk.in_flight(ticket);
@@ -169,9 +171,7 @@ impl Log {
                 self.on_packing(result);
             }
             Some((_, Err(DiskError::NoSpace))) if is_optional => self.on_no_space(purpose, op),
-            Some((_, Err(error))) => {
-                return self.fail(format!("{}: {}", purpose.text(), error.text()));
-            }
+            Some((_, Err(error))) => return self.fail_at(purpose, error),
             Some((Purpose::Write(number), Ok(_))) => {
                 files.writer.on_written(number);
                 self.hints.on_written();
@@ -211,10 +211,6 @@ impl Log {
     /// Whether the log goes on without an operation that finds no space.
     fn is_optional(&self, purpose: Purpose, op: DiskOp) -> bool {
         match purpose {
-            // The first block after a gap must not wait for the space that its own skip will free.
-            Purpose::Background(Work::Skip) => {
-                self.job.truncation().is_some_and(Truncation::frees_space)
-            }
             // A repair that waited for space would hold up the trims that make some.
             Purpose::Background(Work::Repair | Work::Rewrite) => {
                 matches!(op, DiskOp::Unpack { .. })
@@ -285,10 +281,7 @@ impl Log {
                     is_forced: true, ..
                 },
                 _,
-            ) if count == 0 => {
-                let what = Purpose::Background(Work::Keep).text();
-                self.fail(format!("{what}: {}", DiskError::NoSpace.text()));
-            }
+            ) if count == 0 => self.fail_at(Purpose::Background(Work::Keep), DiskError::NoSpace),
             (Work::Trim, ..) => files.disk.retry_now(),
             (Work::Keep, _, Job::Truncate(it)) => it.on_kept(count > 0),
             (Work::Scrub, ..) => self.scrub.on_read(now, count, &files.config),
@@ -596,6 +589,21 @@ impl Log {
         if self.serves() {
             self.fail(reason);
         }
+    }
+
+    fn fail_at(&mut self, purpose: Purpose, error: DiskError) {
+        self.has_disk_error = true;
+        self.fail(format!("{}: {}", purpose.text(), error.text()));
+    }
+
+    /// Whether the error of a disk operation has closed the log. Unlike damage, that may pass.
+    pub fn has_disk_error(&self) -> bool {
+        self.has_disk_error && self.state == State::Failed
+    }
+
+    /// Whether the closed log has operations that may still change its files.
+    pub fn has_abandoned_ops(&self) -> bool {
+        self.files.disk.has_abandoned()
     }
 
     fn fail(&mut self, reason: String) {
@@ -1081,6 +1089,7 @@ impl Log {
             buffer,
             header,
             has_stream,
+            lacks_space: false,
         });
         if !keeps {
             return self.reset(start);

@@ -258,8 +258,8 @@ pub enum DiskError {
 }
 
 /// The fix for a device or file system that fails.
-pub const DEVICE_FIX: &str = "see the kernel's log for the device's errors, repair or replace the \
-    device, then restart the node";
+pub const DEVICE_FIX: &str = "see the kernel's log for the device's errors, and repair or replace \
+    the device";
 
 impl DiskError {
     /// Whether the kernel did not carry out the operation, and may do so later: EINTR, EAGAIN, or
@@ -272,14 +272,14 @@ impl DiskError {
     pub fn text(self) -> String {
         let DiskError::Errno(errno) = self else {
             return "no space left; fix: free space on the file system of node.data_dir, or raise \
-                its quota, then restart the node"
+                its quota"
                 .to_owned();
         };
         let (what, fix) = match errno {
             1 | 13 => (
                 "permission denied",
                 "give the files of node.data_dir to the user that the node runs as (chown -R), let \
-                 that user read and write them (chmod -R u+rwX), then restart the node; the node's \
+                 that user read and write them (chmod -R u+rwX); the node's \
                  log line names the file and the user",
             ),
             23 | 24 => (
@@ -289,7 +289,7 @@ impl DiskError {
             ),
             2 => (
                 "a file of the log is gone",
-                "move the data directory back to node.data_dir, then restart the node",
+                "move the data directory back to node.data_dir",
             ),
             _ if self.passes() => (
                 "the kernel keeps refusing the operation, probably for lack of threads or memory",

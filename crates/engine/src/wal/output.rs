@@ -27,7 +27,7 @@ pub enum State {
     Stopping,
     /// Recovery found damage or files that do not belong here, and changed nothing.
     Refused,
-    /// A disk operation failed: closed until restart.
+    /// A disk operation failed, or damage has closed the log.
     Failed,
     /// Stopped cleanly.
     Stopped,
@@ -348,7 +348,7 @@ pub enum Output {
         /// Offset of the first record of the batch; none if no record is that late.
         result: Result<Option<Offset>, ReadError>,
     },
-    /// A disk operation failed: the log is closed until restart. The text gives the cause.
+    /// The log is closed. The text gives the cause.
     Failed(String),
     /// The owner must return this buffer to the pool.
     Release(BufferId),

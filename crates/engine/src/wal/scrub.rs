@@ -40,7 +40,7 @@ use core::ops::Range;
 use damage::Site;
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint;
-use millrace_wire::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT, FIRST_SCRUB_S, SEGMENT_HEADER};
+use millrace_wire::limits::{BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, FIRST_SCRUB_S, SEGMENT_HEADER};
 use millrace_wire::segment::{self, SegmentHeader, file_name};
 use millrace_wire::types::{BlockNo, BufferId, Time};
 use repair::proven;
@@ -430,7 +430,13 @@ impl Inspection {
         let (block, position) = (self.walk.tail.next, self.walk.position);
         let known = files.crc_of(block);
         match (self.walk.block(&mut files.reader, buffers)?, &self.stage) {
-            (Seen::Block(header, _), stage) if known.is_none_or(|crc| crc == header.header_crc) => {
+            (Seen::Block(header, bytes), stage)
+                if known.is_none_or(|crc| crc == header.header_crc) =>
+            {
+                if block == self.segment.base_block {
+                    let epoch = millrace_wire::batch::epoch_before(&bytes[BLOCK_HEADER..]);
+                    files.index.note_epoch_before(block, epoch);
+                }
                 files.index.learn(&header);
                 self.walk.pass(&header);
                 if let &Stage::ReadBack(Range { start: from, end }) = stage
@@ -444,7 +450,8 @@ impl Inspection {
             }
             (_, Stage::ReadBack(_)) => {
                 files.fail(format!(
-                    "block {} was rewritten at {position} and is still damaged; fix: {DEVICE_FIX}",
+                    "block {} was rewritten at {position} and is still damaged; fix: {DEVICE_FIX}, \
+                     then restart the node",
                     block
                 ));
                 return None;

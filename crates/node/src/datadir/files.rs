@@ -262,6 +262,23 @@ impl LogDirectory {
             file.sync_all()?;
             sync_directory(&self.directory)?;
         }
+        self.list()
+    }
+
+    /// Lists the files of a log that was open. A directory without its `checkpoint` is refused: a
+    /// node that runs on must not take an empty directory or an old copy for its log.
+    pub(crate) fn list_again(&self, checkpoint: &File) -> io::Result<Vec<FileEntry>> {
+        let path = self.path(FileName::Checkpoint);
+        let (open, found) = (checkpoint.metadata()?, fs::metadata(&path)?);
+        if (open.dev(), open.ino()) != (found.dev(), found.ino()) {
+            let path = path.display();
+            let why = format!("{path} is another file now; fix: restart the node");
+            return Err(io::Error::other(why));
+        }
+        self.list()
+    }
+
+    fn list(&self) -> io::Result<Vec<FileEntry>> {
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;

@@ -15,6 +15,7 @@ pub(super) mod headroom;
 pub(super) mod lifecycle;
 pub(super) mod memory;
 pub(super) mod pulses;
+pub(super) mod reopen;
 pub(super) mod slowest;
 pub(super) mod snapshots;
 pub(super) mod summaries;

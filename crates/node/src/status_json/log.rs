@@ -177,7 +177,7 @@ pub enum Role {
     Follower,
     /// Copies the primary of a star.
     Mirror,
-    /// Closed until the node restarts.
+    /// Closed by an error of its disk, or by damage.
     Failed,
     /// Other nodes hold the log.
     Idle,

@@ -10,7 +10,7 @@ use crate::set::options::Fault;
 use crate::set::rot::Damage;
 use crate::set::tenants::{label, limited};
 use crate::star::operator::Operator;
-use millrace::shard::Role;
+use millrace::shard::{FileName, Role};
 use millrace::star::MirrorState;
 use millrace::star::change::Order;
 use millrace::wire::node_facts::TrimLimits;
@@ -420,44 +420,76 @@ fn a_mirror_that_is_cut_off_does_not_trim_by_an_old_limit() {
     runs(script, "mirror_with_old_limit", 4);
 }
 
+/// B's log of the pool, which deletes have overtaken while it was down.
+fn overtaken_mirror(seed: u64, trace: Traced) -> Result<Operator, Verdict> {
+    let mut it = found(with_pool(&[1, 1], seed, trace))?;
+    it.world.crash_machines(1..2, true);
+    leave_behind(&mut it, 3)?;
+    Ok(it)
+}
+
+/// The disk has room for no whole file.
 #[test]
 fn a_delete_frees_the_full_disk_of_a_mirror() {
     let script = |seed, trace| {
-        let mut it = found(with_pool(&[1, 1], seed, trace))?;
-        it.world.crash_machines(1..2, true);
-        leave_behind(&mut it, 3)?;
-        it.world.nodes[3].disk.options_mut().full = true;
+        let mut it = overtaken_mirror(seed, trace)?;
+        let end = it.world.nodes[3].image.end();
+        it.world.nodes[3].disk.options_mut().most_files = Some(0);
         it.world.start_machines(1..2)?;
         it.wait("free space", |it| {
-            it.world.nodes[3].disk.segments().count() == 0
+            let mut segments = it.world.nodes[3].disk.segments();
+            segments.all(|(base, _)| base.0 >= end)
         })?;
         assert!(it.world.nodes[3].salvaged.is_empty());
+        it.world.nodes[3].disk.options_mut().most_files = None;
         it.finish()
     };
     runs(script, "delete_on_full_mirror", 4);
 }
 
-/// A pair B that deletes have overtaken. Its follower had to free its files to skip the gap, and
-/// got no block before the primary failed. Its leader is down.
+/// The disk has room for no page. The mirror frees all but one segment, and is then promoted.
+#[test]
+fn a_mirror_on_a_full_disk_keeps_its_tag_until_it_has_a_newer_one() {
+    let script = |seed, trace| {
+        let mut it = overtaken_mirror(seed, trace)?;
+        it.world.nodes[3].disk.options_mut().full = true;
+        it.world.start_machines(1..2)?;
+        it.pass(3 * SECOND)?;
+        it.world.crash_machines(0..2, false);
+        let left = it.world.nodes[3].disk.segments().count();
+        ensure(left == 1, Name::AckedLost, || {
+            format!("the mirror has {left} segments; one must say whose the log is")
+        })?;
+        it.world.nodes[3].disk.options_mut().full = false;
+        it.world.start_machines(1..2)?;
+        it.force(B)?;
+        it.await_acks(B)?;
+        it.finish()
+    };
+    runs(script, "promoted_in_gap", 4);
+}
+
+/// A pair B that deletes have overtaken. Its follower has skipped the gap, and has lost the file
+/// with its only block. The primary has failed. Its leader is down.
 fn follower_without_blocks(seed: u64, trace: Traced) -> Result<Operator, Verdict> {
     let mut it = with_pool(&[1, 2], seed, trace);
-    // Such a log loses its producers' numbers too: `excuses::PROMOTED_IN_GAP`.
+    // Such a log loses its producers' numbers too.
     it.world.options.leaves_pool_free = true;
     for client in &mut it.world.clients {
         client.producer = None;
     }
     let mut it = found(it)?;
     it.world.order_tag(1, label(1, Some(256 << 10)))?;
-    it.world.options.faults = vec![Fault::FullDisk];
     it.world.crash_machines(1..3, true);
     leave_behind(&mut it, 3)?;
-    it.world.nodes[3].disk.options_mut().full = true;
+    let (end, until_us) = (it.world.nodes[3].image.end(), it.world.now_us + 5 * SECOND);
     it.world.start_machines(1..2)?;
-    it.wait("free space", |it| {
-        it.world.nodes[3].disk.segments().count() == 0
-    })?;
+    let start = |it: &Operator| it.world.nodes[3].checkpoint().map(|it| it.log_start.block.0);
+    while start(&it) <= Some(end) {
+        ensure(it.world.step(until_us)?, Name::Stuck, || "no skip".to_owned())?;
+    }
     it.world.crash_machines(0..2, false);
-    it.world.nodes[3].disk.options_mut().full = false;
+    it.world.damage_at(3, Damage::Missing, FileName::Next, 0);
     Ok(it)
 }
 

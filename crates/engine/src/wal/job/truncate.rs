@@ -14,7 +14,8 @@
 //!
 //! Records that are to be kept are linked into `salvaged/` before step 3. A mirror's *skip* is a
 //! reset that writes its first block to `next.seg` before it saves the new log start. A crash then
-//! leaves the old log or that block, so a promotion always finds the tag and the cursors.
+//! leaves the old log or that block, so a promotion always finds the tag and the cursors. On a full
+//! disk, a skip that keeps nothing trims all it can, and takes a sparse file for that block.
 
 use super::reader::ReadableFile;
 use super::search::Search;
@@ -114,11 +115,6 @@ impl Truncation {
     /// Whether the blocks may stay for lack of room in `salvaged/`.
     pub(crate) fn is_tentative(&self) -> bool {
         self.keeping == Keeping::All && matches!(self.stage, Stage::Drain | Stage::Keep(..))
-    }
-
-    /// Whether the files that it frees give their space back.
-    pub(crate) fn frees_space(&self) -> bool {
-        self.keeping == Keeping::Nothing
     }
 
     pub(crate) fn on_kept(&mut self, had_room: bool) {
@@ -250,8 +246,9 @@ impl Truncation {
             {
                 return Some(Stage::Keep(kept, false));
             }
-            // The old files must go first, or a delete could never arrive.
-            files.drop_block_after_gap();
+            if self.keeping == Keeping::Nothing && files.make_room_for_skip() {
+                return None;
+            }
         }
         let lacks_file =
             files.after_gap.is_some() && files.segments.fit_next(files.is_sparse()).is_none();
@@ -302,10 +299,7 @@ impl Truncation {
         if faults::active(Fault::SkipFreesFirst) {
             return;
         }
-        let file = files
-            .segments
-            .fit_next(files.is_sparse())
-            .expect("the skip has waited for it");
+        let file = files.segments.claim_next();
         let header = Tail::at_start(&start).segment(files.config.log);
         files.steps.push(Work::Skip, [Step::Header(file, header)]);
         files.steps.push(

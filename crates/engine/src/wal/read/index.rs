@@ -106,6 +106,9 @@ pub(crate) struct Index {
     start: LogStart,
     /// The epoch of the last record before the start; 0 if this node never held that record.
     pub(crate) trimmed_epoch: Epoch,
+    /// The epoch of the last record before each segment whose first block was seen. It is 0 in a
+    /// segment from before 0.5.0, so only `trimmed_epoch` can tell there.
+    epochs_before: BTreeMap<BlockNo, Epoch>,
     tail: Tail,
     held: VecDeque<Held>,
     /// Where each epoch begins: its first block that is kept, and the offset there. An epoch leaves
@@ -207,6 +210,20 @@ impl Index {
                 .retain(|(before, after)| before.epoch < after.epoch);
             self.note_epoch(header.epoch, header.block, header.base_offset);
         }
+    }
+
+    /// Records what the first block of a segment says of the record before it.
+    pub(crate) fn note_epoch_before(&mut self, segment: BlockNo, epoch: Option<Epoch>) {
+        self.epochs_before.extend(epoch.map(|it| (segment, it)));
+    }
+
+    /// The epoch of the log's last record, even if that is trimmed; 0 if it is unknown.
+    pub(crate) fn epoch_of_last_record(&self) -> Epoch {
+        let end = self.tail.end_offset;
+        let trimmed = (end == self.start.offset).then_some(self.trimmed_epoch);
+        // Epochs never fall, and each of these is that of some record, or 0.
+        let known = self.epochs_before.values().copied().chain(trimmed);
+        known.fold(self.epoch_before(end), Epoch::max)
     }
 
     fn note_epoch(&mut self, epoch: Epoch, block: BlockNo, offset: Offset) {
@@ -397,8 +414,14 @@ impl Index {
 
     /// As `common`, for a reader whose `last` record is the last one that was trimmed.
     fn common_at_start(&self, epoch: Epoch, last: Offset) -> Common {
-        let may_match = match self.trimmed_epoch {
-            // Blocks without records may have followed the record, in later epochs.
+        let stored = self.epochs_before.get(&self.start.block).copied();
+        let stored = stored.filter(|_| !active(Fault::ForgetEpochBefore));
+        let may_match = match self.trimmed_epoch.max(stored.unwrap_or_default()) {
+            // Blocks without records may have followed the record, in later epochs. The log's
+            // first block will tell, once it has arrived or is repaired.
+            Epoch(0) if epoch < self.start.prev_epoch && !self.has_seen_first_block() => {
+                return Common::Behind;
+            }
             Epoch(0) => epoch <= self.start.prev_epoch,
             known => epoch == known,
         };
@@ -409,6 +432,10 @@ impl Index {
         } else {
             Common::Parted(last, Epoch(0))
         }
+    }
+
+    fn has_seen_first_block(&self) -> bool {
+        self.epochs_before.contains_key(&self.start.block)
     }
 
     pub(crate) fn end_offset_of(&self, block_end: BlockNo) -> Option<Offset> {
@@ -438,6 +465,7 @@ impl Index {
         self.held
             .truncate(usize::try_from(kept).unwrap_or(usize::MAX));
         self.spots.split_off(&tail.next);
+        self.epochs_before.split_off(&tail.next);
         self.hidden.retain(|(before, _)| before.next < tail.next);
         // A partly truncated segment keeps its latest record time, which is still an upper bound.
         self.latest.split_off(&tail.next);
@@ -456,6 +484,7 @@ impl Index {
             self.held.pop_front();
         }
         self.spots = self.spots.split_off(&start.block);
+        self.epochs_before = self.epochs_before.split_off(&start.block);
         self.hidden.retain(|(_, after)| after.next > start.block);
         self.latest = self.latest.split_off(&start.block);
         self.empty = self.empty.split_off(&start.block);

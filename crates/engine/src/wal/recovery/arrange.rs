@@ -32,6 +32,8 @@ pub(crate) struct Found {
     pub(crate) header: Option<SegmentHeader>,
     /// The header of its first block, if there is a sound one.
     pub(crate) first: Option<BlockHeader>,
+    /// What that block says of the record before it, if its first batch is sound too.
+    pub(crate) epoch_before: Option<Epoch>,
     /// The file's header was damaged and is rebuilt.
     pub(crate) is_rebuilt: bool,
     /// The segment header and the first block are both damaged, so the header must be derived from
@@ -52,6 +54,7 @@ impl Found {
             file: FileId(0),
             header: None,
             first: None,
+            epoch_before: None,
             is_rebuilt: false,
             is_unknown: false,
             packed_len: None,

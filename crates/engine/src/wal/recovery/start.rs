@@ -39,6 +39,10 @@ pub(crate) fn install((layout, mut found, producers): Scanned, files: &mut Files
         files.segments.expect_leftovers();
     }
     files.index = core::mem::take(&mut found.index);
+    for (one, header) in kept.iter().filter(|(_, it)| it.base_block < tail.next) {
+        let index = &mut files.index;
+        index.note_epoch_before(header.base_block, one.epoch_before);
+    }
     files.writer.restart_at(&tail);
     files.arrivals.note(tail.next, now);
     files.commit(saved.high_watermark.min(tail.next));

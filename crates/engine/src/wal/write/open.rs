@@ -29,6 +29,8 @@ pub(crate) struct OpenBlock {
     since: Time,
     /// Whether the block starts a segment. None: only if it does not fit when it is sealed.
     rolls: Option<bool>,
+    /// The epoch of the last record before the block, if the block may start a segment.
+    epoch_before: Option<Epoch>,
 }
 
 /// The padded bytes that a new block has room for at once, and those that it may grow to.
@@ -75,7 +77,8 @@ impl OpenBlock {
             ));
             return None;
         }
-        let may_roll = !files.producers.is_empty() && !files.segments.fits(most);
+        let fits = files.segments.fits(most);
+        let may_roll = !files.producers.is_empty() && !fits;
         let last = tail.next.previous().and_then(|last| files.index.held(last));
         // A block that may start a segment needs room for the tables that each segment repeats.
         let bytes = if may_roll || news.is_some() {
@@ -99,7 +102,7 @@ impl OpenBlock {
         };
         // A new segment must begin with the producer snapshot, if any, so decide now whether to
         // roll. Never roll after just one block: the snapshot alone may have filled that block.
-        let decides = !files.producers.is_empty() && !files.segments.fits(most);
+        let decides = !files.producers.is_empty() && !fits;
         let newest = files.segments.of(tail.next);
         let rolls = decides.then(|| newest.is_none_or(|one| one.base().next() != tail.next));
         let is_asked = matches!(news, Some(News::Segment));
@@ -123,6 +126,9 @@ impl OpenBlock {
             crc: BatchesCrc::default(),
             since: now,
             rolls,
+            epoch_before: rolls
+                .unwrap_or(!fits)
+                .then(|| files.index.epoch_of_last_record()),
         };
         open.add_tables(news, starts_stream, &files.producers, buffers);
         Some(open)
@@ -285,7 +291,11 @@ impl OpenBlock {
             origin_epoch: header.epoch,
         };
         let bytes = &mut buffers.bytes_mut(self.buffer)[header.used_len as usize..][..BATCH_HEADER];
-        self.crc.add(batch::write_leader_half(bytes, &leader));
+        let mut crc = batch::write_leader_half(bytes, &leader);
+        if let Some(epoch) = self.epoch_before.take() {
+            crc = batch::write_epoch_before(bytes, epoch);
+        }
+        self.crc.add(crc);
         header.used_len += len as u32;
         header.batch_count += 1;
         header.record_count += half.record_count;

@@ -124,6 +124,8 @@ pub(crate) struct Segments {
     segment_bytes: u64,
     is_next_reused: bool,
     is_next_sparse: bool,
+    /// The next file already holds the first block of its segment.
+    is_next_claimed: bool,
     next_prepared: Prepared,
     /// Whether zeros are being written over leftovers.
     is_zeroing: bool,
@@ -139,6 +141,7 @@ impl Segments {
             segment_bytes,
             is_next_reused: false,
             is_next_sparse: false,
+            is_next_claimed: false,
             next_prepared: Prepared::WHOLLY,
             is_zeroing: false,
             has_dropped_end: false,
@@ -346,7 +349,7 @@ impl Segments {
                 let waiting = self.list.iter_mut().find(|one| one.file.is_none())?;
                 let buffer = disk.take(SEGMENT_HEADER, buffers)?;
                 segment::write(buffers.bytes_mut(buffer), &waiting.header);
-                waiting.file = Some(file);
+                (waiting.file, self.is_next_claimed) = (Some(file), false);
                 waiting.prepared = self.next_prepared;
                 waiting.leftovers_end = self.segment_bytes * u64::from(self.is_next_reused);
                 disk.write(Purpose::SegmentHeader, file, 0, buffer, 0..SEGMENT_HEADER);
@@ -417,9 +420,18 @@ impl Segments {
         }
     }
 
+    /// Keeps the file that is ready until the next roll, whatever the log needs by then.
+    pub(crate) fn claim_next(&mut self) -> FileId {
+        let Next::Ready(file) = self.next else {
+            panic!("a skip waits for its file");
+        };
+        self.is_next_claimed = true;
+        file
+    }
+
     /// Gives up the file that is ready for the next roll.
     pub(crate) fn take_next(&mut self) -> Option<FileId> {
-        let Next::Ready(file) = self.next else {
+        let (Next::Ready(file), false) = (self.next, self.is_next_claimed) else {
             return None;
         };
         self.next = Next::Missing;
@@ -482,6 +494,7 @@ impl Segments {
     pub(crate) fn drop_waiting(&mut self, from: BlockNo) {
         self.list
             .retain(|one| one.file.is_some() || one.base() < from);
+        self.is_next_claimed &= self.needs_file();
     }
 
     /// Drops the segments from block `from` on. The last block that stays ends at position `end`.

@@ -1,8 +1,8 @@
 //! The periodic work of one core, about ten times a second.
 //!
 //! It sends pulses, kills overdue connections, frees idle memory, follows changes of the access
-//! rules and the node list, applies operators' orders, and publishes the core's snapshot. One task
-//! does all of it, so that an idle core wakes only once.
+//! rules and the node list, applies operators' orders, opens closed logs again, and publishes the
+//! core's snapshot. One task does all of it, so that an idle core wakes only once.
 
 use super::orders;
 use crate::reactor::stopwatch;
@@ -12,6 +12,7 @@ use crate::runtime::logs::catch_up;
 use crate::runtime::logs::driver::Core;
 use crate::runtime::logs::memory;
 use crate::runtime::logs::pulses;
+use crate::runtime::logs::reopen;
 use crate::runtime::logs::snapshots;
 use crate::runtime::net::arrivals;
 use crate::runtime::net::connection::{Connection, Kind};
@@ -22,7 +23,6 @@ use crate::runtime::peers::meeting;
 use crate::runtime::peers::star;
 use futures_lite::future::or;
 use millrace_engine::shard::Event;
-use millrace_engine::star::NodeView;
 use millrace_wire::body::{Channel, Progress};
 use millrace_wire::limits;
 use millrace_wire::types::{LogId, Time};
@@ -38,8 +38,7 @@ const ROUND_LATEST: Duration = Duration::from_millis(110);
 const PUBLISH_US_PER_LOG: u64 = 2_000;
 
 /// The task that does the rounds. It never ends.
-pub(crate) async fn run(core: Rc<Core>) {
-    let mut view = NodeView::default();
+pub(crate) async fn run(core: Rc<Core>, open: reopen::Open) {
     let mut rules = None;
     let mut trim_at = core.clock.now();
     let (mut check_at, mut publish_at) = (trim_at, trim_at);
@@ -67,10 +66,11 @@ pub(crate) async fn run(core: Rc<Core>) {
         grants::pass_on(&core);
         dial::follow_list(&core);
         orders::take(&core);
-        let is_in_star = view.newest.is_some();
+        reopen::start_due(&core, now, open);
+        let is_in_star = core.told.view.borrow().newest.is_some();
         if now >= publish_at || core.logs.has_news() || is_in_star {
             snapshots::publish(&core);
-            star::share_view(&core, &mut view);
+            star::share_view(&core);
             catch_up::share_rate(&core);
             publish_at = now.plus_us(PUBLISH_US_PER_LOG * core.logs.count() as u64);
         }

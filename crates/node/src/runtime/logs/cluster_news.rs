@@ -3,16 +3,18 @@
 use super::driver::Core;
 use crate::config::Kind;
 use millrace_engine::shard::Event;
+use millrace_engine::star::NodeView;
 use millrace_wire::node_facts::TrimLimits;
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 
 /// What the logs were told last.
 #[derive(Debug, Default)]
-pub(super) struct Told {
+pub(crate) struct Told {
     /// The list's change count.
     changes: Cell<Option<u64>>,
     trims: Cell<Option<TrimLimits>>,
     packs: Cell<Option<bool>>,
+    pub(crate) view: RefCell<NodeView>,
 }
 
 /// Returns whether the node list has changed.
@@ -34,6 +36,14 @@ pub(crate) fn tell(core: &Core) -> bool {
         core.deliver_to_all(|| Event::ClusterNodes(listed.clone()));
     }
     true
+}
+
+/// Tells a log that was opened again what its settings lack.
+pub(super) fn tell_again(core: &Core, log: usize) {
+    core.deliver(log, Event::NodeView(core.told.view.borrow().clone()));
+    if let Some(limits) = core.told.trims.get() {
+        core.deliver(log, Event::TrimLimits(limits));
+    }
 }
 
 fn tell_segments(core: &Core) {

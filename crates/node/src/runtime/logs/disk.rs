@@ -317,6 +317,21 @@ impl Disk {
         });
     }
 
+    /// A log's directory, and the checkpoint that is open in it.
+    pub(super) fn directory_of(&self, log: usize) -> (LogDirectory, Arc<File>) {
+        let checkpoint = self.open_file(log, CHECKPOINT_FILE).file;
+        (self.logs[log].log_dir.clone(), checkpoint)
+    }
+
+    /// Leaves a log as [`Disk::add_log`] made it. None of its operations may be under way.
+    pub(super) fn close_segments(&mut self, log: usize) {
+        let log = &mut self.logs[log];
+        log.files.retain(|file, _| *file == CHECKPOINT_FILE);
+        log.change_queues.retain(|file, _| *file == CHECKPOINT_FILE);
+        log.unsettled.clear();
+        (log.copy, log.unlinked) = (None, None);
+    }
+
     /// Lets packing run flat out while any log of the node needs that.
     pub(super) fn set_packing_urgent(&mut self, log: usize, is_urgent: bool) {
         if std::mem::replace(&mut self.logs[log].is_packing_urgent, is_urgent) != is_urgent {

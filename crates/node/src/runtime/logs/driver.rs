@@ -13,6 +13,7 @@ use super::duplicate_ids::DuplicateIds;
 use super::handoff::{self, Handoffs, Inboxes};
 use super::memory::{self, LogBuffers, Memory};
 use super::pulses::CorePulses;
+use super::reopen::Closed;
 use super::table::Logs;
 use super::usage::Usage;
 use crate::reactor::blocking::Blocking;
@@ -25,10 +26,10 @@ use crate::runtime::net::connections::{self};
 use crate::runtime::net::zero_copy::{self};
 use crate::status::problems::advice;
 use millrace_engine::shard::status::Refused;
-use millrace_engine::shard::{Action, Event, Notice, Part, Request};
+use millrace_engine::shard::{Action, Event, HintBudget, Notice, Part, Request};
 use millrace_wire::body::Body;
 use millrace_wire::code::Code;
-use millrace_wire::message::Severity;
+use millrace_wire::message::{Message, Severity};
 use millrace_wire::types::{ConnectionId, NodeId, Time};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -49,12 +50,14 @@ pub(crate) struct Core {
     pub(crate) deadlines: Deadlines,
     pub(crate) disk: RefCell<Disk>,
     pub(super) memory: Memory,
+    pub(super) closed: Closed,
+    pub(crate) hint_budget: HintBudget,
 
     // What the logs need from other cores and other nodes.
     pub(crate) handoffs: Handoffs,
     pub(crate) dials: Dials,
     pub(crate) pulses: CorePulses,
-    pub(super) told: Told,
+    pub(crate) told: Told,
 
     // What operators see.
     pub(crate) usage: Usage,
@@ -66,7 +69,7 @@ pub(crate) struct Core {
 }
 
 impl Core {
-    pub(crate) fn new(net: Net, inboxes: Inboxes, disk: Disk, logs: Logs) -> Core {
+    pub(crate) fn new(net: Net, inboxes: Inboxes, disk: Disk, logs: Logs, hint_budget: HintBudget) -> Core {
         let node = net.node.clone();
         let nodes = node.members.nodes(&node.config).len();
         let core = Core {
@@ -76,6 +79,8 @@ impl Core {
             deadlines: Deadlines::default(),
             disk: RefCell::new(disk),
             memory: Memory::new(node.core_bytes, nodes, logs.count()),
+            closed: Closed::default(),
+            hint_budget,
             handoffs: Handoffs::new(inboxes),
             dials: Dials::default(),
             pulses: CorePulses::new(),
@@ -219,7 +224,12 @@ impl Core {
                 }
             }
             Action::Release(buffer) => self.net.pool.borrow_mut().release(buffer),
-            Action::Log(notice) => log_notice(&notice),
+            Action::Log(notice) => {
+                if notice.message == Message::LogClosed {
+                    self.closed.note(log, now);
+                }
+                log_notice(&notice);
+            }
             Action::Stopped => self.logs.note_stopped(log),
         }
     }

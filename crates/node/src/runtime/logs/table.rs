@@ -53,6 +53,16 @@ impl Logs {
         }
     }
 
+    /// Puts a new log in the place of a closed one.
+    pub(super) fn replace(&self, log: usize, new: ReplicatedLog) {
+        self.entries.borrow_mut()[log].log = new;
+        self.ready.borrow_mut().push(log);
+    }
+
+    pub(super) fn is_closed(&self, log: usize) -> bool {
+        self.get(log).role() == Role::Failed
+    }
+
     /// The id of each log, by index.
     pub(crate) fn ids(&self) -> &[LogId] {
         &self.ids

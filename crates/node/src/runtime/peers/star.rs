@@ -121,7 +121,7 @@ pub(super) async fn serve(
 
 /// Sends each log of this core a summary of the star state of all the node's logs, if it differs
 /// from `last_sent`, the last summary sent.
-pub(crate) fn share_view(core: &Core, last_sent: &mut NodeView) {
+pub(crate) fn share_view(core: &Core) {
     let config = &core.node.config;
     let published: Vec<_> = core.node.published.iter().map(Slot::read).collect();
     let logs = published.iter().flat_map(|logs| logs.iter());
@@ -131,11 +131,11 @@ pub(crate) fn share_view(core: &Core, last_sent: &mut NodeView) {
         let first = logs.clone().find(|it| it.log.shard == ShardId(0));
         view.first = first.and_then(|it| it.star.seat);
     }
-    if view == *last_sent || logs.count() < config.cluster.logs().count() {
+    if view == *core.told.view.borrow() || logs.count() < config.cluster.logs().count() {
         return;
     }
     core.deliver_to_all(|| Event::NodeView(view.clone()));
-    *last_sent = view;
+    core.told.view.replace(view);
 }
 
 fn neighbours(core: &Core) -> Vec<Neighbour> {

@@ -1,45 +1,13 @@
-//! One directed run for each known defect. If a run no longer reaches its defect, the defect is
-//! fixed and leaves `checks/defects.rs`. Its run then stays as a test.
+//! Readers, nodes and disks that a promotion or a replacement has left behind.
 
 use super::gaps::{overtake, trimming};
 use super::{A, B, C, SECOND, found, is_diverged, logs_of, runs, sites};
-use crate::checks::defects;
-use crate::checks::rule::Rule;
 use crate::checks::verdict::{Name, Verdict, ensure};
 use crate::runs::report::Report;
-use crate::runs::{Script, run};
+use crate::runs::run;
 use crate::scenarios::Traced;
 
 type Ran = Result<Report, Verdict>;
-
-/// This list may only shrink.
-const RUNS: [(Rule, Script, u64); 1] = [(defects::LAST_BATCH_TRIMMED, reader_at_the_log_start, 0)];
-
-#[test]
-#[ignore = "scripts/check runs it"]
-fn each_known_defect_is_still_reached() {
-    assert!(
-        RUNS.iter()
-            .map(|it| it.0.name)
-            .eq(defects::ALL.iter().map(|it| it.name))
-    );
-    let miss = |(rule, script, seed): (Rule, Script, u64)| match run(script, seed, 0).0 {
-        Ok(report) if report.rules.contains_key(rule.name) => None,
-        ended => Some((rule.name, ended.err())),
-    };
-    assert_eq!(Vec::from_iter(RUNS.into_iter().filter_map(miss)), []);
-}
-
-/// The reader's last batch ends at the log's start, and the node has lost that record's epoch.
-fn reader_at_the_log_start(seed: u64, trace: Traced) -> Ran {
-    let mut world = crate::scenarios::age::trimmed_after_elections(seed, trace)?;
-    world.crash_node(0, false);
-    world.nodes[0].lose_summary();
-    world.start_node(0)?;
-    world.run_for(3 * SECOND)?;
-    world.read_at_start(1)?;
-    world.give_back_and_rest()
-}
 
 #[test]
 fn a_reader_of_the_loser_of_two_promotions_is_told() {
