@@ -15,14 +15,13 @@ pub(super) struct Arguments {
     /// Finalize now; this cannot be undone. Each node needs node.admin and node.admin_control.
     #[arg(long)]
     yes: bool,
-    /// Also switch producers to the compact record encoding. Upgrade every reader first: older
-    /// readers stop with an error at the first compact batch.
+    /// Changes nothing: compact records are always on.
     #[arg(long)]
     compact_records: bool,
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let (world, seeds) = (&mut Sockets::new(), &arguments.nodes.addresses);
-    finalize::run(world, seeds, arguments.compact_records, arguments.yes)?;
+    finalize::run(world, seeds, arguments.yes)?;
     Ok(ExitCode::SUCCESS)
 }

@@ -16,7 +16,7 @@ const GROUPS: [(&str, &str); 8] = [
     ),
     ("One link or leader", "link promote"),
     (
-        "Older commands; `node` does their usual jobs",
+        "Clusters configured by hand",
         "replace resize",
     ),
 ];

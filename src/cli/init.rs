@@ -242,12 +242,6 @@ fn fill_data(
         let world = &mut Sockets::new();
         restore::restore_all(world, backup, config, arguments.incomplete)?;
         backup::print_age(world, backup)?;
-        if backup
-            .noted_settings()?
-            .is_some_and(|it| it.compact_records)
-        {
-            init::keep_compact_records(config)?;
-        }
     } else {
         init::found(config)?;
     }

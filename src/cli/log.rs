@@ -60,7 +60,7 @@ fn filter() -> Result<EnvFilter, ConfigError> {
     };
     let filter = text.split(',').all(has_level);
     let filter = filter
-        .then(|| EnvFilter::try_new(in_every_crate(&text)).ok())
+        .then(|| EnvFilter::try_new(&text).ok())
         .flatten();
     filter.ok_or_else(|| {
         let levels = LEVELS.join(", ");
@@ -68,13 +68,6 @@ fn filter() -> Result<EnvFilter, ConfigError> {
         let fix = "write for example info or info,glommio=error, or unset it";
         ConfigError::new("MILLRACE_LOG", &text, rule, fix)
     })
-}
-
-/// Lets `millrace::MODULE` name that module in whichever of our crates has it.
-fn in_every_crate(directives: &str) -> String {
-    let crates = ["millrace::", "millrace_node::", "millrace_forward::"];
-    let spelled = crates.map(|name| directives.replace("millrace::", name));
-    spelled.join(",")
 }
 
 fn write_to<W>(writer: W, format: LogFormat, filter: EnvFilter)
@@ -119,22 +112,5 @@ fn tell_of_dropped(counter: &ErrorCounter) {
             );
             told = dropped;
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use tracing::Level;
-
-    #[test]
-    fn a_released_module_name_finds_its_crate() {
-        let text = in_every_crate("warn,millrace::runtime=debug,millrace::bucket=debug");
-        let lines = tracing_subscriber::fmt().with_env_filter(EnvFilter::new(text));
-        tracing::subscriber::with_default(lines.finish(), || {
-            assert!(tracing::enabled!(target: "millrace_node::runtime::peer", Level::DEBUG));
-            assert!(tracing::enabled!(target: "millrace_forward::bucket", Level::DEBUG));
-            assert!(!tracing::enabled!(target: "millrace_node::admin", Level::DEBUG));
-        });
     }
 }

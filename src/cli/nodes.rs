@@ -14,6 +14,8 @@ use millrace::client::driver::blocking::Client;
 use millrace::operator::{Running, stage};
 use millrace::status::cluster::NoStatus;
 use millrace::status_json::Status;
+use millrace::wire::capability::Capabilities;
+use serde::Deserialize;
 use std::io;
 use std::thread;
 
@@ -39,7 +41,7 @@ impl Nodes {
     }
 }
 
-/// The status of a node as it sends it.
+/// The status of a node as it sends it. Refuses a node from before release 0.4.
 pub(super) fn status_text(address: &str) -> Result<String, NoStatus> {
     let ask = |credentials| Client::connect_with(address, &credentials)?.status();
     let answer = ask(credentials()).or_else(|error| match error.failure() {
@@ -50,9 +52,34 @@ pub(super) fn status_text(address: &str) -> Result<String, NoStatus> {
         }) => of_local_node().and_then(|it| ask(it).ok()).ok_or(error),
         _ => Err(error),
     });
-    answer.map_err(|error| NoStatus {
+    let text = answer.map_err(|error| NoStatus {
         why: error.to_string(),
         is_refusal: is_refusal(&error),
+    })?;
+    match too_old(&text) {
+        Some(why) => Err(NoStatus {
+            why: format!("{address}: {why}"),
+            is_refusal: true,
+        }),
+        None => Ok(text),
+    }
+}
+
+/// Names the capabilities of release 0.4 that the node with this status lacks, if it lacks any.
+fn too_old(status: &str) -> Option<String> {
+    /// The keys that every release sends.
+    #[derive(Deserialize)]
+    struct Program {
+        node: u32,
+        version: String,
+        capabilities: Vec<String>,
+    }
+    let program: Program = serde_json::from_str(status).ok()?;
+    let mut lacks = Capabilities::RELEASED.names();
+    lacks.retain(|name| !program.capabilities.contains(name));
+    (!lacks.is_empty()).then(|| {
+        let (node, version, lacks) = (program.node, program.version, lacks.join(" "));
+        format!("node {node} runs millrace {version}, which lacks {lacks}; fix: upgrade it to 0.4 first")
     })
 }
 

@@ -15,7 +15,7 @@ use millrace::star::change::{self, Plan, Planned};
 use millrace::types::NodeId;
 use millrace::types::ShardId;
 use millrace::wire::disks::Standing;
-use millrace::wire::node_list::{Change, ListVersion};
+use millrace::wire::node_list::Change;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -139,8 +139,8 @@ fn send(to: &Recipient, order: &Order, own: Option<&OwnNode>) -> Outcome {
         Order::Move(targets, base) => {
             let targets = targets.iter().map(|(shard, to)| {
                 let nodes = Vec::from_iter(to.nodes.iter().map(|it| it.0));
-                let target = json!({ "shard": shard.0, "nodes": nodes, "leader": to.leader.0 });
-                based(target, *base)
+                let base = base.map(|(count, node)| (count, node.0));
+                json!({ "shard": shard.0, "nodes": nodes, "leader": to.leader.0, "base": base })
             });
             post("/resize/moves", targets.collect())
         }
@@ -160,10 +160,8 @@ fn send(to: &Recipient, order: &Order, own: Option<&OwnNode>) -> Outcome {
         Order::Adopt(number, shards) => post("/recover/adopt", adoptions(*number, shards)),
         Order::RepairStreams(nodes) => Ok(stream::repair_at(nodes).map(|()| Reply::Done)?),
         Order::Star(order) => change_star(to, order),
-        Order::Finalize { compact_records } if *compact_records => {
-            text("/finalize/compact-records")
-        }
-        Order::Finalize { .. } => text("/finalize"),
+        // On release 0.4, `/finalize` would leave compact records out.
+        Order::Finalize => text("/finalize/compact-records"),
         Order::Scrub => text("/scrub/now"),
         Order::Repair => text("/scrub/repair"),
         Order::PauseLink(peer) => text(&format!("/links/{peer}/pause")),
@@ -195,10 +193,8 @@ fn post(to: &Recipient, path: &str, body: &str) -> Outcome {
 }
 
 fn invite(to: &Recipient, purpose: Purpose) -> Outcome {
-    let mut body = json!({ "reserves": purpose == Purpose::NewId });
-    if purpose == Purpose::Settings {
-        body["adds_none"] = true.into();
-    }
+    let (reserves, adds_none) = (purpose == Purpose::NewId, purpose == Purpose::Settings);
+    let body = json!({ "reserves": reserves, "adds_none": adds_none });
     http::ask(&http::port_of(to)?, "/resize/invite", &body.to_string()).map(Reply::Invitation)
 }
 
@@ -219,19 +215,11 @@ fn list_body(change: &Change) -> Value {
         json!({ "id": node.0, "address": place.address, "rack": rack, "disk": disk })
     }));
     let remove = Vec::from_iter(change.remove.iter().map(|it| it.0));
-    let body = json!({ "copies": change.copies, "nodes": nodes, "remove": remove });
-    based(body, change.base)
+    let base = change.base.map(|(count, node)| (count, node.0));
+    json!({ "copies": change.copies, "nodes": nodes, "remove": remove, "base": base })
 }
 
-/// An older node refuses the key, even without a value.
-fn based(mut body: Value, base: Option<ListVersion>) -> Value {
-    if let Some((count, node)) = base {
-        body["base"] = json!([count, node.0]);
-    }
-    body
-}
-
-/// The body of `/recover/adopt`. An older node refuses the keys that it does not know.
+/// The body of `/recover/adopt`.
 fn adoptions(number: u64, orders: &[(ShardId, Adoption)]) -> serde_json::Value {
     let mut lists = BTreeMap::from([("shards", Vec::new())]);
     for (ShardId(shard), order) in orders {

@@ -13,7 +13,7 @@
 //! | `GET /status` | the status as JSON, as `millrace status --json` prints it |
 //! | `GET /metrics` | everything that has a number, in OpenMetrics text |
 //! | `POST /finalize` | finalizes an upgrade on this node; needs `node.admin_control` |
-//! | `POST /finalize/compact-records` | the same, and switches on compact records |
+//! | `POST /finalize/compact-records` | the same |
 //! | `POST /links/PEER/pause`, `.../resume` | the result per link; needs `node.admin_control` |
 //! | `POST /star/...` | changes the star (`admin/star.rs`); needs `node.admin_control` |
 //!

@@ -214,7 +214,7 @@ pub struct Log {
     pub is_scrub_rate_default: bool,
     /// Time between the starts of two scrub passes, seconds.
     pub scrub_interval_s: u64,
-    /// Whether sealed segments of small blocks are packed, once the cluster is finalized.
+    /// Whether sealed segments of small blocks are packed.
     pub pack: bool,
 }
 

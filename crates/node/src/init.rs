@@ -15,7 +15,6 @@ pub use token::JoinToken;
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::refused_file;
 use crate::datadir::identity;
-use millrace_wire::capability::Capabilities;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -47,7 +46,7 @@ pub struct Invitation {
     pub files: Vec<String>,
     /// The text of `grants.toml`, if the cluster has any.
     pub grants: Option<String>,
-    /// The keys of `[kafka]` that nodes share, if the port is on. An older program ignores them.
+    /// The keys of `[kafka]` that nodes share, if the port is on.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub kafka: BTreeMap<String, String>,
 }
@@ -56,11 +55,7 @@ pub struct Invitation {
 pub fn found(config: &Config) -> Result<(), ConfigError> {
     let directory = &config.node.data_dir;
     let _lock = identity::lock(directory)?;
-    identity::found(config, Capabilities::HERE)
+    identity::found(config)
         .map_err(|error| refused_file(directory, &error, "must be writable"))
 }
 
-/// Switches compact records on in a data directory that a restore has just made.
-pub fn keep_compact_records(config: &Config) -> std::io::Result<()> {
-    identity::finalize(config, Capabilities::HERE)
-}

@@ -36,13 +36,9 @@ pub use process::options::ServeOptions;
 pub use process::signals::Signals;
 pub use process::{preflight, secret};
 
-// Released paths of modules that now live elsewhere. They are for other crates only.
-pub use crate::datadir::{disk_check, identity};
-pub use crate::offline::{backup, restore, salvage};
-pub use crate::reactor::names;
-
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::{self, LogDirectory};
+use crate::datadir::identity;
 use crate::datadir::spares::Spares;
 use crate::reactor::bell::Bell;
 use crate::reactor::blocking::{Blocking, threads_for};
@@ -249,7 +245,6 @@ fn prepare_node(
         mailboxes: (0..cores).map(|_| Mailbox::default()).collect(),
         bucket: BucketDesk::default(),
         kafka: checked.kafka,
-        old_backup_at: Slot::default(),
         star_orders: Mailbox::default(),
         started: Instant::now(),
         clock: Clock::new(),

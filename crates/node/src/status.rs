@@ -27,7 +27,6 @@ pub use kafka::{Glance, KAFKA_THREADS, KafkaDesk};
 pub use millrace_engine::shard::status::{
     Counters, Following, LinkStatus, LinkView, LogStatus, Role,
 };
-use millrace_wire::capability::Capabilities;
 pub use start::Start;
 
 use crate::init::{Invitation, Purpose};
@@ -64,9 +63,9 @@ pub trait Board: Send + Sync {
     /// The mailbox for changes of the star.
     fn star_orders(&self) -> &Mailbox<StarOrder>;
 
-    /// Makes this node's capabilities mandatory for its peers; of the opt-in ones only those
-    /// `named`. Returns the result, or the error and its fix. Writes to the disk.
-    fn finalize(&self, named: Capabilities) -> Result<String, String>;
+    /// Makes this node's capabilities mandatory for its peers. Returns the result, or the error and
+    /// its fix. Writes to the disk.
+    fn finalize(&self) -> Result<String, String>;
 
     /// Changes the node list. Returns the new one, or the error and its fix. Writes to the disk.
     fn change_list(&self, change: &Change) -> Result<Membership, String>;
@@ -92,9 +91,6 @@ pub trait Board: Send + Sync {
 
     /// The logs and the nodes.
     fn glance(&self) -> Glance;
-
-    /// Why the version of node `to` prevents a handover, with the fix; `None` if it does not.
-    fn why_no_hand_over(&self, to: NodeId) -> Option<String>;
 }
 
 /// A node's state as last published by its cores.
@@ -118,8 +114,6 @@ pub struct Snapshot {
     pub waits_for_cluster: bool,
     /// Why the node has no member list, and the fix; `None` if it has one.
     pub lost_member_list: Option<String>,
-    /// When a program last copied blocks without knowing that this cluster has streams.
-    pub old_backup_at: Option<Instant>,
     /// The folders that the node has made in `salvaged/`.
     pub kept: Vec<crate::datadir::kept::Folder>,
     /// See [`BucketDesk::shortage`].

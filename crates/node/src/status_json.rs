@@ -33,7 +33,6 @@ pub use security::{Certificate, Denials, PlainConnections, Security, TokenExpiry
 pub use star::{LogStar, Mirror, MirrorState, Settings, Source, Star, StarCluster, StarNode};
 pub use times::{CoreTime, Durations, SlowAppend};
 
-use millrace_wire::capability::Capability;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -209,15 +208,10 @@ pub struct Counters {
 impl Status {
     /// Whether the node packs its sealed segments.
     pub fn packs(&self) -> bool {
-        let is_off = self
+        !self
             .resize
             .as_ref()
-            .is_some_and(|it| it.shared_settings.contains_key("log.pack"));
-        !is_off
-            && self
-                .finalized
-                .iter()
-                .any(|it| it == Capability::PackedSegments.name())
+            .is_some_and(|it| it.shared_settings.contains_key("log.pack"))
     }
 
     /// Refuses a node whose pool differs from `stream_shards`, for a command that needs all logs.
@@ -241,11 +235,6 @@ impl Status {
     /// Whether the cluster is a set, which commits by majority.
     pub fn is_set(&self) -> bool {
         self.kind == "set"
-    }
-
-    /// Whether the node's program has a capability.
-    pub fn can(&self, capability: Capability) -> bool {
-        self.capabilities.iter().any(|it| it == capability.name())
     }
 
     /// The random number that tells clusters with one id apart, if the node reports it.

@@ -6,19 +6,13 @@
 //! interrupted run can be repeated. Afterwards the nodes refuse peers that lack one of these
 //! capabilities; this cannot be undone.
 //!
-//! Older clients cannot read compact records, so that capability is left out unless it is named.
-//! The nodes cannot know whether all readers are upgraded.
+//! A start finalizes the capabilities of release 0.4 by itself, so only newer ones need this.
 
 use crate::star::problems::other_node_without;
 use crate::text::{cell, without_fix};
 use crate::{Answer, Ended, Failure, Line, Order, Recipient, World, stage};
 use millrace_node::status_json::{self, Status};
-use millrace_wire::capability::Capability;
-use millrace_wire::limits::THINNEST_RATIO;
 use std::collections::BTreeSet;
-
-const READERS_FIRST: &str = "upgrade every program that reads this cluster first, and all clusters \
-    of its star. Older readers stop with an error at the first compact batch";
 
 /// One configured node, and its status.
 struct NodeVersion {
@@ -87,37 +81,25 @@ fn joined(names: &BTreeSet<String>) -> String {
 pub fn run(
     world: &mut dyn World,
     seeds: &[String],
-    with_compact: bool,
     yes: bool,
 ) -> Result<(), Failure> {
     let first = stage::first(world, seeds)?.status;
-    if first.members.is_empty() {
-        let version = first.version;
-        let text = format!("that node (millrace {version}) does not support finalize; upgrade it");
-        return Err(Failure::new(text));
-    }
     let addresses = Vec::from_iter(first.members.iter().map(|it| it.address.clone()));
     let members = first.members.iter().zip(world.statuses(&addresses)?);
     let members =
         Vec::from_iter(members.map(|(it, answer)| NodeVersion::new(it, first.cluster, answer)));
     world.say(table(&members))?;
-    let wanted = wanted(&members, with_compact);
+    let wanted = BTreeSet::from_iter(members.iter().flat_map(NodeVersion::capabilities));
     let all = joined(&wanted);
     let done = |one: &NodeVersion| one.finalized().is_superset(&wanted);
     say!(world, "")?;
-    if let Some(note) = compact_note(&members, with_compact) {
-        say!(world, "{note}")?;
-    }
     if members.iter().all(done) {
         let has = joined(&members[0].finalized());
         say!(world, "finalized with {has}: nothing is left to do")?;
         return Ok(());
     }
-    for warning in members.iter().filter_map(few_descriptors) {
-        say!(world, "warning: {warning}")?;
-    }
     let obstacle = match members.iter().find_map(|one| obstacle(one, &wanted)) {
-        None => older_site(world, &first, &wanted, seeds)?,
+        None => obstacle_in_star(world, &first, &wanted, seeds)?,
         found => found,
     };
     match (obstacle, yes) {
@@ -126,96 +108,34 @@ pub fn run(
         (None, false) => say!(
             world,
             "all nodes have {all}; --yes finalizes the cluster with these capabilities: nodes will \
-             then refuse any peer that lacks them, and older versions will not start on this \
-             cluster's data"
+             then refuse any peer that lacks them, and a program without them will not start on \
+             this cluster's data"
         )?,
-        (None, true) => send_orders(world, &members, with_compact)?,
+        (None, true) => send_orders(world, &members)?,
     }
     Ok(())
 }
 
-/// An older mirror would count each short segment as a whole file, and so trim too much.
-fn older_site(
+/// Why another cluster of the star prevents it: its mirrors would get formats that they cannot read.
+fn obstacle_in_star(
     world: &mut dyn World,
     own: &Status,
     wanted: &BTreeSet<String>,
     addresses: &[String],
 ) -> Result<Option<String>, Ended> {
-    let name = Capability::ShortSegments.name();
-    if own.star.is_none() || !wanted.contains(name) {
+    if own.star.is_none() {
         return Ok(None);
     }
-    let node = other_node_without(world, name, addresses)?;
-    Ok(node.map(|it| format!("{it} lacks {name}; fix: upgrade all clusters of the star first")))
-}
-
-/// The capabilities to finalize: all that any node has, but compact records only on request.
-fn wanted(members: &[NodeVersion], with_compact: bool) -> BTreeSet<String> {
-    let all = members.iter().flat_map(NodeVersion::capabilities);
-    let mut wanted: BTreeSet<String> = all.collect();
-    let compact = Capability::CompactRecords.name();
-    if with_compact {
-        wanted.insert(compact.to_owned());
-    } else {
-        wanted.remove(compact);
-    }
-    wanted
-}
-
-/// What the operator must know about compact records; none if no node has that capability.
-fn compact_note(members: &[NodeVersion], with_compact: bool) -> Option<String> {
-    let name = Capability::CompactRecords.name();
-    let count = |names: fn(&NodeVersion) -> BTreeSet<String>| {
-        let has = |one: &&NodeVersion| names(one).contains(name);
-        members.iter().filter(has).count()
-    };
-    let (on, all) = (count(NodeVersion::finalized), members.len());
-    if count(NodeVersion::capabilities) == 0 {
-        None
-    } else if on == all {
-        Some(format!("{name} is on: producers write compact batches"))
-    } else if with_compact {
-        Some(format!("warning: for {name}, {READERS_FIRST}"))
-    } else if on > 0 {
-        Some(format!(
-            "{name} is on at {on} of {all} nodes; fix: add --compact-records"
-        ))
-    } else {
-        Some(format!(
-            "{name} stays off: add --compact-records once all readers are upgraded"
-        ))
-    }
-}
-
-/// Warns if a node could not keep all the packed segments open that fit its disk.
-fn few_descriptors(member: &NodeVersion) -> Option<String> {
-    let (status, name) = (
-        member.status.as_ref().ok()?,
-        Capability::PackedSegments.name(),
-    );
-    let begins = member.capabilities().contains(name) && !member.finalized().contains(name);
-    let segments = status
-        .resources?
-        .disk_bytes
-        .checked_div(status.resize.as_ref()?.segment_bytes?)?;
-    let (node, files, limit) = (
-        member.node,
-        segments * THINNEST_RATIO,
-        status.resources?.open_files_limit,
-    );
-    (begins && files > limit).then(|| {
-        format!(
-            "with {name}, the disk of node {node} can hold {files} segments, and appends fail at \
-             {limit} open files; fix: raise that limit (LimitNOFILE in the service)"
-        )
-    })
+    let found = other_node_without(world, wanted, addresses)?;
+    Ok(found.map(|(node, name)| {
+        format!("{node} lacks {name}; fix: upgrade all clusters of the star first")
+    }))
 }
 
 /// Sends the finalize request to all nodes, after checking that every node accepts admin requests.
 fn send_orders(
     world: &mut dyn World,
     members: &[NodeVersion],
-    with_compact: bool,
 ) -> Result<(), Failure> {
     let mut recipients = Vec::new();
     for member in members {
@@ -232,11 +152,8 @@ fn send_orders(
         }
         recipients.push(to);
     }
-    let order = Order::Finalize {
-        compact_records: with_compact,
-    };
     for to in recipients {
-        stage::order_aloud(world, &to, &order).map_err(|why| why.at_node(to.node))?;
+        stage::order_aloud(world, &to, &Order::Finalize).map_err(|why| why.at_node(to.node))?;
     }
     Ok(())
 }

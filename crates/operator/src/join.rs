@@ -5,7 +5,6 @@ pub mod places;
 
 use crate::{Failure, Order, Reply, Running, World, stage};
 use millrace_node::init::{Invitation, Purpose, Settings};
-use millrace_wire::capability::Capability;
 
 /// Asks the running node with the lowest id, so that machines that join together get different ids.
 fn invite(
@@ -20,16 +19,6 @@ fn invite(
     let members = cluster.answering().filter(|(_, it)| !it.waits_to_join());
     let member = members.min_by_key(|(_, it)| it.number() == 0);
     let member = Running::of(member.expect("the cluster has a list"));
-    if !member.status.can(Capability::SharedFacts) {
-        return Err(Failure::new(format!(
-            "node {} is too old to invite a node; fix: upgrade it",
-            member.status.node
-        )));
-    }
-    let purpose = match purpose {
-        Purpose::Settings if !member.status.can(Capability::Recovery) => Purpose::Preview,
-        known => known,
-    };
     match world.order(&member.recipient(), &Order::Invite(purpose))?? {
         Reply::Invitation(invitation) => Ok((invitation, member)),
         _ => unreachable!("the world gives each order its kind of reply"),

@@ -11,7 +11,6 @@ use millrace_node::plans::cluster::Wanted;
 use millrace_node::status::cluster::Cluster;
 use millrace_node::status::problems::Problem;
 use millrace_node::status_json::Status;
-use millrace_wire::capability::Capability;
 use std::time::Duration;
 
 /// A cluster with every shard on every node gains copies up to this many, as nodes arrive.
@@ -63,7 +62,7 @@ pub fn run(world: &mut dyn World, request: &Request) -> Result<(), Failure> {
 fn next(request: &Request, new: &[Running], survey: &Survey) -> Next<Decision> {
     let cluster = survey.whole_cluster(&request.seeds)?;
     let is_led = (0..cluster.logs().len()).all(|shard| led(&cluster, shard).is_some());
-    let lacks_list = newest(&cluster).can(Capability::Recovery) && newest(&cluster).number() == 0;
+    let lacks_list = newest(&cluster).number() == 0;
     // An election, or the repair of a damaged list, takes only a moment.
     let waits = (!is_led || lacks_list) && survey.elapsed < STARTING;
     if let (&[id], [new]) = (&request.leaving[..], new) {

@@ -48,10 +48,7 @@ pub enum Order {
     /// Changes the topology of a star. Its failure is temporary only if it had no effect.
     Star(change::Order),
     /// Makes the capabilities mandatory.
-    Finalize {
-        /// Whether that includes compact records.
-        compact_records: bool,
-    },
+    Finalize,
     /// Starts a pass of the scrub.
     Scrub,
     /// Retries the repair of damaged blocks.

@@ -1,8 +1,10 @@
-//! Capabilities: features that older nodes lack, announced as bits in `Hello` and `HelloOk`.
+//! Capabilities: the features of a node's program, announced as bits in `Hello` and `HelloOk`.
 //!
-//! A new frame type is sent only to peers that have its capability bit. A new format that is stored
-//! on disk or relayed to other nodes is used only after `millrace finalize`. From then on, nodes
-//! refuse a peer without the bit. Bits are never reused. Bit 0 is reserved for `trust::HAS_SECRET`.
+//! Every node has those of release 0.4 ([`Capabilities::RELEASED`]), and refuses a peer that lacks
+//! one. Only a newer capability needs a check. A new frame type is sent only to peers that have its
+//! bit. A new format that is stored on disk or relayed to other nodes is used only after `millrace
+//! finalize`. From then on, nodes refuse a peer without the bit. Bits are never reused. Bit 0 is
+//! reserved for `trust::HAS_SECRET`.
 //!
 //! A new frame, enum value or format version needs a bit. A new layout of the frame header, `Hello`
 //! or `HelloOk`, or a new meaning of a field, needs a new `PROTOCOL` (`body.rs`). Nodes with
@@ -55,11 +57,11 @@ capabilities! {
     Star "star" bit 5 since "0.1.0"
         "the node understands topologies and mirrors: its cluster can be part of a star";
     CompactRecords "compact_records" bit 6 since "0.1.0"
-        "the node's bucket reads compact batches; once finalized, producers write them";
+        "the node's bucket reads compact batches, and producers write them";
     Resize "resize" bit 7 since "0.2.0"
-        "the node understands rosters and node lists; once finalized, the cluster can be resized";
+        "the node understands rosters and node lists: the cluster can be resized";
     Cursors "cursors" bit 8 since "0.2.0"
-        "the node keeps cursors in its logs; once finalized, a log can get its first cursor";
+        "the node keeps cursors in its logs";
     Pulses "pulses" bit 9 since "0.2.0"
         "the node understands Pulse and Rest: idle logs share one heartbeat";
     Doubts "doubts" bit 10 since "0.3.0"
@@ -69,13 +71,13 @@ capabilities! {
     MarkedEpochs "marked_epochs" bit 12 since "0.3.0"
         "the node understands Marked: it keeps records that an election after a crash has dropped";
     PackedSegments "packed_segments" bit 13 since "0.3.0"
-        "the node reads segments without padding; once finalized, nodes and backups write them";
+        "the node reads segments without padding, and nodes and backups write them";
     Recovery "recovery" bit 14 since "0.3.0"
         "the node understands former cluster numbers, and takes the orders of a recovery";
     Grants "grants" bit 15 since "0.3.0"
-        "the node stores and passes on tokens; once finalized, the cluster can get its first one";
+        "the node stores and passes on tokens";
     ShortSegments "short_segments" bit 16 since "0.4.0"
-        "the node's retention counts blocks, not files; once finalized, age limits end segments";
+        "the node's retention counts blocks, not files: age limits end segments";
     CopyChecks "copy_checks" bit 17 since "0.4.0"
         "the node understands HasBlock: a former holder keeps a copy that its leader lacks";
 }
@@ -88,10 +90,10 @@ const RESERVED: u64 = 1;
 pub struct Capabilities(u64);
 
 impl Capabilities {
-    /// The empty set, sent by versions that predate capabilities.
+    /// The empty set.
     pub const NONE: Capabilities = Capabilities(0);
 
-    /// The capabilities of this release.
+    /// The capabilities of this program.
     pub const HERE: Capabilities = {
         let (mut bits, mut at) = (0, 0);
         while at < Capability::ALL.len() {
@@ -101,14 +103,13 @@ impl Capabilities {
         Capabilities(bits)
     };
 
-    /// The capabilities that older clients must be upgraded for. They are finalized only if the
-    /// operator names them, and nodes then announce them to clients.
-    ///
-    /// Only the operator can know whether all readers are upgraded.
-    pub const OPT_IN: Capabilities = Capabilities(1 << Capability::CompactRecords.bit());
+    /// The 17 capabilities of release 0.4. They are always on: a start finalizes them, and nodes
+    /// and commands refuse a node that lacks one.
+    pub const RELEASED: Capabilities = Capabilities(0b11_1111_1111_1111_1110);
 
-    /// The capabilities that are finalized without being named.
-    pub const USUAL: Capabilities = Capabilities(Capabilities::HERE.0 & !Capabilities::OPT_IN.0);
+    /// The capabilities that nodes announce to clients once they are finalized. A client uses such
+    /// a format only after that announcement.
+    pub const OPT_IN: Capabilities = Capabilities(1 << Capability::CompactRecords.bit());
 
     /// Reads the payload of a `MetadataOk`. Ignores bytes that a later version may add.
     pub fn from_payload(payload: &[u8]) -> Capabilities {
@@ -119,7 +120,7 @@ impl Capabilities {
     /// The payload of a `MetadataOk` from a node that has finalized this set: its opt-in
     /// capabilities as a u64, or nothing if there are none.
     ///
-    /// It is no field of the body, because older clients skip a payload but refuse a longer body.
+    /// It is no field of the body, because clients skip a payload but refuse a longer body.
     pub fn to_payload(self) -> Vec<u8> {
         match self.0 & Capabilities::OPT_IN.0 {
             0 => Vec::new(),
@@ -220,6 +221,8 @@ mod tests {
         ];
         assert_eq!(rows, published);
         assert_eq!(Capabilities::HERE.bits(), 0b11_1111_1111_1111_1110);
+        let released = published[..17].iter().map(|(_, name, _)| *name);
+        assert_eq!(Capabilities::from_names(released), Ok(Capabilities::RELEASED));
     }
 
     #[test]

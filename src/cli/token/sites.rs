@@ -62,19 +62,11 @@ pub(in crate::cli) fn ask(
         }
         client.tokens(last)
     };
-    let json = asked().map_err(|error| match error.failure() {
-        Some(millrace::Failure::Refused {
-            code: Some(Code::Unsupported),
-            ..
-        }) => operator::Failure::new(TOO_OLD.to_owned()),
-        _ => operator::Failure::temporary(error.to_string()),
-    })?;
+    let json = asked().map_err(|error| operator::Failure::temporary(error.to_string()))?;
     serde_json::from_slice(&json).map_err(|error| {
         operator::Failure::temporary(format!("its answer cannot be read: {error}"))
     })
 }
-
-const TOO_OLD: &str = "its version is too old for this command; fix: upgrade it";
 
 /// Asks the sites of this machine's node.
 fn find(arguments: &ConfigArguments) -> Result<Sites, Failure> {

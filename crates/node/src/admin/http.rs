@@ -18,7 +18,6 @@ use axum::http::{HeaderValue, Method, StatusCode, header};
 use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
-use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::types::{LogId, NodeId, ShardId};
 use serde_json::json;
 use std::sync::Arc;
@@ -63,7 +62,7 @@ pub(super) async fn serve(admin: Admin, board: Arc<dyn Board>) {
         .route("/catch-up/{bytes_per_s}", post(catch_up))
         .route("/scrub/{action}", post(scrub))
         .route("/finalize", post(finalize))
-        .route("/finalize/compact-records", post(finalize_compact))
+        .route("/finalize/compact-records", post(finalize))
         .route("/resize/nodes", post(resize::nodes))
         .route("/resize/moves", post(resize::moves))
         .route("/resize/invite", post(resize::invite))
@@ -261,13 +260,10 @@ async fn promote(
                 &json!({ "shard": shard.0, "to": to.0, "text": text }),
             )
         }
-        Ok(_) => conflict(match desk.board.why_no_hand_over(to) {
-            Some(why) => format!("shard {shard} cannot be handed over: {why}"),
-            None => format!(
-                "node {to} cannot take shard {shard} over now; fix: name a follower that \
-                 holds it and has caught up, in a set that elects its leaders"
-            ),
-        }),
+        Ok(_) => conflict(format!(
+            "node {to} cannot take shard {shard} over now; fix: name a follower that holds it and \
+             has caught up, in a set that elects its leaders"
+        )),
     }
 }
 
@@ -329,19 +325,10 @@ async fn scrub(State(desk): State<Desk>, Path(action): Path<String>) -> Response
 
 /// Finalizes an upgrade on this node: it then refuses peers that lack one of its capabilities.
 async fn finalize(State(desk): State<Desk>) -> Response {
-    finalize_with(&desk, Capabilities::NONE)
-}
-
-/// Like `finalize`, and also tells producers to write compact batches.
-async fn finalize_compact(State(desk): State<Desk>) -> Response {
-    finalize_with(&desk, Capability::CompactRecords.into())
-}
-
-fn finalize_with(desk: &Desk, named: Capabilities) -> Response {
     if !desk.control {
         return refuse(StatusCode::FORBIDDEN, ONLY_SHOWS.to_owned());
     }
-    match desk.board.finalize(named) {
+    match desk.board.finalize() {
         Ok(text) => json_page(StatusCode::OK, &json!({ "text": text })),
         Err(why) => refuse(StatusCode::CONFLICT, why),
     }

@@ -71,12 +71,10 @@ fn check_join(file: &file::Cluster, cluster: &Cluster) -> Checked<()> {
     }
 }
 
-/// The shards of a data directory that may be resized. Their number must not follow the nodes'.
+/// The shards of a data directory. Their number must not follow that of the nodes.
 pub(super) fn stored_shards(data_dir: Option<&str>) -> Option<u64> {
     let text = std::fs::read_to_string(Path::new(data_dir?).join("node.toml")).ok()?;
     let stored: toml::Table = text.parse().ok()?;
-    let mut finalized = stored.get("finalized")?.as_array()?.iter();
     let shards = u16::try_from(stored.get("shards")?.as_integer()?).ok()?;
-    let may_resize = finalized.any(|name| name.as_str() == Some("resize"));
-    (may_resize && shards > 0).then_some(shards.into())
+    (shards > 0).then_some(shards.into())
 }

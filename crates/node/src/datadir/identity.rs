@@ -2,7 +2,8 @@
 //!
 //! `node.toml` records the node id, the cluster and the number of shards. It also lists the
 //! finalized capabilities: the features that every node must have (`wire/src/capability.rs`). That
-//! list only grows. The file is read first, so an outdated binary exits before it touches a log.
+//! list only grows, and a start adds those of release 0.4. The file is read first, so an outdated
+//! binary exits before it touches a log.
 //!
 //! Both files have a checksum (`wire/src/sealed.rs`). A damaged `node.toml` is written again if
 //! what is left of it proves its contents. `members.rs` has the format of `members.toml`. The lock
@@ -33,12 +34,11 @@ use std::time::{Duration, Instant};
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Begins the line of `node.toml` with a copy of the disk's number. The line is a comment, because
-/// older versions refuse unknown keys.
+/// release 0.4 refuses unknown keys.
 const DISK_LINE: &str = "# disk ";
 
 /// The way out if `node.toml` is damaged and nothing proves its contents.
-const REMOVE_FIX: &str = "remove node.toml and start the node; if the cluster was finalized, run \
-                          `millrace finalize` again";
+const REMOVE_FIX: &str = "remove node.toml and start the node";
 
 /// Version of everything in the directory.
 const FORMAT: u32 = 1;
@@ -107,8 +107,8 @@ pub fn lock(directory: &Path) -> Result<File, ConfigError> {
 }
 
 /// Checks that the directory belongs to the configured node. Records the identity if there is none
-/// and `write` is set. Returns the cluster's finalized capabilities, or an error if this version
-/// does not know them.
+/// and `write` is set. Returns the cluster's finalized capabilities, which include those of release
+/// 0.4, or an error if this version does not know them.
 pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> {
     let directory = &config.node.data_dir;
     let path = directory.join("node.toml");
@@ -126,27 +126,22 @@ pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> 
         Err(error) if error.kind() == io::ErrorKind::NotFound => None,
         read => Some(read.map_err(unusable)?),
     };
-    let mut capabilities = Capabilities::NONE;
+    let mut recorded = Capabilities::NONE;
     if let Some(bytes) = &stored {
         let found = parse(config, &path, bytes)?;
         let compared = compare(directory, &found, &of(config, Capabilities::NONE));
         let known = compared.and_then(|()| finalized(&path, &found));
-        capabilities = known.map_err(|mut error| {
+        recorded = known.map_err(|mut error| {
             if matches!(sealed::read(bytes, OLD_START), Contents::Unchecked(_)) {
                 error.fix += &format!("; if it is node.toml that is wrong, {REMOVE_FIX}");
             }
             error
         })?;
     }
-    if stored.is_none()
-        && config.cluster.first_copies().is_some()
-        && !members::path(config).exists()
-    {
-        capabilities = Capability::Resize.into();
-    }
+    let mut capabilities = recorded.with(Capabilities::RELEASED);
     // A single node founds its cluster with this start.
     if config.cluster.is_alone() && is_blank(config).map_err(unusable)? {
-        capabilities = Capabilities::USUAL;
+        capabilities = Capabilities::HERE;
     }
     check_origin(config)?;
     check_join(config)?;
@@ -161,17 +156,37 @@ pub fn check(config: &Config, write: bool) -> Result<Capabilities, ConfigError> 
             if let Err(error) = atomic_file::write(&path, file.as_bytes()) {
                 tracing::warn!("{}", unusable(error));
             }
+            log_new_formats(config, capabilities.without(recorded));
         }
         _ => {}
     }
     Ok(capabilities)
 }
 
+/// Tells the operator what begins with the capabilities that a start has `added` to `node.toml`.
+fn log_new_formats(config: &Config, added: Capabilities) {
+    if added.is_empty() {
+        return;
+    }
+    let mut text = "all formats of millrace 0.4 are on from now on".to_owned();
+    if added.has(Capability::CompactRecords) {
+        text += "; producers write compact batches, so readers need millrace 0.4 or later";
+    }
+    if added.has(Capability::PackedSegments) && config.log.pack {
+        text += "; sealed segments are packed, so the disk holds more files: check the limit on \
+                 open files";
+    }
+    if added.has(Capability::ShortSegments) {
+        text += "; age limits also trim quiet streams";
+    }
+    tracing::warn!(added = added.names().join(" "), "{text}");
+}
+
 /// Makes this node the only member of a new cluster. The directory must be locked, and have no
 /// identity yet. A configuration with `cluster.join` gets a cluster in no other way.
-pub(crate) fn found(config: &Config, finalized: Capabilities) -> io::Result<()> {
+pub(crate) fn found(config: &Config) -> io::Result<()> {
     members::write(config, &only_member(config, random()?)?)?;
-    finalize(config, finalized)
+    finalize(config, Capabilities::HERE)
 }
 
 /// The first list of a cluster that a command has founded on this disk.
@@ -290,7 +305,7 @@ fn reconstruct(config: &Config, bytes: &[u8]) -> Option<Identity> {
         let text = text_of(config, *set, Some(standing.disk));
         bytes.ends_with(text.as_bytes()) || bytes.starts_with(sealed::first_line(&text).as_bytes())
     };
-    Some(of(config, sets.into_iter().find(fits)?))
+    Some(of(config, sets.into_iter().rfind(fits)?))
 }
 
 /// `node.toml` after its checksum.

@@ -1,6 +1,6 @@
 //! `members.toml`: the number of this disk, and the disks of all members (`wire/src/disks.rs`).
 //!
-//! It is not part of `node.toml`, so that older versions can still read that file. A file without a
+//! It is not part of `node.toml`, so that release 0.4 can still read that file. A file without a
 //! checksum gets one only after a peer has confirmed its list. Until then it overrules no other
 //! list: one wrong digit on one node must not shut out a sound node. A damaged file stays as it is
 //! until the peers have supplied the list again. `identity.rs` keeps a copy of the disk's number

@@ -29,7 +29,6 @@ use crate::datadir::filesystem::lasting_directory;
 use crate::datadir::{identity, restored_from};
 use millrace_engine::shard::restored::{self, Restored};
 use millrace_engine::star::change::Planned;
-use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::checkpoint::LogStart;
 use millrace_wire::roster::ClusterNodes;
 use millrace_wire::topology::{Node, Topology, Version};
@@ -166,14 +165,11 @@ fn fill(
     sync_directory(directory)?;
     if cluster.join {
         restored_from::write(directory, &backup.nodes())?;
-        identity::found(config, Capabilities::USUAL)?;
+        identity::found(config)?;
     } else {
         fs::remove_file(&identity)?;
     }
-    let finalized = identity::check(config, true)?;
-    if backup.is_packed() {
-        identity::finalize(config, finalized.with(Capability::PackedSegments.into()))?;
-    }
+    identity::check(config, true)?;
     Ok(all)
 }
 

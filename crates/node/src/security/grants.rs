@@ -65,10 +65,9 @@ pub struct TokenList {
     pub refuses: Option<String>,
     /// Why its last write has failed, and the fix.
     pub problem: Option<String>,
-    /// Who has come without a token or without TLS. None from a version that cannot be closed.
-    pub visitors: Option<Vec<Visitor>>,
+    /// Who has come without a token or without TLS.
+    pub visitors: Vec<Visitor>,
     /// Whether it has TLS for clients.
-    #[serde(default)]
     pub has_tls: bool,
 }
 

@@ -106,10 +106,6 @@ problems! {
             text("this node has an empty data directory, and waits for a node with data"),
             fix("for a new cluster, start each node once with `millrace serve --new-cluster`; else \
                  mount its volume, start the other nodes, or restore a backup");
-        BackupLacksStreams {} => Unhealthy,
-            text("within the last day an older `millrace backup` ran, which copies only the stream \
-                  `default`"),
-            fix("upgrade the program that makes the backups, and run it again");
         MemberListLost { why: String } => Unhealthy,
             text("{why}");
         ShutOut {} => Unready,

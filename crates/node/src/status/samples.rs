@@ -22,7 +22,6 @@ pub(crate) fn document(kind: &str, node: u32, members: &[(u32, &str)]) -> Status
 
 pub(crate) fn node(report: CoreReport) -> Snapshot {
     Snapshot {
-        old_backup_at: None,
         kept: Vec::new(),
         bucket_shortage: None,
         kafka_trouble: None,

@@ -47,11 +47,8 @@ pub(super) enum Stopped {
 
 impl From<ClientError> for Stopped {
     fn from(error: ClientError) -> Stopped {
-        let too_old = "this node runs an older version of millrace, which cannot serve backups; \
-                       fix: upgrade it, or name a newer node";
         match code_of(&error) {
             Some(Code::NotLeader) => Stopped::NotHeld,
-            Some(Code::Unsupported) => Stopped::Node(too_old.to_owned()),
             _ => Stopped::Node(error.to_string()),
         }
     }

@@ -7,7 +7,6 @@ use millrace_engine::recover::{LogCopy, Participant};
 use millrace_node::status::cluster::{AskedNode, Cluster, blocked_at, commits};
 use millrace_node::status::problems::cluster::other_tokens;
 use millrace_node::status_json::{Log, Role, Status, number_of};
-use millrace_wire::capability::Capability;
 use millrace_wire::roster::Group;
 use millrace_wire::types::{BlockNo, Epoch, NodeId, ShardId};
 
@@ -316,9 +315,7 @@ fn check_ready(status: &Status) -> Result<(), Failure> {
         .flatten()
         .find(|it| it.kind == "member_list_lost");
     let for_now = |why| Err(Failure::temporary(format!("node {} {why}", status.node)));
-    let why = if !status.can(Capability::Recovery) {
-        "is too old for a recovery; fix: upgrade it".to_owned()
-    } else if status.is_shut_out() {
+    let why = if status.is_shut_out() {
         "was left out of an earlier recovery; fix: run this in the recovered cluster".to_owned()
     } else if let Some(log) = with(Role::Failed) {
         format!(

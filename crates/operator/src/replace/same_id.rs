@@ -14,7 +14,6 @@ use millrace_engine::membership::needed_to_replace;
 use millrace_node::status::Replacement;
 use millrace_node::status::cluster::Cluster;
 use millrace_node::status_json::Status;
-use millrace_wire::capability::Capability;
 use std::time::Duration;
 
 /// The order for `member` to list `new`, or only to try the handshake with it.
@@ -135,11 +134,10 @@ fn checked(
 ) -> Result<(Cluster, Vec<Running>), Stop> {
     let (cluster, id) = (survey.whole_cluster(seeds)?, new.status.node);
     let mut all = cluster.answering().map(|(_, it)| it).chain([&new.status]);
-    if let Some(old) = all.find(|it| !it.can(Capability::Recovery) || !it.takes_orders()) {
+    if let Some(closed) = all.find(|it| !it.takes_orders()) {
         return Err(Failure::new(format!(
-            "node {} is too old for this order, or takes none; fix: run `millrace replace \
-             {id}` on the new machine",
-            old.node
+            "node {} takes no orders; fix: run `millrace replace {id}` on the new machine",
+            closed.node
         ))
         .into());
     }

@@ -15,7 +15,6 @@ use crate::{Ask, Failure, Next, Order, Orders, Recipient, Running, Step, Survey,
 use millrace_node::plans::cluster::Version;
 use millrace_node::status::cluster::{AskedNode, Cluster};
 use millrace_node::status_json::{LinkState, Log, Role, Status, number_of};
-use millrace_wire::capability::Capability;
 use millrace_wire::limits::SPACE_RESERVE;
 use millrace_wire::node_list::{Change, ListVersion, Place};
 use millrace_wire::types::{NodeId, ShardId};
@@ -70,18 +69,13 @@ pub(super) fn carry_out(
         .iter()
         .filter(|it| plan.added.contains_key(&it.id));
     let listed = members.iter().map(|it| &it.address);
-    let has_versions = cluster
-        .answering()
-        .map(|(_, it)| it)
-        .chain(plan.added.values())
-        .all(|it| it.can(Capability::SharedFacts));
     let mut run = Run {
         plan,
         addresses: listed.chain(new.map(|it| &it.address)).cloned().collect(),
         waiting: Waiting::new(patience),
         pause: FIRST_PAUSE,
         passes: BTreeMap::new(),
-        base: has_versions.then(|| newest(cluster).list_version()),
+        base: Some(newest(cluster).list_version()),
         has_begun: false,
         seen: Version::of(newest(cluster)),
     };
@@ -124,7 +118,6 @@ fn next_hand_overs(survey: &Survey, addresses: &[String]) -> Next<()> {
     let (mut is_done, mut orders) = (true, Orders::new());
     for (member, status) in cluster
         .answering()
-        .filter(|(_, it)| it.can(Capability::Recovery))
     {
         let mut pairs = Vec::new();
         for log in status.shards.iter().filter(|it| it.role == Role::Leader) {
@@ -160,10 +153,7 @@ fn next_hand_overs(survey: &Survey, addresses: &[String]) -> Next<()> {
 /// Lets a member try its handshake with each new node. A wrong secret shows in no status, and would
 /// otherwise show only after the node has used up its id.
 fn greet_new_nodes(world: &mut dyn World, plan: &Plan, cluster: &Cluster) -> Result<(), Failure> {
-    let mut members = cluster.answering();
-    let Some((member, _)) = members.find(|(_, it)| it.can(Capability::SharedFacts)) else {
-        return Ok(());
-    };
+    let (member, _) = cluster.answering().next().expect("a member has answered");
     for node in plan
         .wanted
         .nodes

@@ -255,7 +255,7 @@ impl Plan {
             .and_then(|it| it.segment_bytes)
             .unwrap_or(1)
             .max(1);
-        // A new node finalizes only once it has joined.
+        // A node packs if any other node does.
         let packs = cluster.answering().any(|(_, member)| member.packs());
         let needed = self.needed_bytes(status, segment, packs);
         let spare_bytes = status.counters.segments_ready * segment;
@@ -347,8 +347,7 @@ impl Plan {
             all.push("a reader pinned to one node can read only that node's shards".to_owned());
         }
         if self.removed.len() == cluster.members.len() {
-            let text = "no present node stays: programs that start later need the new addresses, \
-                        and so may running programs with an older client";
+            let text = "no present node stays: programs that start later need the new addresses";
             all.push(text.to_owned());
         }
         if copies < 3 {

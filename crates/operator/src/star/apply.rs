@@ -33,12 +33,6 @@ pub fn apply(world: &mut dyn World, mut plan: Plan, yes: bool) -> Result<(), Fai
         }
         next => next?,
     };
-    if current.is_none() && !watch.first().status.finalized.iter().any(|it| it == "star") {
-        say!(
-            world,
-            "warning: the primary needs `millrace finalize --yes` first"
-        )?;
-    }
     let current = current.unwrap_or_default();
     let clusters = plan.clusters.iter();
     let added: Vec<&Planned> = clusters.filter(|it| !is_listed(&current, it.id)).collect();
@@ -226,8 +220,6 @@ fn check_identity(seen: &Seen, planned: &Planned) -> Result<(), Failure> {
         )
     } else if !status.is_set() {
         OrderError::Mesh.to_string()
-    } else if status.settings.is_none() {
-        format!("the release at {address} does not support stars; fix: upgrade that node")
     } else {
         return Ok(());
     };

@@ -21,7 +21,7 @@ const RETRY: Duration = Duration::from_millis(STAR_START_MS + 2_000);
 pub(super) const COMPLETION: Duration = Duration::from_secs(20);
 
 /// The failure of an order that was answered with `text`. It is temporary only if the order had no
-/// effect and may succeed later. Released nodes send an [`OrderError`] as its text alone.
+/// effect and may succeed later. Nodes send an [`OrderError`] as its text alone.
 pub fn refusal(order: &Order, text: String) -> Failure {
     use OrderError::{Behind, Busy, NotLeader, Unchanged};
     let passing = match order {
@@ -56,19 +56,6 @@ pub(super) fn warn_without_control(
              promotion needs; fix: set node.admin and node.admin_control = true there"
         )
     })
-}
-
-/// Why cursors could be lost if `cluster` became the primary: an older leader drops their table.
-pub(super) fn risk_to_cursors(watch: &Watch, cluster: OriginId) -> Option<String> {
-    let mut logs = watch.all().flat_map(|it| &it.status.shards);
-    logs.find(|log| !log.cursors.is_empty())?;
-    let is_safe = |it: &&Seen| it.status.finalized.iter().any(|name| name == "cursors");
-    let Seen { node, address, .. } = watch.nodes(cluster).find(|it| !is_safe(it))?;
-    Some(format!(
-        "the logs have cursors, and node {node} of cluster {cluster} is not finalized with \
-         `cursors`, so an older version could lead there and drop them; fix: upgrade that cluster, \
-         and run `millrace finalize --yes --node {address}`"
-    ))
 }
 
 /// Sends an `apply` or `switch` to the leader of shard 0 until it is committed. `checked` is the

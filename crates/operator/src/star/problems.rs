@@ -9,6 +9,7 @@ use millrace_node::status::problems::cluster::other_tokens;
 use millrace_node::status::problems::{Problem, StarNode, star};
 use millrace_wire::topology::Cluster;
 use millrace_wire::types::OriginId;
+use std::collections::BTreeSet;
 
 /// Asks every node of the star of these nodes.
 pub fn ask_all(world: &mut dyn World, addresses: &[String]) -> Result<Watch, Failure> {
@@ -24,20 +25,20 @@ pub fn clusters(watch: &Watch) -> impl Iterator<Item = &Cluster> {
     all.filter(|it| !it.removed || it.id == watch.first().cluster)
 }
 
-/// A node of another cluster that answers, and lacks this capability.
+/// A node of another cluster that answers and lacks one of these capabilities, with that one.
 pub(crate) fn other_node_without(
     world: &mut dyn World,
-    capability: &str,
+    capabilities: &BTreeSet<String>,
     addresses: &[String],
-) -> Result<Option<StarNode>, Ended> {
+) -> Result<Option<(StarNode, String)>, Ended> {
     let Ok(watch) = Ended::sift(ask_all(world, addresses))? else {
         return Ok(None);
     };
     let mut others = watch.all().filter(|it| it.cluster != watch.first().cluster);
-    let older = others.find(|it| !it.status.capabilities.iter().any(|it| it == capability));
-    Ok(older.map(|it| StarNode {
-        cluster: it.cluster.0,
-        node: it.node.0,
+    Ok(others.find_map(|it| {
+        let lacks = capabilities.iter().find(|name| !it.status.capabilities.contains(name))?;
+        let (cluster, node) = (it.cluster.0, it.node.0);
+        Some((StarNode { cluster, node }, lacks.clone()))
     }))
 }
 

@@ -55,9 +55,6 @@ pub fn promote(world: &mut dyn World, seeds: &[String], yes: bool) -> Result<(),
         compare(world, &watch, here)?;
         "without the records that it has not mirrored"
     };
-    if let Some(why) = order::risk_to_cursors(&watch, here) {
-        say!(world, "warning: {why}")?;
-    }
     let version = next.version;
     say!(
         world,

@@ -58,11 +58,6 @@ pub fn switch(
     is_ready?;
     check_none_is_left_behind(world, &mut watch, to)?;
     check_tokens(world, &mut watch, to)?;
-    if let Some(why) = order::risk_to_cursors(&watch, to) {
-        return Err(Failure::new(format!(
-            "cluster {to} cannot take over: {why}"
-        )));
-    }
     order::warn_without_control(world, &watch, to)?;
     if current.cluster(to).is_some_and(|it| it.from_now) {
         say!(
@@ -103,7 +98,7 @@ fn check_tokens(world: &mut dyn World, watch: &mut Watch, to: OriginId) -> Resul
     Ok(())
 }
 
-/// An older primary sent a cluster with `from = "now"` no earlier table of streams.
+/// A primary before 0.4 sent a cluster with `from = "now"` no earlier table of streams.
 fn supply_table(world: &mut dyn World, watch: &Watch, to: OriginId) -> Result<(), Failure> {
     let mut logs = watch.nodes(to).flat_map(|it| &it.status.shards);
     if logs.any(|it| it.lacks_table()) {

@@ -76,10 +76,6 @@ impl Seen {
         }
         let mut differences = self.status.differences_from(&other.status);
         differences.retain(|it| SHARED_LIMITS.iter().any(|key| it.starts_with(key)));
-        if differences.is_empty() {
-            // An older node does not report the values.
-            differences.push(format!("another {}", SHARED_LIMITS.join(" or ")));
-        }
         Err(format!(
             "node {} of cluster {} has {}, so cluster {} refuses it; fix: set the same values in \
              all clusters of the star, and restart all nodes of a changed cluster at once",

@@ -60,9 +60,7 @@ fn show_visitors(world: &mut dyn World, sites: &Sites) -> Result<u64, Failure> {
             continue;
         };
         let refused = |why| Failure::new(format!("nothing was changed: {name} {why}"));
-        let Some(visitors) = &list.visitors else {
-            return Err(refused("runs a version that stays open; fix: upgrade it"));
-        };
+        let visitors = &list.visitors;
         if !list.has_tls {
             let why = "has no TLS for clients; fix: set tls.clients = \"accept\", and restart it";
             return Err(refused(why));

@@ -82,9 +82,6 @@ fn the_id_is_reserved_last_and_only_for_a_further_node() {
             |it| it,
         ),
         ("12 <- Invite(NewId) .. done", |it| it.kill(11)),
-        ("too old to invite .. Nothing was written", |it| {
-            it.set(1, "capabilities", json!([]))
-        }),
     ];
     does(&scene, add, rows);
     ends_when_killed(&scene, add);

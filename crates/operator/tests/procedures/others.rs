@@ -8,11 +8,12 @@ use millrace_engine::star::change::{self, OrderError};
 use millrace_operator::star::refusal;
 use millrace_operator::{Failure, Line, Order, Outcome, Reply, World};
 use millrace_operator::{finalize, link, promote, scrub, streams};
+use millrace_wire::capability::Capabilities;
 use millrace_wire::types::OriginId;
 use serde_json::json;
 
 fn finalize(world: &mut dyn World) -> Result<(), Failure> {
-    finalize::run(world, &addresses(&[11]), true, true)
+    finalize::run(world, &addresses(&[11]), true)
 }
 
 fn promote(world: &mut dyn World) -> Result<(), Failure> {
@@ -31,23 +32,33 @@ fn hand_over(scene: &mut Scene, _: u32, _: &Order) -> Outcome {
     Ok(Reply::Done)
 }
 
+/// A star whose nodes have a capability that is newer than the release, and not finalized.
+fn upgraded() -> Scene {
+    let (mut scene, mut names) = (star(), Capabilities::HERE.names());
+    names.push("warp".to_owned());
+    for cluster in 1..=3 {
+        scene.set(cluster, "capabilities", names.clone());
+    }
+    scene
+}
+
 #[test]
 fn finalize_needs_every_node() {
     let rows: &[Row] = &[
         ("node 3 (n13:1) cannot be reached", |it| it.kill(13)),
         ("node 7 of cluster 1 answers", |it| it.set(13, "node", 7)),
-        ("node 3 lacks", |it| it.set(13, "capabilities", json!([]))),
+        ("node 3 lacks warp", |it| it.set(13, "capabilities", Capabilities::HERE.names())),
         ("node 3 takes no orders", |it| {
             it.set(13, "admin.control", false)
         }),
-        ("upgrade all clusters", |it| {
-            it.set(22, "capabilities", json!([]))
+        ("lacks warp; fix: upgrade all clusters", |it| {
+            it.set(22, "capabilities", Capabilities::HERE.names())
         }),
     ];
-    refuses(&star(), finalize, rows);
+    refuses(&upgraded(), finalize, rows);
     let rows: &[Row] = &[("11 <- Finalize .. 13 <- Finalize .. done", |it| it)];
-    does(&star(), finalize, rows);
-    ends_when_killed(&star(), finalize);
+    does(&upgraded(), finalize, rows);
+    ends_when_killed(&upgraded(), finalize);
 }
 
 #[test]

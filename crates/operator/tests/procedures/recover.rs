@@ -55,9 +55,6 @@ fn a_recovery_that_could_lose_more_than_it_must_is_refused() {
         ("after 0 s .. a mesh", |it| it.set(1, "kind", "mesh")),
         ("never all met", |it| it.set(1, "resize.cluster_number", ())),
         ("node 2 runs, but cannot be asked", |it| it.hide(12)),
-        ("after 0 s .. node 2 is too old", |it| {
-            it.set(12, "capabilities", json!([]))
-        }),
         ("node 1 has only just started", |it| {
             it.set(11, "uptime_s", 1)
         }),

@@ -99,7 +99,7 @@ impl Scene {
             .set(at, "members", vec![member(at, id)])
             .set(at, "resize", resize)
             .set(at, "capabilities", Capabilities::HERE.names())
-            .set(at, "finalized", Capabilities::USUAL.names())
+            .set(at, "finalized", Capabilities::HERE.names())
             .set(at, "star", ())
             .set(at, "feeds", json!([]))
             .set(at, "shards.*.star", ())

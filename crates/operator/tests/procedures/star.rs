@@ -197,10 +197,6 @@ fn a_switch_that_could_stall_is_refused() {
         ("cannot take over .. tokens", |it| {
             it.set(2, "security.grants_digest", "ab")
         }),
-        ("the logs have cursors", |it| {
-            it.set(11, "shards.0.cursors", cursors())
-                .set(22, "finalized", json!([]))
-        }),
     ];
     refuses(&star(), switch, rows);
 }

@@ -1,7 +1,6 @@
 //! `settings.toml`: what a backup notes of its cluster, for `millrace init --from-backup`.
 
 use crate::status_json::Status;
-use millrace_wire::capability::Capability;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -9,26 +8,20 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct NotedSettings {
-    /// Whether producers wrote compact records.
-    pub compact_records: bool,
+    /// Release 0.4 needs this key to read the file.
+    compact_records: bool,
     /// Keys of the configuration, each with its value as `--set` takes it.
     pub shared: BTreeMap<String, String>,
 }
 
 impl NotedSettings {
-    /// None if the node is too old to report its settings.
     pub(super) fn of(status: &Status) -> Option<NotedSettings> {
         let resize = status.resize.as_ref()?;
         let mut shared = resize.shared_settings.clone();
-        shared.insert(
-            "log.segment_bytes".to_owned(),
-            resize.segment_bytes?.to_string(),
-        );
+        let segment_bytes = resize.segment_bytes?.to_string();
+        shared.insert("log.segment_bytes".to_owned(), segment_bytes);
         Some(NotedSettings {
-            compact_records: status
-                .finalized
-                .iter()
-                .any(|it| it == Capability::CompactRecords.name()),
+            compact_records: true,
             shared,
         })
     }

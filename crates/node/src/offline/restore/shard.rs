@@ -12,7 +12,6 @@ use crate::offline::backup::{Backup, Held, remove_folder, two_copies};
 use crate::status_json::{Log, Role, Status};
 use millrace_engine::replica::fresh_epoch;
 use millrace_engine::shard::restored::{HOLD, Restored};
-use millrace_wire::capability::Capability;
 use millrace_wire::checkpoint::Checkpoint;
 use millrace_wire::roster::{Group, Roster, Step};
 use millrace_wire::streams::StreamStart;
@@ -42,15 +41,10 @@ pub fn restore_shard(
     let folder = data.join(log.to_string());
     let reported = reported(config, log, peers).map_err(refused)?;
     let _lock = identity::lock(data)?;
-    if !identity::check(config, false)?.has(Capability::PackedSegments) && backup.is_packed() {
-        let rule = "the backup has packed segments, and this node is not finalized with them";
-        return Err(refused((
-            rule.to_owned(),
-            "start the node, run `millrace finalize --yes`, and stop it again",
-        ))
-        .into());
-    }
+    identity::check(config, false)?;
     let roster = roster(config, log, &folder, reported).map_err(refused)?;
+    // The backup may have packed segments, so `node.toml` must name that format first.
+    identity::check(config, true)?;
     let staged = data.join("restoring");
     let stage = || -> Result<RestoredLog, RestoreError> {
         remove_folder(&staged)?;

@@ -27,7 +27,6 @@ use millrace_engine::shard::{Attempt, Event, Request};
 use millrace_wire::body::{
     Append, Blocks, Body, CONFIRMED, Cursor, Find, PROTOCOL, RESUMING, RETRY, Read, StatusOk,
 };
-use millrace_wire::capability::Capability;
 use millrace_wire::code::Code;
 use millrace_wire::cursors::{ClaimKind, Operation, Stamp};
 use millrace_wire::frame::FrameHeader;
@@ -195,9 +194,6 @@ async fn ask_log(core: &Rc<Core>, connection: &Connection, body: Body, of: &Fram
             submit_query(core, connection, query, event).await
         }
         Body::Blocks(Blocks { first, max_bytes }) => {
-            if core.node.config.cluster.stream_shards > 0 && !connection.using.is_set() {
-                core.node.old_backup_at.put(Some(Instant::now()));
-            }
             let max_bytes = max_bytes.min(limits::MAX_BUFFER_BYTES as u32);
             let event = |request| {
                 Event::Blocks(BlocksWanted {

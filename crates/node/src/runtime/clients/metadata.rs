@@ -35,7 +35,7 @@ pub(crate) fn announce(core: &Core) {
     }
 }
 
-/// Newer facts are in the payload, because older clients skip a payload but refuse a longer body.
+/// Newer facts are in the payload, because clients skip a payload but refuse a longer body.
 fn frame(core: &Core, correlation: u64, log: LogId) -> Vec<u8> {
     let members = &core.node.members;
     let (mut known, shards) = (cluster(core), usize::from(core.node.config.cluster.shards));

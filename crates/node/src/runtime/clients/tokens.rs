@@ -7,7 +7,6 @@ use crate::runtime::logs::driver::Core;
 use crate::runtime::net::connection::Connection;
 use crate::security::grants::{Row, TokenList};
 use millrace_wire::body::{Body, NewSecret, TokensOk};
-use millrace_wire::capability::Capability;
 use millrace_wire::frame::FrameHeader;
 use millrace_wire::grants::Grant;
 
@@ -52,12 +51,6 @@ fn list_after(node: &Node, entries: Vec<Grant>) -> TokenList {
     let (config, store) = (&node.config, node.security.grants());
     let refuses = if config.access_file.is_none() {
         Some("it has no access rules; fix: set access.file on all nodes".to_owned())
-    } else if store.is_informed() && !node.members.finalized().has(Capability::Grants) {
-        let address = &config.node.public_address;
-        Some(format!(
-            "the capability grants is not finalized; fix: once all nodes are upgraded, run \
-             `millrace finalize --yes --node {address}`"
-        ))
     } else {
         store.receive(entries, false);
         None
@@ -74,7 +67,7 @@ fn list_after(node: &Node, entries: Vec<Grant>) -> TokenList {
 
         refuses,
         problem: store.problem(),
-        visitors: Some(node.security.visitors()),
+        visitors: node.security.visitors(),
         has_tls: config.tls.clients != TlsMode::Off,
     }
 }

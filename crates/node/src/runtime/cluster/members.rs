@@ -1,10 +1,11 @@
-//! Tracks the member list and the capabilities (features that older versions lack) of each node.
+//! Tracks the member list and the capabilities (the features of its program) of each node.
 //!
 //! *Finalizing* makes this node's capabilities mandatory: a peer whose Hello lacks one is refused.
-//! A new cluster does that when it is founded, and an operator after an upgrade. The node checks
-//! that all peers are connected and have all its capabilities, then updates `node.toml`. A partly
-//! finalized cluster is safe, because every node has the capabilities. [`Members::finalize`] blocks
-//! on the disk, so it runs on the admin thread.
+//! Every start finalizes those of release 0.4 (`datadir/identity.rs`). A new cluster finalizes the
+//! newer ones when it is founded, and an operator after an upgrade. The node checks that all peers
+//! are connected and have all its capabilities, then updates `node.toml`. A partly finalized
+//! cluster is safe, because every node has the capabilities. [`Members::finalize`] blocks on the
+//! disk, so it runs on the admin thread.
 //!
 //! A new frame needs only the peer's capability. A format that is stored or passed on must be
 //! finalized first, so that no node ever meets data that it cannot read.
@@ -17,7 +18,7 @@ use crate::status_json;
 use millrace_engine::membership;
 use millrace_engine::shard::status::Refused;
 use millrace_wire::body::Disks;
-use millrace_wire::capability::{Capabilities, Capability};
+use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::disks::{ListedDisk, Membership, Proof, Standing};
 use millrace_wire::message::Message;
@@ -71,6 +72,14 @@ struct PeerState {
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Refuses a peer that has not `said` all the `required` capabilities.
+pub(crate) fn require(required: Capabilities, said: Capabilities) -> Result<(), Refused> {
+    if required.without(said).is_empty() {
+        return Ok(());
+    }
+    Err((Code::LacksCapability, [required.bits(), said.bits()]))
 }
 
 /// Logs how the member list has changed.
@@ -246,7 +255,7 @@ impl Members {
     pub(crate) fn fingerprint(&self, config: &Config) -> u32 {
         let standing = self.standing();
         let has_list = !standing.membership.is_none() || standing.is_lost();
-        let may_resize = self.finalized().has(Capability::Resize) && !config.cluster.is_fixed;
+        let may_resize = !config.cluster.is_fixed;
         if config.cluster.join || standing.membership.is_resized() || may_resize && has_list {
             config.star_fingerprint()
         } else {
@@ -289,7 +298,7 @@ impl Members {
 
     /// Remembers what an accepted node said about itself, and returns that.
     pub(crate) fn note(&self, config: &Config, node: NodeId, said: &Disks) -> NodeFacts {
-        // An older node does not tell its retention, so it cannot object to this node's.
+        // `millrace replace` speaks for a node and tells no retention, so it objects to none.
         let facts = said.resized.facts.as_deref().copied().unwrap_or(NodeFacts {
             finalized: said.resized.finalized,
             started_blank: said.is_new != 0,
@@ -335,10 +344,10 @@ impl Members {
         membership::trim_limits(config.trim_limits(), &Vec::from_iter(heard), peers.len())
     }
 
-    /// What all nodes can do, if all of them started blank. No older version has then written any
+    /// What all nodes can do, if all of them started blank. No other program has then written any
     /// of the cluster's data.
     pub(crate) fn common_to_blank_nodes(&self, config: &Config) -> Option<Capabilities> {
-        let mut bits = Capabilities::USUAL.bits();
+        let mut bits = Capabilities::HERE.bits();
         let mut are_blank = self.started_blank;
         for peer in self.peers(config) {
             bits &= peer.capabilities()?.bits();
@@ -489,10 +498,7 @@ impl Members {
         let announced = &self.other(node).announced;
         announced.store(said.bits() | ANNOUNCED, Ordering::SeqCst);
         let required = Capabilities::from_bits(self.required.load(Ordering::SeqCst));
-        if !required.without(said).is_empty() {
-            return Err((Code::LacksCapability, [required.bits(), said.bits()]));
-        }
-        Ok(())
+        require(required, said)
     }
 
     /// The capabilities that a node last announced. Empty if it has announced none.
@@ -512,19 +518,6 @@ impl Members {
         Capabilities::from_bits(self.finalized.load(Ordering::SeqCst))
     }
 
-    /// Why the version of node `to` prevents a leadership handover; `None` if it does not.
-    pub(crate) fn why_no_hand_over(&self, to: NodeId) -> Option<String> {
-        let said = lock(&self.others).get(&to)?.capabilities()?;
-        let needed = Capability::TakeOver;
-        (!said.has(needed)).then(|| {
-            let (name, since) = (needed.name(), needed.since());
-            format!(
-                "node {to} does not know the capability {name}, which millrace {since} has; fix: \
-                 upgrade it, or stop this node: then the others elect a leader"
-            )
-        })
-    }
-
     /// Finalizes what a peer has finalized. Otherwise a new node would switch features off when it
     /// leads. Writes to the disk.
     pub(crate) fn adopt(&self, config: &Config, theirs: Capabilities) -> io::Result<()> {
@@ -536,12 +529,12 @@ impl Members {
         Ok(())
     }
 
-    /// Finalizes this node's capabilities, on this node; of the opt-in ones only those `named`.
-    /// Returns the outcome or the reason for refusing.
-    pub(crate) fn finalize(&self, config: &Config, named: Capabilities) -> Result<String, String> {
+    /// Finalizes this node's capabilities, on this node. Returns the outcome or the reason for
+    /// refusing.
+    pub(crate) fn finalize(&self, config: &Config) -> Result<String, String> {
         let _writing = lock(&self.writing);
         let (node, before) = (config.node.id, self.finalized());
-        let all = before.with(Capabilities::USUAL).with(named);
+        let all = before.with(Capabilities::HERE);
         let names = all.names().join(" ");
         if before == all {
             return Ok(format!("node {node} was finalized with {names} before"));

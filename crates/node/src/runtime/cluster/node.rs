@@ -15,7 +15,6 @@ use crate::runtime::process::preflight::Connections;
 use crate::security::Security;
 use crate::status::{BucketDesk, CoreReport, KafkaDesk, Mailbox, ProcessCounters, Slot, StarOrder};
 use millrace_engine::shard::{LogStatus, ScrubBudget};
-use millrace_wire::capability::Capability;
 use millrace_wire::types::{LogId, NodeId, ShardId};
 use std::fs::File;
 use std::sync::Arc;
@@ -55,8 +54,6 @@ pub(crate) struct Node {
     pub(crate) kafka: KafkaDesk,
     pub(crate) star_orders: Mailbox<StarOrder>,
     pub(crate) started: Instant,
-    /// When a program last copied blocks without knowing that this cluster has streams.
-    pub(crate) old_backup_at: Slot<Option<Instant>>,
     /// The clock of all cores.
     pub(crate) clock: Clock,
     pub(crate) scrub_budget: ScrubBudget,
@@ -104,8 +101,7 @@ impl Node {
     /// Whether the logs pack their sealed segments. If only this node did not, it would count their
     /// padding as leader, and trim nine tenths of the records on all nodes.
     pub(crate) fn packs(&self) -> bool {
-        let is_wanted = self.config.log.pack || self.members.has_packing_peer(&self.config);
-        is_wanted && self.members.finalized().has(Capability::PackedSegments)
+        self.config.log.pack || self.members.has_packing_peer(&self.config)
     }
 
     /// One log's share of a node-wide rate limit if all logs use it. 0 means unlimited.

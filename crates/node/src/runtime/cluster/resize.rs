@@ -12,7 +12,6 @@ use crate::status_json as json;
 use millrace_engine::membership;
 use millrace_engine::shard::{LogStatus, Obstacle, Role};
 use millrace_engine::star::NodeView;
-use millrace_wire::capability::Capability;
 use millrace_wire::disks::Membership;
 use millrace_wire::node_list::Change;
 use millrace_wire::roster::{Group, Step};
@@ -33,9 +32,6 @@ pub(crate) fn obstacle(node: &Node, logs: &[LogStatus]) -> Option<&'static str> 
     } else if !is_primary {
         "only the primary of a star can be resized; fix: run `millrace star switch` to this \
          cluster first"
-    } else if !node.members.finalized().has(Capability::Resize) {
-        "the capability resize is not finalized; fix: run `millrace finalize --yes` once all nodes \
-         are upgraded"
     } else if !config.admits_nodes() {
         "with access.file or tls.mode = \"require\", other nodes must prove who they are; fix: set \
          cluster.secret_file or tls.node_ca_file, and restart this node"

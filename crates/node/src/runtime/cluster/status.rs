@@ -51,7 +51,6 @@ pub(crate) fn snapshot(node: &Node) -> Snapshot {
         resources,
         bucket,
         kept: resources::kept_folders(),
-        old_backup_at: *node.old_backup_at.read(),
         bucket_shortage: *node.bucket.shortage.read(),
         kafka_trouble: node.kafka.trouble.lock().ok().and_then(|it| it.clone()),
         waits_for_cluster: node.members.waits_for_cluster(),

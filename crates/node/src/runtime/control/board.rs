@@ -7,7 +7,6 @@ use crate::security::Security;
 use crate::status::{
     Board, BucketDesk, Glance, KafkaDesk, Mailbox, Replacement, Slot, Snapshot, StarOrder,
 };
-use millrace_wire::capability::Capabilities;
 use millrace_wire::disks::Membership;
 use millrace_wire::node_list::{Change, ListVersion};
 use millrace_wire::recoveries::Recoveries;
@@ -48,8 +47,8 @@ impl Board for Node {
         }
     }
 
-    fn finalize(&self, named: Capabilities) -> Result<String, String> {
-        self.members.finalize(&self.config, named)
+    fn finalize(&self) -> Result<String, String> {
+        self.members.finalize(&self.config)
     }
 
     fn change_list(&self, change: &Change) -> Result<Membership, String> {
@@ -82,7 +81,4 @@ impl Board for Node {
         super::replace::greet_new_node(&self.config, &self.security, to)
     }
 
-    fn why_no_hand_over(&self, to: NodeId) -> Option<String> {
-        self.members.why_no_hand_over(to)
-    }
 }

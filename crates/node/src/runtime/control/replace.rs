@@ -11,7 +11,8 @@ use crate::security::{Security, Session, member};
 use crate::status::Replacement;
 use millrace_client::transport::Stream;
 use millrace_wire::body::{Body, Channel, Hello, PROTOCOL, Trusted};
-use millrace_wire::capability::{Capabilities, Capability};
+use crate::runtime::cluster::members::require;
+use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::disks::{Membership, Purpose, Standing, is_address};
 use millrace_wire::frame;
@@ -236,9 +237,7 @@ impl Wire {
         let Body::HelloOk(ok) = answer else {
             return Err(Code::SecretMissing.explain([0, 1]));
         };
-        if !Capabilities::from_bits(ok.capabilities).has(Capability::DiskNumbers) {
-            return Err("it lacks the capability disk_numbers; fix: upgrade it".into());
-        }
-        Ok(())
+        require(Capabilities::RELEASED, Capabilities::from_bits(ok.capabilities))
+            .map_err(|(code, details)| code.explain(details))
     }
 }

@@ -8,6 +8,7 @@
 
 use super::hello::hello;
 use super::peer;
+use super::hello::check_capabilities;
 use super::trust::{self, HandshakeError};
 use crate::config::TlsMode;
 use crate::reactor::names;
@@ -27,7 +28,6 @@ use crate::runtime::net::throttle::{self, Stage};
 use millrace_engine::shard::Event;
 use millrace_engine::shard::status::Refused;
 use millrace_wire::body::{Body, Channel, Hello, PROTOCOL, Trusted};
-use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
 use millrace_wire::limits;
 use millrace_wire::types::{LogId, NodeId};
@@ -242,7 +242,7 @@ async fn compare_lists(core: Rc<Core>, node: NodeId) {
     while !members.has_removed(node) && !config.cluster.is_fixed {
         sleep(std::mem::replace(&mut pause, longest)).await;
         let is_resized = members.standing().membership.is_resized();
-        if !may_dial_for_list(&core) || members.is_connected(node) {
+        if members.is_connected(node) {
             if is_resized {
                 pause = 2 * ABSENT_RETRY;
             }
@@ -255,8 +255,7 @@ async fn compare_lists(core: Rc<Core>, node: NodeId) {
             Err(_) => {}
             Ok(mut dialed) => {
                 let (connection, reader) = (&dialed.connection, &mut dialed.reader);
-                let can = members.announced(node);
-                let met = super::meeting::agree(&core, connection, reader, node, can, true).await;
+                let met = super::meeting::agree(&core, connection, reader, node, true).await;
                 lifecycle::end(&core, connection, reader, Ok(())).await;
                 if met.is_ok() && is_resized {
                     pause = 2 * ABSENT_RETRY;
@@ -264,12 +263,6 @@ async fn compare_lists(core: Rc<Core>, node: NodeId) {
             }
         }
     }
-}
-
-/// Whether the peers take a connection that only compares lists.
-fn may_dial_for_list(core: &Core) -> bool {
-    let cluster = &core.node.config.cluster;
-    !cluster.is_fixed && (cluster.join || core.node.members.finalized().has(Capability::Resize))
 }
 
 async fn dial_for_list(core: &Rc<Core>, node: NodeId) -> Result<Dialed, DialError> {
@@ -283,14 +276,13 @@ async fn dial_for_list(core: &Rc<Core>, node: NodeId) -> Result<Dialed, DialErro
 
 /// The disk that answers at a node's address.
 pub(super) async fn disk_of(core: &Rc<Core>, node: NodeId) -> Option<u64> {
-    if !may_dial_for_list(core) {
+    if core.node.config.cluster.is_fixed {
         return None;
     }
     let mut dialed = dial_for_list(core, node).await.ok()?;
     let (connection, reader) = (&dialed.connection, &mut dialed.reader);
-    let members = &core.node.members;
-    let (standing, can) = (members.standing(), members.announced(node));
-    let said = super::meeting::exchange(core, connection, reader, &standing, can).await;
+    let standing = core.node.members.standing();
+    let said = super::meeting::exchange(core, connection, reader, &standing).await;
     lifecycle::end(core, connection, reader, Ok(())).await;
     said.ok().map(|it| it.disk)
 }
@@ -444,11 +436,7 @@ async fn greet(
         let nodes = [u64::from(ok.node.0), u64::from(node.0)];
         return Err(HandshakeError::Here((Code::WrongNode, nodes)));
     }
-    let said = Capabilities::from_bits(ok.capabilities);
-    let members = &core.node.members;
-    if channel != Channel::Star {
-        members.check(node, said).map_err(HandshakeError::Here)?;
-    }
+    check_capabilities(core, channel, node, ok.capabilities)?;
     if security.secrets().is_some() {
         connection.send_body(Trusted {}, 0, log);
     }

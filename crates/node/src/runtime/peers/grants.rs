@@ -11,7 +11,6 @@ use crate::runtime::cluster::node::Node;
 use crate::runtime::logs::driver::Core;
 use crate::runtime::net::connection::{Connection, Kind};
 use millrace_wire::body::{self, Body, Channel, GrantsOffer, GrantsWanted};
-use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::grants::{Grant, Grants};
 use std::rc::{Rc, Weak};
 
@@ -29,14 +28,9 @@ pub(super) fn take_from(core: &Core, connection: &Connection) {
     connection.grants.takes.set(has_rules(&core.node));
 }
 
-/// Sends grants on this connection, if the peer `can` take them.
-pub(super) fn give_to(core: &Core, connection: &Rc<Connection>, can: Capabilities) {
-    if !can.has(Capability::Grants) {
-        // A cluster with such a member has no grants.
-        if connection.member().is_some() {
-            core.node.security.grants().set_informed(true);
-        }
-    } else if has_rules(&core.node) {
+/// Sends grants on this connection.
+pub(super) fn give_to(core: &Core, connection: &Rc<Connection>) {
+    if has_rules(&core.node) {
         core.net
             .grant_receivers
             .borrow_mut()

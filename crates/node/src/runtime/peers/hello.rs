@@ -9,6 +9,7 @@ use super::meeting;
 use super::trust::{self, HandshakeError};
 use crate::config::Config;
 use crate::runtime::clients::access;
+use crate::runtime::cluster::members::require;
 use crate::runtime::logs::driver::Core;
 use crate::runtime::net::connection::Connection;
 use crate::runtime::net::reader::Reader;
@@ -67,13 +68,7 @@ pub(super) async fn greet(
     access::check_node(core, connection, hello)?;
     trust::demand(core, connection, reader, hello, log).await?;
     access::check_mirror(core, connection, hello.cluster).map_err(HandshakeError::Here)?;
-    let said = Capabilities::from_bits(hello.capabilities);
-    let members = &core.node.members;
-    if hello.channel != Channel::Star {
-        members
-            .check(hello.node, said)
-            .map_err(HandshakeError::Here)?;
-    }
+    check_capabilities(core, hello.channel, hello.node, hello.capabilities)?;
     let config = &core.node.config;
     let answer = HelloOk {
         protocol: PROTOCOL,
@@ -83,6 +78,22 @@ pub(super) async fn greet(
     };
     connection.send_body(answer, 0, log);
     trust::trusted(core, reader).await
+}
+
+/// Refuses a peer whose Hello or HelloOk lacks a capability that this node needs of it.
+pub(super) fn check_capabilities(
+    core: &Core,
+    channel: Channel,
+    node: NodeId,
+    bits: u64,
+) -> Result<(), HandshakeError> {
+    let said = Capabilities::from_bits(bits);
+    let checked = match channel {
+        // Each cluster of a star finalizes by itself.
+        Channel::Star => require(Capabilities::RELEASED, said),
+        Channel::Data | Channel::Control => core.node.members.check(node, said),
+    };
+    checked.map_err(HandshakeError::Here)
 }
 
 /// Why a Hello is refused, with this side's value and the other's.

@@ -2,9 +2,8 @@
 //!
 //! Nodes accept one disk for each node id, because a replaced disk that came back could complete a
 //! second majority. `wire/src/disks.rs` has the rules. Both sides exchange their lists until the
-//! lists are equal. A node saves each update to disk before it sends its list again. The exchange
-//! is skipped if the peer lacks the capability `DiskNumbers`. Read `hello.rs` for the whole
-//! handshake.
+//! lists are equal. A node saves each update to disk before it sends its list again. Read
+//! `hello.rs` for the whole handshake.
 
 use super::trust::{self, HandshakeError};
 use crate::config::{Kind, NodeList};
@@ -18,7 +17,7 @@ use crate::runtime::net::reader::{ReadError, Reader};
 use crate::status::Slot;
 use millrace_engine::membership;
 use millrace_wire::body::{Body, Disks};
-use millrace_wire::capability::{Capabilities, Capability};
+use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::disks::{ListedDisk, Membership, NEW_MEMBER, Outcome, Proof, Purpose, Standing};
 use millrace_wire::types::NodeId;
@@ -33,22 +32,19 @@ const ROUNDS: usize = 16;
 /// to found one. The members of such a cluster dial it several times meanwhile (`dial.rs`).
 const LISTEN_FIRST: Duration = Duration::from_millis(400);
 
-/// Compares disks with a node that has announced its capabilities.
+/// Compares disks with a node whose Hello was accepted.
 pub(super) async fn agree(
     core: &Rc<Core>,
     connection: &Connection,
     reader: &mut Reader,
     peer: NodeId,
-    can: Capabilities,
     dialed: bool,
 ) -> Result<Agreed, HandshakeError> {
     let members = &core.node.members;
-    let mut agreed = None;
-    if can.has(Capability::DiskNumbers) {
         for _ in 0..ROUNDS {
             let changes = members.changes();
             let standing = members.standing();
-            let said = exchange(core, connection, reader, &standing, can).await?;
+            let said = exchange(core, connection, reader, &standing).await?;
             if standing.is_lost() {
                 write(core, move |it| it.members.recall(&it.config, peer, &said)).await?;
                 if members.standing().is_lost() {
@@ -85,8 +81,7 @@ pub(super) async fn agree(
                         let _ = write(core, confirm).await;
                     }
                     adopt_finalized(core, facts.finalized).await?;
-                    agreed = Some(changes);
-                    break;
+                    return Ok(Some(changes));
                 }
                 Outcome::Learn(list) => {
                     write(core, move |it| it.members.learn(&it.config, &known, list)).await?;
@@ -105,13 +100,7 @@ pub(super) async fn agree(
                 }
             }
         }
-        if agreed.is_none() {
-            return Err(Code::NotReady.into());
-        }
-    } else if members.listed(&core.node.config).is_some() {
-        return Err(Code::NotJoined.into());
-    }
-    Ok(agreed)
+    Err(Code::NotReady.into())
 }
 
 /// Delays a blank node's Hello, or its answer to one. A delay within the handshake would let the
@@ -129,19 +118,13 @@ pub(super) async fn exchange(
     connection: &Connection,
     reader: &mut Reader,
     standing: &Standing,
-    can: Capabilities,
 ) -> Result<Disks, HandshakeError> {
     let mut own = standing.says();
     if standing.is_new && core.node.options.new_member {
         own.is_new = NEW_MEMBER;
     }
     own.resized.finalized = core.node.members.finalized().bits();
-    if can.has(Capability::SharedFacts) {
-        own.resized.facts = Some(core.node.members.own_facts(&core.node.config).into());
-    }
-    if !can.has(Capability::Recovery) {
-        own.resized.recoveries = None;
-    }
+    own.resized.facts = Some(core.node.members.own_facts(&core.node.config).into());
     connection.send_body(own, 0, core.node.no_log());
     let Body::Disks(said) = trust::next(reader).await? else {
         return Err(Code::WrongDirection.into());

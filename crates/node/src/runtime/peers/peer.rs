@@ -21,7 +21,6 @@ use crate::runtime::net::shortcut;
 use crate::runtime::net::throttle::{self, Stage};
 use millrace_engine::shard::Event;
 use millrace_wire::body::{Body, Channel, Error, Hello};
-use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
 use millrace_wire::disks::starts_history;
 use millrace_wire::frame::FrameHeader;
@@ -43,10 +42,7 @@ pub(crate) async fn serve_accepted(
     let about = (hello.channel == Channel::Data).then_some(log);
     let (node, channel) = (hello.node, hello.channel);
     let met = match greet(core, connection, reader, hello, log).await {
-        Ok(()) => {
-            let can = Capabilities::from_bits(hello.capabilities);
-            meeting::agree(core, connection, reader, node, can, false).await
-        }
+        Ok(()) => meeting::agree(core, connection, reader, node, false).await,
         Err(why) => Err(why),
     };
     let agreed = match met {
@@ -117,8 +113,7 @@ pub(super) async fn serve_dialed(
     channel: Channel,
     logs: Vec<usize>,
 ) -> Result<(), ReadError> {
-    let can = core.node.members.announced(node);
-    match meeting::agree(core, connection, reader, node, can, true).await {
+    match meeting::agree(core, connection, reader, node, true).await {
         Ok(agreed) => {
             core.net.throttle.clear_refusal(Stage::Open, node, None);
             connection.agreed.set(agreed);
@@ -190,13 +185,12 @@ async fn take_frames(
     let _connected = core.node.members.connected(node);
     meeting::create_first_list(core, None).await?;
     super::dial::follow_list(core);
-    let knows_pulses = core.node.members.announced(node).has(Capability::Pulses);
-    if channel == Channel::Control && knows_pulses && !logs.is_empty() {
+    if channel == Channel::Control && !logs.is_empty() {
         core.pulses.add_carrier(connection.clone());
     }
     if channel == Channel::Control && logs.iter().any(|it| core.logs.ids()[*it].shard.0 == 0) {
         grants::take_from(core, connection);
-        grants::give_to(core, connection, core.node.members.announced(node));
+        grants::give_to(core, connection);
     }
     for local in logs {
         introduce(core, connection, local);

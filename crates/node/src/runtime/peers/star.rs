@@ -19,7 +19,6 @@ use millrace_engine::shard::{Event, LogStatus};
 use millrace_engine::star::change::{Order, Plan};
 use millrace_engine::star::{Neighbour, NodeView, Peer};
 use millrace_wire::body::{Channel, Hello};
-use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
 use millrace_wire::roster::Step;
 use millrace_wire::topology::{Node, Version};
@@ -43,11 +42,7 @@ pub(crate) async fn serve_accepted(
         Ok(()) => {
             let local = core.logs.index_of(log).expect("the handshake checked it");
             if carries_grants(core, peer, log) {
-                grants::give_to(
-                    core,
-                    connection,
-                    Capabilities::from_bits(hello.capabilities),
-                );
+                grants::give_to(core, connection);
             }
             serve(core, connection, reader, peer, local, false).await
         }
@@ -202,15 +197,9 @@ fn check_no_move(core: &Core) -> Result<(), String> {
     Ok(())
 }
 
-/// Checks what the log cannot know: the versions of the nodes, and the room for connections.
+/// Checks what the log cannot know: the room for connections.
 fn check_plan(core: &Core, local: usize, plan: &Plan) -> Result<(), String> {
     let known = core.logs.get(local).status(core.clock.now()).star.topology;
-    let creates_star = core.node.config.star.join.is_empty() && known.is_none();
-    if creates_star && !core.node.members.finalized().has(Capability::Star) {
-        let text = "stars are not enabled yet: the capability star is not finalized; \
-                    fix: run `millrace finalize --yes` once all nodes of this cluster are upgraded";
-        return Err(text.to_owned());
-    }
     let nodes = plan.clusters.iter().map(|it| it.nodes.len()).sum();
     check_room(&core.node, known.as_ref(), nodes)
 }

@@ -42,8 +42,6 @@ const LOSS_SHOWN: Duration = Duration::from_secs(3600);
 /// How long a refusal of the Kafka port does so. Its clients try again sooner.
 const REFUSAL_SHOWN: Duration = Duration::from_secs(600);
 
-/// How long a backup without the streams does so. Most backups are daily.
-const OLD_BACKUP_SHOWN: Duration = Duration::from_secs(24 * 3600);
 
 /// The node's problems at `now`. Those that make it unready come first.
 pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
@@ -83,12 +81,6 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
         forwarding(&mut found, bucket);
     }
     kafka(&mut found, snapshot, now);
-    if snapshot
-        .old_backup_at
-        .is_some_and(|at| now - at < OLD_BACKUP_SHOWN)
-    {
-        found.push(Problem::BackupLacksStreams {});
-    }
     for shard in shards {
         unhealthy_log(&mut found, &snapshot.status, shard);
     }

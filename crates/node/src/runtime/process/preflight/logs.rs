@@ -8,7 +8,6 @@ use crate::datadir::files::refused_file;
 use crate::datadir::filesystem::check_same_mount;
 use crate::datadir::identity;
 use millrace_engine::shard::least_remembered;
-use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::checkpoint::{self, Checkpoint};
 use millrace_wire::code::Code;
 use millrace_wire::limits::{BLOCK_HEADER, CHECKPOINT_COPY, MAX_SHARDS, PRODUCERS};
@@ -25,7 +24,8 @@ pub fn stored_members(config: &Config) -> Result<(), ConfigError> {
         let (rule, fix) = (Code::Removed.text(), Code::Removed.fix());
         return Err(ConfigError::new("node.id", config.node.id, rule, fix));
     }
-    check_settings(config, identity::check(config, false)?)?;
+    identity::check(config, false)?;
+    check_settings(config)?;
     pool_is_whole(config)?;
     let list = identity::node_list(config);
     admits_peers(config, &list)?;
@@ -165,7 +165,7 @@ fn usable(path: &Path, test: fn(&Path) -> io::Result<()>) -> Result<(), ConfigEr
 }
 
 /// Refuses settings that do not fit whether the cluster is resized.
-fn check_settings(config: &Config, finalized: Capabilities) -> Result<(), ConfigError> {
+fn check_settings(config: &Config) -> Result<(), ConfigError> {
     let directory = config.node.data_dir.display();
     let standing = identity::standing(config).ok();
     let is_resized = standing
@@ -196,11 +196,12 @@ fn check_settings(config: &Config, finalized: Capabilities) -> Result<(), Config
     }
     let has_list = standing.as_ref().is_some_and(|it| !it.membership.is_none());
     let is_used = standing.is_some_and(|it| !it.is_new && !it.is_lost());
-    let is_old = is_used && !finalized.has(Capability::Resize);
+    let mut checkpoints = config.cluster.logs().flat_map(|log| identity::checkpoints(config, log));
+    let has_fixed_log = checkpoints.any(|it| it.roster.is_none() && !it.members.is_empty());
     let rule = format!("{directory} belongs to a cluster whose nodes are configured by hand");
     match config.cluster.first_copies() {
         _ if is_resized => Ok(()),
-        Some(copies) if is_old || has_list => {
+        Some(copies) if is_used && has_fixed_log || has_list => {
             let fix = "remove cluster.copies; `millrace resize` changes the copies of a cluster";
             Err(ConfigError::new("cluster.copies", copies, rule, fix))
         }
