@@ -130,35 +130,26 @@ fn build(
         let checkpoint = open_direct(&path, false, log.log_dir.dsync)
             .map_err(|error| refused_file(&path, &error, "the checkpoint must open"))?;
         disk.add_log(log.log_dir, checkpoint);
-        let config = shard_config(&node, log.log, logs);
-        shards.push((log.log, open(&node, config, &hint_budget, log.files)));
+        let mut config = shard_config(&node, log.log, logs);
+        config.wal.hint_budget = hint_budget.clone();
+        let mut shard = ReplicatedLog::new(config, log.files, node.clock.now());
+        if let Some(summary) = read_summary(&node.config.node.data_dir, log.log) {
+            shard.set_summary(summary);
+        }
+        shards.push((log.log, shard));
     }
     let net = Net::new(index, node, ring.clone());
     let core = Core::new(net, inboxes, disk, Logs::new(shards), hint_budget);
     Ok(Rc::new(core))
 }
 
-/// Begins the recovery of a log.
-fn open(
-    node: &Node,
-    mut config: LogSettings,
-    hint_budget: &HintBudget,
-    files: Vec<FileEntry>,
-) -> ReplicatedLog {
-    config.wal.hint_budget = hint_budget.clone();
-    let summary = read_summary(&node.config.node.data_dir, config.wal.log);
-    let mut log = ReplicatedLog::new(config, files, node.clock.now());
-    if let Some(summary) = summary {
-        log.set_summary(summary);
-    }
-    log
-}
-
-fn open_again(core: &Core, log: usize, files: Vec<FileEntry>) -> ReplicatedLog {
+/// The settings of a log that is opened again.
+fn config_again(core: &Core, log: usize) -> LogSettings {
     let mut config = shard_config(&core.node, core.logs.ids()[log], core.logs.count());
+    config.wal.hint_budget = core.hint_budget.clone();
     // The operator's word was for the start. The log may have lost its history since.
     config.new_member = false;
-    open(&core.node, config, &core.hint_budget, files)
+    config
 }
 
 /// The settings of one of a core's `logs` logs.
@@ -262,7 +253,7 @@ fn start_tasks(core: &Rc<Core>) {
         spawn(run_errands(core.clone(), false));
     }
     handoff::start(core);
-    spawn(housekeeping::run(core.clone(), open_again));
+    spawn(housekeeping::run(core.clone(), config_again));
     spawn(dial::dial_for_shards(core.clone()));
     dial::follow_list(core);
 }

@@ -6,7 +6,6 @@ use crate::parts::rng::Rng;
 use crate::runs::report::Report;
 use crate::runs::runs;
 use crate::scenarios::Traced;
-use crate::set::options::Fault;
 use crate::set::rot::Damage;
 use crate::set::tenants::{label, limited};
 use crate::star::operator::Operator;

@@ -38,7 +38,7 @@ const ROUND_LATEST: Duration = Duration::from_millis(110);
 const PUBLISH_US_PER_LOG: u64 = 2_000;
 
 /// The task that does the rounds. It never ends.
-pub(crate) async fn run(core: Rc<Core>, open: reopen::Open) {
+pub(crate) async fn run(core: Rc<Core>, settings: reopen::Settings) {
     let mut rules = None;
     let mut trim_at = core.clock.now();
     let (mut check_at, mut publish_at) = (trim_at, trim_at);
@@ -66,7 +66,7 @@ pub(crate) async fn run(core: Rc<Core>, open: reopen::Open) {
         grants::pass_on(&core);
         dial::follow_list(&core);
         orders::take(&core);
-        reopen::start_due(&core, now, open);
+        reopen::start_due(&core, now, settings);
         let is_in_star = core.told.view.borrow().newest.is_some();
         if now >= publish_at || core.logs.has_news() || is_in_star {
             snapshots::publish(&core);

@@ -6,9 +6,10 @@
 
 use super::cluster_news;
 use super::driver::Core;
+use crate::datadir::summaries;
 use crate::reactor::tasks::spawn;
 use crate::runtime::net::connection::Kind;
-use millrace_engine::shard::{FileEntry, ReplicatedLog};
+use millrace_engine::shard::{LogSettings, ReplicatedLog};
 use millrace_wire::limits::REOPEN_S;
 use millrace_wire::types::Time;
 use std::cell::RefCell;
@@ -17,8 +18,8 @@ use std::rc::Rc;
 
 const SECOND_US: u64 = 1_000_000;
 
-/// Makes the log with this index from the files of its directory.
-pub(crate) type Open = fn(&Core, usize, Vec<FileEntry>) -> ReplicatedLog;
+/// Gives the settings of the log with this index.
+pub(crate) type Settings = fn(&Core, usize) -> LogSettings;
 
 /// The logs that are closed, or have been lately.
 #[derive(Debug, Default)]
@@ -43,7 +44,7 @@ impl Closed {
 }
 
 /// Begins the attempts that are due. Call it a few times a second.
-pub(crate) fn start_due(core: &Rc<Core>, now: Time, open: Open) {
+pub(crate) fn start_due(core: &Rc<Core>, now: Time, settings: Settings) {
     core.closed.0.borrow_mut().retain(|&log, attempts| {
         let waited_s = now.since_us(attempts.since) / SECOND_US;
         if attempts.is_under_way || waited_s < attempts.pause_s {
@@ -58,16 +59,19 @@ pub(crate) fn start_due(core: &Rc<Core>, now: Time, open: Open) {
             since: now,
             is_under_way: true,
         };
-        spawn(attempt(core.clone(), log, open));
+        spawn(attempt(core.clone(), log, settings));
         true
     });
 }
 
-async fn attempt(core: Rc<Core>, log: usize, open: Open) {
+async fn attempt(core: Rc<Core>, log: usize, settings: Settings) {
     let (log_dir, checkpoint) = core.disk.borrow().directory_of(log);
-    let list = move || log_dir.list_again(&checkpoint);
-    let listed = core.blocking().run(list).await;
-    let id = core.logs.ids()[log];
+    let (node, id) = (core.node.clone(), core.logs.ids()[log]);
+    let look = move || {
+        let summary = summaries::read(&node.config.node.data_dir, id);
+        (log_dir.list_again(&checkpoint), summary)
+    };
+    let (listed, summary) = core.blocking().run(look).await;
     match listed {
         // A stop has ended the old log, and must not wait for a new one.
         Ok(_) if core.is_stopping() => {}
@@ -75,7 +79,11 @@ async fn attempt(core: Rc<Core>, log: usize, open: Open) {
             tracing::info!(log = %id, "opening the closed log again");
             end_connections(&core, log);
             core.disk.borrow_mut().close_segments(log);
-            core.logs.replace(log, open(&core, log, files));
+            let mut new = ReplicatedLog::new(settings(&core, log), files, core.clock.now());
+            if let Some(summary) = summary {
+                new.set_summary(summary);
+            }
+            core.logs.replace(log, new);
             cluster_news::tell_again(&core, log);
             core.net.work.notify();
         }
