@@ -75,3 +75,33 @@ fn a_leader_whose_disk_fails_is_replaced_and_rebuilt() {
         run.records("acked")
     );
 }
+
+/// The directory of one log is moved away under load, so its next segment cannot begin.
+#[test]
+fn a_closed_log_opens_again_once_its_disk_works() {
+    let small = "log = { segment_bytes = 2097152, max_block_bytes = 65536 }";
+    let mut cluster = Cluster::new(3).with(small).started();
+    cluster.wait_until_led();
+    let load = Load::start_with(&cluster, "load", RATE, &["--timeout-ms", "2000"]);
+    load.wait_until_acks(ACKS);
+
+    let (home, away) = (cluster.data(1).join("7-0"), cluster.data(1).join("away"));
+    fs::rename(&home, &away).expect("moved");
+    cluster.wait_until_logged(1, "log closed until its disk works again");
+    cluster.wait_until_logged(1, "the log stays closed");
+    assert!(!home.exists(), "an empty log has taken its place");
+    assert_eq!(cluster.roles(1)[0], "failed");
+
+    fs::rename(&away, &home).expect("moved back");
+    wait_until("the log follows again", || {
+        cluster.roles(1)[0] != "failed" && cluster.logs(1)[0]["whole_history"] == true
+    });
+    // Every majority needs that log now.
+    cluster.kill(2);
+    load.wait_until_resumed(now_ms() + 500);
+    cluster.start_node(2);
+    let run = load.finish();
+    cluster.wait_until_equal();
+    cluster.stop_all();
+    verify(&cluster, &run);
+}

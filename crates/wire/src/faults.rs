@@ -436,7 +436,7 @@ pub enum Fault {
     ScrubChasesAppends,
     /// Tell no reader at the log's start that its last batch was truncated.
     StartMatchesAll,
-    /// Only a node that has trimmed a record itself, and saved its summary, knows its epoch.
+    /// A segment does not name the epoch of the record before it.
     ForgetEpochBefore,
     /// Append the retry of a first batch, although the log may have forgotten its producer.
     ForgottenIsNew,

@@ -1,4 +1,5 @@
-//! A log without a star has the same segments as in the first release, `f92b274`.
+//! A log without a star has the same segments as in the first release, `f92b274`, but for the epoch
+//! that a segment's first batch names, and the CRCs that cover it.
 //!
 //! A single node runs a fixed script with producers, rolls, retention, a kill and clean stops. The
 //! expected CRCs come from running this script at that commit. The checkpoint and the run after the
@@ -8,7 +9,7 @@
 use crate::parts::buffers::SimBuffers;
 use crate::parts::disk::{Disk, DiskOptions};
 use crate::parts::rng::Rng;
-use millrace::limits::DISK_ALIGNMENT;
+use millrace::limits::{BLOCK_HEADER, DISK_ALIGNMENT};
 use millrace::shard::{Action, Event, FileName, LogSettings, ReplicatedLog, Request};
 use millrace::types::{ConnectionId, Level, LogId, NodeId, OriginId, ShardId, Time};
 use millrace::wire::body::Body;
@@ -99,6 +100,22 @@ impl Node {
     }
 }
 
+/// The page at `index` of a file, with zeros for that epoch and its CRCs.
+fn comparable(page: &[u8], index: usize) -> Vec<u8> {
+    let mut page = page.to_vec();
+    if page.starts_with(b"MRSG") {
+        page[8..12].fill(0);
+        page[40..44].fill(0);
+    } else if page.starts_with(b"MRBK") {
+        page[8..20].fill(0);
+        if index == 1 {
+            page[BLOCK_HEADER..][8..12].fill(0);
+            page[BLOCK_HEADER..][50..54].fill(0);
+        }
+    }
+    page
+}
+
 /// The first segment's name, the CRC of all segments, and the CRC of the checkpoint.
 fn summary(disk: &Disk) -> (u64, u32, u32) {
     let crc = |names: &[FileName]| {
@@ -106,8 +123,9 @@ fn summary(disk: &Disk) -> (u64, u32, u32) {
         for name in names {
             let pages = disk.content(*name).expect("it is listed");
             for index in 0..pages.len() as usize / DISK_ALIGNMENT {
+                let page = comparable(pages.page(index), index);
                 // Backwards, or a page with its own CRC could cancel itself out.
-                hasher.update(&Vec::from_iter(pages.page(index).iter().rev().copied()));
+                hasher.update(&Vec::from_iter(page.into_iter().rev()));
             }
         }
         hasher.finalize()

@@ -415,7 +415,6 @@ impl Index {
     /// As `common`, for a reader whose `last` record is the last one that was trimmed.
     fn common_at_start(&self, epoch: Epoch, last: Offset) -> Common {
         let stored = self.epochs_before.get(&self.start.block).copied();
-        let stored = stored.filter(|_| !active(Fault::ForgetEpochBefore));
         let may_match = match self.trimmed_epoch.max(stored.unwrap_or_default()) {
             // Blocks without records may have followed the record, in later epochs. The log's
             // first block will tell, once it has arrived or is repaired.

@@ -126,8 +126,7 @@ impl OpenBlock {
             crc: BatchesCrc::default(),
             since: now,
             rolls,
-            epoch_before: rolls
-                .unwrap_or(!fits)
+            epoch_before: (rolls.unwrap_or(!fits) && !faults::active(Fault::ForgetEpochBefore))
                 .then(|| files.index.epoch_of_last_record()),
         };
         open.add_tables(news, starts_stream, &files.producers, buffers);
