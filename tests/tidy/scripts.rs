@@ -5,12 +5,12 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 
-/// Every script, in a fixed order. Links keep released names working, and do not count.
+/// Every script, in a fixed order.
 fn scripts() -> Vec<PathBuf> {
     let folder = crate::root().join("scripts");
     let all = fs::read_dir(folder).expect("the scripts are there");
     let all = all.map(|entry| entry.expect("an entry").path());
-    let mut all = Vec::from_iter(all.filter(|path| path.is_file() && !path.is_symlink()));
+    let mut all = Vec::from_iter(all.filter(|path| path.is_file()));
     all.sort();
     assert!(all.len() >= 12, "{all:?}");
     all
@@ -79,7 +79,6 @@ fn every_experiment_has_its_help_and_refuses_other_flags() {
         assert_eq!(output.status.code(), Some(0), "{name}: {output:?}");
         assert!(help.contains(&format!("scripts/lab {name} ")), "{help}");
         assert_eq!(help.matches("Exit code: ").count(), 1, "{help}");
-        assert_eq!(run(&lab.with_file_name(name), &["--help"]), output);
         let output = run(&lab, &[name, "--no-such-flag", "1"]);
         assert_eq!(output.status.code(), Some(2), "{name}: {output:?}");
         let start = format!("scripts/lab {name}: --no-such-flag");
