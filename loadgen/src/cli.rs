@@ -23,12 +23,9 @@ use crate::lab::age::{self, AgeArgs};
 use crate::lab::bench::{self, BenchArgs};
 use crate::lab::catchup::{self, CatchupArgs};
 use crate::lab::chaos::{self, ChaosArgs};
-use crate::lab::disturbance;
-use crate::lab::pipeline::{self, PipelineArgs};
 use crate::lab::reach::{self, ReachArgs};
-use crate::lab::reconnect::ReconnectArgs;
 use crate::lab::rolling::{self, RollingArgs};
-use crate::lab::stall::StallArgs;
+use crate::lab::stall::{self, StallArgs};
 use crate::lab::star::{self, stall::StarStallArgs, switches::SwitchesArgs};
 use crate::lab::star::{tour::TourArgs, wan::WanArgs};
 use crate::lab::sweep::{self, SweepArgs};
@@ -98,16 +95,12 @@ enum Command {
     Sweep(Box<SweepArgs>),
     /// Suspend a follower under load and measure the cost to the leader
     Stall(StallArgs),
-    /// Break the links of a fresh cluster under load and check that no credit is lost
-    Reconnect(ReconnectArgs),
     /// Restart or upgrade every node of a fresh cluster under load; clients must not notice
     Rolling(RollingArgs),
     /// Erase a follower's disk repeatedly and measure how its catch-up slows live appends
     Catchup(CatchupArgs),
     /// Flood a node with wrong tokens and measure the cost to its other clients
     Tokens(TokensArgs),
-    /// Measure pipelined batches of one record, on one core and on two
-    Pipeline(PipelineArgs),
     /// Measure the gateway against the Rust client, a shared producer, and the cost of cursors
     Reach(ReachArgs),
     /// Inject faults into nodes in network namespaces and check every answer that clients got
@@ -328,11 +321,9 @@ pub fn main(name: &'static str) -> ExitCode {
         Command::Sweep(args) => sweep::sweep(&args),
         Command::Chaos(args) => chaos::chaos(&args),
         Command::Age(args) => age::age(&args),
-        Command::Stall(args) => disturbance::run(&args, &args.common),
-        Command::Reconnect(args) => disturbance::run(&args, &args.common),
+        Command::Stall(args) => stall::stall(&args),
         Command::Rolling(args) => rolling::rolling(&args),
         Command::Catchup(args) => catchup::catchup(&args),
-        Command::Pipeline(args) => pipeline::pipeline(&args),
         Command::Reach(args) => reach::reach(&args),
         Command::Tokens(args) => tokens::tokens(&args),
         Command::Star(args) => star::tour::tour(&args),

@@ -6,7 +6,7 @@
 //! - `tamper` damages a copy of those files to test the verifier.
 //! - `summary` gives the overall verdict.
 //! - `cluster` starts and stops nodes on this machine, for `scripts/cluster`.
-//! - `bench`, `sweep`, `stall`, `reconnect` and `star` run whole experiments on their own clusters.
+//! - `bench`, `sweep`, `stall` and `star` run whole experiments on their own clusters.
 //! - `proxy` relays connections, and delays or breaks them.
 //! - `cut` builds the disk image that a power loss would leave.
 //! - `damage` damages a file of a crashed node, for its set to heal.

@@ -2,7 +2,7 @@
 //!
 //! With nothing in flight, sender and receiver must agree and the whole window must be available.
 //! The counters are cumulative, so any record or byte that was lost or counted twice shows.
-//! `reconnect.rs` and `chaos/mod.rs` use this check.
+//! `chaos/mod.rs` uses this check.
 
 use std::fmt::Write as _;
 
@@ -121,4 +121,54 @@ pub fn table(accounts: &[Account]) -> String {
         );
     }
     out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn failure(change: impl FnOnce(&mut Account)) -> Option<String> {
+        let books = Books {
+            used: [500, 8192],
+            limit: [500 + INITIAL_CREDIT, 8192 + INITIAL_CREDIT_BYTES],
+        };
+        let mut account = Account {
+            shard: 0,
+            leader: 1,
+            follower: 2,
+            status: LinkState::Replicating,
+            connections: 6,
+            sender: Some(books),
+            receiver: Some(books),
+            held: Some([0, 0]),
+        };
+        change(&mut account);
+        account.failure()
+    }
+
+    #[test]
+    fn exact_accounts_hold() {
+        assert_eq!(failure(|_| ()), None);
+    }
+
+    #[test]
+    fn each_failure_is_named() {
+        let fails = |change: fn(&mut Account), words: &str| {
+            let failure = failure(change).expect(words);
+            assert!(failure.contains(words), "{failure}");
+        };
+        // One record lost on the way: the sender has spent it, the receiver never saw it.
+        let lost = |it: &mut Account| it.receiver.as_mut().expect("books").used[0] -= 1;
+        fails(lost, "to node 2: Books");
+        // Both agree, and a page of the window is gone.
+        let leaked = |it: &mut Account| {
+            for books in [&mut it.sender, &mut it.receiver] {
+                books.as_mut().expect("books").limit[1] -= 4096;
+            }
+        };
+        fails(leaked, "[262144, 33550336] of [262144, 33554432]");
+        fails(|it| it.held = Some([1, 0]), "with [1, 0] in use");
+        fails(|it| it.receiver = None, "reports no credit counters");
+        fails(|it| it.status = LinkState::Paused, "paused at the end");
+    }
 }

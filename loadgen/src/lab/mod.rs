@@ -1,9 +1,9 @@
 //! Experiments on clusters of real processes on this machine.
 //!
-//! `bench`, `sweep` and `pipeline` measure performance. `stall`, `reconnect`, `rolling`, `catchup`
-//! and `chaos` inject faults and check the outcome. `tokens` and `reach` measure the cost of one
-//! feature, and `star` has the experiments on two clusters. They share `cluster.rs`, `load.rs` and
-//! this file's helpers. `age` makes a cluster old. Read `experiment.rs` next.
+//! `bench` and `sweep` measure performance. `stall`, `rolling`, `catchup` and `chaos` inject faults
+//! and check the outcome. `tokens` and `reach` measure the cost of one feature, and `star` has the
+//! experiments on two clusters. They share `cluster.rs`, `load.rs` and this file's helpers. `age`
+//! makes a cluster old. Read `experiment.rs` next.
 
 pub mod accounts;
 pub mod age;
@@ -12,13 +12,10 @@ pub mod catchup;
 pub mod chaos;
 pub mod child;
 pub mod cluster;
-pub mod disturbance;
 pub mod experiment;
 mod kcat;
 pub mod load;
-pub mod pipeline;
 pub mod reach;
-pub mod reconnect;
 pub mod rolling;
 pub mod stall;
 pub mod star;

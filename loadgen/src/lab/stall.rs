@@ -16,12 +16,12 @@ use millrace_node::status_json::LinkState;
 use millrace_wire::limits::INITIAL_CREDIT_BYTES;
 use millrace_wire::types::whole;
 use serde::Serialize;
+use serde_json::json;
 
 use super::cluster::Cluster;
-use super::disturbance::Disturbance;
-use super::experiment::Common;
-use super::load::{Load, Running};
-use super::{rest, say};
+use super::experiment::{Common, Outcome, checks_of};
+use super::load::Load;
+use super::{prove, rest, say};
 use crate::Failure;
 use crate::disk::space;
 use crate::load::report::Report;
@@ -48,9 +48,8 @@ const WARMUP_S: u64 = 3;
 /// Flags of `stall`.
 #[derive(Args, Clone, Debug)]
 pub struct StallArgs {
-    /// The flags of all experiments.
     #[command(flatten)]
-    pub common: Common,
+    common: Common,
     /// Seconds that the follower is stopped
     #[arg(long, default_value_t = 60, value_parser = whole(12_u64, 3600))]
     seconds: u64,
@@ -78,7 +77,7 @@ struct Second {
 
 /// The observations of one stall.
 #[derive(Clone, Debug, Serialize)]
-pub struct Seen {
+struct Seen {
     /// Resident memory of the leader at the stop, bytes.
     rss_at_stop: u64,
     seconds: Vec<Second>,
@@ -87,18 +86,41 @@ pub struct Seen {
     /// The end of the warm-up, the stop and the resumption, milliseconds since 1970.
     #[serde(skip)]
     times_ms: [u64; 3],
+    /// Whether every follower caught up after the load.
+    settled: bool,
+    /// Whether the files of all nodes hold every acked record.
+    proven: bool,
+}
+
+/// Runs the experiment. Returns whether every check passed.
+pub fn stall(args: &StallArgs) -> Result<bool, Failure> {
+    let (setup, written_bytes) = args.setup();
+    args.common.run(&setup, written_bytes, |cluster| {
+        let running = args.load(cluster).start(cluster)?;
+        let mut seen = args.suspend_follower(cluster)?;
+        say("waiting for the load to end and for the followers to catch up");
+        let report = running.finish()?;
+        let acks = fs::read_to_string(acks_file(cluster)).map_err(Failure::failed)?;
+        let times = seen.times_ms;
+        seen.rates = [0, 1].map(|index| rate_between(&acks, times[index], times[index + 1]));
+        seen.settled = report.settled;
+        seen.proven = prove(cluster, &report)?;
+        let failures = StallArgs::failures(&seen);
+        let success = "a stopped follower costs its credit and nothing else";
+        Ok(Outcome {
+            text: args.text(&seen, &report),
+            checks: checks_of(&failures, success),
+            figures: json!({ "seen": seen, "report": report, "failures": failures }),
+        })
+    })
 }
 
 impl StallArgs {
     fn measured_s(&self) -> u64 {
         BEFORE_S + self.seconds + AFTER_S
     }
-}
 
-impl Disturbance for StallArgs {
-    type Seen = Seen;
-    const SUCCESS: &str = "a stopped follower costs its credit and nothing else";
-
+    /// The cluster, and the most bytes that its nodes write.
     fn setup(&self) -> (Setup, u64) {
         let lasts_s = (WARMUP_S + self.measured_s()) as f64;
         let mut written = space::written(3, 1024, Some(self.rate as f64), lasts_s);
@@ -120,7 +142,7 @@ impl Disturbance for StallArgs {
         load.flag(format!("--acks={}", acks_file(cluster).display()))
     }
 
-    fn act(&self, cluster: &Cluster, _: &mut Running) -> Result<Seen, Failure> {
+    fn suspend_follower(&self, cluster: &Cluster) -> Result<Seen, Failure> {
         let began_ms = wall_ms() + WARMUP_S * 1000;
         rest(Duration::from_secs(WARMUP_S + BEFORE_S))?;
         let (leader, follower) = (cluster.pid(LEADER)?, cluster.pid(STOPPED)?);
@@ -146,16 +168,12 @@ impl Disturbance for StallArgs {
             seconds,
             rates: [0.0; 2],
             times_ms: [began_ms, stopped_ms, wall_ms()],
+            settled: false,
+            proven: false,
         })
     }
 
-    fn probe(cluster: &Cluster, _: &Report, seen: &mut Seen) -> Result<(), Failure> {
-        let acks = fs::read_to_string(acks_file(cluster)).map_err(Failure::failed)?;
-        let times = seen.times_ms;
-        seen.rates = [0, 1].map(|index| rate_between(&acks, times[index], times[index + 1]));
-        Ok(())
-    }
-
+    /// One sentence for each failed check.
     fn failures(seen: &Seen) -> Vec<String> {
         let mut failures = Vec::new();
         let most = seen.rss_at_stop + INITIAL_CREDIT_BYTES + MORE_BYTES;
@@ -190,6 +208,13 @@ impl Disturbance for StallArgs {
                 grouped(during as u64),
                 grouped(before as u64)
             ));
+        }
+        if !seen.settled {
+            failures.push("a follower still lacked records a minute after the load".to_owned());
+        }
+        if !seen.proven {
+            let text = "the files of the nodes do not hold what was acked, see above";
+            failures.push(text.to_owned());
         }
         failures
     }

@@ -21,6 +21,8 @@ fn good() -> Seen {
         seconds: (1..=20).map(second).collect(),
         rates: [50_000.0, 41_000.0],
         times_ms: [0; 3],
+        settled: true,
+        proven: true,
     }
 }
 
@@ -42,6 +44,8 @@ fn each_failure_is_named() {
         seen.seconds[8].rss = seen.rss_at_stop + INITIAL_CREDIT_BYTES + MORE_BYTES + 1;
     };
     fails(over, "after 9 s the leader's memory");
+    fails(|seen| seen.settled = false, "lacked records");
+    fails(|seen| seen.proven = false, "do not hold");
     let late = |seen: &mut Seen| {
         seen.seconds[..10]
             .iter_mut()

@@ -61,7 +61,7 @@ pub fn raise_open_files() -> u64 {
 
 /// The scheduler's account of a process, in nanoseconds: the sum of its threads' `schedstat`,
 /// including threads that have ended. The ticks of `stat` are too coarse for an idle node.
-pub(crate) fn cpu_time(pid: u32) -> io::Result<Duration> {
+fn cpu_time(pid: u32) -> io::Result<Duration> {
     let mut clock = 0;
     let mut time = libc::timespec {
         tv_sec: 0,
