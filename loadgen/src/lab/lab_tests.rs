@@ -46,7 +46,6 @@ fn the_output_of_a_child_is_kept() {
 fn a_place_without_programs_is_refused_by_name() {
     let folder = tempfile::tempdir().expect("a folder");
     let paths = Paths {
-        cluster: None,
         bin: folder.path().join("nowhere"),
         work: folder.path().to_owned(),
     };

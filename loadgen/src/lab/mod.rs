@@ -40,9 +40,6 @@ use cluster::Cluster;
 /// Where an experiment finds its programs and puts its files.
 #[derive(Args, Clone, Debug)]
 pub struct Paths {
-    /// A released flag, which has no effect: no script starts the nodes.
-    #[arg(long, hide = true)]
-    cluster: Option<PathBuf>,
     /// The folder with the programs millrace and loadgen
     #[arg(long, default_value = "target/release")]
     pub bin: PathBuf,
@@ -62,7 +59,6 @@ impl Paths {
             whole("--bin", &self.bin.join(program))?;
         }
         Ok(Paths {
-            cluster: None,
             bin: whole("--bin", &self.bin)?,
             work: whole("--work", &self.work)?,
         })

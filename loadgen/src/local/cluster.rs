@@ -55,7 +55,7 @@ pub struct Cluster {
     clusters: u16,
     removed: Vec<u16>,
     /// Whether `add` or `remove` has changed the nodes.
-    is_resized: bool,
+    has_added_or_removed: bool,
     made: Made,
     fault: Option<String>,
     /// Whether commands get the credentials that this process's environment names.
@@ -77,7 +77,7 @@ impl Cluster {
             Failure::BadInput(format!("{}: {error}; {fix}", program.display()))
         })?;
         let is_new = !dir.exists();
-        let why_hand_written = setup.why_hand_written(&program);
+        let why_hand_written = setup.why_hand_written();
         let made = if !is_new {
             let former = Cluster::open(dir)?;
             former.check_same(setup, base_port, why_hand_written)?;
@@ -102,7 +102,7 @@ impl Cluster {
             nodes: setup.nodes,
             clusters: setup.clusters(),
             removed: Vec::new(),
-            is_resized: false,
+            has_added_or_removed: false,
             made,
             fault: setup.fault.clone(),
             has_credentials: true,
@@ -133,7 +133,8 @@ impl Cluster {
                 nodes: numbers("nodes").next_back()?,
                 clusters: numbers("clusters").next_back().unwrap_or(1),
                 removed: numbers("removed").collect(),
-                is_resized: dir.join("cluster.toml").exists() || values("resized").count() > 0,
+                has_added_or_removed: dir.join("cluster.toml").exists()
+                    || values("resized").count() > 0,
                 made: match values("made").next_back() {
                     Some("founder") => Made::Founder,
                     Some("init") => Made::ByInit,
@@ -170,7 +171,7 @@ impl Cluster {
         } else if self.made == Made::ByInit && self.base_port != base_port {
             let port = self.base_port;
             format!("its nodes have stored their addresses; pass --base-port {port}, or {fix}")
-        } else if self.is_resized {
+        } else if self.has_added_or_removed {
             "was resized; use start for each node, or remove the directory".to_owned()
         } else if self.nodes != setup.nodes {
             format!("made for {} nodes, not {}; {fix}", self.nodes, setup.nodes)

@@ -33,12 +33,6 @@ pub const NODE_KEYS: [&str; 8] = [
     "node.data_dir",
 ];
 
-/// Whether this `millrace` is new enough for `init` with a pool of streams.
-pub fn is_in(program: &Path) -> bool {
-    let knows = |name| run(Command::new(program).args([name, "--help"])).is_ok();
-    knows("init") && knows("stream")
-}
-
 /// Where one node lives.
 #[derive(Clone, Debug)]
 pub struct Home {

@@ -74,8 +74,6 @@ pub struct Setup {
     pub is_compact: bool,
     /// Whether the nodes get a CA whose key is at hand, and require TLS unless `settings` differ.
     pub is_tls: bool,
-    /// Whether the files are hand-written even if `init` could make them.
-    pub is_hand_written: bool,
     /// Whether `init` chooses the shards, the pool, the cores and the admin ports.
     pub is_untouched: bool,
     /// Whether the nodes get the Kafka port.
@@ -98,7 +96,6 @@ impl Default for Setup {
             is_finalized: false,
             is_compact: false,
             is_tls: false,
-            is_hand_written: false,
             is_untouched: false,
             has_kafka: false,
             fault: None,
@@ -134,7 +131,7 @@ impl Setup {
 
     /// Why `init` cannot make these nodes; none if it can. A star's secondary is always
     /// hand-written here, as the example of `docs/operating/by-hand.md`.
-    pub fn why_hand_written(&self, program: &Path) -> Option<String> {
+    pub fn why_hand_written(&self) -> Option<String> {
         let is_refused = |setting: &&String| NOT_WITH_INIT.iter().any(|it| setting.starts_with(it));
         if let Some(setting) = self.settings.iter().find(is_refused) {
             return Some(format!("`millrace init` decides this itself: {setting}"));
@@ -145,10 +142,6 @@ impl Setup {
             "`millrace init` gives clients and nodes one address, so clients would use the proxy"
         } else if self.is_tls {
             "`millrace init` cannot renew a certificate, or sign one for a client"
-        } else if self.is_hand_written {
-            "the nodes are compared with hand-written ones"
-        } else if !init::is_in(program) {
-            "the program is too old for `millrace init` with a pool"
         } else {
             return None;
         };

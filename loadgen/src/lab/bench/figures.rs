@@ -193,8 +193,6 @@ pub struct Run {
     pub disk_share: f64,
     /// Seconds asked for.
     pub seconds: f64,
-    /// Whether the nodes took the compact encoding.
-    pub is_compact: bool,
     /// Acked bytes a second of the reference program, if it ran after this load.
     pub reference_bytes_per_s: Option<f64>,
     /// The machine's least latency, if the case measures it.
@@ -204,6 +202,15 @@ pub struct Run {
 }
 
 impl Run {
+    /// A load that was to be measured for `seconds`.
+    pub fn new(report: Report, seconds: f64) -> Run {
+        Run {
+            report,
+            seconds,
+            ..Run::default()
+        }
+    }
+
     /// Enters the disk's limit before and after the load.
     pub fn set_disk(&mut self, bytes_per_s: [f64; 2]) {
         self.disk_bytes_per_s = bytes_per_s;

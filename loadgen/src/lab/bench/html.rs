@@ -9,7 +9,7 @@ use super::cases::NODES;
 use super::chart::{Axis, Line, chart, escape, values};
 use super::figures::Run;
 use super::results::{Outcome, Results, Series};
-use super::table::{self, NOT_COMPACT};
+use super::table;
 use crate::lab::median;
 use crate::measure::stats::Latency;
 use crate::measure::timeline::Slice;
@@ -99,9 +99,6 @@ fn section(outcome: &Outcome) -> String {
             let _ = write!(out, "<li><b>{}</b>{}</li>", escape(&cell), escape(name));
         }
         out.push_str("</ul>");
-        if outcome.lacks_compact(series) {
-            let _ = write!(out, "<p>{side} {NOT_COMPACT}.</p>");
-        }
         if let Some(verified) = table::verified(series) {
             let verified = escape(&verified);
             let _ = write!(

@@ -14,9 +14,10 @@ use super::figures::{Figure, Run};
 use super::kafka::Kafka;
 use super::limits::{self, Machine};
 use super::results::{Round, Series};
-use super::steps::{Nodes, Steps};
+use super::steps::{Steps, config_keys, start_cluster};
 use super::{BenchArgs, table};
 use crate::Failure;
+use crate::lab::cluster::Cluster;
 use crate::lab::load::{Load, Running};
 use crate::lab::{Paths, go_on, rest, say, verify_files};
 use crate::measure::timeline::Slice;
@@ -39,8 +40,6 @@ pub struct Build {
     pub paths: Paths,
     /// The deliberate fault of its nodes.
     pub fault: Option<String>,
-    /// Whether one of the compared builds lacks `init`. All then run the same kind of cluster.
-    pub is_hand_written: bool,
 }
 
 /// A variant on a build.
@@ -177,9 +176,9 @@ impl<'a> Runner<'a> {
         }
         if let Some(load) = side.variant.port_load() {
             let kafka = self.kafka.as_mut().expect("it starts before its cases");
-            let nodes = Nodes::up(side, &self.args.set.join(" "))?;
+            let cluster = start_cluster(side, &self.args.set.join(" "))?;
             let warmup_s = self.args.warmup.max(side.case.least_warmup_s);
-            round.figures = kafka.measure_port(&nodes.cluster, &load, warmup_s, seconds)?;
+            round.figures = kafka.measure_port(&cluster, &load, warmup_s, seconds)?;
             return Ok(());
         }
         let before = self.disk_before()?;
@@ -232,8 +231,8 @@ impl<'a> Runner<'a> {
     fn turns(&mut self, sides: &[Side], all: &mut [Series], verifies: bool) -> Result<(), Failure> {
         let before = self.disk_before()?;
         let settings = format!("{TURN_SETTINGS} {}", self.args.set.join(" "));
-        let up = |side: &Side| Nodes::up(*side, &settings);
-        let clusters: Vec<Nodes> = sides.iter().map(up).collect::<Result<_, _>>()?;
+        let up = |side: &Side| start_cluster(*side, &settings);
+        let clusters: Vec<Cluster> = sides.iter().map(up).collect::<Result<_, _>>()?;
         let mut runs = vec![Vec::new(); sides.len()];
         // The first round is the warm-up.
         for round in 0..=pairs(self.args.seconds) {
@@ -248,7 +247,7 @@ impl<'a> Runner<'a> {
                 loads.push((index, running?));
             }
             for (index, running) in loads {
-                let mut run = clusters[index].run_of(running.finish()?, seconds);
+                let mut run = Run::new(running.finish()?, seconds);
                 // Slices of the wall clock include the other side's turns.
                 let slice = |window: Window| Slice {
                     seconds: window.seconds,
@@ -261,10 +260,10 @@ impl<'a> Runner<'a> {
             }
         }
         let mut keys = Vec::new();
-        for (nodes, runs) in clusters.into_iter().zip(&mut runs) {
-            keys.push(nodes.keys()?);
+        for (cluster, runs) in clusters.into_iter().zip(&mut runs) {
+            keys.push(config_keys(&cluster)?);
             if verifies && let Some(last) = runs.last_mut() {
-                last.report.verify = Some(verify_files(&nodes.cluster)?);
+                last.report.verify = Some(verify_files(&cluster)?);
             }
         }
         let disk = [before, self.disk_after()?];
@@ -286,7 +285,7 @@ impl<'a> Runner<'a> {
     fn start_turn(
         &self,
         side: Side,
-        nodes: &Nodes,
+        cluster: &Cluster,
         sides: usize,
         seconds: f64,
     ) -> Result<Running, Failure> {
@@ -297,13 +296,13 @@ impl<'a> Runner<'a> {
             load = load.flag(format!("--cpu={cpu}"));
         }
         if side.variant.is_tls {
-            load = load.flag(format!("--ca-file={}", nodes.cluster.ca_file().display()));
+            load = load.flag(format!("--ca-file={}", cluster.ca_file().display()));
         }
         if !is_open_loop {
             load.seconds *= sides as f64;
             load = load.flag(format!("--turns={}", self.paths.work.display()));
         }
-        let mut running = load.start_from(&self.paths.bin, &nodes.cluster)?;
+        let mut running = load.start_from(&self.paths.bin, cluster)?;
         while is_open_loop && !running.has_ended()? {
             rest(Duration::from_secs_f64(TURN_WARMUP_S))?;
         }

@@ -29,7 +29,6 @@ use millrace_wire::types::whole;
 use super::{Paths, go_on, say};
 use crate::Failure;
 use crate::disk::space;
-use crate::local::init;
 use crate::output::{print, write_json};
 use crate::signals::catch_signals;
 use cases::{Case, NODES, Variant};
@@ -247,17 +246,7 @@ fn builds(args: &BenchArgs) -> Result<Vec<Build>, Failure> {
             name: name.to_owned(),
             paths: paths.checked()?,
             fault: None,
-            is_hand_written: false,
         });
-    }
-    let is_old = |build: &&Build| !init::is_in(&build.paths.bin.join("millrace"));
-    if let Some(old) = builds.iter().find(is_old) {
-        say(&format!(
-            "{} is too old for `millrace init` with a pool, so all sides run hand-written \
-             clusters, without TLS between the nodes",
-            old.name
-        ));
-        builds.iter_mut().for_each(|it| it.is_hand_written = true);
     }
     for (name, fault) in &args.fault {
         let Some(build) = builds.iter_mut().find(|build| build.name == *name) else {

@@ -251,11 +251,6 @@ impl Outcome {
         self.variants.iter().filter(|it| it.runs().next().is_some())
     }
 
-    /// Whether the case asks for the compact encoding, and the side's build has none.
-    pub fn lacks_compact(&self, series: &Series) -> bool {
-        self.group == Group::Speed && series.runs().any(|run| !run.is_compact)
-    }
-
     fn side_json(&self, series: &Series) -> Value {
         json!({
             "case": self.case,
@@ -272,7 +267,6 @@ impl Outcome {
             "cpu_s_per_million": series.median(Figure::CpuUsPerRecord),
             "idle_share": series.median(Figure::MachineIdlePercent) / 100.0,
             "medians": series.medians,
-            "lacks_compact": self.lacks_compact(series),
             "failures": series.verify_failures,
             "keys": series.keys,
             "runs": Vec::from_iter(series.runs()),

@@ -187,11 +187,11 @@ fn the_json_has_the_keys_that_scripts_read() {
         (
             "/cases/0",
             "case side goal standing records_per_s mb_per_s spread disk_share loopback_share \
-             crc_share written_per_byte cpu_s_per_million idle_share lacks_compact failures keys",
+             crc_share written_per_byte cpu_s_per_million idle_share failures keys",
         ),
         (
             "/cases/0/runs/0",
-            "report disk_bytes_per_s disk_share seconds is_compact reference_bytes_per_s floor \
+            "report disk_bytes_per_s disk_share seconds reference_bytes_per_s floor \
              idle_percent",
         ),
         (

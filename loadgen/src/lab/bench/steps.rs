@@ -15,13 +15,12 @@ use millrace_wire::streams;
 use rustix::thread::{CpuSet, sched_getaffinity};
 use serde_json::Value;
 
-use super::cases::{Group, NODES, Step};
+use super::cases::{NODES, Step};
 use super::figures::Figure::*;
 use super::figures::{Figures, Run};
 use super::limits::{flush, run_for_json};
 use super::measure::Side;
 use super::results::{Round, Series};
-use super::table::NOT_COMPACT;
 use super::watcher::Watcher;
 use super::workers::{self, Workers};
 use crate::Failure;
@@ -29,7 +28,7 @@ use crate::lab::cluster::Cluster;
 use crate::lab::load::Load;
 use crate::lab::{Paths, go_on, rest, say, verify_files};
 use crate::load::report::Report;
-use crate::local::{Setup, init};
+use crate::local::Setup;
 use crate::net::nodes::{self, Process};
 use crate::net::proxy::{Proxy, Route, Trouble};
 use crate::net::{credentials, exchange, port};
@@ -47,81 +46,35 @@ const PROBE_RECORDS: u64 = 500;
 /// Bytes that each writer of fio overwrites: as many as a node with retention keeps of one log.
 const FIO_BYTES: u64 = 256 << 20;
 
-/// The running cluster of a side.
-pub struct Nodes {
-    pub cluster: Cluster,
-    is_compact: bool,
+/// Starts the cluster of a side, with `settings` besides those of the case and the variant.
+pub fn start_cluster(side: Side, settings: &str) -> Result<Cluster, Failure> {
+    let (case, variant, build) = (side.case, side.variant, side.build);
+    let settings = [case.settings, variant.settings, settings].map(str::split_whitespace);
+    let mut settings: Vec<String> = settings.into_iter().flatten().map(str::to_owned).collect();
+    if variant.cores > 1 {
+        settings.push(shared_cpus(variant.cores)?);
+    }
+    let setup = Setup {
+        nodes: NODES as u16,
+        shards: Some(variant.shards),
+        cores: variant.cores,
+        settings,
+        proxy_delay: case.delay_ms.map(Duration::from_millis),
+        is_compact: true,
+        is_untouched: variant.is_untouched,
+        has_kafka: variant.port_load().is_some(),
+        fault: build.fault.clone(),
+        ..Setup::default()
+    };
+    Cluster::up(&build.paths, &setup)
 }
 
-impl Nodes {
-    /// Starts the cluster, with `settings` besides those of the case and the variant.
-    pub fn up(side: Side, settings: &str) -> Result<Nodes, Failure> {
-        let (case, variant, build) = (side.case, side.variant, side.build);
-        // A cluster of `init` is always compact. Older builds were measured so only for speed.
-        let wants_compact = case.group == Group::Speed || !build.is_hand_written;
-        let is_compact = wants_compact && has_compact(&build.paths);
-        if wants_compact && !is_compact {
-            say(&format!("{} {NOT_COMPACT}", build.name));
-        }
-        if variant.is_untouched && !init::is_in(&build.paths.bin.join("millrace")) {
-            return Err(Failure::Failed(format!(
-                "{} is too old for `millrace init` with a pool; name a newer build last",
-                build.name
-            )));
-        }
-        // Nodes that accept TLS use it with each other, and the harness can stay plain.
-        let is_tls = variant.is_tls && build.is_hand_written;
-        let tls = if is_tls { "tls.mode=accept" } else { "" };
-        let settings = [case.settings, variant.settings, settings, tls].map(str::split_whitespace);
-        let mut settings: Vec<String> = settings.into_iter().flatten().map(str::to_owned).collect();
-        if variant.cores > 1 {
-            settings.push(shared_cpus(variant.cores)?);
-        }
-        let setup = Setup {
-            nodes: NODES as u16,
-            shards: Some(variant.shards),
-            cores: variant.cores,
-            settings,
-            proxy_delay: case.delay_ms.map(Duration::from_millis),
-            is_compact,
-            is_tls,
-            is_hand_written: build.is_hand_written && !variant.is_untouched,
-            is_untouched: variant.is_untouched,
-            has_kafka: variant.port_load().is_some(),
-            fault: build.fault.clone(),
-            ..Setup::default()
-        };
-        let cluster = Cluster::up(&build.paths, &setup)?;
-        Ok(Nodes {
-            cluster,
-            is_compact,
-        })
-    }
-
-    /// A load on these nodes that was to be measured for `seconds`.
-    pub fn run_of(&self, report: Report, seconds: f64) -> Run {
-        Run {
-            report,
-            seconds,
-            is_compact: self.is_compact,
-            ..Run::default()
-        }
-    }
-
-    /// Every configuration key of the first node.
-    pub fn keys(&self) -> Result<String, Failure> {
-        let mut command = Command::new(self.cluster.paths().bin.join("millrace"));
-        command.args(["config", "--config", "node-1.toml"]);
-        let output = command.current_dir(self.cluster.dir()).output();
-        Ok(String::from_utf8_lossy(&output.map_err(Failure::failed)?.stdout).into_owned())
-    }
-}
-
-/// Whether a build is new enough for the compact record encoding.
-fn has_compact(paths: &Paths) -> bool {
-    let mut command = Command::new(paths.bin.join("millrace"));
-    let help = command.args(["finalize", "--help"]).output();
-    help.is_ok_and(|help| String::from_utf8_lossy(&help.stdout).contains("--compact-records"))
+/// Every configuration key of the first node.
+pub fn config_keys(cluster: &Cluster) -> Result<String, Failure> {
+    let mut command = Command::new(cluster.paths().bin.join("millrace"));
+    command.args(["config", "--config", "node-1.toml"]);
+    let output = command.current_dir(cluster.dir()).output();
+    Ok(String::from_utf8_lossy(&output.map_err(Failure::failed)?.stdout).into_owned())
 }
 
 /// One long run of a side.
@@ -148,11 +101,11 @@ impl Steps<'_> {
         }
         flush(&self.own.work);
         let began = Instant::now();
-        let nodes = Nodes::up(self.side, self.settings)?;
+        let cluster = start_cluster(self.side, self.settings)?;
         round.figures.insert(LedS, began.elapsed().as_secs_f64());
-        round.keys = nodes.keys()?;
+        round.keys = config_keys(&cluster)?;
         for step in &variant.steps {
-            self.step(*step, &nodes, round)?;
+            self.step(*step, &cluster, round)?;
         }
         if variant.steps.contains(&Step::Stream { trims: true })
             && let Some(run) = &round.run
@@ -164,31 +117,31 @@ impl Steps<'_> {
         if self.verifies
             && let Some(run) = &mut round.run
         {
-            run.report.verify = Some(verify_files(&nodes.cluster)?);
+            run.report.verify = Some(verify_files(&cluster)?);
         }
         Ok(())
     }
 
-    fn step(&self, step: Step, nodes: &Nodes, round: &mut Round) -> Result<(), Failure> {
-        let (cluster, figures) = (&nodes.cluster, &mut round.figures);
+    fn step(&self, step: Step, cluster: &Cluster, round: &mut Round) -> Result<(), Failure> {
+        let figures = &mut round.figures;
         let warmup_s = self.warmup_s.max(self.side.case.least_warmup_s);
         let full = |flags| Load::new(flags, warmup_s, self.seconds);
         match step {
-            Step::Load(flags) => round.run = Some(self.watch(nodes, full(flags), figures)?),
+            Step::Load(flags) => round.run = Some(self.watch(cluster, full(flags), figures)?),
             Step::Stream { trims } => {
                 let age = trims.then(|| Duration::from_secs_f64(self.seconds / 2.0));
                 workers::create_stream(cluster, Retention::new().age(age))?;
             }
             Step::Prepare(flags) => {
-                self.measure(nodes, Load::new(flags, 0.0, 1.0))?;
+                self.measure(cluster, Load::new(flags, 0.0, 1.0))?;
                 wait_until_quiet(&cluster.node_pids()?)?;
             }
             Step::BriefLoad(flags) => {
-                round.run = Some(self.measure(nodes, Load::new(flags, 0.0, 1.0))?);
+                round.run = Some(self.measure(cluster, Load::new(flags, 0.0, 1.0))?);
             }
             Step::HighestRate(flags) => {
                 let load = Load::new(flags, warmup_s, self.seconds.min(HIGHEST_S));
-                let highest = self.measure(nodes, load)?.rates()[0];
+                let highest = self.measure(cluster, load)?.rates()[0];
                 figures.insert(HighestRecordsPerS, highest);
             }
             Step::PartLoad(flags, share) => {
@@ -197,10 +150,10 @@ impl Steps<'_> {
                 let highest = own.or(first(HighestRecordsPerS)).or(first(RecordsPerS));
                 let highest = highest.ok_or_else(|| Failure::failed("no load gave a rate"))?;
                 let rate = format!("--rate={}", (highest * share).ceil().max(1.0));
-                round.run = Some(self.watch(nodes, full(flags).flag(rate), figures)?);
+                round.run = Some(self.watch(cluster, full(flags).flag(rate), figures)?);
             }
             Step::Worked { flags, is_group } => {
-                round.run = Some(self.work(nodes, full(flags), is_group, figures)?)
+                round.run = Some(self.work(cluster, full(flags), is_group, figures)?)
             }
             Step::Fill(bytes) => self.fill(cluster, bytes * u64::from(self.side.variant.shards))?,
             Step::Read(round_trip_us) => {
@@ -240,43 +193,42 @@ impl Steps<'_> {
         load.start_from(&self.own.bin, cluster)?.finish()
     }
 
-    fn measure(&self, nodes: &Nodes, load: Load) -> Result<Run, Failure> {
+    fn measure(&self, cluster: &Cluster, load: Load) -> Result<Run, Failure> {
         let seconds = load.seconds;
-        let report = self.load(&nodes.cluster, load)?;
+        let report = self.load(cluster, load)?;
         match report.early_end() {
             Some(end) => Err(Failure::Failed(format!("the load ended {end}"))),
-            None => Ok(nodes.run_of(report, seconds)),
+            None => Ok(Run::new(report, seconds)),
         }
     }
 
     /// Measures a load, beside a watcher if the variant has one.
-    fn watch(&self, nodes: &Nodes, load: Load, figures: &mut Figures) -> Result<Run, Failure> {
+    fn watch(&self, cluster: &Cluster, load: Load, figures: &mut Figures) -> Result<Run, Failure> {
         let Some(watch) = self.side.variant.watch else {
-            return self.measure(nodes, load);
+            return self.measure(cluster, load);
         };
         let stream = match self.side.variant.has_stream() {
             true => workers::STREAM,
             false => streams::DEFAULT,
         };
-        let watcher = Watcher::start(&nodes.cluster, stream, watch)?;
-        let run = self.measure(nodes, load)?;
+        let watcher = Watcher::start(cluster, stream, watch)?;
+        let run = self.measure(cluster, load)?;
         figures.extend(watcher.finish(&run)?);
         Ok(run)
     }
 
     fn work(
         &self,
-        nodes: &Nodes,
+        cluster: &Cluster,
         load: Load,
         is_group: bool,
         figures: &mut Figures,
     ) -> Result<Run, Failure> {
-        let cluster = &nodes.cluster;
         workers::create_stream(cluster, Retention::new())?;
         let workers = Workers::start(cluster, is_group, load.warmup_s, load.seconds)?;
         // The writes that create the stream and the group are no part of the load.
         wait_until_quiet(&cluster.node_pids()?)?;
-        let run = self.measure(nodes, load.flag(format!("--stream={}", workers::STREAM)))?;
+        let run = self.measure(cluster, load.flag(format!("--stream={}", workers::STREAM)))?;
         figures.extend(workers.finish(run.report.acked)?);
         let value_bytes = run.report.acked * run.report.record_bytes;
         figures.insert(

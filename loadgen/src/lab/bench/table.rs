@@ -11,9 +11,6 @@ use super::figures::Run;
 use super::results::{Comparison, Outcome, Results, Series};
 use crate::output::{figure, grouped};
 
-/// Follows the name of a side.
-pub(super) const NOT_COMPACT: &str = "has no compact record encoding and runs without it";
-
 fn number(value: f64) -> String {
     if value >= 1000.0 {
         grouped(value.round() as u64)
@@ -163,9 +160,6 @@ pub(super) fn case(outcome: &Outcome) -> String {
         }
         if let Some(verified) = verified(series) {
             let _ = writeln!(out, "{name}: verify {verified}");
-        }
-        if outcome.lacks_compact(series) {
-            let _ = writeln!(out, "{name} {NOT_COMPACT}");
         }
     }
     out
