@@ -1,1 +1,0 @@
-../examples/http/worker.mjs
