@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::path::Path;
 
-use serde_json::Value;
+use serde::Serialize;
 
 use crate::Failure;
 
@@ -19,8 +19,8 @@ pub fn note(text: impl std::fmt::Display) {
     let _ = writeln!(io::stderr(), "{text}");
 }
 
-/// Writes the figures of an experiment, if `--json` named a file.
-pub fn write_json(path: Option<&Path>, all: &Value) -> Result<(), Failure> {
+/// Writes the figures of a command, if `--json` named a file.
+pub fn write_json(path: Option<&Path>, all: &impl Serialize) -> Result<(), Failure> {
     let Some(path) = path else { return Ok(()) };
     let text = serde_json::to_string_pretty(all).map_err(Failure::failed)? + "\n";
     let failed = |error| Failure::Failed(format!("{}: {error}", path.display()));

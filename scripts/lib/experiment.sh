@@ -46,7 +46,7 @@ build_commit() {
         git -C "$root" archive "$hash" | tar -x -C "$tree"
         # Reuse this tree's built dependencies, but nothing of its own packages.
         cp -a "$bin/build" "$from"
-        rm -rf "$from"/build/{millrace*,loadgen}
+        rm -rf "$from"/build/{millrace*,loadgen,lab}
         (cd "$tree" && CARGO_TARGET_DIR="$tree/target" cargo build --release --locked \
             --workspace --bins ${features:+--features "millrace/$features"})
     fi
@@ -105,7 +105,7 @@ supervise() {
     return "$status"
 }
 
-# The flags that tell loadgen where everything is.
+# The flags that tell the lab where everything is.
 place() {
     printf '%s\n' --bin "$bin" --work "$work"
 }

@@ -3,9 +3,9 @@
 use crate::support::loadgen::loadgen;
 use crate::support::machine::Machine;
 use crate::support::{die_with_us, fails, finish, refuses, succeeds, text, wait_until};
+use lab::local::process::Process;
 use loadgen::load::limit::Cause;
 use loadgen::load::report::Report;
-use loadgen::local::process::Process;
 use std::collections::BTreeSet;
 use std::ffi::OsString;
 use std::fs;
@@ -212,18 +212,12 @@ fn append_and_status_are_enough_for_a_stream_with_a_ledger() {
 }
 
 #[test]
-fn the_help_and_the_manual_begin_with_the_commands_for_users() {
+fn the_help_and_the_manual_have_only_the_commands_for_users() {
     let folder = Machine::new();
     let help = succeeds(load(&folder, "--help"));
-    let (users, lab) = help.split_once("Commands of the lab").expect("a heading");
-    assert!(
-        users.contains("\n  run ") && !users.contains("chaos"),
-        "{help}"
-    );
-    assert!(
-        lab.contains("\n  chaos ") && !lab.contains("\n  run "),
-        "{help}"
-    );
+    let rows = help.lines().skip_while(|it| *it != "Commands:").skip(1);
+    let names = rows.map_while(|it| it.split_whitespace().next());
+    assert_eq!(Vec::from_iter(names), ["run", "read", "verify", "help"]);
     succeeds(load(&folder, "man ."));
     let page = fs::read_to_string(folder.file("loadgen-run.1")).unwrap();
     assert!(page.contains("scratch stream"), "{page}");

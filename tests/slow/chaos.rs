@@ -4,7 +4,8 @@
 //! of the history. Needs root, network namespaces and loop devices. Longer runs are for
 //! people: see `scripts/chaos --help`.
 
-use crate::support::{loadgen::loadgen, text};
+use crate::support::loadgen::{lab, loadgen};
+use crate::support::text;
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -30,9 +31,9 @@ pub fn chaos(flags: &[&str]) -> String {
         let link = programs.path().join(name);
         std::os::unix::fs::symlink(path, link).expect("a link");
     };
-    let built = loadgen();
     program("millrace", Path::new(env!("CARGO_BIN_EXE_millrace")));
-    program("loadgen", Path::new(built.get_program()));
+    program("loadgen", Path::new(loadgen().get_program()));
+    program("lab", Path::new(lab().get_program()));
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     let mut command = Command::new("timeout");
     command

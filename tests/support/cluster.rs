@@ -10,9 +10,9 @@
 use super::founding::{self, SMALL_POOL};
 use super::node::found_if_empty;
 use super::{Node, copies, die_with_us, http, millrace, ports, tail, wait_until};
-use loadgen::local::config::{Config, node_list};
-use loadgen::local::init::Home;
-use loadgen::local::process::log_to;
+use lab::local::config::{Config, node_list};
+use lab::local::init::Home;
+use lab::local::process::log_to;
 use millrace::Credentials;
 use millrace::client::driver::blocking::Client;
 use serde_json::{Value, json};

@@ -3,8 +3,8 @@
 //! `cluster.rs` and `node.rs` use it. A test changes settings as an operator does, in the file.
 
 use super::millrace;
-use loadgen::local::config::Config;
-use loadgen::local::init::Home;
+use lab::local::config::Config;
+use lab::local::init::Home;
 use millrace::Credentials;
 use std::fs;
 use std::process::Command;

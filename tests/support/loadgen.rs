@@ -1,19 +1,32 @@
-//! Finds the load generator for end-to-end tests. It is a binary of another package.
+//! Finds the load generator and the lab for end-to-end tests. Both are binaries of other packages.
 
 use std::path::Path;
 use std::process::Command;
 use std::sync::Once;
 
-/// The load generator: the one beside the node's binary, brought up to date first, or
-/// `LOADGEN_BIN`.
+/// The load generator: `LOADGEN_BIN`, or the one beside the node's binary.
 pub fn loadgen() -> Command {
     static BUILT: Once = Once::new();
-    if let Some(path) = std::env::var_os("LOADGEN_BIN") {
+    program("loadgen", "LOADGEN_BIN", &BUILT)
+}
+
+/// The lab's program: `LAB_BIN`, or the one beside the node's binary.
+pub fn lab() -> Command {
+    static BUILT: Once = Once::new();
+    program("lab", "LAB_BIN", &BUILT)
+}
+
+fn program(name: &str, variable: &str, built: &Once) -> Command {
+    if let Some(path) = std::env::var_os(variable) {
         return Command::new(path);
     }
-    let path = Path::new(env!("CARGO_BIN_EXE_millrace")).with_file_name("loadgen");
-    // A stale binary may speak another protocol, or pass where the current one would fail.
-    BUILT.call_once(|| build(&path));
+    let path = Path::new(env!("CARGO_BIN_EXE_millrace")).with_file_name(name);
+    // A stale binary may speak another protocol, or pass where the current one would fail. Cargo
+    // builds a package's binary with its test program, which has the same name.
+    built.call_once(|| {
+        let status = build_test(name).status().expect("cargo runs");
+        assert!(status.success() && path.exists(), "{name}: not built");
+    });
     Command::new(path)
 }
 
@@ -42,13 +55,4 @@ pub fn build_test(name: &str) -> Command {
         command.env_remove(name);
     }
     command
-}
-
-fn build(path: &Path) {
-    let status = build_test("loadgen").status().expect("cargo runs");
-    assert!(
-        status.success() && path.exists(),
-        "{}: not built",
-        path.display()
-    );
 }

@@ -1,7 +1,7 @@
 //! A folder in which an operator types commands, with the node that `millrace init` makes there.
 
 use super::{Node, die_with_us, millrace, ports, succeeds, tail};
-use loadgen::local::process::log_to;
+use lab::local::process::log_to;
 use std::path::PathBuf;
 use std::process::Command;
 

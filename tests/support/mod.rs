@@ -29,13 +29,13 @@ pub mod streams;
 mod wait;
 pub mod wire;
 
-pub use ::loadgen::local::process::die_with_us;
 pub use cluster::Cluster;
 pub use command::{
     append, assert_appended, fails, feed, finish, lines, lock_at_most, millrace, prints, read,
     refuses, succeeds, tail, text,
 };
 pub use founding::SMALL_POOL;
+pub use lab::local::process::die_with_us;
 pub use network::Network;
 pub use node::{Node, Place, found_if_empty};
 pub use wait::{PATIENCE, wait_until, wait_until_stopped, wait_up_to};

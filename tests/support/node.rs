@@ -2,9 +2,9 @@
 
 use super::founding::{self, SMALL_POOL};
 use super::{PATIENCE, millrace, ports, succeeds, wait_until, wait_until_stopped};
-use loadgen::local::config::Config;
-use loadgen::local::init::Home;
-use loadgen::local::process::{NEW_CLUSTER, Process, guards_its_directory, serve};
+use lab::local::config::Config;
+use lab::local::init::Home;
+use lab::local::process::{NEW_CLUSTER, Process, guards_its_directory, serve};
 use rustix::thread::{Pid, sched_getaffinity, sched_setaffinity};
 use std::fs;
 use std::net::TcpStream;

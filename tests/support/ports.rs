@@ -6,7 +6,7 @@
 //! and it closes with the process. Only the newest reservations are kept, because a user may have
 //! as few as 1,024 open files.
 
-use loadgen::net::port::probe;
+use lab::net::port::probe;
 use std::collections::VecDeque;
 use std::net::UdpSocket;
 use std::sync::Mutex;

@@ -1,7 +1,7 @@
-//! Starts loadgen's TCP proxy for a test.
+//! Starts the lab's TCP proxy for a test.
 
 use super::ports;
-pub use loadgen::net::relay::{Connection, Direction, Relay};
+pub use lab::net::relay::{Connection, Direction, Relay};
 use std::sync::Arc;
 
 /// Bytes that a proxy carries at once, unless it imitates packets.

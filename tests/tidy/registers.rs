@@ -120,7 +120,7 @@ fn every_file_of_tests_is_a_module() {
         let declarations = [format!("mod {name};"), format!("{name}.rs\"]")];
         let neighbours = files.iter().filter(|it| it.starts_with(folder));
         let mut texts = neighbours.map(|it| read(it));
-        let is_root = ["main", "lib"].contains(&name) || folder == "loadgen/tests";
+        let is_root = ["main", "lib"].contains(&name) || folder == "loadgen/lab/tests";
         is_root || texts.any(|text| declarations.iter().any(|it| text.contains(it)))
     };
     let with_tests = files.iter().filter(|path| read(path).contains("#[test]"));

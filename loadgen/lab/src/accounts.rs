@@ -6,13 +6,12 @@
 
 use std::fmt::Write as _;
 
+use loadgen::Failure;
+use loadgen::net::nodes::{Books, NodeStatus};
+use loadgen::output::grouped;
 use millrace_node::status_json::LinkState;
 use millrace_wire::limits::{INITIAL_CREDIT, INITIAL_CREDIT_BYTES};
 use serde::Serialize;
-
-use crate::Failure;
-use crate::net::nodes::{Books, NodeStatus};
-use crate::output::grouped;
 
 /// One link at the end, as both of its ends see it.
 #[derive(Clone, Debug, Serialize)]

@@ -1,4 +1,4 @@
-//! `loadgen catchup`: measures how much a full catch-up slows live appends.
+//! `lab catchup`: measures how much a full catch-up slows live appends.
 //!
 //! One shard gets a steady load at a fraction of its maximum rate. Windows alternate: one with all
 //! nodes in sync, one in which an erased follower catches up. The verdict is the median ratio of
@@ -11,6 +11,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use loadgen::Failure;
+use loadgen::net::nodes::NodeStatus;
+use loadgen::output::grouped;
 use millrace_node::status_json::LinkState;
 use millrace_wire::types::whole;
 use serde::Serialize;
@@ -19,10 +22,7 @@ use super::cluster::Cluster;
 use super::experiment::{Common, Outcome};
 use super::load::Load;
 use super::{go_on, median, say};
-use crate::Failure;
 use crate::local::Setup;
-use crate::net::nodes::NodeStatus;
-use crate::output::grouped;
 
 /// The node that leads the only shard, and the one that is emptied.
 const LEADER: u16 = 1;

@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus};
 use std::time::{Duration, Instant};
 
+use loadgen::Failure;
+
 use super::go_on;
-use crate::Failure;
 use crate::local::process::{Process, last_lines};
 
 const POLL: Duration = Duration::from_millis(50);

@@ -9,11 +9,11 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
+use loadgen::Failure;
 use millrace_client::driver::Credentials;
 
 use super::star::disaster::Processes;
 use super::{Paths, go_on};
-use crate::Failure;
 use crate::local::{self, Setup};
 use crate::net::proxy::{Proxy, Route, Trouble};
 

@@ -8,15 +8,15 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use clap::Args;
+use loadgen::Failure;
+use loadgen::output::{print, write_json};
+use loadgen::signals::catch_signals;
 use serde_json::Value;
 
 use super::cluster::Cluster;
 use super::{Paths, go_on, keep_logs};
-use crate::Failure;
 use crate::disk::space;
 use crate::local::Setup;
-use crate::output::{print, write_json};
-use crate::signals::catch_signals;
 
 /// The flags of every experiment that writes its figures.
 #[derive(Args, Clone, Debug)]

@@ -2,7 +2,8 @@
 
 use std::process::Command;
 
-use crate::Failure;
+use loadgen::Failure;
+
 use crate::local::process::die_with_us;
 
 /// How far above a node's base port `init --kafka` puts that port.

@@ -1,9 +1,13 @@
-//! Experiments on clusters of real processes on this machine.
+//! The lab: experiments on clusters of real processes on this machine. It is never installed.
 //!
 //! `bench` and `sweep` measure performance. `stall`, `rolling`, `catchup` and `chaos` inject faults
 //! and check the outcome. `tokens` and `reach` measure the cost of one feature, and `star` has the
 //! experiments on two clusters. They share `cluster.rs`, `load.rs` and this file's helpers. `age`
-//! makes a cluster old. Read `experiment.rs` next.
+//! makes a cluster old.
+//!
+//! The scripts and the tests also use the parts below the experiments: `local` starts nodes, `net`
+//! puts proxies between them, and `disk` damages their files. The load and the verifier are those
+//! of `loadgen`. Read `cli.rs` next.
 
 pub mod accounts;
 pub mod age;
@@ -11,14 +15,19 @@ pub mod bench;
 pub mod catchup;
 pub mod chaos;
 pub mod child;
+pub mod cli;
 pub mod cluster;
+pub mod disk;
 pub mod experiment;
 mod kcat;
 pub mod load;
+pub mod local;
+pub mod net;
 pub mod reach;
 pub mod rolling;
 pub mod stall;
 pub mod star;
+pub mod summary;
 pub mod sweep;
 pub mod tokens;
 
@@ -28,13 +37,12 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use loadgen::Failure;
+use loadgen::load::report::Report;
+use loadgen::records::ledger::Ledger;
+use loadgen::signals::{go_on, rest};
+use loadgen::verify::{self, Verdict, reader::Progress};
 
-use crate::Failure;
-use crate::load::report::Report;
-use crate::records::ledger::Ledger;
-use crate::signals::{go_on, rest};
-use crate::summary;
-use crate::verify::{self, Verdict, reader::Progress};
 use cluster::Cluster;
 
 /// Where an experiment finds its programs and puts its files.
@@ -152,5 +160,5 @@ pub fn median(numbers: &[f64]) -> f64 {
 }
 
 #[cfg(test)]
-#[path = "lab_tests.rs"]
+#[path = "lib_tests.rs"]
 mod tests;

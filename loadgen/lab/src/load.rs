@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use loadgen::Failure;
+use loadgen::load::report::Report;
+
 use super::child::Child;
 use super::cluster::Cluster;
-use crate::Failure;
-use crate::load::report::Report;
-use crate::net::credentials;
+use crate::local::process::withhold_credentials;
 
 /// How long a load may take beyond its own time: connecting, settling, writing the ledger.
 const GRACE: Duration = Duration::from_secs(120);
@@ -61,7 +62,7 @@ impl Load {
         command.arg("--ledger").arg(cluster.ledger());
         command.arg("--json").arg(&json);
         command.arg("--disk").arg(cluster.dir());
-        credentials::withhold(&mut command);
+        withhold_credentials(&mut command);
         let limit = Duration::from_secs_f64(self.warmup_s + self.seconds) + GRACE;
         let child = Child::start(&mut command, cluster.dir(), "load", limit)?;
         Ok(Running { child, json })

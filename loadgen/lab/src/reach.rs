@@ -1,4 +1,4 @@
-//! `loadgen reach`: measures the gateway, a shared producer, and what cursors cost a load.
+//! `lab reach`: measures the gateway, a shared producer, and what cursors cost a load.
 //!
 //! In each, two sides take short turns on one cluster, so a slow moment of the machine hits both.
 //! Read `bench/paired.rs` for the statistics.
@@ -13,6 +13,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use loadgen::Failure;
+use loadgen::net::nodes::Process;
 use millrace_client::NewRecord;
 use millrace_client::driver::blocking::{Cursors, Producer};
 use millrace_client::driver::{CursorSetting, CursorsConfig, ProducerConfig};
@@ -24,10 +26,8 @@ use super::cluster::Cluster;
 use super::experiment::{Check, Common, Outcome};
 use super::load::Load;
 use super::{go_on, median, rest};
-use crate::Failure;
 use crate::local::Setup;
-use crate::net::credentials;
-use crate::net::nodes::Process;
+use crate::local::process::withhold_credentials;
 
 /// The least share of the Rust client's rate that the gateway must reach.
 const GATEWAY_LEAST: f64 = 0.5;
@@ -160,7 +160,7 @@ fn start(cluster: &Cluster, bin: &Path, address: &str, name: &str) -> Result<Chi
         "--node",
         &cluster.seeds().join(","),
     ]);
-    credentials::withhold(&mut command);
+    withhold_credentials(&mut command);
     Child::start(&mut command, cluster.dir(), name, Duration::ZERO)
 }
 

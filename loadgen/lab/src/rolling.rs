@@ -1,4 +1,4 @@
-//! `loadgen rolling`: every node of a cluster is stopped and started again under load, one after
+//! `lab rolling`: every node of a cluster is stopped and started again under load, one after
 //! the other, and clients must not notice.
 //!
 //! The load comes from the client library, as an application's would: a producer for each shard, at
@@ -15,6 +15,11 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use loadgen::Failure;
+use loadgen::net::nodes::{wait_until_equal, wait_until_led, wait_until_near};
+use loadgen::net::{credentials, exchange};
+use loadgen::records::ledger::Ledger;
+use loadgen::verify::{self, reader::Progress};
 use millrace_client::NewRecord;
 use millrace_client::driver::blocking::{Pending, Producer, Reader};
 use millrace_client::driver::{Credentials, ProducerConfig, ReaderConfig};
@@ -24,15 +29,9 @@ use serde::Serialize;
 use super::cluster::Cluster;
 use super::experiment::{Common, Outcome, checks_of};
 use super::{rest, say};
-use crate::Failure;
 use crate::disk::space;
 use crate::local::Setup;
 use crate::local::config::Config;
-use crate::net::credentials;
-use crate::net::exchange;
-use crate::net::nodes::{wait_until_equal, wait_until_led, wait_until_near};
-use crate::records::ledger::Ledger;
-use crate::verify::{self, reader::Progress};
 
 const SHARDS: u16 = 3;
 const RECORD_BYTES: usize = 100;

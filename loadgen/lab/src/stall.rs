@@ -1,4 +1,4 @@
-//! `loadgen stall`: suspends a follower under load and measures the cost to the other nodes.
+//! `lab stall`: suspends a follower under load and measures the cost to the other nodes.
 //!
 //! There is one shard, so the suspended node leads nothing. The leader's memory may grow only by
 //! the link's credit plus a margin. The link must report the stall within seconds, and the other
@@ -12,6 +12,11 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use loadgen::Failure;
+use loadgen::load::report::Report;
+use loadgen::measure::progress::wall_us;
+use loadgen::net::nodes::{NodeStatus, Process};
+use loadgen::output::grouped;
 use millrace_node::status_json::LinkState;
 use millrace_wire::limits::INITIAL_CREDIT_BYTES;
 use millrace_wire::types::whole;
@@ -22,13 +27,8 @@ use super::cluster::Cluster;
 use super::experiment::{Common, Outcome, checks_of};
 use super::load::Load;
 use super::{prove, rest, say};
-use crate::Failure;
 use crate::disk::space;
-use crate::load::report::Report;
 use crate::local::Setup;
-use crate::measure::progress::wall_us;
-use crate::net::nodes::{NodeStatus, Process};
-use crate::output::grouped;
 
 /// The node that leads the only shard, and the follower that is stopped.
 const LEADER: u16 = 1;

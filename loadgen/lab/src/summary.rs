@@ -8,22 +8,15 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
-use crate::load::report::Report;
-use crate::output::grouped;
-use crate::verify::Verdict;
+use loadgen::load::report::Report;
+use loadgen::output::grouped;
+use loadgen::verify::Verdict;
 
 const PASSED: &str = "ok          every acknowledged record is there once and in order\n";
 
 /// Reads a verdict's JSON.
 pub fn read_verdict(path: &Path) -> io::Result<Verdict> {
     serde_json::from_slice(&fs::read(path)?).map_err(io::Error::other)
-}
-
-/// Writes a verdict's JSON.
-pub fn write_verdict(path: &Path, verdict: &Verdict) -> io::Result<()> {
-    let mut text = serde_json::to_string_pretty(verdict).map_err(io::Error::other)?;
-    text.push('\n');
-    fs::write(path, text)
 }
 
 /// One sentence for each failed check.

@@ -1,8 +1,9 @@
 //! Tests that the verdict names each failed check.
 
+use loadgen::load::report::ShardReport;
+use loadgen::verify::{NodeVerdict, Totals};
+
 use super::*;
-use crate::load::report::ShardReport;
-use crate::verify::{NodeVerdict, Totals};
 
 fn good() -> (Report, Verdict) {
     let shards = (0..2).map(|shard| ShardReport {
@@ -96,7 +97,7 @@ fn a_verdict_survives_its_json() {
     let (mut report, verdict) = good();
     let folder = tempfile::tempdir().expect("a folder");
     let path = folder.path().join("verify.json");
-    write_verdict(&path, &verdict).expect("written");
+    loadgen::output::write_json(Some(&path), &verdict).expect("written");
     assert_eq!(read_verdict(&path).expect("read"), verdict);
     report.verify = Some(verdict);
     report.write(&path).expect("written");

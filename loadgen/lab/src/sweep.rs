@@ -1,4 +1,4 @@
-//! `loadgen sweep`: a grid of settings, a fresh cluster and a short load for each run of a point.
+//! `lab sweep`: a grid of settings, a fresh cluster and a short load for each run of a point.
 //!
 //! The result is the fastest point whose p99 latency is within the bound, and its lines for the
 //! configuration file. A sweep runs every point, or searches with a quarter as many runs, or does
@@ -13,6 +13,10 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::{Args, ValueEnum};
+use loadgen::Failure;
+use loadgen::load::report::Report;
+use loadgen::output::{grouped, print, write_json};
+use loadgen::signals::catch_signals;
 use millrace_wire::types::whole;
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -20,12 +24,8 @@ use serde_json::{Value, json};
 use super::cluster::Cluster;
 use super::load::Load;
 use super::{Paths, median, say};
-use crate::Failure;
 use crate::disk::space;
-use crate::load::report::Report;
 use crate::local::Setup;
-use crate::output::{grouped, print, write_json};
-use crate::signals::catch_signals;
 use search::{Figures, Search};
 
 /// Seconds that a point takes besides its load: start, leaders, settling, stop.
@@ -88,7 +88,7 @@ pub struct SweepArgs {
     record_bytes: u64,
     /// Records a second (open loop), or max (closed loop)
     #[arg(long, default_value = "max")]
-    rate: crate::load::schedule::Rate,
+    rate: loadgen::load::schedule::Rate,
     /// Connections
     #[arg(long, default_value_t = 16, value_parser = whole(0, u64::MAX))]
     connections: u64,
@@ -175,8 +175,8 @@ pub fn sweep(args: &SweepArgs) -> Result<bool, Failure> {
     }
     let paths = args.paths.checked()?;
     let rate = match args.rate {
-        crate::load::schedule::Rate::Max => None,
-        crate::load::schedule::Rate::Records(rate) => Some(rate),
+        loadgen::load::schedule::Rate::Max => None,
+        loadgen::load::schedule::Rate::Records(rate) => Some(rate),
     };
     let nodes = u64::from(args.nodes);
     let written = space::written(nodes, args.record_bytes, rate, lasts);

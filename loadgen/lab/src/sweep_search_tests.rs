@@ -1,7 +1,8 @@
 //! Tests of the search on seeded surfaces whose true best point is known.
 
+use loadgen::random::Random;
+
 use super::*;
-use crate::random::Random;
 
 /// The default grid on two CPUs: 108 points.
 const SHAPE: [usize; 5] = [2, 3, 3, 2, 3];

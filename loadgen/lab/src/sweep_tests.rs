@@ -1,9 +1,9 @@
 //! Tests of the grid, the choice and the modes, with made-up runs in place of clusters.
 
 use clap::Parser;
+use loadgen::measure::stats::Latency;
 
 use super::*;
-use crate::measure::stats::Latency;
 
 #[derive(Parser)]
 struct Line {

@@ -1,4 +1,4 @@
-//! `loadgen tokens`: measures what a flood of wrong tokens costs the other clients of a node.
+//! `lab tokens`: measures what a flood of wrong tokens costs the other clients of a node.
 //!
 //! Each wrong token comes on a new connection. The flood shares the machine with the nodes, so the
 //! control cannot be silence: the same flood goes to a bystander, a node without load. The flood
@@ -10,6 +10,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use loadgen::Failure;
+use loadgen::net::exchange;
 use millrace_client::Failure as ClientFailure;
 use millrace_client::driver::blocking::Client;
 use millrace_client::driver::{ClientError, Credentials};
@@ -23,10 +25,8 @@ use super::bench::paired::Ratio;
 use super::cluster::Cluster;
 use super::experiment::{Common, Outcome};
 use super::{go_on, median, rest};
-use crate::Failure;
 use crate::disk::space;
 use crate::local::Setup;
-use crate::net::exchange;
 
 /// The largest factor on the p99 of other clients that passes.
 const P99_MOST: f64 = 1.1;

@@ -4,7 +4,7 @@
 //! included, as the ledger does; `measured` has the same four without the warm-up. Rates and
 //! latencies are of the measured time, which ends with its last ack. A missing measurement is null
 //! in the JSON and "not measured" in the table, never 0. Keys are never renamed: scripts depend on
-//! them. Read `summary.rs` next.
+//! them. Read `limit.rs` next.
 
 use std::fmt::Write as _;
 use std::fs;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
@@ -360,4 +361,10 @@ fn slowest_log(spans: &[Span<'_>], subject: &Subject) -> Option<SlowestLog> {
         follower,
         disk: disks.max_by(|a, b| a.write_ms.total_cmp(&b.write_ms))?,
     })
+}
+
+/// Bytes that a user may still write in a folder; none if the folder cannot be read.
+pub fn free_bytes(directory: &Path) -> Option<u64> {
+    let found = rustix::fs::statvfs(directory).ok()?;
+    Some(found.f_bavail * found.f_frsize)
 }

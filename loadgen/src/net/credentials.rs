@@ -1,6 +1,5 @@
 //! The credentials of all connections of `exchange.rs`.
 
-use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 
 use millrace_client::driver::Credentials;
@@ -28,11 +27,4 @@ pub fn set(credentials: Credentials) {
 pub fn current() -> Credentials {
     let current = CURRENT.lock().unwrap_or_else(PoisonError::into_inner);
     current.clone().unwrap_or_default()
-}
-
-/// Keeps the credentials that the environment names from a program.
-pub fn withhold(command: &mut Command) {
-    for name in ["CA", "CERT", "KEY", "TOKEN"] {
-        command.env_remove(format!("MILLRACE_{name}_FILE"));
-    }
 }

@@ -1,8 +1,5 @@
-//! Connections to running nodes: single requests, their status, and proxies between them.
+//! Connections to running nodes: single requests, and their status.
 
 pub mod credentials;
 pub mod exchange;
 pub mod nodes;
-pub mod port;
-pub mod proxy;
-pub mod relay;

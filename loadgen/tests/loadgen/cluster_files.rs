@@ -8,6 +8,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use lab::disk::tamper::{Change, tamper};
 use loadgen::records::keys;
 use loadgen::records::ledger::{Entry, Ledger, State};
 use loadgen::records::payload::{Payload, PayloadMaker, Texts};
@@ -252,22 +253,12 @@ impl Cluster {
         }
     }
 
-    pub fn tamper(&self, node: u32, change: &str) -> Said {
-        let data = self.data(node);
-        let outcome = loadgen(&["tamper", change, "--data", data.to_str().expect("UTF-8")]);
-        assert_eq!(outcome.code, 0, "{outcome:?}");
-        let number = |name: &str| {
-            let after = outcome.text.split(&format!(" {name} ")).nth(1).expect(name);
-            after
-                .split_whitespace()
-                .next()
-                .and_then(|word| word.parse().ok())
-                .expect(name)
-        };
+    pub fn tamper(&self, node: u32, change: Change) -> Said {
+        let place = tamper(&self.data(node), change, None).expect("a record to change");
         Said {
-            block: number("block"),
-            producer: number("producer") as u32,
-            sequence: number("sequence") as u32,
+            block: place.block.expect("a block"),
+            producer: place.producer.expect("a producer"),
+            sequence: place.sequence.expect("a sequence"),
         }
     }
 

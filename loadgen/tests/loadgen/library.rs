@@ -2,14 +2,13 @@
 //!
 //! The ledger must name, record for record, what the node stored. Read `fake_node.rs` for the node.
 
-use std::net::TcpStream;
-use std::process::{Command, Stdio};
-use std::thread;
+use std::process::Command;
 use std::time::Duration;
 
+use lab::net::port;
+use lab::net::proxy::{Proxy, Route, Trouble};
 use loadgen::load::readers::ReadReport;
 use loadgen::load::report::Report;
-use loadgen::net::port;
 use loadgen::records::ledger::{ANY_SHARD, State};
 
 use crate::fake_node::{FakeNode, Manner};
@@ -170,34 +169,19 @@ fn flags_that_cannot_work_together_are_refused_by_name() {
 fn a_reader_at_its_seed_stays_behind_the_proxy() {
     let node = FakeNode::for_library(1, Manner::Good);
     let report = run_with(&node, "--rate 2000").report.expect("a report");
-    let address = port::probe("127.0.0.1:0").expect("a port").to_string();
-    let loadgen = || Command::new(env!("CARGO_BIN_EXE_loadgen"));
-    let proxy = loadgen()
-        .args(["proxy", "--client-delay-us", "500", "--cut-every-ms", "100"])
-        .arg(format!("--route={address}={}", node.address))
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("it starts");
-    for _ in 0..500 {
-        if TcpStream::connect(&address).is_ok() {
-            break;
-        }
-        thread::sleep(Duration::from_millis(10));
-    }
-    let read = loadgen()
-        .args(["read", "--at-seed", "--nodes", &address])
-        .output();
-    // SAFETY: the child was not waited for yet, so this is its number.
-    unsafe { libc::kill(proxy.id() as libc::pid_t, libc::SIGTERM) };
-    let said = proxy.wait_with_output().expect("it ends").stdout;
-    assert!(
-        read.as_ref().is_ok_and(|read| read.status.success()),
-        "{read:?}"
-    );
-    let said = String::from_utf8_lossy(&said);
-    let bytes: Option<u64> = said.split(' ').next().and_then(|bytes| bytes.parse().ok());
-    assert!(
-        report.acked > 0 && bytes > Some(100 * report.acked),
-        "{said}"
-    );
+    let route = Route {
+        listen: port::probe("127.0.0.1:0").expect("a port"),
+        target: node.address.parse().expect("an address"),
+    };
+    let trouble = Trouble {
+        client_delay: Duration::from_micros(500),
+        ..Trouble::default()
+    };
+    let proxy = Proxy::start(&[route], trouble).expect("it listens");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_loadgen"));
+    command.args(["read", "--at-seed", "--nodes", &route.listen.to_string()]);
+    let read = command.output().expect("it runs");
+    assert!(read.status.success(), "{read:?}");
+    let bytes = proxy.bytes();
+    assert!(report.acked > 0 && bytes > 100 * report.acked, "{bytes}");
 }

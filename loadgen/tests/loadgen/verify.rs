@@ -8,6 +8,7 @@ use std::fs;
 use std::path::Path;
 
 use crate::cluster_files::{Cluster, Look, Outcome};
+use lab::disk::tamper::Change;
 use loadgen::records::ledger::{Entry, State};
 use loadgen::records::payload::Payload;
 use millrace_client::codec::Codec;
@@ -55,7 +56,7 @@ fn clean_files_hold() {
 #[test]
 fn a_flipped_byte_is_corrupt_and_named() {
     let cluster = Cluster::new();
-    let said = cluster.tamper(2, "--flip");
+    let said = cluster.tamper(2, Change::Flip);
     let words = [
         "corrupt: ",
         "differing: ",
@@ -73,7 +74,7 @@ fn a_flipped_byte_is_corrupt_and_named() {
 #[test]
 fn a_removed_record_is_missing_and_named() {
     let cluster = Cluster::new();
-    let said = cluster.tamper(1, "--remove");
+    let said = cluster.tamper(1, Change::Remove);
     let words = ["missing: ", "displaced: ", "differing: ", &said.record()];
     expect(&cluster.verify(), 1, &words);
     // All CRCs and chains are sound: only the content tells.
@@ -83,7 +84,7 @@ fn a_removed_record_is_missing_and_named() {
 #[test]
 fn swapped_records_are_reordered_and_named() {
     let cluster = Cluster::new();
-    let said = cluster.tamper(3, "--swap");
+    let said = cluster.tamper(3, Change::Swap);
     // After the swap, the earlier record comes second.
     let record = format!("producer {} sequence {}", said.producer, said.sequence - 1);
     expect(
@@ -96,7 +97,7 @@ fn swapped_records_are_reordered_and_named() {
 
 #[test]
 fn the_same_change_on_every_replica_is_found_by_the_ledger_alone() {
-    for (change, kind) in [("--remove", "missing"), ("--swap", "reordered")] {
+    for (change, kind) in [(Change::Remove, "missing"), (Change::Swap, "reordered")] {
         let cluster = Cluster::new();
         for node in 1..=3 {
             cluster.tamper(node, change);
@@ -314,7 +315,7 @@ fn the_file_brought_in_ahead_counts_once_it_continues_the_log() {
 
 #[test]
 fn single_records_can_be_removed_and_swapped_too() {
-    for (change, kind) in [("--remove", "missing"), ("--swap", "reordered")] {
+    for (change, kind) in [(Change::Remove, "missing"), (Change::Swap, "reordered")] {
         let cluster = Cluster::of_single_records();
         cluster.tamper(1, change);
         expect(&cluster.verify(), 1, &[kind, "differing: "]);
@@ -340,19 +341,19 @@ fn flip(path: &Path, at: u64) {
 #[test]
 fn changes_to_compact_batches_are_found() {
     for (change, expected) in [
-        ("--remove", [1, 0, 0, 0]),
-        ("--swap", [0, 0, 1, 0]),
-        ("--flip", [0, 0, 0, 1]),
+        (Change::Remove, [1, 0, 0, 0]),
+        (Change::Swap, [0, 0, 1, 0]),
+        (Change::Flip, [0, 0, 0, 1]),
     ] {
         let cluster = Cluster::of(Look {
             compact: true,
             ..Look::default()
         });
         let said = cluster.tamper(2, change);
-        let sequence = said.sequence - if change == "--swap" { 1 } else { 0 };
+        let sequence = said.sequence - if change == Change::Swap { 1 } else { 0 };
         let record = format!("producer {} sequence {sequence}", said.producer);
         expect(&cluster.verify(), 1, &["differing: ", &record]);
-        assert_eq!(counts(&cluster), expected, "{change}");
+        assert_eq!(counts(&cluster), expected, "{change:?}");
     }
 }
 
@@ -428,8 +429,8 @@ fn a_ledger_of_single_records_finds_lost_doubled_and_swapped_records() {
     };
     let cluster = by_record(Cluster::new());
     expect(&cluster.verify(), 0, &["verdict     holds"]);
-    cluster.tamper(1, "--remove");
-    cluster.tamper(2, "--swap");
+    cluster.tamper(1, Change::Remove);
+    cluster.tamper(2, Change::Swap);
     expect(&cluster.verify(), 1, &["displaced: "]);
     assert_eq!(counts(&cluster), [1, 0, 1, 0]);
     let cluster = by_record(Cluster::with(|batches| batches.push(batches[0].clone())));
@@ -447,8 +448,8 @@ fn a_ledger_of_runs_of_records_finds_lost_doubled_and_swapped_records() {
     };
     let cluster = by_record(Cluster::new());
     expect(&cluster.verify(), 0, &["verdict     holds"]);
-    cluster.tamper(1, "--remove");
-    cluster.tamper(2, "--swap");
+    cluster.tamper(1, Change::Remove);
+    cluster.tamper(2, Change::Swap);
     expect(&cluster.verify(), 1, &["displaced: "]);
     assert_eq!(counts(&cluster), [1, 0, 1, 0]);
     let cluster = by_record(Cluster::with(|batches| batches.push(batches[0].clone())));

@@ -10,6 +10,9 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use loadgen::Failure;
+use loadgen::net::nodes::Process;
+use loadgen::verify::walk;
 use millrace_client::NewRecord;
 use millrace_client::driver::blocking::{Producer, Reader};
 use millrace_client::driver::{ProducerConfig, ReaderConfig};
@@ -17,11 +20,8 @@ use millrace_client::driver::{ProducerConfig, ReaderConfig};
 use super::PATIENCE;
 use super::machines::{MEMORY_BYTES, MIRROR, Machines};
 use super::operator::Operator;
-use crate::Failure;
-use crate::lab::experiment::Check;
-use crate::lab::{go_on, median, say};
-use crate::net::nodes::Process;
-use crate::verify::walk;
+use crate::experiment::Check;
+use crate::{go_on, median, say};
 
 const STREAM: &str = "load";
 const SHARDS: u16 = 3;

@@ -10,16 +10,17 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use loadgen::Failure;
+use loadgen::net::nodes::NodeStatus;
+use loadgen::random::Random;
+
 use super::PATIENCE;
 use super::operator::Operator;
-use crate::Failure;
-use crate::lab::{Paths, kcat, require, retry};
 use crate::local::allowed_cpus;
 use crate::local::config::Config;
 use crate::local::init::Home;
 use crate::local::process::{Process, STOP, die_with_us, last_lines, log_to, serve};
-use crate::net::nodes::NodeStatus;
-use crate::random::Random;
+use crate::{Paths, kcat, require, retry};
 
 /// The machine of node 1, which is never replaced.
 pub const FOUNDER: u16 = 1;

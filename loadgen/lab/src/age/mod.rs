@@ -1,4 +1,4 @@
-//! `loadgen age`: takes a real cluster through years of changes, and compares it with its youth.
+//! `lab age`: takes a real cluster through years of changes, and compares it with its youth.
 //!
 //! This file has the order of events. `machines.rs` runs the nodes, `operator.rs` the commands,
 //! and `years.rs` repeats the changes. `orders.rs` appends to the stream that stays, and compares
@@ -15,14 +15,14 @@ mod years;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use loadgen::Failure;
+use loadgen::output::print;
+use loadgen::signals::catch_signals;
 use millrace_wire::types::whole;
 
 use super::experiment::{Check, failed, verdict};
 use super::{Paths, go_on, keep_logs, say};
-use crate::Failure;
 use crate::disk::space;
-use crate::output::print;
-use crate::signals::catch_signals;
 use footprint::Footprint;
 use machines::{FOUNDER, MIRROR, Machines};
 use operator::{Operator, Tenant};

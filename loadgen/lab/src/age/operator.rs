@@ -12,6 +12,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use loadgen::Failure;
 use millrace_client::NewRecord;
 use millrace_client::driver::blocking::{Producer, Reader, Streams};
 use millrace_client::driver::{
@@ -21,11 +22,10 @@ use millrace_wire::streams::{DEFAULT, KAFKA_GROUPS};
 
 use super::PATIENCE;
 use super::orders::ORDERS;
-use crate::Failure;
-use crate::lab::child::Child;
-use crate::lab::{Paths, kcat, require, retry, star};
+use crate::child::Child;
 use crate::local::init::Home;
-use crate::net::credentials;
+use crate::local::process::withhold_credentials;
+use crate::{Paths, kcat, require, retry, star};
 
 /// The operator of one machine.
 pub struct Operator {
@@ -71,7 +71,7 @@ impl Operator {
     /// The program without the user's nodes and credentials, which are for another cluster.
     pub fn millrace(&self) -> Command {
         let mut command = Command::new(&self.program);
-        credentials::withhold(command.env_remove("MILLRACE_NODES"));
+        withhold_credentials(command.env_remove("MILLRACE_NODES"));
         command
     }
 

@@ -9,6 +9,9 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Mutex, MutexGuard};
 use std::time::Instant;
 
+use loadgen::Failure;
+use loadgen::net::exchange;
+use loadgen::output::grouped;
 use millrace_client::driver::blocking::{Producer, Reader};
 use millrace_client::driver::{ClientError, ProducerConfig, ReaderConfig};
 use millrace_client::{NewRecord, shard_of_key};
@@ -16,13 +19,10 @@ use millrace_wire::types::Level;
 
 use super::operator::Operator;
 use super::{PATIENCE, check};
-use crate::Failure;
-use crate::lab::chaos::checker;
-use crate::lab::chaos::history::{self, Append, Content, End, History, Readback};
-use crate::lab::experiment::Check;
-use crate::lab::{go_on, kcat, require, retry};
-use crate::net::exchange;
-use crate::output::grouped;
+use crate::chaos::checker;
+use crate::chaos::history::{self, Append, Content, End, History, Readback};
+use crate::experiment::Check;
+use crate::{go_on, kcat, require, retry};
 
 /// The stream's name.
 pub const ORDERS: &str = "orders";

@@ -8,16 +8,16 @@ use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use loadgen::Failure;
+use loadgen::net::exchange;
+use loadgen::output::grouped;
 use millrace_node::status_json::Log;
 
 use super::machines::{DEFAULT_SHARDS, Machines, Replacement};
 use super::operator::Operator;
 use super::orders::{Ledger, ORDERS};
-use crate::Failure;
-use crate::lab::experiment::Check;
-use crate::lab::{require, rest, say, star};
-use crate::net::exchange;
-use crate::output::grouped;
+use crate::experiment::Check;
+use crate::{require, rest, say, star};
 
 /// Threads that run short-lived producers, and threads that add and remove tenants.
 const PRODUCER_THREADS: u32 = 8;

@@ -1,9 +1,9 @@
 //! Tests that the table of cases is consistent, and keeps the released names.
 
 use clap::Parser;
+use loadgen::load::run::RunArgs;
 
 use super::*;
-use crate::load::run::RunArgs;
 
 #[test]
 fn every_released_case_is_in_its_group() {

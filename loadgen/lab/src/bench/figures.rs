@@ -4,13 +4,13 @@
 
 use std::collections::BTreeMap;
 
+use loadgen::load::report::Report;
+use loadgen::measure::stats::Latency;
+use loadgen::measure::window::Window;
 use serde::Serialize;
 
 use super::cases::NODES;
 use super::limits::{Floor, Machine};
-use crate::load::report::Report;
-use crate::measure::stats::Latency;
-use crate::measure::window::Window;
 use Figure::*;
 
 /// A load that lasted less than this share of its time met a full disk.

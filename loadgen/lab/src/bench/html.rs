@@ -5,14 +5,15 @@
 
 use std::fmt::Write as _;
 
+use loadgen::measure::stats::Latency;
+use loadgen::measure::timeline::Slice;
+
 use super::cases::NODES;
 use super::chart::{Axis, Line, chart, escape, values};
 use super::figures::Run;
 use super::results::{Outcome, Results, Series};
 use super::table;
-use crate::lab::median;
-use crate::measure::stats::Latency;
-use crate::measure::timeline::Slice;
+use crate::median;
 
 /// The labels of the percentile curve, one for each further nine.
 const NINES: [&str; 6] = ["p0", "p90", "p99", "p99.9", "p99.99", "p99.999"];

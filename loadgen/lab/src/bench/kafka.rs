@@ -12,17 +12,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use loadgen::Failure;
+use loadgen::net::nodes::Process;
+use loadgen::records::payload::{Payload, PayloadMaker, Texts};
 use serde::Deserialize;
 
 use super::cases::{self, KafkaLoad, NODES};
 use super::figures::Figure::*;
 use super::figures::Figures;
 use super::limits::{device_bytes, flush};
-use crate::Failure;
-use crate::lab::cluster::Cluster;
-use crate::lab::{require, retry, say};
-use crate::net::nodes::Process;
-use crate::records::payload::{Payload, PayloadMaker, Texts};
+use crate::cluster::Cluster;
+use crate::{require, retry, say};
 use java::{Broker, Client, Java};
 
 /// The longest load of the brokers' warm-up. In seven minutes, each of the ten loads runs twice.

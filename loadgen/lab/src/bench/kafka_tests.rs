@@ -1,11 +1,11 @@
 //! Tests of the comparison with Kafka that need no Java: equal loads, commands and kept bytes.
 
 use clap::Parser;
+use loadgen::load::run::RunArgs;
+use loadgen::load::schedule::Rate;
 
 use super::*;
-use crate::lab::bench::cases::{Group, Step};
-use crate::load::run::RunArgs;
-use crate::load::schedule::Rate;
+use crate::bench::cases::{Group, Step};
 
 fn cases() -> impl Iterator<Item = cases::Case> {
     cases::all()

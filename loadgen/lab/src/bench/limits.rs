@@ -14,14 +14,14 @@ use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use loadgen::Failure;
+use loadgen::measure::stats::histogram;
 use serde::Serialize;
 use serde_json::Value;
 
 use super::cases::NODES;
-use crate::Failure;
-use crate::lab::Paths;
-use crate::lab::child::Child;
-use crate::measure::stats::histogram;
+use crate::Paths;
+use crate::child::Child;
 
 /// Seconds of one measurement of the disk's bandwidth.
 const DISK_SECONDS: u64 = 2;

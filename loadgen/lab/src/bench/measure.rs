@@ -9,6 +9,10 @@
 
 use std::time::Duration;
 
+use loadgen::Failure;
+use loadgen::measure::timeline::Slice;
+use loadgen::measure::window::Window;
+
 use super::cases::{Baseline, Case, Variant};
 use super::figures::{Figure, Run};
 use super::kafka::Kafka;
@@ -16,12 +20,9 @@ use super::limits::{self, Machine};
 use super::results::{Round, Series};
 use super::steps::{Steps, config_keys, start_cluster};
 use super::{BenchArgs, table};
-use crate::Failure;
-use crate::lab::cluster::Cluster;
-use crate::lab::load::{Load, Running};
-use crate::lab::{Paths, go_on, rest, say, verify_files};
-use crate::measure::timeline::Slice;
-use crate::measure::window::Window;
+use crate::cluster::Cluster;
+use crate::load::{Load, Running};
+use crate::{Paths, go_on, rest, say, verify_files};
 
 /// Measured seconds of each side in a pair, and its warm-up.
 pub const TURN_S: f64 = 0.5;

@@ -1,4 +1,4 @@
-//! `loadgen bench`: measures the cases of `cases.rs`. It reports figures, and judges only
+//! `lab bench`: measures the cases of `cases.rs`. It reports figures, and judges only
 //! comparisons of two sides.
 //!
 //! This file has the flags and the order of the work. `measure.rs` and `steps.rs` run the loads,
@@ -24,13 +24,13 @@ use std::fs::{self, File};
 use std::path::PathBuf;
 
 use clap::Args;
+use loadgen::Failure;
+use loadgen::output::{print, write_json};
+use loadgen::signals::catch_signals;
 use millrace_wire::types::whole;
 
 use super::{Paths, go_on, say};
-use crate::Failure;
 use crate::disk::space;
-use crate::output::{print, write_json};
-use crate::signals::catch_signals;
 use cases::{Case, NODES, Variant};
 use kafka::Kafka;
 use limits::Machine;

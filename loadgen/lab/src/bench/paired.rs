@@ -7,7 +7,7 @@
 
 use serde::Serialize;
 
-use crate::lab::median;
+use crate::median;
 
 /// The normal quantile of a two-sided interval of 95 percent.
 const Z_95: f64 = 1.96;

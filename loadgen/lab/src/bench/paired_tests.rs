@@ -1,8 +1,9 @@
 //! Tests of the paired verdicts, on seeded noise around a known ratio.
 
+use loadgen::random::Random;
+
 use super::super::measure::order;
 use super::*;
-use crate::random::Random;
 
 /// Ratios of pairs whose turns are each off by up to `spread`; every twentieth turn is halved.
 fn ratios(seed: u64, truth: f64, spread: f64, pairs: usize) -> Vec<f64> {

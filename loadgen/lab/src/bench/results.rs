@@ -4,6 +4,8 @@
 //! each round. A missing figure is NaN here and null in the JSON. `table.rs` and `html.rs` show the
 //! results.
 
+use loadgen::Failure;
+use loadgen::measure::window::Window;
 use serde::Serialize;
 use serde_json::{Value, json};
 
@@ -11,9 +13,7 @@ use super::cases::{Case, Group};
 use super::figures::{Figure, Figures, Run, SHARES};
 use super::limits::Machine;
 use super::paired::{Ratio, Verdict};
-use crate::Failure;
-use crate::lab::median;
-use crate::measure::window::Window;
+use crate::median;
 use crate::summary;
 
 /// One long run or one turn of a side.

@@ -1,11 +1,12 @@
 //! Tests of the results with made-up runs: ratios, failures, the text, the page and the JSON.
 
+use loadgen::load::report::{NodeReport, Report};
+use loadgen::measure::stats::Latency;
+use loadgen::measure::timeline::Slice;
+use loadgen::net::nodes::{Lag, LinkReport};
+
 use super::super::{cases, html, table};
 use super::*;
-use crate::load::report::{NodeReport, Report};
-use crate::measure::stats::Latency;
-use crate::measure::timeline::Slice;
-use crate::net::nodes::{Lag, LinkReport};
 
 /// One second with this many records of 1,000 bytes, and a stall in its timeline.
 fn run(acked: u64) -> Run {
@@ -117,7 +118,7 @@ fn failed_and_left_out_sides_are_reported_beside_the_others() {
 fn a_load_that_was_cut_short_or_fails_verification_fails_the_run() {
     let (mut short, mut rejected) = (run(1_000), run(1_000));
     short.report.seconds = 0.6;
-    rejected.report.verify = Some(crate::verify::Verdict::default());
+    rejected.report.verify = Some(loadgen::verify::Verdict::default());
     for run in [short, rejected] {
         let results = results("single", vec![series("here", [Some(run)])], "");
         assert!(!results.cases[0].is_sound());

@@ -10,6 +10,10 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use loadgen::Failure;
+use loadgen::load::report::Report;
+use loadgen::net::exchange;
+use loadgen::net::nodes::{self, Process};
 use millrace_client::driver::Retention;
 use millrace_wire::streams;
 use rustix::thread::{CpuSet, sched_getaffinity};
@@ -23,15 +27,13 @@ use super::measure::Side;
 use super::results::{Round, Series};
 use super::watcher::Watcher;
 use super::workers::{self, Workers};
-use crate::Failure;
-use crate::lab::cluster::Cluster;
-use crate::lab::load::Load;
-use crate::lab::{Paths, go_on, rest, say, verify_files};
-use crate::load::report::Report;
+use crate::cluster::Cluster;
+use crate::load::Load;
 use crate::local::Setup;
-use crate::net::nodes::{self, Process};
+use crate::local::process::withhold_credentials;
+use crate::net::port;
 use crate::net::proxy::{Proxy, Route, Trouble};
-use crate::net::{credentials, exchange, port};
+use crate::{Paths, go_on, rest, verify_files};
 
 /// Time limit of a load that fills the shards.
 const FILL_S: f64 = 120.0;
@@ -284,7 +286,7 @@ impl Steps<'_> {
                 "--to",
                 &count.to_string(),
             ]);
-            credentials::withhold(&mut command);
+            withhold_credentials(&mut command);
             let limit = Duration::from_secs_f64(self.seconds) + PATIENCE;
             time(&mut command, limit).map(|seconds| count as f64 / seconds)
         };

@@ -5,11 +5,12 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use loadgen::output::{figure, grouped};
+
 use super::cases::NODES;
 use super::figures::Figure::*;
 use super::figures::Run;
 use super::results::{Comparison, Outcome, Results, Series};
-use crate::output::{figure, grouped};
 
 fn number(value: f64) -> String {
     if value >= 1000.0 {

@@ -12,6 +12,11 @@ use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use loadgen::Failure;
+use loadgen::load::report::Report;
+use loadgen::measure::progress::wall_us;
+use loadgen::net::exchange;
+use loadgen::verify::walk;
 use millrace_node::status_json::{Log, Status};
 use millrace_wire::types::BlockNo;
 
@@ -19,13 +24,8 @@ use super::cases::{NODES, Watch};
 use super::figures::Figure::*;
 use super::figures::{Figures, Run};
 use super::limits::device_bytes;
-use crate::Failure;
-use crate::lab::cluster::Cluster;
-use crate::lab::median;
-use crate::load::report::Report;
-use crate::measure::progress::wall_us;
-use crate::net::exchange;
-use crate::verify::walk;
+use crate::cluster::Cluster;
+use crate::median;
 
 /// Time between two samples. Each asks one of the three nodes, and a node shows a wait for packing
 /// for two seconds.

@@ -2,11 +2,11 @@
 
 use std::fs;
 
+use loadgen::measure::stats::Latency;
+use loadgen::measure::timeline::Slice;
 use millrace_wire::segment::file_name;
 
 use super::*;
-use crate::measure::stats::Latency;
-use crate::measure::timeline::Slice;
 
 const SECOND_US: u64 = 1_000_000;
 

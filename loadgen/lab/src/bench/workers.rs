@@ -10,16 +10,16 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
+use loadgen::Failure;
+use loadgen::measure::progress::wall_us;
+use loadgen::measure::stats::{Latency, histogram};
+use loadgen::net::{exchange, nodes};
 use millrace_client::driver::blocking::{Reader, Streams};
 use millrace_client::driver::{ClientError, ReaderConfig, Retention, StreamsConfig};
 
 use super::figures::Figure::*;
 use super::figures::Figures;
-use crate::Failure;
-use crate::lab::cluster::Cluster;
-use crate::measure::progress::wall_us;
-use crate::measure::stats::{Latency, histogram};
-use crate::net::{exchange, nodes};
+use crate::cluster::Cluster;
 
 /// The name of the stream.
 pub const STREAM: &str = "orders";

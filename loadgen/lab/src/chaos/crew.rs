@@ -11,6 +11,8 @@ use std::sync::mpsc::{self, Sender};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use loadgen::Failure;
+use loadgen::random::Random;
 use millrace_client::NewRecord;
 use millrace_client::driver::blocking::{Cursors, Producer, Streams};
 use millrace_client::driver::{
@@ -19,17 +21,15 @@ use millrace_client::driver::{
 
 use super::load::Setting;
 use super::tenants::POOL;
-use crate::Failure;
-use crate::lab::Paths;
+use crate::Paths;
 use crate::local::process::{Process, die_with_us};
-use crate::random::Random;
 
 const STREAM: &str = "orders";
 const GROUP: &str = "billing";
 const KINDS: [&str; 3] = ["Rust", "Python", "HTTP"];
 /// They are in the run's own network namespace.
 const GATEWAYS: [&str; 2] = ["127.0.0.1:7080", "127.0.0.1:7081"];
-const NODE_WORKER: &str = include_str!("../../../worker.mjs");
+const NODE_WORKER: &str = include_str!("../../../../examples/http/worker.mjs");
 const PYTHON_WORKER: &str = r#"
 import millrace, signal, sys
 with millrace.Reader(sys.argv[1], stream="orders", group="billing", follow=True) as reader:

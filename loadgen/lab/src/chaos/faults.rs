@@ -10,18 +10,18 @@ use std::io::{self, Write as _};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use loadgen::Failure;
+use loadgen::random::Random;
 use millrace_node::status_json::LinkState;
 use millrace_node::status_json::Role;
 
 use super::fleet::Fleet;
 use super::load::Setting;
 use super::net::{Net, Way};
-use crate::Failure;
-use crate::lab::child::Child;
-use crate::lab::star::{self, Star, disaster::Tail};
-use crate::lab::{Paths, rest};
+use crate::child::Child;
 use crate::net::proxy::{Proxy, Trouble};
-use crate::random::Random;
+use crate::star::{self, Star, disaster::Tail};
+use crate::{Paths, rest};
 
 const STEP: Duration = Duration::from_millis(50);
 /// Between two looks at nodes that are to catch up, and the lag at which they have.

@@ -14,23 +14,25 @@ use std::process::{Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use loadgen::Failure;
+use loadgen::measure::usage::free_bytes;
+use loadgen::net::credentials;
+use loadgen::net::nodes::NodeStatus;
+use loadgen::random::Random;
+use loadgen::verify::walk;
 use millrace_node::init::JoinToken;
 
 use super::net::{ADMIN, Net, PORT};
-use crate::Failure;
+use crate::child;
 use crate::disk::damage;
-use crate::disk::space;
-use crate::lab::child;
-use crate::lab::star::{self, Star, disaster::Processes};
-use crate::lab::{Paths, go_on};
 use crate::local::config::{Config, node_list, star_file};
 use crate::local::init::Home;
-use crate::local::process::{Process, STOP, die_with_us, last_lines, log_to, serve};
-use crate::net::credentials;
-use crate::net::nodes::NodeStatus;
+use crate::local::process::{
+    Process, STOP, die_with_us, last_lines, log_to, serve, withhold_credentials,
+};
 use crate::net::proxy::{Proxy, Trouble};
-use crate::random::Random;
-use crate::verify::walk;
+use crate::star::{self, Star, disaster::Processes};
+use crate::{Paths, go_on};
 
 /// Bytes of a node's file system; its image takes what is used of it.
 const DISK_BYTES: u64 = 8 << 30;
@@ -155,7 +157,7 @@ impl Fleet {
     /// `millrace` on a node's machine, without the user's nodes and credentials.
     fn millrace_on(&self, node: u16) -> Command {
         let mut command = self.net.command(node, &self.paths.bin.join("millrace"));
-        credentials::withhold(command.env_remove("MILLRACE_NODES"));
+        withhold_credentials(command.env_remove("MILLRACE_NODES"));
         command
     }
 
@@ -424,7 +426,7 @@ impl Fleet {
     pub fn fill(&self, node: u16) -> Result<(), Failure> {
         let disk = self.disk(node);
         let file = File::create(disk.join(BALLAST)).map_err(Failure::failed)?;
-        let (mut end, mut piece) = (0, space::free_bytes(&disk).unwrap_or(DISK_BYTES));
+        let (mut end, mut piece) = (0, free_bytes(&disk).unwrap_or(DISK_BYTES));
         while piece >= 4096 {
             // SAFETY: the descriptor is that of an open file.
             let taken = unsafe { libc::fallocate(file.as_raw_fd(), 0, end as i64, piece as i64) };

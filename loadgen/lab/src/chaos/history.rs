@@ -6,9 +6,8 @@
 use std::hash::{DefaultHasher, Hasher as _};
 use std::ops::Range;
 
+use loadgen::records::payload::Payload;
 use millrace_wire::types::Level;
-
-use crate::records::payload::Payload;
 
 /// What a record says of itself, and a digest of all its bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use std::thread;
 use std::time::Duration;
 
+use loadgen::Failure;
 use millrace_client::driver::blocking::{Reader, Streams};
 use millrace_client::driver::{ClientError, ReaderConfig, Retention, StreamsConfig};
 use millrace_client::shard_of_key;
@@ -19,9 +20,8 @@ use super::REST;
 use super::load::Setting;
 use super::net::{Net, PORT};
 use super::tenants::POOL;
-use crate::Failure;
-use crate::lab::{Paths, kcat, require, retry};
 use crate::local::process::{Process, last_lines};
+use crate::{Paths, kcat, require, retry};
 
 const TOPIC: &str = "orders.v1";
 /// The groups take one log of the pool.

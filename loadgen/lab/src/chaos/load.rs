@@ -10,16 +10,16 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use loadgen::Failure;
+use loadgen::random::Random;
+use loadgen::records::payload::{Payload, PayloadMaker, Texts};
 use millrace_client::driver::blocking::{self, Pending};
 use millrace_client::driver::{ClientError, ProducerConfig, ReaderConfig};
 use millrace_client::{Failure as ClientFailure, NewRecord, Start};
 use millrace_wire::types::{Level, Offset, ReadLevel};
 
 use super::history::{Append, Content, End, HeardEnd, Producer, Readback, Reads};
-use crate::Failure;
-use crate::lab::go_on;
-use crate::random::Random;
-use crate::records::payload::{Payload, PayloadMaker, Texts};
+use crate::go_on;
 
 /// Between two looks at the timetable and at what has ended.
 const STEP: Duration = Duration::from_millis(4);

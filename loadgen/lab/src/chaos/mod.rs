@@ -1,4 +1,4 @@
-//! `loadgen chaos`: real nodes, real faults, and a checker that knows neither.
+//! `lab chaos`: real nodes, real faults, and a checker that knows neither.
 //!
 //! Nodes run in network namespaces that `scripts/chaos` made, on small disks of their own. Clients
 //! append and read while `faults.rs` disturbs the nodes and damages one disk, and retention trims
@@ -25,6 +25,11 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Args;
+use loadgen::Failure;
+use loadgen::net::nodes;
+use loadgen::records::ledger::Ledger;
+use loadgen::signals::catch_signals;
+use loadgen::verify::{self, reader::Progress};
 use millrace_node::status_json::LinkState;
 use millrace_wire::streams::log_count;
 use millrace_wire::types::{ReadLevel, whole};
@@ -32,11 +37,6 @@ use millrace_wire::types::{ReadLevel, whole};
 use super::accounts::{self, Account};
 use super::star::{self, Star, disaster::Tail};
 use super::{Paths, keep_logs, rest, say};
-use crate::Failure;
-use crate::net::nodes;
-use crate::records::ledger::Ledger;
-use crate::signals::catch_signals;
-use crate::verify::{self, reader::Progress};
 use checker::Verdict;
 use crew::Crew;
 use faults::{Event, Faults, Kind, Missing};

@@ -9,11 +9,12 @@ use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use loadgen::Failure;
+use loadgen::random::Random;
+
 use super::fleet::operator;
 use super::load::Setting;
-use crate::Failure;
-use crate::lab::Paths;
-use crate::random::Random;
+use crate::Paths;
 
 /// Nodes of a run with `--resize`.
 pub const NODES: u16 = 4;

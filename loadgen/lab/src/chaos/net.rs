@@ -9,7 +9,8 @@ use std::fmt::Write as _;
 use std::io::Write as _;
 use std::process::{Command, Stdio};
 
-use crate::Failure;
+use loadgen::Failure;
+
 use crate::net::proxy::{Proxy, Route, Trouble};
 
 /// Base port of every node, until it is replaced.

@@ -7,12 +7,13 @@ use std::fmt::Write as _;
 use std::io::{self, Write as _};
 use std::ops::Range;
 
+use loadgen::Failure;
+use loadgen::output::grouped;
+
 use super::faults::{Event, Kind, Missing};
 use super::history::{End, History};
 use super::{ACKED_PERCENT, Seen};
-use crate::Failure;
-use crate::lab::accounts;
-use crate::output::grouped;
+use crate::accounts;
 
 /// How long after its end a disturbance may still cost time.
 const AFTERMATH_US: u64 = 5_000_000;

@@ -9,6 +9,7 @@ use std::ops::Range;
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
+use loadgen::random::Random;
 use millrace_client::NewRecord;
 use millrace_client::driver::blocking::{Cursors, Producer, Reader, Streams};
 use millrace_client::driver::{
@@ -16,7 +17,6 @@ use millrace_client::driver::{
 };
 
 use super::load::Setting;
-use crate::random::Random;
 
 /// The logs for streams on each node.
 pub const POOL: u16 = 3;

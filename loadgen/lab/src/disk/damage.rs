@@ -10,11 +10,10 @@ use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use loadgen::random::Random;
+use loadgen::verify::walk;
 use millrace_wire::limits::SEGMENT_HEADER;
 use millrace_wire::{block, segment};
-
-use crate::random::Random;
-use crate::verify::walk;
 
 const SECTOR: usize = 512;
 

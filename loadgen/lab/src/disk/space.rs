@@ -4,13 +4,11 @@
 //! an error. Too little for the load is a warning: the load ends early, which only spoils its
 //! figure.
 
-use std::ffi::CString;
 use std::io::{self, Write};
-use std::mem::MaybeUninit;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 
-use crate::Failure;
+use loadgen::Failure;
+use loadgen::measure::usage::free_bytes;
 
 /// What the nodes need before the first record: ready segments, and what a load leaves free.
 const BASE_BYTES: u64 = 2_500_000_000;
@@ -21,19 +19,6 @@ const FASTEST_NODE: u64 = 450_000_000;
 
 /// Bytes of a record besides its value, headers and padding included, at most.
 const RECORD_MORE: u64 = 33;
-
-/// Bytes free in a folder; none if it cannot be told.
-pub fn free_bytes(directory: &Path) -> Option<u64> {
-    let path = CString::new(directory.as_os_str().as_bytes()).ok()?;
-    let mut found = MaybeUninit::<libc::statvfs>::uninit();
-    // SAFETY: the path ends with a zero byte, and the struct is written before it is read.
-    unsafe {
-        (libc::statvfs(path.as_ptr(), found.as_mut_ptr()) == 0).then(|| {
-            let found = found.assume_init();
-            found.f_bavail * found.f_frsize
-        })
-    }
-}
 
 /// What `nodes` nodes write of a load of so many records of `record_bytes` a second at most.
 pub fn written(nodes: u64, record_bytes: u64, rate: Option<f64>, seconds: f64) -> u64 {

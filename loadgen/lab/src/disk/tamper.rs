@@ -9,15 +9,14 @@ use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
+use loadgen::verify::finding::Location;
+use loadgen::verify::reader::{Progress, Reader};
+use loadgen::verify::walk::{self, Damage, Visitor};
 use millrace_wire::batch::{self, BatchPrefix, Kind, LeaderHalf};
 use millrace_wire::block::{self, BatchesCrc, BlockHeader};
 use millrace_wire::limits::{BATCH_HEADER, BLOCK_HEADER, SEGMENT_HEADER};
 use millrace_wire::types::{LogId, Offset, padded};
 use millrace_wire::{record, segment};
-
-use crate::verify::finding::Location;
-use crate::verify::reader::{Progress, Reader};
-use crate::verify::walk::{self, Damage, Visitor};
 
 /// The kind of damage.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,13 +15,15 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use loadgen::Failure;
+use loadgen::signals::rest;
+
 use super::config::{Config, node_list};
 use super::init::{CERTIFICATE_KEYS, CLUSTER_KEYS, Home, NODE_KEYS};
-use super::process::{Daemon, STOP, guards_its_directory, last_lines, log_to};
+use super::process::{
+    Daemon, STOP, guards_its_directory, last_lines, log_to, withhold_credentials,
+};
 use super::setup::{Setup, address, admin_address, kafka_address};
-use crate::Failure;
-use crate::net::credentials;
-use crate::signals::rest;
 
 const MARKER: &str = "millrace cluster, made by scripts/cluster";
 
@@ -409,7 +411,7 @@ impl Cluster {
     /// The program without the user's nodes and credentials, which are for another cluster.
     fn millrace(&self) -> Command {
         let mut command = Command::new(&self.program);
-        credentials::withhold(command.env_remove("MILLRACE_NODES"));
+        withhold_credentials(command.env_remove("MILLRACE_NODES"));
         command
     }
 
@@ -417,7 +419,7 @@ impl Cluster {
     fn client(&self, program: &Path, node: u16) -> Command {
         let mut command = Command::new(program);
         if !self.has_credentials || self.is_made_by_init() {
-            credentials::withhold(&mut command);
+            withhold_credentials(&mut command);
         }
         if self.is_made_by_init() {
             command.env("MILLRACE_CA_FILE", self.ca_file());

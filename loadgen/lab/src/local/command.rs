@@ -1,16 +1,16 @@
-//! `loadgen cluster`, the program behind `scripts/cluster`. That script's `--help` is its manual.
+//! `lab cluster`, the program behind `scripts/cluster`. That script's `--help` is its manual.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use loadgen::Failure;
+use loadgen::output::print;
 use millrace_wire::limits::{MAX_NODES, MAX_SHARDS};
 use millrace_wire::types::whole;
 
 use super::Setup;
 use super::cluster::Cluster;
-use crate::Failure;
-use crate::output::print;
 
 /// Flags of `cluster`.
 #[derive(Args, Debug)]

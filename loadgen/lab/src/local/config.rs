@@ -7,9 +7,8 @@ use std::fs;
 use std::path::Path;
 use std::str::FromStr;
 
+use loadgen::Failure;
 use toml::{Table, Value};
-
-use crate::Failure;
 
 /// A whole configuration, or some settings.
 #[derive(Clone, Debug, Default, PartialEq)]

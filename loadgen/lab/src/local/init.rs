@@ -9,7 +9,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::Failure;
+use loadgen::Failure;
 
 /// The keys of `init` that all nodes need alike, also those of a star's secondary.
 pub const CLUSTER_KEYS: [&str; 5] = [

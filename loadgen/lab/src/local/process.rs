@@ -13,7 +13,7 @@ use std::process::{Child, ChildStdin, ChildStdout, Command, ExitStatus, Stdio};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::Failure;
+use loadgen::Failure;
 
 /// Time between two looks at a process.
 const POLL: Duration = Duration::from_millis(10);
@@ -42,6 +42,13 @@ pub fn log_to(command: &mut Command, path: &Path) -> Result<(), Failure> {
     let open = || open().map_err(|error| Failure::at(path, error));
     command.stdout(open()?).stderr(open()?);
     Ok(())
+}
+
+/// Keeps the credentials that the environment names from a program.
+pub fn withhold_credentials(command: &mut Command) {
+    for name in ["CA", "CERT", "KEY", "TOKEN"] {
+        command.env_remove(format!("MILLRACE_{name}_FILE"));
+    }
 }
 
 /// Has the kernel kill the command's process when this thread ends, also after a `kill -9`.

@@ -9,12 +9,12 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
+use loadgen::Failure;
 use millrace_wire::limits::{MAX_SHARDS, POOL_BLOCK_BYTES};
 use rustix::thread::{CpuSet, sched_getaffinity};
 
 use super::config::{Config, node_list, star_file};
 use super::init;
-use crate::Failure;
 use crate::net::port;
 
 /// How far above a node its admin port is.

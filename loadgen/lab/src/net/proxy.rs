@@ -14,13 +14,13 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use loadgen::random::Random;
 use millrace_wire::body::{Body, Channel, Hello};
 use millrace_wire::frame;
 use millrace_wire::limits::{FRAME_BODY, FRAME_HEADER};
 use millrace_wire::types::{LogId, NodeId};
 
 use super::relay::{Connection, Direction, Relay};
-use crate::random::Random;
 
 /// How long a first frame may take.
 const WAIT: Duration = Duration::from_secs(5);

@@ -2,13 +2,13 @@
 
 use std::time::Instant;
 
+use loadgen::Failure;
+use loadgen::net::nodes::raise_open_files;
 use millrace_client::RecordRef;
 use millrace_client::driver::{ClientError, ProducerConfig, blocking, tokio::Producer};
 
 use super::{RECORDS, Rates, SHARDS, TURN, VALUE, compared, in_turns, on_threads};
-use crate::Failure;
-use crate::lab::cluster::Cluster;
-use crate::net::nodes::raise_open_files;
+use crate::cluster::Cluster;
 
 const TASKS: u16 = 1000;
 

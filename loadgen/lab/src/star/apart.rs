@@ -6,12 +6,12 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::Path;
 
+use loadgen::Failure;
 use rustix::thread::{CpuSet, Pid, sched_getaffinity, sched_setaffinity};
 use tempfile::TempDir;
 
 use super::{SIZE, nodes_of};
-use crate::Failure;
-use crate::lab::cluster::Cluster;
+use crate::cluster::Cluster;
 use crate::local::config::Config;
 
 /// Restarts cluster 2 with empty data directories in a new folder in `parent`.

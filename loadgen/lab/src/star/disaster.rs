@@ -9,13 +9,13 @@ use std::fs;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
+use loadgen::Failure;
 use millrace_node::status_json::{CauseCode, Mirror, MirrorState};
 use serde::Deserialize;
 
 use super::{Offsets, PATIENCE, Star, nodes_of, other, require, retry};
-use crate::Failure;
-use crate::lab::chaos::history::{Content, End, History};
-use crate::lab::{rest, say};
+use crate::chaos::history::{Content, End, History};
+use crate::{rest, say};
 
 /// A delete between `rejoin` and the start needs another one, once for each log of the pool.
 const REJOINS_MOST: usize = 3;
@@ -202,7 +202,7 @@ fn has_gap(star: &Star, node: u16) -> Result<bool, Failure> {
 mod tests {
     use super::super::load::history_of;
     use super::*;
-    use crate::lab::chaos::{checker, history::Readback};
+    use crate::chaos::{checker, history::Readback};
 
     /// Records 0 to 2 are acked before the promotion, and record 3 after it, at offset 1.
     fn holds(named: &[(u64, u32)], log: &[u32]) -> bool {

@@ -6,17 +6,17 @@
 use std::process::Command;
 use std::time::Instant;
 
+use loadgen::Failure;
+use loadgen::records::ledger::{Entry, Ledger, State};
+use loadgen::records::payload::Payload;
+use loadgen::verify::Verdict;
 use millrace_wire::types::{LogId, Offset, OriginId, ShardId};
 
 use super::{PATIENCE, SIZE, Star};
-use crate::Failure;
-use crate::lab::chaos::history::{End, History};
-use crate::lab::chaos::load::{Clients, Setting};
-use crate::lab::{child::Child, cluster::Cluster, say};
-use crate::records::ledger::{Entry, Ledger, State};
-use crate::records::payload::Payload;
+use crate::chaos::history::{End, History};
+use crate::chaos::load::{Clients, Setting};
 use crate::summary;
-use crate::verify::Verdict;
+use crate::{child::Child, cluster::Cluster, say};
 
 /// The id in every value. The clusters are new, so they hold no other run.
 pub const RUN: u32 = 1;
@@ -107,7 +107,7 @@ fn ledger(history: &History) -> Ledger {
 /// A history of one producer, from the shard, offset and time in milliseconds of each ack.
 #[cfg(test)]
 pub fn history_of(acks: &[(u16, u64, u64)]) -> History {
-    use crate::lab::chaos::history::{Append, Producer};
+    use crate::chaos::history::{Append, Producer};
     let appends = acks
         .iter()
         .zip(0..)

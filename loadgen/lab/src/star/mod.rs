@@ -17,16 +17,17 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use loadgen::Failure;
+use loadgen::net::exchange;
 use millrace_node::status_json::{LinkState, MirrorState, Role, Status};
 
 use super::child::Child;
 use super::cluster::Cluster;
 use super::experiment::{Check, Common, Outcome};
 use super::{Paths, require, retry, say};
-use crate::Failure;
 use crate::local::Setup;
+use crate::local::process::withhold_credentials;
 use crate::net::proxy::Proxy;
-use crate::net::{credentials, exchange};
 
 /// Nodes of each cluster, and shards.
 pub const SIZE: u16 = 3;
@@ -93,7 +94,7 @@ impl Star {
     fn start_order(&self, words: &[&str]) -> Result<Child, Failure> {
         let mut command = Command::new(&self.program);
         command.args(words).arg("--yes").current_dir(&self.dir);
-        credentials::withhold(&mut command);
+        withhold_credentials(&mut command);
         // On loopback, a hand-written secondary has no certificate.
         if !self.address(1).starts_with("127.") {
             command.env("MILLRACE_CA_FILE", self.dir.join("ca.pem"));

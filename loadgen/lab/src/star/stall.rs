@@ -1,21 +1,21 @@
-//! `loadgen star-stall`: suspends the whole secondary under load.
+//! `lab star-stall`: suspends the whole secondary under load.
 //!
 //! Each node of the primary leads one shard, so it has one feed. Its memory may grow as much as for
-//! a suspended follower in `lab/stall.rs`. The kernel's peak figure also covers the catch-up.
+//! a suspended follower in `../stall.rs`. The kernel's peak figure also covers the catch-up.
 
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use loadgen::Failure;
+use loadgen::net::nodes::Process;
 use millrace_wire::limits::INITIAL_CREDIT_BYTES;
 use millrace_wire::types::whole;
 
 use super::wan::{all_acked, steady_load};
 use super::{Check, PATIENCE, files_check, nodes_of, run};
-use crate::Failure;
 use crate::disk::space;
-use crate::lab::stall::{MORE_BYTES, Stopped, rss};
-use crate::lab::{Paths, prove, rest, say};
-use crate::net::nodes::Process;
+use crate::stall::{MORE_BYTES, Stopped, rss};
+use crate::{Paths, prove, rest, say};
 
 /// Seconds of load before the stop, and after it.
 const AROUND_S: u64 = 10;
@@ -92,7 +92,7 @@ fn bounded(before: &[u64], peaks: &[u64]) -> Check {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::load::report::Report;
+    use loadgen::load::report::Report;
 
     #[test]
     fn growing_memory_and_missing_acks_fail() {

@@ -1,4 +1,4 @@
-//! `loadgen star-switches`: many planned switches under load.
+//! `lab star-switches`: many planned switches under load.
 //!
 //! The load shows lost and doubled records, and the time without an ack. It cannot show which
 //! cluster sent an ack, because the new primary acks retries of the old primary's records. So
@@ -11,16 +11,16 @@ use std::thread;
 use std::time::Duration;
 
 use clap::Args;
+use loadgen::Failure;
+use loadgen::net::exchange;
 use millrace_wire::body::{Append, Body};
 use millrace_wire::record::{BatchBuilder, Record};
 use millrace_wire::types::{Epoch, Level, LogId, OriginId, ShardId, whole};
 
 use super::{Check, SIZE, SMALL_SEGMENTS, files_check, load, run};
-use crate::Failure;
+use crate::chaos::{history::History, load::Setting, report::Acks};
 use crate::disk::space;
-use crate::lab::chaos::{history::History, load::Setting, report::Acks};
-use crate::lab::{Paths, median, rest, say};
-use crate::net::exchange;
+use crate::{Paths, median, rest, say};
 
 /// Pause between two appends of a probe.
 const PROBE: Duration = Duration::from_millis(20);
@@ -160,7 +160,7 @@ fn one_writer(acks: &[(Epoch, u64)], count: usize) -> Check {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::experiment::failed;
+    use crate::experiment::failed;
 
     #[test]
     fn overlapping_or_silent_primaries_fail() {

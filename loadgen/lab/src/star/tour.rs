@@ -1,4 +1,4 @@
-//! `loadgen star`: a switch, a switch back and a forced promotion, all under one load.
+//! `lab star`: a switch, a switch back and a forced promotion, all under one load.
 //!
 //! The files are verified twice. The first pass counts the acked records that are missing. The
 //! second pass requires that the records named by `rejoin` are absent, and that all others are
@@ -7,13 +7,13 @@
 use std::time::Duration;
 
 use clap::Args;
+use loadgen::Failure;
 use millrace_wire::types::whole;
 
 use super::disaster::Tail;
 use super::{SMALL_SEGMENTS, files_check, load, run};
-use crate::Failure;
 use crate::disk::space;
-use crate::lab::{Paths, rest, say};
+use crate::{Paths, rest, say};
 
 /// Flags of `star`.
 #[derive(Args, Clone, Debug)]

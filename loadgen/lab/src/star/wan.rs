@@ -1,4 +1,4 @@
-//! `loadgen star-wan`: the lag of a distant mirror, and its cost to the primary and the line.
+//! `lab star-wan`: the lag of a distant mirror, and its cost to the primary and the line.
 //!
 //! Each round loads a plain cluster, then the star, then a second plain cluster as a control.
 //! A feed measures its lag from a block's append to the mirror's ack, so it includes the way back.
@@ -7,18 +7,18 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::Args;
+use loadgen::Failure;
+use loadgen::load::report::Report;
+use loadgen::net::exchange;
 use millrace_node::status_json::Link;
 use millrace_wire::types::whole;
 
 use super::{Check, PATIENCE, Star, apart, files_check, run};
-use crate::Failure;
+use crate::cluster::Cluster;
 use crate::disk::space;
-use crate::lab::cluster::Cluster;
-use crate::lab::load::Load;
-use crate::lab::{Paths, median, prove, rest, say};
-use crate::load::report::Report;
+use crate::load::Load;
 use crate::local::Setup;
-use crate::net::exchange;
+use crate::{Paths, median, prove, rest, say};
 
 const PRESET: &str = "link.preset=wan";
 const LAG_MS: f64 = 60.0;
@@ -202,7 +202,7 @@ fn checks(seen: &Seen) -> Vec<Check> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::lab::experiment::failed;
+    use crate::experiment::failed;
 
     #[test]
     fn each_bound_fails_alone_and_missing_figures_fail() {

@@ -10,8 +10,8 @@ use std::rc::Rc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::Run;
-use crate::disk::space::free_bytes;
 use crate::measure::stats::Counts;
+use crate::measure::usage::free_bytes;
 use crate::output::note;
 
 pub(super) const TICK: Duration = Duration::from_millis(100);

@@ -12,10 +12,11 @@ use std::sync::mpsc::{self, Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use crate::Failure;
-use crate::lab::bench::cases::NODES;
-use crate::lab::child::Child;
-use crate::lab::go_on;
+use loadgen::Failure;
+
+use crate::bench::cases::NODES;
+use crate::child::Child;
+use crate::go_on;
 use crate::local::process::{Process, die_with_us, last_lines, log_to};
 use crate::net::port;
 
