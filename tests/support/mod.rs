@@ -19,6 +19,7 @@ pub mod gateway;
 pub mod http;
 pub mod load;
 pub mod loadgen;
+mod log;
 pub mod machine;
 mod network;
 mod node;

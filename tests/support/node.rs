@@ -1,6 +1,7 @@
 //! One node as a real process, and the files of a cluster of one.
 
 use super::founding::{self, SMALL_POOL};
+use super::log::Log;
 use super::{PATIENCE, millrace, ports, succeeds, wait_until, wait_until_stopped};
 use lab::local::config::Config;
 use lab::local::init::Home;
@@ -149,6 +150,8 @@ pub fn found_if_empty(command: &mut Command) {
 /// A running node.
 pub struct Node {
     process: Process,
+    /// Dropped after the process, so that it has the node's last lines.
+    _log: Log,
     pub address: String,
 }
 
@@ -172,8 +175,10 @@ impl Node {
 
     /// As [`Node::spawn`], but adds no flag.
     pub fn spawn_as_given(mut command: Command, address: &str) -> Node {
+        let log = Log::capture(&mut command, address);
         let mut node = Node {
             process: Process::start(&mut command).expect("the node starts"),
+            _log: log,
             address: address.to_owned(),
         };
         wait_until("the node's port opens", || {
