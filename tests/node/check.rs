@@ -108,7 +108,7 @@ fn a_refused_first_start_does_not_fix_the_settings() {
     let mut single = Cluster::by_hand(1).shards(2);
     let taken = TcpListener::bind(single.address(1)).unwrap();
     refuses(single.command_on(1, "serve"), &["the port must be free"]);
-    loadgen::net::port::release(&taken).unwrap();
+    lab::net::port::release(&taken).unwrap();
     single.set("cluster.shards = 3\nlog.max_block_bytes = 65536");
     check(&single, 0, "may remember only 284 producers");
 }

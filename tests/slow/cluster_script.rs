@@ -49,7 +49,7 @@ impl Script {
             .arg("--dir")
             .arg(self.dir())
             .env("MILLRACE_BIN", env!("CARGO_BIN_EXE_millrace"))
-            .env("LOADGEN_BIN", loadgen().get_program());
+            .env("LAB_BIN", crate::support::loadgen::lab().get_program());
         Said::of(command)
     }
 
@@ -91,7 +91,7 @@ fn a_node_that_dies_at_its_start_is_not_said_to_be_started() {
     let other = take(&cluster.address(1));
     let words = ["ended as soon as it was started", "node-1.log", "in use"];
     cluster.script(&["start", "1"]).is(1, &words);
-    loadgen::net::port::release(&other).expect("it listens");
+    lab::net::port::release(&other).expect("it listens");
     let file = cluster.dir().join("node-1.toml");
     let good = std::fs::read_to_string(&file).expect("a configuration");
     std::fs::write(&file, good.replace("[cores]", "[cores]\nsink = 1")).expect("written");
@@ -124,7 +124,7 @@ fn a_node_whose_program_begins_late_is_not_said_to_have_ended() {
         .arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cluster"))
         .args(["start", "1", "--dir"])
         .arg(cluster.dir())
-        .env("LOADGEN_BIN", loadgen().get_program())
+        .env("LAB_BIN", crate::support::loadgen::lab().get_program())
         .stderr(said.try_clone().expect("the same file"))
         .stdout(said);
     let mut strace = command.spawn().expect("strace runs");
@@ -192,7 +192,7 @@ fn a_failed_add_leaves_no_node_behind() {
         let other = take(&set.address(2));
         set.script(&["add"]).is(1, &["in use"]);
         assert_eq!(set.script(&["addresses"]).text, set.address(1) + "\n");
-        loadgen::net::port::release(&other).expect("it listens");
+        lab::net::port::release(&other).expect("it listens");
         set.script(&["add"])
             .is(0, &["add node 2", "node 2 started"]);
     }

@@ -5,7 +5,7 @@ use crate::support::loadgen::loadgen as load_generator;
 use crate::support::{
     Cluster, assert_appended, copies, fails, feed, finish, prints, read, succeeds, text, wait_until,
 };
-use loadgen::disk::tamper::{Change, tamper};
+use lab::disk::tamper::{Change, tamper};
 use millrace::blocking::Producer;
 use millrace::wire::segment;
 use millrace::{NewRecord, ProducerConfig};

@@ -13,7 +13,7 @@ use crate::support::wait_until;
 use crate::support::{
     Cluster, PATIENCE, assert_appended, fails, feed, millrace, refuses, succeeds,
 };
-use loadgen::local::process::Process;
+use lab::local::process::Process;
 use millrace::ReaderConfig;
 use millrace::blocking::Reader;
 use std::collections::BTreeSet;

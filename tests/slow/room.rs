@@ -5,7 +5,7 @@
 
 use crate::support::loadgen::loadgen;
 use crate::support::{die_with_us, finish, succeeds, tail, wait_until};
-use loadgen::local::process::Process;
+use lab::local::process::Process;
 use std::collections::BTreeMap;
 use std::fs;
 use std::io::Write;

@@ -8,7 +8,7 @@ mod workers;
 use crate::mount::Mount;
 use crate::resize::rig::{Load, Rig};
 use crate::support::{Cluster, assert_appended, fails, feed, finish, succeeds, text, wait_until};
-use loadgen::local::init::Home;
+use lab::local::init::Home;
 use loadgen::random::Random;
 use millrace::blocking::{Producer, Reader};
 use millrace::{NewRecord, ProducerConfig, ReaderConfig, Retention};

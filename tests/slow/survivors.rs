@@ -3,7 +3,7 @@
 use crate::packing::{SMALL, append_awaited, assert_holds};
 use crate::resize::rig::Rig;
 use crate::support::{Cluster, copies, finish, millrace, succeeds, text, wait_until};
-use loadgen::local::process::Process;
+use lab::local::process::Process;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;

@@ -2,7 +2,7 @@
 
 use crate::support::machine::Machine;
 use crate::support::{assert_appended, fails, feed, finish, refuses, succeeds, text, wait_until};
-use loadgen::local::process::Process;
+use lab::local::process::Process;
 use serde_json::Value;
 use std::io::Read;
 use std::os::fd::OwnedFd;

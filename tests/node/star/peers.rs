@@ -244,7 +244,7 @@ fn bad_frames_from_a_source_are_refused() {
         let (kind, body) = golden(name);
         assert_eq!(refusal(accept(), &framed(kind, &body)), code, "{name}");
     }
-    loadgen::net::port::release(&listener).unwrap();
+    lab::net::port::release(&listener).unwrap();
     assert_eq!(b.shard()["star"]["version"], "0.1");
     a.start_all();
     a.append(0..10);

@@ -2,7 +2,7 @@
 
 use crate::support::streams::{pooled, rest_of};
 use crate::support::{Cluster, PATIENCE, succeeds, wait_until};
-use loadgen::local::process::Process;
+use lab::local::process::Process;
 use millrace::blocking::{Cursors, Producer, Reader};
 use millrace::types::{Offset, ShardId};
 use millrace::{

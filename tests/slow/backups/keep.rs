@@ -2,7 +2,7 @@
 
 use super::{LARGE, Shard, append, offsets, small, start_of};
 use crate::support::{Cluster, copies, fails, finish, succeeds, text, wait_until};
-use loadgen::local::process::Process;
+use lab::local::process::Process;
 use std::fs;
 use std::process::{Command, Stdio};
 

@@ -2,7 +2,7 @@
 
 use super::{consume_in_group, here, java, numbered, produce, rights, set_of, sites};
 use crate::support::{Cluster, PATIENCE, succeeds, tail};
-use loadgen::local::process::Process;
+use lab::local::process::Process;
 use std::io::{BufRead, BufReader, Lines, Write};
 use std::path::PathBuf;
 use std::process::{ChildStdin, ChildStdout};

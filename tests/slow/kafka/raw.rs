@@ -2,7 +2,7 @@
 
 use super::{free_address, here, java, set_of, tools};
 use crate::support::{Cluster, die_with_us, succeeds, text, wait_until};
-use loadgen::local::process::{Process, log_to};
+use lab::local::process::{Process, log_to};
 use std::net::TcpStream;
 use std::process::Command;
 

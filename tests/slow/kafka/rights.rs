@@ -2,7 +2,7 @@
 
 use super::{consume, consume_in_group, kcat, produce, set_of};
 use crate::support::{Cluster, feed, finish, succeeds, tail, text, wait_until};
-use loadgen::local::process::{Process, log_to};
+use lab::local::process::{Process, log_to};
 
 /// The flags with which `kcat` uses TLS and this token.
 fn login(cluster: &Cluster, token: &str) -> String {

@@ -2,7 +2,7 @@
 
 use crate::support::gateway::{Gateway, Http};
 use crate::support::{Cluster, Node, PATIENCE, append, assert_appended, finish, text, wait_until};
-use loadgen::local::process::Process;
+use lab::local::process::Process;
 use serde_json::{Value, json};
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;

@@ -8,7 +8,7 @@ use crate::support::gateway::Gateway;
 use crate::support::machine::Machine;
 use crate::support::{Cluster, Node, die_with_us, finish, millrace, streams, succeeds, text};
 use crate::support::{ports, wait_until};
-use loadgen::local::process::Process;
+use lab::local::process::Process;
 use serde_json::Value;
 use std::fs;
 use std::os::unix::process::CommandExt;

@@ -3,7 +3,7 @@
 use super::kit::*;
 use crate::crash_damage::damage::reboot;
 use crate::support::copies;
-use loadgen::local::process::Process;
+use lab::local::process::Process;
 use std::io::{BufRead, BufReader};
 use std::os::unix::fs::FileExt;
 use std::process::Stdio;

@@ -156,7 +156,7 @@ fn two_sites_get_new_secrets_under_load_and_restart_with_them() {
     let producer = millrace::blocking::Producer::connect(&a.address, &config).unwrap();
     let mut book = super::Runbook::of("security.md", "Replace the secrets");
     let mut replace = book.typed(&machines[2], "millrace secrets replace");
-    let mut replace = loadgen::local::process::Process::start(&mut replace).unwrap();
+    let mut replace = lab::local::process::Process::start(&mut replace).unwrap();
     let append = || {
         let sent = producer.send(millrace::NewRecord::new("x").shard(1));
         sent.and_then(|it| it.wait()).expect("no append fails");

@@ -2,8 +2,8 @@
 
 use crate::pki;
 use crate::support::{Node, PATIENCE, millrace, ports, text};
-use loadgen::local::config::Config;
-use loadgen::local::init::Home;
+use lab::local::config::Config;
+use lab::local::init::Home;
 use millrace::client::driver::Credentials;
 use millrace::transport::connect;
 use serde_json::Value;

@@ -3,7 +3,7 @@
 use crate::support::gateway::Gateway;
 use crate::support::streams::{pooled, values};
 use crate::support::{die_with_us, succeeds, wait_until};
-use loadgen::local::process::Process;
+use lab::local::process::Process;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
 use std::fs;

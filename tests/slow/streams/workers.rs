@@ -4,7 +4,7 @@ use super::{loaded, timed};
 use crate::support::gateway::Gateway;
 use crate::support::streams::{pooled, values};
 use crate::support::{PATIENCE, die_with_us, fails, succeeds, text, wait_until};
-use loadgen::local::process::Process;
+use lab::local::process::Process;
 use millrace::ReaderConfig;
 use millrace::blocking::Reader;
 use serde_json::{Value, json};
