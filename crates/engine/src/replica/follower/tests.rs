@@ -505,10 +505,10 @@ fn other_nodes_are_refused() {
         max_bytes: 1,
     };
     assert_eq!(nack(&lone.tell(other, fetch)).0, Code::WrongNode);
+    let stranger = ConnectionId(10);
     lone.replica
-        .peer_up(NOW, NodeId(8), ConnectionId(10), Channel::Data, false);
-    lone.act();
-    assert_eq!(lone.closed, [Code::WrongNode], "no member at all");
+        .peer_up(NOW, NodeId(8), stranger, Channel::Data, false);
+    assert_eq!(nack(&lone.ask(stranger, 9)).0, Code::WrongNode);
     assert!(lone.saves.is_empty());
 }
 

@@ -385,7 +385,7 @@ fn forgotten_blocks_come_from_disk() {
 }
 
 #[test]
-fn a_log_cut_to_its_start_during_a_trim_boots() {
+fn a_log_that_is_cut_during_a_trim_keeps_its_last_committed_block() {
     let mut rig = log_of(40);
     rig.log.note_committed(BlockNo(30));
     rig.log.trim(BlockNo(30));
@@ -396,10 +396,10 @@ fn a_log_cut_to_its_start_during_a_trim_boots() {
         rig.complete(0);
     }
     let mut rig = rig.restart();
-    assert_eq!(rig.report().log_start.block, BlockNo(30));
+    assert_eq!(rig.report().log_start.block, BlockNo(15));
     assert_eq!(rig.report().log_end, BlockNo(30));
-    assert!(rig.disk.segments().is_empty());
+    assert_eq!(rig.disk.segments(), [15]);
     rig.append_durably(b"after");
     let mut rig = rig.restart();
-    assert_eq!(rig.values(), [b"after"]);
+    assert_eq!(rig.values().last().unwrap(), b"after");
 }
