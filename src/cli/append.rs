@@ -22,10 +22,10 @@ use millrace::wire::streams::DEFAULT;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use std::collections::{BTreeMap, VecDeque};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, LazyLock, Once};
+use std::sync::{Arc, LazyLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -58,8 +58,9 @@ pub(super) struct Arguments {
     /// What a line holds.
     #[arg(long, value_enum, ignore_case = true, default_value_t = Format::Raw)]
     format: Format,
-    /// Take the input as text, for example from Windows: convert UTF-16 to UTF-8, and drop byte
-    /// order marks and the carriage returns that end lines. Without it, every byte is kept.
+    /// Take the input as text in UTF-8, or in UTF-16 with a byte order mark, for example from
+    /// Windows: store UTF-8 without byte order marks and carriage returns. Without it, every byte
+    /// is kept.
     #[arg(long)]
     text: bool,
     /// The key of all records that have none of their own. Its hash selects the shard.
@@ -98,11 +99,6 @@ pub(super) struct Arguments {
 impl Arguments {
     fn stream(&self) -> &str {
         self.stream.as_deref().unwrap_or(DEFAULT)
-    }
-
-    /// Whether lines keep every byte.
-    fn is_raw(&self) -> bool {
-        self.format == Format::Raw && !self.text
     }
 
     /// A line without what `--text` drops.
@@ -258,40 +254,6 @@ impl Router<'_> {
     }
 }
 
-/// Standard input, with a look at its first piece: single lines do not show what it is.
-struct Input {
-    is_raw: bool,
-    has_begun: bool,
-}
-
-impl Read for Input {
-    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        let count = io::stdin().read(buffer)?;
-        let start = &buffer[..count];
-        if std::mem::replace(&mut self.has_begun, true) {
-            return Ok(count);
-        }
-        if let Some(name) = text::unconverted(start) {
-            let why = format!("looks like {name}; fix: convert it with `iconv -f {name} -t UTF-8`");
-            if !self.is_raw {
-                return Err(io::Error::other(format!("it {why}")));
-            }
-            warn_once(format_args!(
-                "the records keep every byte, but the input {why}"
-            ));
-        } else if self.is_raw && !text::is_utf16(start) && text::is_binary(start) {
-            warn_once(format_args!(
-                "the input looks binary, and each line feed in it ends a record; fix: to store it \
-                 whole, pass it as value_base64 with --format json"
-            ));
-        } else if self.is_raw && !start.contains(&b'\n') {
-            // Lines that end in CR are one line here, which may be too long to be looked at later.
-            warn_of_windows(1, start);
-        }
-        Ok(count)
-    }
-}
-
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum Format {
     /// The value of a record.
@@ -422,11 +384,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         return Err(Failure::Input(text));
     }
     let most = target.max_line_bytes(arguments.format);
-    let input = Input {
-        is_raw: arguments.is_raw(),
-        has_begun: false,
-    };
-    let lines = || Lines::new(input, most, arguments.text);
+    let lines = || Lines::new(io::stdin(), most, arguments.text);
     if let Some(offset) = arguments.if_offset {
         return append_if(arguments, producer, &mut lines(), offset);
     }
@@ -538,9 +496,6 @@ fn append_if(
             }
         };
         number += 1;
-        if arguments.is_raw() {
-            warn_of_windows(number, line);
-        }
         let record = arguments.record(line);
         if let Some(record) = record.map_err(|why| refuse(format!("line {number}: {why}")))? {
             bytes += record.encoded_len();
@@ -550,21 +505,6 @@ fn append_if(
     Err(refuse(format!(
         "with --if-offset, the input must fit one batch of {most} bytes; fix: append it in parts"
     )))
-}
-
-/// Warns of the input's form, unless that has been done.
-fn warn_once(text: std::fmt::Arguments<'_>) {
-    static WARNED: Once = Once::new();
-    WARNED.call_once(|| eprintln!("millrace: warning: {text}"));
-}
-
-fn warn_of_windows(number: u64, line: &[u8]) {
-    if let Some(cause) = text::oddity(line, number == 1) {
-        warn_once(format_args!(
-            "line {number} {cause}; the records keep every byte; fix: for text from Windows, pass \
-             --text"
-        ));
-    }
 }
 
 /// Sends lines until the input ends or something fails. Returns the pending appends.
@@ -610,9 +550,6 @@ fn send_lines(
             Next::End => return waiting,
         };
         number += 1;
-        if router.arguments.is_raw() {
-            warn_of_windows(number, line);
-        }
         let len = line.len();
         let sent = match router.send(number, line) {
             Ok(Some(sent)) => sent,

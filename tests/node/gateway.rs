@@ -168,10 +168,8 @@ fn a_bad_request_names_its_cause_and_appends_nothing() {
         },
     ) = start("");
     let too_long = format!("a\n{}\n", "x".repeat(70_000));
-    let cases: [(&str, &[u8], u16, &str); 9] = [
+    let cases: [(&str, &[u8], u16, &str); 7] = [
         ("0", b"", 400, "no records"),
-        ("0", &gzip(b"a\n"), 400, "Content-Encoding"),
-        ("0", b"\xff\xfea\0\n\0", 400, "UTF-16"),
         (
             "0?format=json",
             b"{\"value\":\"a\"}\n{\"value\":",
@@ -399,14 +397,15 @@ fn a_read_that_fails_in_the_middle_does_not_look_complete() {
 }
 
 #[test]
-fn a_document_is_one_record_or_is_refused() {
+fn the_content_type_chooses_the_format() {
     let (_node, gateway) = start("");
     let post = |kind, body: &[u8]| {
         let header = [("content-type", kind)];
         gateway.http.send("POST", SHARD, &header, body)
     };
-    let indented = b"{\n  \"a\": 1\n}\n";
-    let documents: [(&str, &[u8]); 3] = [
+    let indented = b"{\n  \"a\": 1\n}";
+    let documents: [(&str, &[u8]); 4] = [
+        ("application/octet-stream", b"a\nb\n"),
         ("application/json", indented),
         ("image/png", b"\x89PNG\r\n\x1a\n\0\n"),
         ("application/x-protobuf", b"\n\x03abc\n\x01a"),
@@ -418,7 +417,9 @@ fn a_document_is_one_record_or_is_refused() {
         assert_eq!(record.unwrap().unwrap().value, body);
     }
     assert_eq!(post("application/json", b"{}\n{}").json(200)["records"], 2);
-    post("application/x-www-form-urlencoded", indented).refused(400, "format=value");
+    post("application/json", b"{}\ntea").refused(400, "document 2");
+    let form = post("application/x-www-form-urlencoded", indented);
+    assert_eq!(form.json(200)["records"], 3);
 }
 
 #[test]

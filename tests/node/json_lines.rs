@@ -215,7 +215,7 @@ fn read_counts_back_no_further_than_the_log_start() {
 }
 
 #[test]
-fn text_from_windows_keeps_its_bytes_with_a_warning_or_is_converted() {
+fn text_from_windows_keeps_its_bytes_or_is_converted() {
     let cluster = Cluster::new(1).started();
     let wide = "\u{feff}größe\r\nb\r\n".encode_utf16();
     let wide: Vec<u8> = wide.flat_map(u16::to_le_bytes).collect();
@@ -230,20 +230,12 @@ fn text_from_windows_keeps_its_bytes_with_a_warning_or_is_converted() {
     };
     let plain = (String::new(), "größe\nb".as_bytes().to_vec());
     assert_eq!(run(&plain.1, &[]), plain);
-    for (input, cause) in [
-        (&wide[..], "line 1 looks like UTF-16"),
-        (
-            "\u{feff}größe\r\nb\r".as_bytes(),
-            "line 1 begins with a byte order mark",
-        ),
-        (
-            "größe\nb\r".as_bytes(),
-            "line 2 ends with a carriage return",
-        ),
+    for input in [
+        &wide[..],
+        "\u{feff}größe\r\nb\r".as_bytes(),
+        "größe\rb".as_bytes(),
     ] {
-        let (said, kept) = run(input, &[]);
-        assert!(said.contains(cause) && said.contains("--text"), "{said}");
-        assert_eq!((said.lines().count(), &kept[..]), (1, input));
+        assert_eq!(run(input, &[]), (String::new(), input.to_vec()));
         assert_eq!(run(input, &["--text"]), plain);
     }
     let latin = append(&cluster.address(1), 0, b"a\ngr\xf6\xdfe\n", &["--text"]);

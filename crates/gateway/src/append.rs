@@ -108,10 +108,10 @@ pub(super) async fn run(
     let _hold = upload.activity.hold();
     let format = match order.format {
         Some(format) => format,
-        None => media::format_of(&upload.content_type, &body.bytes)?,
+        None => media::format_of(&upload.content_type)?,
     };
     let limits = BatchLimits::of(clients);
-    let records = Records::new(&body.bytes, format, &order.template, limits.bytes)?;
+    let records = Records::new(&body.bytes, format, &order.template, limits.bytes);
     let stream = match &gateway.scope {
         Scope::Stream(entry) => entry.key.name.as_str(),
         _ => DEFAULT,

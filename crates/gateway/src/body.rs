@@ -1,12 +1,13 @@
-//! The bodies of requests: gzip, the three formats of records, and a cursor's position. No I/O.
+//! The bodies of requests: gzip, the formats of records, and a cursor's position. No I/O.
 //!
 //! Lines are taken as editors and shippers send them: CRLF and a byte order mark are dropped, and
-//! the last line needs no line end. What cannot be split into lines is refused by name. Other bytes
-//! are kept. `media.rs` chooses the format if the request names none.
+//! the last line needs no line end. Other bytes are kept. `media.rs` chooses the format if the
+//! request names none.
 
 use super::HttpError;
 use super::query::whole;
-use crate::lines::{json, text};
+use crate::lines::json;
+use crate::lines::text::without_mark;
 use flate2::write::MultiGzDecoder;
 use memchr::{memchr, memchr_iter};
 use millrace_client::{NewRecord, RecordRef};
@@ -14,10 +15,8 @@ use millrace_wire::limits::{EPOCH_MAX, GATEWAY_BODY_BYTES, GATEWAY_SMALL_BYTES};
 use millrace_wire::streams::DEFAULT;
 use millrace_wire::types::Epoch;
 use serde_json::Value;
+use serde_json::value::RawValue;
 use std::io::{self, Write};
-
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
-pub(super) const GZIP: &[u8] = b"\x1f\x8b\x08";
 
 /// What a body holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -28,6 +27,8 @@ pub enum Format {
     Json,
     /// The whole body is the value of one record.
     Value,
+    /// Each JSON document is a value, however many lines it has. Only a `Content-Type` names this.
+    Documents,
 }
 
 impl Format {
@@ -154,41 +155,16 @@ pub struct Records<'a> {
 }
 
 impl<'a> Records<'a> {
-    /// Fails if the body cannot be in this format at all.
+    /// The records of a body in this format.
     pub fn new(
         body: &'a [u8],
         format: Format,
         template: &'a NewRecord,
         max_batch_bytes: usize,
-    ) -> Result<Records<'a>, HttpError> {
-        let has_lines = format != Format::Value;
-        if has_lines && body.starts_with(GZIP) {
-            return Err(HttpError::bad(
-                "the body is packed with gzip; fix: send the header `Content-Encoding: gzip`, or \
-                 store it whole with format=value",
-            ));
-        }
-        if has_lines && let Some(name) = text::unconverted(body) {
-            return Err(HttpError::bad(format!(
-                "the body looks like {name}; fix: convert it with `iconv -f {name} -t UTF-8`, or \
-                 store it whole with format=value"
-            )));
-        }
-        if has_lines && text::is_utf16(body) {
-            return Err(HttpError::bad(
-                "the body looks like UTF-16; fix: convert it with `iconv -f UTF-16 -t UTF-8`, or \
-                 store it whole with format=value",
-            ));
-        }
-        if has_lines && let Some(line) = text::later_utf16_line(body) {
-            return Err(HttpError::bad(format!(
-                "the body changes to UTF-16 at line {line}; fix: send that part on its own, \
-                 through `tail -n +{line} | iconv -f UTF-16 -t UTF-8`"
-            )));
-        }
+    ) -> Records<'a> {
         // An empty body has no lines, but it is one empty value.
-        let is_without_records = has_lines && without_mark(body).is_empty();
-        Ok(Records {
+        let is_without_records = format != Format::Value && without_mark(body).is_empty();
+        Records {
             rest: (!is_without_records).then_some(body),
             format,
             // Only in a body without any line feed does a carriage return end a line.
@@ -198,7 +174,7 @@ impl<'a> Records<'a> {
             max_batch_bytes,
             stream: DEFAULT,
             by_key: None,
-        })
+        }
     }
 
     /// The same records for this stream. With its number of shards in `by_key`, keys choose them.
@@ -245,11 +221,29 @@ impl<'a> Records<'a> {
         Some(line.strip_suffix(b"\r").unwrap_or(line))
     }
 
+    fn next_document(&mut self) -> Option<Result<&'a [u8], HttpError>> {
+        let rest = without_mark(self.rest.take()?.trim_ascii_start());
+        self.line += 1;
+        let mut documents = serde_json::Deserializer::from_slice(rest).into_iter::<&RawValue>();
+        Some(match documents.next()? {
+            Ok(document) => {
+                self.rest = Some(&rest[documents.byte_offset()..]);
+                Ok(document.get().as_bytes())
+            }
+            Err(error) => Err(HttpError::bad(format!(
+                "{} is not JSON, which the Content-Type names: {error}; fix: correct it, or add \
+                 format=lines or format=value",
+                self.place()
+            ))),
+        })
+    }
+
     /// Names the last record in an error.
     fn place(&self) -> String {
         match self.format {
             Format::Value => "the value".to_owned(),
-            _ => format!("line {}", self.line),
+            Format::Documents => format!("document {}", self.line),
+            Format::Lines | Format::Json => format!("line {}", self.line),
         }
     }
 
@@ -289,7 +283,13 @@ impl<'a> Iterator for Records<'a> {
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            let line = self.next_line()?;
+            let line = match self.format {
+                Format::Documents => match self.next_document()? {
+                    Ok(document) => document,
+                    Err(error) => return Some(Err(error)),
+                },
+                _ => self.next_line()?,
+            };
             if self.format != Format::Json {
                 let record = RecordRef::from(self.template).value(line);
                 return Some(self.check(record).map(|()| Item::Borrowed(record)));
@@ -299,11 +299,6 @@ impl<'a> Iterator for Records<'a> {
             }
         }
     }
-}
-
-/// Files that were joined with `cat` have a byte order mark on later lines too.
-pub(super) fn without_mark(line: &[u8]) -> &[u8] {
-    line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)
 }
 
 #[derive(serde::Deserialize)]

@@ -8,7 +8,7 @@ use proptest::test_runner::RngSeed;
 
 fn values(body: &[u8], format: Format) -> Result<Vec<Vec<u8>>, HttpError> {
     let template = NewRecord::default();
-    let records = Records::new(body, format, &template, 4096)?;
+    let records = Records::new(body, format, &template, 4096);
     let skipped = records.clone().skip_short_lines();
     let items: Result<Vec<_>, _> = records.collect();
     if let Some((count, bytes)) = skipped {
@@ -52,7 +52,7 @@ fn line_ends_and_byte_order_marks_change_no_value() {
 
 #[test]
 fn only_a_value_may_be_empty() {
-    for body in [&b""[..], BYTE_ORDER_MARK] {
+    for body in [&b""[..], "\u{feff}".as_bytes()] {
         assert!(values(body, Format::Lines).unwrap().is_empty());
     }
     assert!(values(b"\n \n", Format::Json).unwrap().is_empty());
@@ -60,18 +60,15 @@ fn only_a_value_may_be_empty() {
 }
 
 #[test]
-fn what_has_no_lines_is_refused_by_name() {
-    for (body, cause) in [
-        (gzip(b"a\n"), "gzip"),
-        (b"\xff\xfea\0".to_vec(), "UTF-16"),
-        (b"\xff\xfe\0\0a\0\0\0".to_vec(), "-f UTF-32 "),
-        (b"\0\0\0a\0\0\0\n".to_vec(), "-f UTF-32BE "),
-        (b"one\ntwo\n\xff\xfea\0\n\0".to_vec(), "UTF-16 at line 3"),
-        (b"one\r\nt\0w\0o\0\r\0\n\0".to_vec(), "UTF-16 at line 2"),
-    ] {
-        let refusal = values(&body, Format::Lines).unwrap_err();
-        assert!(refusal.message.contains(cause), "{refusal:?}");
-        assert_eq!(values(&body, Format::Value).unwrap(), [body]);
+fn each_json_document_is_a_value() {
+    let body = "\u{feff}{\r\n  \"a\": 1\r\n}\r\n\n\u{feff}[1, 2]\n3\n";
+    assert_eq!(
+        values(body.as_bytes(), Format::Documents).unwrap(),
+        [&b"{\r\n  \"a\": 1\r\n}"[..], b"[1, 2]", b"3"]
+    );
+    for body in [&b"{}\n{\"a\":"[..], b"{}\ntea\n", b"{}\n\"caf\xe9\""] {
+        let refusal = values(body, Format::Documents).unwrap_err();
+        assert!(refusal.message.starts_with("document 2 "), "{refusal:?}");
     }
 }
 
@@ -153,7 +150,7 @@ proptest! {
 
     #[test]
     fn any_bytes_give_records_or_a_fix(body: Vec<u8>) {
-        for format in [Format::Lines, Format::Json, Format::Value] {
+        for format in [Format::Lines, Format::Json, Format::Value, Format::Documents] {
             let refusal = values(&body, format).err().into_iter().chain(position(&body).err());
             prop_assert!(refusal.into_iter().all(|it| it.message.contains("; fix: ")));
         }

@@ -4,7 +4,7 @@
 //! logs fence each commit, so it needs no signature.
 
 use super::HttpError;
-use super::body::without_mark;
+use crate::lines::text::without_mark;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use millrace_client::consuming::Saved;

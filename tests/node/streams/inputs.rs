@@ -76,32 +76,19 @@ fn each_line_of_a_dump_goes_to_its_stream() {
 #[test]
 fn surprising_input_is_named() {
     let node = pooled(1, 1);
-    let wide = Vec::from_iter("Привет\nмир\n".encode_utf16().flat_map(u16::to_le_bytes));
+    let unmarked = Vec::from_iter("tea\n".encode_utf16().flat_map(u16::to_le_bytes));
     let gateway = Gateway::start(&node);
     let http = &gateway.http;
-    http.post("/v1/shards/0", b"\x08\n")
-        .refused(400, "format=value");
-    http.post("/v1/shards/0", &wide)
-        .refused(400, "iconv -f UTF-16LE");
-    assert!(append(&node, "--text", &*wide, 1).contains("iconv -f UTF-16LE"));
+    assert!(append(&node, "--text", unmarked, 1).contains("with a byte order mark"));
     let objects = "{\"value\":1}\r{\"value\":2}\r";
     assert!(append(&node, "--format json", objects, 1).contains("carriage returns"));
     assert_eq!(succeeds(node.command("read")), "");
 
-    for (flags, input, words) in [
-        (
-            "--shard 0 --if-offset 0",
-            &b"a\nb\r\n"[..],
-            "line 2 ends with a carriage",
-        ),
-        ("--shard 0", b"a\rb\rc", "--text"),
-        ("--shard 0", &wide, "iconv -f UTF-16LE"),
-        ("--shard 0", b"\x08\n", "value_base64"),
-        ("--label a=1,b=2", b"a", "--label a=1 --label b=2"),
-    ] {
-        let said = append(&node, flags, input, 0);
-        assert!(said.contains(words) && said.lines().count() == 1, "{said}");
-    }
+    let said = append(&node, "--label a=1,b=2", "a", 0);
+    assert!(
+        said.contains("--label a=1 --label b=2") && said.lines().count() == 1,
+        "{said}"
+    );
     assert_eq!(append(&node, "--label a=1,2", "a", 0), "");
     let answer = http.post("/v1/shards/0?label=a=1,b=2", "a");
     assert!(

@@ -8,6 +8,7 @@
 //! printed twice: as text with replacement characters, and exactly in a field that ends in
 //! `_base64`. Parsing a printed record gives the same key, labels, time and value.
 
+use super::text::without_mark;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_PAD_INDIFFERENT};
 use millrace_client::{NewRecord, shard_of_key, time};
@@ -108,16 +109,10 @@ fn bad(cause: impl Into<String>, fix: impl Into<Cow<'static, str>>) -> BadLine {
 const ONE_OBJECT: &str = "write one object a line, such as {\"value\":\"text\"}; `jq -c` does that";
 /// How much of an unknown field's name an error shows.
 const NAME_CHARS: usize = 40;
-const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
 /// Whether a line has nothing but white space and a byte order mark.
 pub fn is_blank(line: &[u8]) -> bool {
     without_mark(line).trim_ascii().is_empty()
-}
-
-/// Files that were joined with `cat` have a byte order mark on later lines too.
-fn without_mark(line: &[u8]) -> &[u8] {
-    line.strip_prefix(BYTE_ORDER_MARK).unwrap_or(line)
 }
 
 /// Parses a line for the stream `default`. A blank line has no record.
@@ -191,10 +186,6 @@ pub fn parse_with_stream(line: &[u8]) -> Result<Option<(NewRecord, Option<String
 
 /// The line as text, if it begins like an object.
 fn object_text(line: &[u8]) -> Result<&str, BadLine> {
-    if let [0xff, 0xfe, ..] | [0xfe, 0xff, ..] | [b'{', 0, ..] | [0, b'{', ..] = line {
-        let fix = "convert it with `iconv -f UTF-16 -t UTF-8`";
-        return Err(bad("the input is UTF-16", fix));
-    }
     let text = str::from_utf8(line).map_err(|error| {
         let cause = format!("byte {} is not UTF-8", error.valid_up_to() + 1);
         bad(cause, "convert the input to UTF-8, or use `value_base64`")

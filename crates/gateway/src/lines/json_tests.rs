@@ -75,7 +75,7 @@ fn bad_lines_name_their_cause() {
         (br#"{"value":"v"}{"value":"w"}"#, "trailing characters"),
         (br#"{"value":"\x"}"#, "invalid escape"),
         (b"{\"value\":\"\xe9\"}", "byte 11 is not UTF-8"),
-        (b"\xff\xfe{\0", "UTF-16"),
+        (b"\xff\xfe{\0", "byte 1 is not UTF-8"),
         (br#"{"key":"k"}"#, "`value` is missing"),
         (br#"{"value":null}"#, "`value` is missing"),
         (br#"{"value":"\ud800"}"#, "`value` must be Unicode text"),

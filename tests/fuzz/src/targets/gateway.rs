@@ -30,9 +30,7 @@ pub fn play(bytes: &[u8]) {
     let time = Query::parse(&format!("key={first_line}"), &["key"]);
     let time = time.and_then(|query| query.time_us("key", 0));
     time.map_or_else(names_a_fix, drop);
-    for content_type in ["", "application/json", &first_line] {
-        format_of(content_type, bytes).map_or_else(names_a_fix, drop);
-    }
+    format_of(&first_line).map_or_else(names_a_fix, drop);
     position(bytes).map_or_else(names_a_fix, drop);
     let unpack = |piece: usize| {
         let mut collector = Collector::new(true);
@@ -68,14 +66,17 @@ pub fn play(bytes: &[u8]) {
 
 fn records(body: &[u8]) {
     let template = NewRecord::default().key("key");
-    for format in [Format::Lines, Format::Json, Format::Value] {
+    for format in [
+        Format::Lines,
+        Format::Json,
+        Format::Value,
+        Format::Documents,
+    ] {
         let all = Records::new(body, format, &template, BATCH_BYTES);
-        if let Ok(all) = &all
-            && let Some((lines, _)) = all.clone().skip_short_lines()
-        {
+        if let Some((lines, _)) = all.clone().skip_short_lines() {
             assert_eq!(all.clone().flatten().count(), lines);
         }
-        for record in all.map_err(names_a_fix).into_iter().flatten() {
+        for record in all {
             record.map_or_else(names_a_fix, |item| {
                 let record = item.record();
                 assert!(record.encoded_len() < BATCH_BYTES && !record.key.is_empty());
