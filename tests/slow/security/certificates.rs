@@ -156,9 +156,13 @@ fn a_renewal_that_clients_would_refuse_changes_nothing_and_fails_the_check() {
     }
     install(&site, "node", &[&of_good]);
     is_refused("lacks the intermediate");
-    // Each part was saved with a byte order mark, and the first without its last newline.
-    let joined = format!("\u{feff}{}\u{feff}{}", of_good.pem.trim_end(), good.pem);
-    site.write("node.pem", joined);
+    // The first part was saved without its last newline.
+    site.write(
+        "node.pem",
+        format!("{}{}", of_good.pem.trim_end(), good.pem),
+    );
+    is_refused("cannot be read");
+    install(&site, "node", &[&of_good, &good]);
     wait_until("it is in force", || security()["certificates"] != before);
 }
 

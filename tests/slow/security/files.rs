@@ -235,7 +235,7 @@ fn files_work_as_people_save_them() {
     site.token("admin", "--status");
     for name in ["all.pem", "ca.pem", "access.toml", "admin.token"] {
         let text = site.read(name).trim_end().replace('\n', "\r\n");
-        site.write(name, format!("\u{feff}{text}"));
+        site.write(name, text);
     }
     site.token("admin", "--read");
     let more = "[tls]\nmode = \"require\"\ncert_file = \"all.pem\"\nkey_file = \"all.pem\"\n\

@@ -1,8 +1,8 @@
 //! Reads certificates and keys from PEM files, and tokens.
 //!
-//! Text around the PEM blocks, byte order marks, indentation and any kind of line end are accepted.
-//! One file may hold both a key and its certificates. A certificate that cannot be read is an
-//! error, never skipped. No error shows a file's contents.
+//! rustls parses the PEM, and ignores text around the blocks. One file may hold both a key and its
+//! certificates. A certificate that cannot be read is an error, never skipped. No error shows a
+//! file's contents.
 
 use millrace_wire::limits::SECURITY_FILE_BYTES;
 use rustls::RootCertStore;
@@ -14,6 +14,9 @@ use std::io::Read;
 use std::path::Path;
 
 pub(super) const TOKEN_FIX: &str = "use the output of `millrace token new`";
+const PEM_FIX: &str = "save it as PEM in ASCII, without a byte order mark, and with each \
+                       -----BEGIN CERTIFICATE----- at the start of a line; `openssl x509` converts \
+                       DER and a TRUSTED CERTIFICATE";
 
 /// Why a file is of no use.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +35,7 @@ impl Unusable {
     }
 }
 
-/// The contents of a small file, without a byte order mark.
+/// The contents of a small file.
 pub fn read(path: &Path) -> Result<Vec<u8>, Unusable> {
     let mut bytes = Vec::new();
     let most = SECURITY_FILE_BYTES as u64;
@@ -41,12 +44,6 @@ pub fn read(path: &Path) -> Result<Vec<u8>, Unusable> {
     if bytes.len() > SECURITY_FILE_BYTES {
         let why = format!("it has more than {most} bytes");
         return Err(Unusable::new(why, "name the right file"));
-    }
-    if bytes.starts_with(b"\xff\xfe") || bytes.starts_with(b"\xfe\xff") {
-        return Err(Unusable::new("it is UTF-16", "save it as UTF-8"));
-    }
-    if bytes.starts_with(b"\xef\xbb\xbf") {
-        bytes.drain(..3);
     }
     Ok(bytes)
 }
@@ -62,7 +59,8 @@ pub fn token(bytes: &[u8]) -> Result<String, Unusable> {
         ));
     }
     if token.is_empty() || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-        let why = "it must hold a token and nothing else: one word of ASCII characters";
+        let why = "it must hold a token and nothing else: one word of ASCII characters, without a \
+                   byte order mark";
         return Err(Unusable::new(why, TOKEN_FIX));
     }
     Ok(token)
@@ -73,42 +71,33 @@ pub const JOIN_PREFIX: &str = "mrjoin1.";
 
 /// All certificates of a file, at least one.
 pub fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Unusable> {
-    let fix = "name a PEM file with BEGIN CERTIFICATE; `openssl x509 -inform der` converts DER";
-    let text = tidy(pem);
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(text.as_bytes()).collect();
-    let all = all.map_err(|_| Unusable::new("a PEM block is incomplete or damaged", fix))?;
-    // The library takes a block with an unknown or damaged first line for a comment.
-    let is_edge = |line: &&str| {
-        let is_edge = line.contains("BEGIN ") || line.contains("END ");
-        is_edge && line.contains("CERTIFICATE") && !line.contains("REQUEST")
-    };
-    if text.lines().filter(is_edge).count() > 2 * all.len() {
-        let fix = "give each certificate its lines -----BEGIN CERTIFICATE----- and -----END \
-                   CERTIFICATE-----; `openssl x509` converts a TRUSTED CERTIFICATE";
-        return Err(Unusable::new("a certificate in it cannot be read", fix));
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let all = all.map_err(|_| Unusable::new("a PEM block is incomplete or damaged", PEM_FIX))?;
+    if all.len() < expected_certificates(pem) {
+        return Err(Unusable::new("a certificate in it cannot be read", PEM_FIX));
     }
-    if all.is_empty() && PrivateKeyDer::from_pem_slice(text.as_bytes()).is_ok() {
+    if all.is_empty() && PrivateKeyDer::from_pem_slice(pem).is_ok() {
         let why = "it holds a key, not a certificate";
         return Err(Unusable::new(why, "swap the two files"));
     }
     if all.is_empty() {
-        return Err(Unusable::new("it holds no certificate", fix));
+        return Err(Unusable::new("it holds no certificate", PEM_FIX));
     }
     if pem.contains(&0) {
-        let fix = "convert each part to PEM in UTF-8 before you join them";
-        return Err(Unusable::new("a part of it is UTF-16 or DER", fix));
+        return Err(Unusable::new("a part of it is not text", PEM_FIX));
     }
     Ok(all)
 }
 
-/// The text with each BEGIN at the start of a line, where the library looks for it, and without
-/// the lines that begin with `#`. Files that were joined with `cat` may have a byte order mark or
-/// no newline between them.
-fn tidy(pem: &[u8]) -> String {
-    let text = String::from_utf8_lossy(pem).replace("----------BEGIN ", "-----\n-----BEGIN ");
-    let lines = text.split(['\n', '\r', '\u{feff}']).map(str::trim);
-    let lines: Vec<&str> = lines.filter(|line| !line.starts_with('#')).collect();
-    lines.join("\n")
+/// How many certificates a file has, counted by their first and last lines. rustls takes a block
+/// with an unknown or damaged first line for a comment, and would drop its certificate.
+fn expected_certificates(pem: &[u8]) -> usize {
+    let text = String::from_utf8_lossy(pem);
+    let lines = text.split(['\n', '\r']).filter(|line| {
+        line.contains("CERTIFICATE") && !line.contains("REQUEST") && !line.starts_with('#')
+    });
+    let edges = lines.map(|line| line.matches("BEGIN ").count() + line.matches("END ").count());
+    edges.sum::<usize>().div_ceil(2)
 }
 
 /// The certificates of a file as trusted CAs.
@@ -127,8 +116,9 @@ pub fn damaged_certificate() -> Unusable {
 
 /// The key of a file, together with the `chain` of certificates that it belongs to.
 pub fn key(pem: &[u8], chain: Vec<CertificateDer<'static>>) -> Result<CertifiedKey, Unusable> {
-    let key = PrivateKeyDer::from_pem_slice(tidy(pem).as_bytes()).map_err(|_| {
-        let fix = "name a PEM file with BEGIN PRIVATE KEY; `openssl pkey` removes a passphrase";
+    let key = PrivateKeyDer::from_pem_slice(pem).map_err(|_| {
+        let fix = "name a PEM file with BEGIN PRIVATE KEY, in ASCII without a byte order mark; \
+                   `openssl pkey` removes a passphrase";
         Unusable::new("it holds no unencrypted private key", fix)
     })?;
     CertifiedKey::from_der(chain, key, &super::PROVIDER).map_err(|error| match error {
@@ -164,12 +154,8 @@ mod tests {
 
     #[test]
     fn joined_files_keep_every_certificate() {
-        let indented = BLOCK.replace('\n', "\n  ");
         for text in [
-            format!("\u{feff}{BLOCK}\u{feff}{BLOCK}"),
-            format!("{}\u{feff}{BLOCK}", BLOCK.trim_end()),
-            format!("{}{BLOCK}", BLOCK.trim_end()),
-            format!("{BLOCK}\t{indented}"),
+            BLOCK.repeat(2).replace('\n', "\r\n"),
             format!("{BLOCK}subject=CN=a\n{BLOCK}").replace('\n', "\r"),
             format!("{BLOCK}# {}\n{BLOCK}", BLOCK.replace('\n', "\n# ")),
         ] {
@@ -186,10 +172,13 @@ mod tests {
             BLOCK.replace('\n', " "),
             BLOCK.replace('\n', "\n> "),
             BLOCK.replace("-----BEGIN CERTIFICATE-----", ""),
+            format!("\u{feff}{BLOCK}"),
+            format!("  {BLOCK}"),
             wide,
         ] {
             assert_eq!(count(format!("{BLOCK}{second}")), None, "{second:?}");
         }
+        assert_eq!(count(format!("{}{BLOCK}", BLOCK.trim_end())), None);
     }
 
     proptest! {
