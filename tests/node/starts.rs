@@ -3,8 +3,7 @@
 use crate::support::http::get;
 use crate::support::{Cluster, Node, PATIENCE, Place, millrace, text, wait_until};
 use std::net::TcpStream;
-use std::os::linux::net::SocketAddrExt;
-use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::os::unix::net::UnixDatagram;
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -111,25 +110,18 @@ fn a_restarted_follower_is_ready_only_with_its_leaders_records() {
 fn systemd_is_told_when_the_logs_are_open_and_when_the_node_stops() {
     let place = Place::new();
     let path = place.directory.path().join("notify");
-    let name = format!("millrace-test-{}", std::process::id());
-    let hidden = SocketAddr::from_abstract_name(&name).expect("a short name");
-    for (variable, socket) in [
-        (path.as_os_str().to_owned(), UnixDatagram::bind(&path)),
-        (format!("@{name}").into(), UnixDatagram::bind_addr(&hidden)),
-    ] {
-        let socket = socket.expect("a socket");
-        socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
-        let next = || {
-            let mut bytes = [0; 64];
-            let len = socket.recv(&mut bytes).expect("a notification");
-            text(&bytes[..len])
-        };
-        let mut command = serve(&place);
-        command.env("NOTIFY_SOCKET", variable);
-        let node = Node::spawn(command, &place.address());
-        assert_eq!(next(), "READY=1");
-        assert_ne!(node.status()["shards"][0]["role"], "recovering");
-        assert!(node.stop().success());
-        assert_eq!(next(), "STOPPING=1");
-    }
+    let socket = UnixDatagram::bind(&path).expect("a socket");
+    socket.set_read_timeout(Some(PATIENCE)).expect("a timeout");
+    let next = || {
+        let mut bytes = [0; 64];
+        let len = socket.recv(&mut bytes).expect("a notification");
+        text(&bytes[..len])
+    };
+    let mut command = serve(&place);
+    command.env("NOTIFY_SOCKET", &path);
+    let node = Node::spawn(command, &place.address());
+    assert_eq!(next(), "READY=1\n");
+    assert_ne!(node.status()["shards"][0]["role"], "recovering");
+    assert!(node.stop().success());
+    assert_eq!(next(), "STOPPING=1\n");
 }

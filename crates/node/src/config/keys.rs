@@ -143,7 +143,7 @@ pub(super) fn nearest<'a>(name: &str, known: impl Iterator<Item = &'a str>) -> O
     let of_token = |name: &str| name.to_lowercase().contains("token");
     known.min_by_key(|known| {
         let misses_token = of_token(name) && !of_token(known);
-        (misses_token, distance(name.as_bytes(), known.as_bytes()))
+        (misses_token, strsim::levenshtein(name, known))
     })
 }
 
@@ -156,21 +156,6 @@ pub(super) fn shown<'a>(name: &str, value: &'a str) -> &'a str {
     } else {
         value
     }
-}
-
-/// The edit (Levenshtein) distance between two words.
-fn distance(one: &[u8], other: &[u8]) -> usize {
-    let mut row: Vec<usize> = (0..=other.len()).collect();
-    for (line, letter) in one.iter().enumerate() {
-        let mut before = row[0];
-        row[0] = line + 1;
-        for (column, against) in other.iter().enumerate() {
-            let changed = before + usize::from(letter != against);
-            before = row[column + 1];
-            row[column + 1] = changed.min(before + 1).min(row[column] + 1);
-        }
-    }
-    row[other.len()]
 }
 
 /// The environment variable of a key.
