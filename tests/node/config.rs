@@ -364,8 +364,8 @@ fn a_level_of_the_log_that_is_none_is_refused() {
     }
 }
 
-/// A node whose data is under the working directory uses that data and reports it. It refuses to
-/// start if data also exists beside the configuration file. It ignores another node's data.
+/// A node refuses to start if its data is under the working directory, and the fix works as typed.
+/// It ignores another node's data.
 #[test]
 fn data_below_the_working_directory_is_not_replaced_by_an_empty_log() {
     let place = Place::new();
@@ -394,16 +394,21 @@ fn data_below_the_working_directory_is_not_replaced_by_an_empty_log() {
     std::fs::create_dir_all(&beside).unwrap();
     let whole = std::fs::read_to_string(place.write_config(1, "")).unwrap();
     let relative = whole.replace(&format!("{:?}", place.data()), "\"data\"");
-    std::fs::write(beside.join("node.toml"), relative).unwrap();
+    std::fs::write(beside.join("node.toml"), &relative).unwrap();
     write(&working, 2);
     used(&beside);
     write(&working, 1);
+    let value = format!("{:?}", working.join("data"));
+    let fix = format!("change the value to {value}");
+    refuses(run("serve"), &["node.data_dir", "working directory", &fix]);
+    assert!(!beside.join("data").exists());
+    std::fs::write(
+        beside.join("node.toml"),
+        relative.replace("\"data\"", &value),
+    )
+    .unwrap();
     used(&working);
-    let said = text(&finish(run("check")).stdout);
-    assert!(
-        said.contains("is found below the working directory"),
-        "{said}"
-    );
+    std::fs::write(beside.join("node.toml"), relative).unwrap();
     write(&beside, 1);
     let words = ["node.data_dir", "two places", "write the whole path"];
     refuses(run("serve"), &words);

@@ -1,9 +1,9 @@
 //! Resolves relative paths in a configuration file against that file's folder.
 //!
-//! A node thus finds its data from any working directory. For compatibility with millrace 0.1.0,
-//! data that exists only relative to the working directory is still used, with a warning. Paths in
-//! flags and environment variables are always relative to the working directory. `~` is refused:
-//! only a shell expands it.
+//! A node thus finds its data from any working directory. Release 0.1.0 put its data below the
+//! working directory instead. Data that is found there is refused, because the node would otherwise
+//! start empty. Paths in flags and environment variables are always relative to the working
+//! directory. `~` is refused: only a shell expands it.
 
 use super::ConfigError;
 use std::fs;
@@ -15,20 +15,18 @@ type Checked<T> = Result<T, ConfigError>;
 /// Tests whether the expected content is at a path, such as this node's data for `node.data_dir`.
 pub(super) type IsUsed<'a> = &'a dyn Fn(&Path) -> bool;
 
-/// Makes the relative paths in a key's value (one path or a list) absolute. Adds a warning for each
-/// path that exists only under the working directory.
+/// Makes the relative paths in a key's value (one path or a list) absolute.
 pub(super) fn place(
     key: &str,
     value: &mut Value,
     folder: &Path,
     is_used: IsUsed<'_>,
-    warnings: &mut Vec<String>,
 ) -> Checked<()> {
     match value {
-        Value::String(path) => *path = place_one(key, path, folder, is_used, warnings)?,
+        Value::String(path) => *path = place_one(key, path, folder, is_used)?,
         Value::Array(paths) => {
             for path in paths {
-                place(key, path, folder, is_used, warnings)?;
+                place(key, path, folder, is_used)?;
             }
         }
         // A later check refuses the wrong type and names the key.
@@ -37,13 +35,7 @@ pub(super) fn place(
     Ok(())
 }
 
-fn place_one(
-    key: &str,
-    path: &str,
-    folder: &Path,
-    is_used: IsUsed<'_>,
-    warnings: &mut Vec<String>,
-) -> Checked<String> {
+fn place_one(key: &str, path: &str, folder: &Path, is_used: IsUsed<'_>) -> Checked<String> {
     if path.is_empty() || path.starts_with('~') || Path::new(path).is_absolute() {
         return Ok(path.to_owned());
     }
@@ -71,11 +63,10 @@ fn place_one(
         let fix = "write the whole path of the right one";
         return Err(ConfigError::new(key, value, rule, fix));
     }
-    warnings.push(format!(
-        "{key} = {path:?} is found below the working directory: {old} is used; fix: write the \
-         whole path, because the node will look for {new} if it is started from another folder"
-    ));
-    Ok(old)
+    let rule = "a relative path starts at the configuration file's folder, but this one is in use \
+                below the working directory";
+    let fix = format!("change the value to {}", Value::String(old));
+    Err(ConfigError::new(key, format!("{path:?}"), rule, fix))
 }
 
 fn is_same(one: &Path, other: &Path) -> bool {
