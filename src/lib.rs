@@ -98,15 +98,16 @@ pub use {
 };
 
 /// ```no_run
+/// use millrace::ProducerConfig;
 /// use millrace::blocking::{Producer, Reader};
-/// use millrace::{ProducerConfig, ReaderConfig};
 ///
 /// fn main() -> millrace::Result<()> {
-///     let producer = Producer::connect("127.0.0.1:7200", &ProducerConfig::new())?;
+///     let config = ProducerConfig::new();
+///     let producer = Producer::connect("127.0.0.1:7200", &config)?;
 ///     let ack = producer.send("hello".into())?.wait()?;
 ///     producer.finish()?;
 ///
-///     let mut reader = Reader::connect("127.0.0.1:7200", &ReaderConfig::at(&ack))?;
+///     let mut reader = Reader::connect("127.0.0.1:7200", &config.reader_at(&ack))?;
 ///     while let Some(message) = reader.next_record()? {
 ///         println!("{}", String::from_utf8_lossy(&message.value));
 ///     }
@@ -121,7 +122,7 @@ pub use millrace_client::driver::blocking;
 #[cfg(feature = "client")]
 pub type Result<T, E = Error> = core::result::Result<T, E>;
 
-// The released paths of the modules in `crates/`.
+// The modules in `crates/`, for the command, the tests and the benchmarks.
 
 #[doc(hidden)]
 pub mod client {
@@ -151,7 +152,7 @@ pub use millrace_kafka as kafka;
 #[doc(hidden)]
 pub use millrace_node::{
     admin, atomic_file, config, datadir, init, local, machine, offline, plans, reactor, runtime,
-    security, status, status as snapshot, status_json,
+    security, status, status_json,
 };
 #[cfg(feature = "node")]
 #[doc(hidden)]

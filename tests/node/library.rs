@@ -38,7 +38,7 @@ async fn first_program(nodes: String) -> Outcome {
     assert!(format!("{producer:?}").contains("127.0.0.1"));
     producer.finish().await?;
 
-    let reader = Reader::connect(nodes.as_str(), &ReaderConfig::at(&first)).await?;
+    let reader = Reader::connect(nodes.as_str(), &config.reader_at(&first)).await?;
     let mut stream = reader.into_stream();
     let mut messages = Vec::new();
     while let Some(message) = stream.next().await {

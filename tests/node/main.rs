@@ -35,7 +35,6 @@ mod own_folder;
 mod preflight;
 mod producer_failures;
 mod protocol;
-mod released_api;
 mod released_data;
 mod restore;
 mod salvage;

@@ -45,8 +45,6 @@ mod upgrade;
 
 pub use crate::rules::names::is_entry;
 pub use crate::rules::ring::Operation;
-/// The released name of [`RecordPosition`].
-pub use index::RecordPosition as Place;
 pub use index::{RecordPosition, Row};
 
 use crate::rules::filter::Filter;

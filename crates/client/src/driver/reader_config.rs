@@ -4,7 +4,7 @@ use super::cursors::checked_name;
 use super::error::Error;
 use super::setup::us;
 use super::streams::Wanted;
-use super::{Ack, Credentials, Message};
+use super::{Credentials, Message};
 use crate::consuming::{Plan, Saved};
 use crate::{At, Begin, Bookmark, Notice, Scope};
 use millrace_wire::types::{Epoch, NodeId, Offset, OriginId, ReadLevel, ShardId};
@@ -103,12 +103,6 @@ impl ReaderConfig {
             .resumed
             .insert(ShardId(shard), (Offset(offset), epoch));
         self
-    }
-
-    /// Reads the shard of `ack`, from the acknowledged record on, in the stream `default`.
-    /// [`reader_at`](super::ProducerConfig::reader_at) keeps the producer's stream.
-    pub fn at(ack: &Ack) -> ReaderConfig {
-        ReaderConfig::new(ack.shard.0).from_offset(ack.offset.0)
     }
 
     /// Reads the shard of `message`, from the next record on. If the log has dropped `message`,
@@ -223,7 +217,7 @@ impl ReaderConfig {
     /// Confirm every answer, and not only the end of the log. The reader reads at the leader, in a
     /// star at the primary's, and each request costs that leader one round trip to a majority.
     ///
-    /// Reading fails with the kind `Unsupported` in a mesh, and at a leader of an older version.
+    /// Reading fails with the kind `Unsupported` in a mesh.
     /// `connect` fails if the level is `Local`, or with `at_node` or `at_seed`.
     #[doc(alias("linearizable", "consistent"))]
     pub fn confirmed(mut self) -> ReaderConfig {

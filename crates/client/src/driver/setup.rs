@@ -274,7 +274,8 @@ impl ProducerConfig {
 
     /// Reads from the acknowledged record on, with this producer's stream and credentials.
     pub fn reader_at(&self, ack: &Ack) -> ReaderConfig {
-        let mut config = ReaderConfig::at(ack).credentials(self.credentials.clone());
+        let config = ReaderConfig::new(ack.shard.0).from_offset(ack.offset.0);
+        let mut config = config.credentials(self.credentials.clone());
         config.stream = self.stream.clone();
         config.connect_timeout(self.connect_timeout)
     }
