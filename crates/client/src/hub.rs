@@ -82,8 +82,8 @@ struct Link {
     heard: Time,
     /// Requests without an answer.
     owed: usize,
-    /// Correlation id of the topology request (`Star`) in flight. A release without stars refuses
-    /// that request. The id then stays set, so the request is not repeated on this connection.
+    /// Correlation id of the topology request (`Star`) in flight. After a refusal the id stays set,
+    /// so the request is not repeated on this connection.
     star_request: Option<u64>,
     /// The node was sent a `Progress` frame, so it sends them too.
     has_progress: bool,
@@ -474,7 +474,7 @@ impl Hub {
         }
     }
 
-    /// Lets the node report appends that move slowly. An older node refuses, which does no harm.
+    /// Lets the node report appends that move slowly.
     fn ask_for_progress(&mut self, connection: ConnectionId) {
         if let Some(link) = self.links.get_mut(&connection)
             && !std::mem::replace(&mut link.has_progress, true)

@@ -38,7 +38,7 @@ struct Open<T> {
     shard: ShardId,
     body: Body,
     payload: Bytes,
-    /// None if the request needs no stamp, or the leader is too old to know them.
+    /// None if the request needs no stamp.
     stamp: Option<Stamp>,
     deadline: Time,
     retry_at: Time,
@@ -202,15 +202,11 @@ impl<T> Requests<T> {
             // The other arms concern only a request with a stamp.
             _ if open.stamp.is_none() => {}
             // The change may be the work of an earlier attempt, with that of others on top.
-            Some(Code::CursorChanged | Code::Unsupported) if open.was_repeated => {
+            Some(Code::CursorChanged) if open.was_repeated => {
                 return self.end(place, Err(Failure::Unknown));
             }
             Some(Code::CursorChanged) => {
                 (open.sent, open.stamp) = (None, Some(Stamp::from_details(details)));
-                return;
-            }
-            Some(Code::Unsupported) => {
-                (open.sent, open.stamp) = (None, None);
                 return;
             }
             _ => {}

@@ -205,8 +205,6 @@ pub(super) struct World {
     pub(super) lagging_site: Option<usize>,
     /// The site that got the last request about a log.
     pub(super) last_site: usize,
-    /// If set, nodes are too old for `Star`. Counts their refusals.
-    pub(super) unsupported: Option<usize>,
     links: BTreeMap<ConnectionId, Link>,
     events: VecDeque<Event>,
 }
@@ -270,7 +268,6 @@ impl World {
             hung_site: None,
             lagging_site: None,
             last_site: 0,
-            unsupported: None,
             links: BTreeMap::new(),
             events: VecDeque::new(),
         }
@@ -507,10 +504,6 @@ impl World {
             return (self.metadata(site, node).into(), payload.into());
         }
         if let Body::Star(_) = body {
-            if let Some(count) = &mut self.unsupported {
-                *count += 1;
-                return refuse(Code::Unsupported, 0, 0);
-            }
             let topology = self.topologies[site].clone();
             return (StarOk { topology }.into(), Bytes::new());
         }

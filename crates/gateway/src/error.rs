@@ -120,12 +120,7 @@ impl From<ClientError> for HttpError {
                     )
                 ) =>
             {
-                let mut refusal = new(409, "unsupported");
-                if code == Some(Code::Unsupported) {
-                    let text = "the nodes know no conditions or cursors; fix: upgrade them";
-                    refusal.message = text.to_owned();
-                }
-                refusal
+                new(409, "unsupported")
             }
             ErrorKind::Unauthenticated if code == Some(Code::TlsRequired) => {
                 HttpError::forbidden(format!("the nodes refuse the gateway: {error}"))

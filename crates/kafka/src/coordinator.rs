@@ -5,7 +5,7 @@
 
 use crate::cluster::leaders::Leaders;
 use crate::cluster::shards::{Met, Shard};
-use crate::cluster::topics::{Change, Topics};
+use crate::cluster::topics::Topics;
 use crate::errors::Error;
 use crate::groups::{
     Answer, Call, End, Outcome, Position, Record, Request, Surroundings, Tenure, Ticket,
@@ -13,10 +13,8 @@ use crate::groups::{
 use crate::limits::READ_BYTES;
 use crate::port::{Shared, Worker};
 use futures_lite::future::or;
-use millrace_client::driver::Retention;
 use millrace_wire::body::{AppendIf, Body, Cursor};
 use millrace_wire::cursors::{self, Marking, Name, Operation};
-use millrace_wire::node_facts::TrimLimits;
 use millrace_wire::record::{self, BatchBuilder};
 use millrace_wire::types::{Epoch, Level, Offset};
 use std::collections::BTreeMap;
@@ -82,14 +80,6 @@ pub async fn run(worker: Arc<Worker>, letters: Letters) {
         let Some((shard, epoch)) = own_shard(&worker) else {
             continue;
         };
-        if shard.topic.retention != TrimLimits::default() {
-            // Only an older program sets a limit there.
-            let none = Retention::new().age(None).bytes(None);
-            let _ = shared
-                .catalog
-                .change(Change::Set(shard.topic.key.name, none))
-                .await;
-        }
         let end = match shard.topic.logs.len() {
             1 => Office::new(shard, epoch).serve(&mut letters).await,
             _ => End::ForeignRecords,

@@ -4,8 +4,7 @@ use super::{cursors, offset_of, reader, single};
 use crate::support::{Cluster, fails, finish, refuses, succeeds, wait_until};
 use millrace::blocking::Reader;
 use millrace::limits::FRAME_HEADER;
-use millrace::wire::body::{Body, Error};
-use millrace::wire::code::Code;
+use millrace::wire::body::Body;
 use millrace::wire::cursors::{Operation, Stamp};
 use millrace::wire::frame;
 use millrace::{CursorSetting, ErrorKind, ReaderConfig};
@@ -15,12 +14,10 @@ use std::sync::mpsc::{self, Receiver};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-/// What the line does with the next request about a cursor.
-enum Mishap {
-    /// It keeps a stamped request or a commit, and breaks the connection.
-    Keep(mpsc::Sender<Body>, Receiver<()>),
-    /// It answers as a node does that does not know the frame.
-    OldNode,
+/// The line keeps the next stamped request or commit, and breaks the connection.
+struct Mishap {
+    kept: mpsc::Sender<Body>,
+    go_on: Receiver<()>,
 }
 
 type Plan = Arc<Mutex<Option<Mishap>>>;
@@ -58,28 +55,19 @@ fn pass_on(mut client: TcpStream, target: &str, plan: &Plan) -> io::Result<()> {
             node.write_all(&[&head[..], &rest].concat())?;
             continue;
         };
-        let is_meant = |it: &mut Mishap| match &body {
-            Body::CursorIf(body) => matches!(it, Mishap::OldNode) || body.stamp != Stamp::NONE,
+        let is_meant = |_: &mut Mishap| match &body {
+            Body::CursorIf(body) => body.stamp != Stamp::NONE,
             Body::Cursor(body) => body.operation == Operation::Commit,
             _ => false,
         };
         let mishap = plan.lock().unwrap().take_if(is_meant);
         match mishap {
             None => node.write_all(&[&head[..], &rest].concat())?,
-            Some(Mishap::Keep(kept, go_on)) => {
+            Some(Mishap { kept, go_on }) => {
                 kept.send(body).unwrap();
                 let _ = go_on.recv();
                 node.shutdown(Shutdown::Both)?;
                 return client.shutdown(Shutdown::Both);
-            }
-            Some(Mishap::OldNode) => {
-                let (code, detail, detail_two) = (Code::Unsupported.number(), 0, 0);
-                let error = Body::from(Error {
-                    code,
-                    detail,
-                    detail_two,
-                });
-                client.write_all(&error.encode(header.correlation, header.log, 0))?;
             }
         }
     }
@@ -88,7 +76,7 @@ fn pass_on(mut client: TcpStream, target: &str, plan: &Plan) -> io::Result<()> {
 /// Returns the kept request's channel, and a sender whose drop breaks the connection.
 fn keep_next(plan: &Plan) -> (Receiver<Body>, mpsc::Sender<()>) {
     let ((keep, kept), (breaker, go_on)) = (mpsc::channel(), mpsc::channel());
-    *plan.lock().unwrap() = Some(Mishap::Keep(keep, go_on));
+    *plan.lock().unwrap() = Some(Mishap { kept: keep, go_on });
     (kept, breaker)
 }
 
@@ -167,17 +155,6 @@ fn what_is_done_counts_as_committed_once_the_cursor_has_reached_it() {
     let _second = reader(&node, "a");
     drop(breaker);
     first.finish().unwrap();
-}
-
-#[test]
-fn a_node_without_stamps_gets_the_plain_request() {
-    let (node, plan, line) = behind_a_line();
-    *plan.lock().unwrap() = Some(Mishap::OldNode);
-    through(&line)
-        .set(0, "a", CursorSetting::offset(90))
-        .unwrap();
-    assert!(plan.lock().unwrap().is_none());
-    assert_eq!(offset_of(&node, "a"), 90);
 }
 
 #[test]

@@ -396,15 +396,12 @@ impl Worker {
         }
     }
 
-    /// A take was refused. An older node does not say for how long the holder has been silent.
-    pub fn refused(&mut self, sent: Time, shard: ShardId, silence_us: Option<u64>) {
+    /// A take was refused. The holder has been silent for `silence_us`.
+    pub fn refused(&mut self, sent: Time, shard: ShardId, silence_us: u64) {
         let one = self.at_mut(shard);
         one.state = State::Foreign;
-        one.heard = (
-            one.checked_in,
-            Time(sent.0.saturating_sub(silence_us.unwrap_or(LEASE_US))),
-        );
-        if one.listed.is_same_holder && silence_us.is_none_or(|us| us < 2 * ROUND_US) {
+        one.heard = (one.checked_in, Time(sent.0.saturating_sub(silence_us)));
+        if one.listed.is_same_holder && silence_us < 2 * ROUND_US {
             one.kept.check_at = sent.plus_us(CALM_CHECK_US);
         }
     }

@@ -639,7 +639,7 @@ impl Holding {
                     details,
                 },
             ) => {
-                worker.refused(sent, shard, details[0].checked_sub(1));
+                worker.refused(sent, shard, details[0].saturating_sub(1));
                 self.is_admitted = true;
             }
             // The next list shows that the cursor is deleted.

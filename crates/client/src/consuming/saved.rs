@@ -4,7 +4,7 @@
 //! only its own group, whose cursors it may set anyway: the logs check each take and commit.
 //!
 //! Gateways of two releases may serve one worker, so the list keeps its length. Later facts travel
-//! in the high bits of flags, of which an older gateway asks only whether they are 0.
+//! in the high bits of flags, of which a gateway that predates them asks only whether they are 0.
 
 use super::lease::Lease;
 use super::pace::Pace;

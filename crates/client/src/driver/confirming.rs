@@ -3,7 +3,7 @@
 //! The request is a confirmed read far past the end. Its refusal names the log start and the high
 //! watermark.
 
-use super::cursors::{refused, wrong_answer};
+use super::cursors::wrong_answer;
 use super::error::Error;
 use crate::Failure;
 use millrace_wire::body::{Body, CONFIRMED, Read};
@@ -28,8 +28,6 @@ pub(super) fn ends_in(answer: Result<Body, Error>) -> Result<Range<u64>, Error> 
             code: Some(Code::OutOfRange),
             details: [start, end],
         }) => Ok(start..end),
-        // The leader has an older version.
-        error if code_of(&error) == Some(Code::UnknownLevel) => Err(refused(Code::CannotConfirm)),
         error => Err(error),
     }
 }
@@ -37,14 +35,10 @@ pub(super) fn ends_in(answer: Result<Body, Error>) -> Result<Range<u64>, Error> 
 /// Whether no retry will soon bring a confirmation, so that the leader's own ends must do.
 pub(super) fn is_unconfirmable(error: &Error) -> bool {
     matches!(
-        code_of(error),
-        Some(Code::CannotConfirm | Code::NoMajority | Code::LeaseExpired)
+        error,
+        Error::Failed(Failure::Refused {
+            code: Some(Code::CannotConfirm | Code::NoMajority | Code::LeaseExpired),
+            ..
+        })
     )
-}
-
-fn code_of(error: &Error) -> Option<Code> {
-    match error {
-        Error::Failed(Failure::Refused { code, .. }) => *code,
-        _ => None,
-    }
 }

@@ -290,8 +290,6 @@ impl Cursors {
         };
         match self.ask(shard, claim.into()).await.0 {
             Ok(Body::ClaimOk(ok)) => Ok(ok.workers),
-            // The leader is older than groups.
-            Err(failure) if failure.code() == Some(Code::Unsupported) => Ok(0),
             outcome => Err(Failure::of(outcome).into()),
         }
     }
@@ -340,8 +338,8 @@ impl Cursors {
     }
 
     /// As [`confirmed_offsets`](Self::confirmed_offsets), but the leader answers alone where it
-    /// cannot be confirmed: in a mesh, in an older version, in a set without elections that lacks
-    /// its majority, and after a star's lease has expired.
+    /// cannot be confirmed: in a mesh, in a set without elections that lacks its majority, and
+    /// after a star's lease has expired.
     pub async fn offsets(&self, shard: u16) -> Result<std::ops::Range<u64>, Error> {
         match self.confirmed_offsets(shard).await {
             Err(error) if is_unconfirmable(&error) => self.unconfirmed_offsets(shard).await,

@@ -233,8 +233,7 @@ impl Error {
         }
     }
 
-    /// Where the log ended when a condition failed with [`ErrorKind::WrongOffset`]. At a leader of
-    /// an older version, records below that offset may not be committed yet.
+    /// Where the log ended when a condition failed with [`ErrorKind::WrongOffset`].
     pub fn log_end(&self) -> Option<u64> {
         match self {
             Error::Failed(Failure::Refused {

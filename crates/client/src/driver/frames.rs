@@ -7,7 +7,6 @@
 
 use crate::Event;
 use crate::reading::records::tied;
-use crate::transport::TOKEN_CORRELATION;
 use bytes::{Bytes, BytesMut};
 use millrace_wire::body::Body;
 use millrace_wire::frame;
@@ -74,16 +73,6 @@ impl Frames {
 
     /// The next whole frame, if it is there. An error ends the connection.
     pub fn next_frame(&mut self) -> Result<Option<Frame>, &'static str> {
-        loop {
-            match self.next_of_any()? {
-                // An older node does not know tokens, and has no rules that would need one.
-                Some((TOKEN_CORRELATION, Body::Error(_), _)) => {}
-                other => return Ok(other),
-            }
-        }
-    }
-
-    fn next_of_any(&mut self) -> Result<Option<Frame>, &'static str> {
         if self.begun.is_none() {
             self.begun = self.begin()?;
         }

@@ -480,12 +480,8 @@ impl<T> Batch<T> {
 
     /// The connection of this refusal, if it lets the batch go again without its mark.
     fn clearance(&self, now: Time, refusal: &Refusal) -> Option<ConnectionId> {
-        let is_cleared = match refusal.code? {
-            Code::UnknownProducer => now.since_us(self.first_sent_at) < refusal.details[0],
-            // An older node does not know the mark.
-            Code::UnknownLevel => true,
-            _ => false,
-        };
+        let is_cleared = refusal.code == Some(Code::UnknownProducer)
+            && now.since_us(self.first_sent_at) < refusal.details[0];
         match self.stage {
             Stage::Sent(connection, _) if self.is_marked && is_cleared => Some(connection),
             _ => None,

@@ -883,19 +883,6 @@ fn an_unreachable_primary_is_named_in_the_failure() {
     );
 }
 
-#[test]
-fn an_older_node_is_asked_for_its_topology_once() {
-    let mut world = World::new(1, 1);
-    world.unsupported = Some(0);
-    let mut run = Run::at(world, SEEDS, options());
-    for _ in 0..5 {
-        run.append(1);
-        run.world.now = run.world.now.plus_us(10_000_000);
-    }
-    assert_eq!((run.acked(), run.world.unsupported), (5, Some(1)));
-    assert_eq!(run.world.dialed.values().sum::<usize>(), 1);
-}
-
 /// A transaction is retried as a whole, also across a switch.
 #[test]
 fn a_transaction_is_one_batch_despite_retries() {

@@ -706,10 +706,6 @@ impl ShardReader {
         let offset = self.position.unwrap_or_default().0;
         let may_be_ahead = self.is_at_cursor || hub.is_in_star() && self.last_epoch.0 > 0;
         match (refusal.code, refusal.retry) {
-            (Some(Code::UnknownLevel), _) if self.is_confirmed => {
-                let (code, details) = (Some(Code::CannotConfirm), [0; 2]);
-                return self.fail(Failure::Refused { code, details });
-            }
             (Some(Code::Truncated), _) => {
                 let last_common = one;
                 return self.stick(Failure::Truncated { last_common });

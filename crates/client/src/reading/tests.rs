@@ -4,7 +4,6 @@ use super::*;
 use crate::test_kit::{FORCED, Faults, World, star};
 use bytes::Bytes;
 use millrace_wire::body::Body;
-use millrace_wire::code::Code;
 use millrace_wire::limits::BATCH_HEADER;
 use millrace_wire::record::{BatchBuilder, Record};
 use proptest::prelude::*;
@@ -68,16 +67,6 @@ impl Run {
     fn offsets(&self) -> Vec<u64> {
         self.seen.iter().map(|(offset, _)| *offset).collect()
     }
-}
-
-#[test]
-fn a_confirmed_reader_never_falls_back_at_an_older_leader() {
-    let mut run = Run::new(committed());
-    run.session = Reading::confirmed(vec!["host:100".to_owned()], committed());
-    run.add(&[(1, "a")]);
-    run.world.refuse_next = Some(Code::UnknownLevel);
-    let (code, details) = (Some(Code::CannotConfirm), [0; 2]);
-    assert_eq!(run.next(), Next::Failed(Failure::Refused { code, details }));
 }
 
 fn committed() -> ReaderOptions {

@@ -20,7 +20,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use thiserror::Error;
 
-/// The correlation id of a `Token` frame. Only a node that knows no tokens answers with it.
+/// The correlation id of a `Token` frame. A node answers only another node's proof.
 pub const TOKEN_CORRELATION: u64 = u64::MAX;
 
 /// How the tokens of `millrace token new` begin.

@@ -7,7 +7,7 @@ use crate::driver::error::Error;
 use crate::driver::frames::Frames;
 use crate::driver::setup::CONNECT_TIMEOUT;
 use crate::driver::{Credentials, in_time};
-use crate::transport::{Stream, TOKEN_CORRELATION};
+use crate::transport::Stream;
 use crate::{Failure, Scope};
 use bytes::Bytes;
 use millrace_wire::body::{
@@ -110,17 +110,11 @@ impl Client {
         }
     }
 
-    /// The newest star topology that the node knows. `None` if its cluster is in no star, or if its
-    /// release does not support stars.
+    /// The newest star topology that the node knows. `None` if its cluster is in no star.
     pub fn topology(&mut self) -> Result<Option<Topology>, Error> {
-        match self.line.ask(LogId::default(), Star {}) {
-            Ok((Body::StarOk(ok), _)) => Ok(ok.topology),
-            Ok(_) => Err(self.line.unexpected("no answer to Star")),
-            Err(Error::Failed(Failure::Refused {
-                code: Some(Code::Unsupported),
-                ..
-            })) => Ok(None),
-            Err(error) => Err(error),
+        match self.line.ask(LogId::default(), Star {})? {
+            (Body::StarOk(ok), _) => Ok(ok.topology),
+            _ => Err(self.line.unexpected("no answer to Star")),
         }
     }
 
@@ -136,7 +130,7 @@ impl Client {
 
     /// Committed blocks of a log from `first` on, each padded to 4096 bytes: as many as fit into
     /// `max_bytes`, at least one. Empty if `first` is trimmed or not committed yet. The caller must
-    /// check the blocks. An older node refuses the request with `Unsupported`.
+    /// check the blocks.
     pub fn blocks(
         &mut self,
         log: LogId,
@@ -174,8 +168,7 @@ impl Line {
                 None => {}
             }
             if reported_at.is_some_and(|at: Instant| at.elapsed() >= PROGRESS_EVERY) {
-                // With this correlation, `Frames` drops the refusal of an older node.
-                let report = Body::from(Progress {}).encode(TOKEN_CORRELATION, log, 0);
+                let report = Body::from(Progress {}).encode(self.asked, log, 0);
                 self.stream.write_all(&report).map_err(fail)?;
                 reported_at = None;
             }

@@ -24,7 +24,7 @@ const WRAP: u64 = 1 << 24;
 pub struct Label(pub u64);
 
 impl Label {
-    /// None from an older node, which sends 0 and ignores labels.
+    /// None for a frame without a label, whose `correlation` is 0.
     pub fn id(self) -> Option<u64> {
         Some(self.0 >> 40).filter(|id| *id != 0)
     }
