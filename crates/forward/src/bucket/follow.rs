@@ -32,7 +32,7 @@ const READ_BYTES: u32 = 256 << 10;
 pub(super) enum News {
     /// Records that were committed.
     Batch(RecordBatch),
-    /// Records that an older version may have sent. They come again as [`News::Batch`].
+    /// Records that a release before 0.5 may have sent. They come again as [`News::Batch`].
     Old(RecordBatch),
     /// The reader has read all records that this shard had committed when the bucket was opened.
     Reached(u16),
@@ -149,7 +149,7 @@ fn set_starts(store: &Store, shard: u16, next: Option<u64>) -> Result<(), Troubl
         let start = if since_us == store.base.started_us {
             end
         } else {
-            // An older version, or a run that crashed at once, saved only the time.
+            // A release before 0.3, or a run that crashed at once, saved only the time.
             first_since(store, shard, since_us, next.unwrap_or(end).min(end))?
         };
         if since_us == store.base.started_us && start > 0 {
@@ -169,7 +169,8 @@ fn first_since(store: &Store, shard: u16, since_us: u64, end: u64) -> Result<u64
     read_while(store, shard, from..end, |batch| Ok(batch.tick.0 < since_us))
 }
 
-/// The first pass over the records of an older version, from offset `from` on; see `upgrade.rs`.
+/// The first pass over the records of a release before 0.5, from offset `from` on. See
+/// `upgrade.rs`.
 fn read_old(store: &Store, shard: u16, from: u64, news: &SyncSender<News>) -> Result<(), Trouble> {
     let end = lock(&store.old_ends).of(shard);
     let reached = read_while(store, shard, from..end, |batch| {

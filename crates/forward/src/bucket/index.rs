@@ -16,7 +16,7 @@
 //! | `gaps` | task, entry, shard, first offset | end offset: still to be queued again |
 //! | `ticks` | shard, offset | append time (tick) of that record's batch, one row a second |
 //! | `marks` | | a copy of `tasks.json` |
-//! | `tasks` | task | when it was first configured; only older versions write it |
+//! | `tasks` | task | when it was first configured; only releases before 0.3 wrote it |
 
 use super::pages::Pages;
 use super::tally::RingState;
@@ -96,7 +96,7 @@ pub(super) struct Gap {
 }
 
 /// The records of an entry that have rows, and the bytes of their values. A deleted row counts as
-/// a record of the average size. Records that an older version indexed are missing.
+/// a record of the average size. Records that a release before 0.3 indexed are missing.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Size {
     pub(super) records: u64,
@@ -243,7 +243,7 @@ impl Index {
         Ok(marks.map(|marks| marks.value().to_vec()))
     }
 
-    /// When a task was first configured, if an older version noted that.
+    /// When a task was first configured, if a release before 0.3 noted that.
     pub(super) fn since(&self, task: &str) -> Result<Option<u64>> {
         let transaction = self.database.begin_read().map_err(boxed)?;
         let table = match transaction.open_table(TASKS) {

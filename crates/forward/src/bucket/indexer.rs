@@ -303,7 +303,7 @@ impl Indexer<'_> {
         Ok(())
     }
 
-    /// Makes the rows that an older version had, so that no other record takes their times.
+    /// Makes the rows of a release before 0.5, so that no other record takes their times.
     fn take_old(&mut self, batch: &RecordBatch) -> Result<(), Trouble> {
         let shard = batch.shard.0;
         for (offset, record) in batch.records() {

@@ -110,7 +110,7 @@ pub(super) struct RingState {
     /// No pending reference names a record below this offset.
     pub(super) oldest: u64,
     pub(super) tally: Tally,
-    /// Of the slots between the positions. Older versions store none, and ignore it.
+    /// Of the slots between the positions. Releases before 0.3 stored none.
     pub(super) checksum: Option<u64>,
 }
 

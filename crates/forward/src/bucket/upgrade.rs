@@ -16,12 +16,12 @@ use std::{fs, io, thread};
 
 const FILE: &str = "upgraded.json";
 
-/// The first offset of each shard that no older version can have forwarded.
+/// The first offset of each shard that no release before 0.5 can have forwarded.
 #[derive(Debug, Default)]
 pub(super) struct OldEnds(BTreeMap<u16, u64>);
 
 impl OldEnds {
-    /// A bucket that no older version has used has no file.
+    /// A bucket that no release before 0.5 has used has no file.
     pub(super) fn read(folder: &Path) -> OldEnds {
         let path = folder.join(FILE);
         let read = fs::read(&path).and_then(|bytes| {
@@ -87,8 +87,9 @@ pub(super) fn retire_index(base: &Base) -> Result<(), Trouble> {
     }
     tracing::warn!(
         id = "BucketIndex",
-        "the index is of an older version, which left out some keys and times, and is made anew \
-         from the logs; fix: to send those records, run `millrace forward backfill` for each task"
+        "the index is of a release before 0.5, which left out some keys and times, and is made \
+         anew from the logs; fix: to send those records, run `millrace forward backfill` for each \
+         task"
     );
     Ok(())
 }

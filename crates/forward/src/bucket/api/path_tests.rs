@@ -8,7 +8,7 @@ fn entry(bucket: &str, name: &str, part: Part) -> Option<Address> {
     Some(Address::Entry(Entry { bucket, name }, part))
 }
 
-/// Older versions forward a single record of the entry `arm/q` like this.
+/// Releases before 0.5 forward a single record of the entry `arm/q` like this.
 #[test]
 fn a_time_makes_the_end_of_a_route_part_of_the_name() {
     for (name, query, expected) in [
