@@ -1,6 +1,6 @@
 //! Our TLS records against those of rustls, in memory, and the answers to invalid records.
 
-use millrace::transport::{Encrypted, Handshake, PROVIDER, Stream, TrafficKey, VERSIONS, host_of};
+use millrace::transport::{Encrypted, Handshake, PROVIDER, TrafficKey, VERSIONS, host_of};
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 use rustls::crypto::{CipherSuiteCommon, CryptoProvider};
@@ -9,7 +9,6 @@ use rustls::{ClientConfig, ClientConnection, Connection, RootCertStore, ServerCo
 use rustls::{ServerConnection, Tls13CipherSuite};
 use std::collections::VecDeque;
 use std::io::{self, IoSlice, Read, Write};
-use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -331,45 +330,4 @@ fn a_node_answers_the_notice_of_a_close_with_its_own() {
     wait(|| tls.poll_flush(|it| Poll::Ready(tcp.write_vectored(it)))).unwrap();
     while wait(|| tls.poll_read(&mut [0; 100], |to| Poll::Ready(tcp.read(to)))).unwrap() > 0 {}
     assert!(tls.has_close_notice());
-}
-
-#[test]
-fn sessions_that_stay_in_rustls_shake_hands_carry_data_and_close() {
-    let (client, server) = configs(suite(0));
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let dialed = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-    let (mut tcp, _) = listener.accept().unwrap();
-    let data = Vec::from_iter((0..200_000_u32).flat_map(u32::to_le_bytes));
-    let sent = data.clone();
-    let sender = std::thread::spawn(move || {
-        let mut stream = Stream::with_rustls(dialed, client.into(), "node:1").unwrap();
-        stream.write_all(&sent).unwrap();
-        let (mut tcp, tls) = stream.into_parts();
-        let mut tls = tls.unwrap();
-        tls.close();
-        wait(|| tls.poll_flush(|it| Poll::Ready(tcp.write_vectored(it)))).unwrap();
-        tcp
-    });
-    let mut tls = Encrypted::from_rustls(ServerConnection::new(server.into()).unwrap(), &[]);
-    while tls.rustls().unwrap().is_handshaking() {
-        assert!(wait(|| tls.poll_receive(|to| Poll::Ready(tcp.read(to)))).unwrap() > 0);
-        tls.shake().unwrap();
-        wait(|| tls.poll_flush(|it| Poll::Ready(tcp.write_vectored(it)))).unwrap();
-    }
-    let (mut received, mut to) = (Vec::new(), [0; 5_000]);
-    while let count @ 1.. = wait(|| tls.poll_read(&mut to, |to| Poll::Ready(tcp.read(to)))).unwrap()
-    {
-        received.extend_from_slice(&to[..count]);
-    }
-    assert!(received == data && tls.has_close_notice());
-    sender.join().unwrap();
-}
-
-#[test]
-fn a_session_in_rustls_tells_a_timeout_from_a_full_socket() {
-    let tls = ClientConnection::new(configs(suite(0)).0.into(), host_of("node").unwrap());
-    let mut tls = Encrypted::from_rustls(tls.unwrap(), &[]);
-    assert!(tls.poll_flush(|_| Poll::Pending).is_pending());
-    let timed_out = tls.poll_flush(|_| Poll::Ready(Err(io::ErrorKind::WouldBlock.into())));
-    assert!(matches!(timed_out, Poll::Ready(Err(_))));
 }

@@ -4,7 +4,6 @@
 //! [`Credentials`]. An event loop takes the stream apart, and moves its bytes through
 //! [`Encrypted`]. `security.rs` decides whom a node trusts.
 
-mod buffered;
 mod buffers;
 mod credentials;
 mod encrypted;
@@ -14,7 +13,6 @@ mod handshake;
 pub mod own_node;
 pub mod pem;
 mod records;
-mod released;
 mod stream;
 pub mod token_ca;
 mod token_file;

@@ -277,9 +277,6 @@ impl Credentials {
     #[doc(hidden)]
     pub fn secure(&self, tcp: TcpStream, address: &str) -> io::Result<Stream> {
         match self.tls_config()? {
-            Some(tls) if cfg!(feature = "rustls-sessions") => {
-                Stream::with_rustls(tcp, tls, address)
-            }
             Some(tls) => Stream::with_tls(tcp, &tls, address, |_| ()),
             None if self.token.is_some() && !tcp.peer_addr()?.ip().to_canonical().is_loopback() => {
                 Err(io::Error::other(

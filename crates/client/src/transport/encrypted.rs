@@ -4,24 +4,17 @@
 //! task may read while another writes. Read `records.rs` next.
 
 use super::TrafficKey;
-use super::buffered::Buffered;
 use super::buffers::Count;
 use super::records::Records;
-use rustls::Connection;
 use std::fmt;
-use std::io::{self, IoSlice, Write};
+use std::io::{self, IoSlice};
 use std::task::{Poll, ready};
 
 /// See the module.
 pub struct Encrypted {
-    layer: Layer,
+    records: Box<Records>,
     /// Plain bytes that are encrypted, but not yet reported as sent.
     sending: usize,
-}
-
-enum Layer {
-    Own(Box<Records>),
-    Rustls(Box<Buffered>),
 }
 
 impl Encrypted {
@@ -33,37 +26,10 @@ impl Encrypted {
         is_client: bool,
         received: &[u8],
     ) -> Encrypted {
-        let layer = Layer::Own(Records::new(sealing, opening, is_client, received).into());
-        Encrypted { layer, sending: 0 }
-    }
-
-    /// A session that stays in rustls, before or after its handshake.
-    pub fn from_rustls(tls: impl Into<Connection>, received: &[u8]) -> Encrypted {
-        let layer = Layer::Rustls(Buffered::new(tls.into(), received).into());
-        Encrypted { layer, sending: 0 }
-    }
-
-    /// The state of a session of [`Encrypted::from_rustls`].
-    pub fn rustls(&self) -> Option<&Connection> {
-        match &self.layer {
-            Layer::Own(_) => None,
-            Layer::Rustls(it) => Some(&it.tls),
-        }
-    }
-
-    /// Waits until there are received bytes to process. 0 means that the stream has ended.
-    pub fn poll_receive(&mut self, receive: impl FnOnce(&mut [u8]) -> Count) -> Count {
-        match &mut self.layer {
-            Layer::Own(it) => it.poll_receive(receive),
-            Layer::Rustls(it) => it.poll_receive(receive),
-        }
-    }
-
-    /// Processes the received part of the handshake, if that is not complete.
-    pub fn shake(&mut self) -> io::Result<()> {
-        match &mut self.layer {
-            Layer::Own(_) => Ok(()),
-            Layer::Rustls(it) => it.shake(),
+        let records = Records::new(sealing, opening, is_client, received).into();
+        Encrypted {
+            records,
+            sending: 0,
         }
     }
 
@@ -71,10 +37,7 @@ impl Encrypted {
     /// alert. 0 means that the stream has ended, with or without notice: frames and HTTP answers
     /// state their lengths, so a cut is noticed without TLS's help.
     pub fn poll_read(&mut self, to: &mut [u8], receive: impl FnMut(&mut [u8]) -> Count) -> Count {
-        match &mut self.layer {
-            Layer::Own(it) => it.poll_read(to, receive),
-            Layer::Rustls(it) => it.poll_read(to, receive),
-        }
+        self.records.poll_read(to, receive)
     }
 
     /// Encrypts and sends a part of `pieces`, and returns its length once the socket has all of it.
@@ -94,15 +57,11 @@ impl Encrypted {
 
     /// Encrypts a part of `pieces`, and returns its length. Flush before the next call.
     pub(super) fn queue(&mut self, pieces: &[IoSlice<'_>]) -> io::Result<usize> {
-        match &mut self.layer {
-            Layer::Own(it) => it.queue(pieces),
-            Layer::Rustls(it) => it.tls.writer().write_vectored(pieces),
-        }
+        self.records.queue(pieces)
     }
 
     /// Encrypts a part of `pieces` into `to`. Returns the length of that part, and of its records.
     /// The caller must send all of these before anything else. No `poll_write` may be pending.
-    /// rustls encrypts only into buffers of its own, so its sessions fail here.
     pub fn seal_into(
         &mut self,
         pieces: &[IoSlice<'_>],
@@ -112,26 +71,17 @@ impl Encrypted {
             self.sending, 0,
             "records leave in the order of their sealing"
         );
-        match &mut self.layer {
-            Layer::Own(it) => it.seal_into(pieces, to),
-            Layer::Rustls(_) => Err(io::ErrorKind::Unsupported.into()),
-        }
+        self.records.seal_into(pieces, to)
     }
 
     /// Whether the other side has given notice that it sends nothing more.
     pub fn has_close_notice(&self) -> bool {
-        match &self.layer {
-            Layer::Own(it) => it.has_close_notice(),
-            Layer::Rustls(it) => it.has_close_notice,
-        }
+        self.records.has_close_notice()
     }
 
     /// Queues the notice that nothing more will be sent.
     pub fn close(&mut self) {
-        match &mut self.layer {
-            Layer::Own(it) => it.close(),
-            Layer::Rustls(it) => it.tls.send_close_notify(),
-        }
+        self.records.close()
     }
 
     /// Sends all that is queued.
@@ -139,10 +89,7 @@ impl Encrypted {
         &mut self,
         send: impl FnMut(&[IoSlice<'_>]) -> Count,
     ) -> Poll<io::Result<()>> {
-        match &mut self.layer {
-            Layer::Own(it) => it.poll_flush(send),
-            Layer::Rustls(it) => it.poll_flush(send),
-        }
+        self.records.poll_flush(send)
     }
 }
 

@@ -2,6 +2,9 @@
 //!
 //! The cipher reads the sender's own bytes, and writes into the receiver's own buffer. rustls would
 //! allocate and copy each record on both sides, so it only does the handshake (`handshake.rs`).
+//! That gain is the reason for this layer: three nodes use 14 percent less CPU time than with
+//! rustls's records, for full batches from TLS clients (release build, loopback, two virtual AMD
+//! EPYC CPUs; 10 to 19 percent in ten comparisons). Below a tenth, it would not be worth its code.
 //!
 //! Memory is bounded: one receive, one send, one record of small pieces and one session ticket.
 
@@ -85,13 +88,6 @@ impl Records {
             },
             queued: Queued::default(),
             failure: None,
-        }
-    }
-
-    pub fn poll_receive(&mut self, receive: impl FnOnce(&mut [u8]) -> Count) -> Count {
-        match self.input.plain.len() + self.input.received.unread.len() {
-            0 => self.input.received.poll_more(receive),
-            len => Poll::Ready(Ok(len)),
         }
     }
 

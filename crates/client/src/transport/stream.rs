@@ -3,12 +3,11 @@
 //! Every outgoing connection of a client starts as a [`Stream`], so the handshake is written once.
 //! Read `credentials.rs` next.
 
-use super::{Encrypted, Handshake, failure, host_of};
-use rustls::{ClientConfig, ClientConnection, Connection};
+use super::{Encrypted, Handshake, host_of};
+use rustls::{ClientConfig, Connection};
 use std::io::{self, IoSlice, Read, Write};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
@@ -42,7 +41,7 @@ pub fn connect(address: &str, timeout: Duration) -> io::Result<TcpStream> {
 #[derive(Debug)]
 pub struct Stream {
     tcp: TcpStream,
-    pub(super) tls: Option<Encrypted>,
+    tls: Option<Encrypted>,
 }
 
 // A session that a panic has interrupted can only fail, as a broken connection does.
@@ -74,25 +73,6 @@ impl Stream {
             }
             done(handshake.poll_receive(|to| receive_handshake(&tcp, began, to)))?;
             handshake.shake()?;
-        }
-    }
-
-    /// Like [`Stream::with_tls`], but the session stays in rustls, which copies each record.
-    pub fn with_rustls(
-        tcp: TcpStream,
-        config: Arc<ClientConfig>,
-        address: &str,
-    ) -> io::Result<Stream> {
-        let tls = ClientConnection::new(config, host_of(address)?).map_err(failure)?;
-        let (mut tls, began) = (Encrypted::from_rustls(tls, &[]), Instant::now());
-        loop {
-            done(tls.poll_flush(|pieces| send(&tcp, pieces)))?;
-            if tls.rustls().is_some_and(|it| !it.is_handshaking()) {
-                let tls = Some(tls);
-                return Ok(Stream { tcp, tls });
-            }
-            done(tls.poll_receive(|to| receive_handshake(&tcp, began, to)))?;
-            tls.shake()?;
         }
     }
 
