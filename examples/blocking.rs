@@ -5,7 +5,7 @@
 //! ```
 
 use millrace::blocking::{Producer, Reader};
-use millrace::{Codec, Error, Level, NewRecord, ProducerConfig, ReaderConfig};
+use millrace::{Codec, Error, Level, NewRecord, ProducerConfig};
 
 /// Appends compressed records to shard 0 and reads them back. Returns their values.
 pub fn round_trip(address: &str, count: u32) -> Result<Vec<Vec<u8>>, Error> {
@@ -29,7 +29,7 @@ pub fn round_trip(address: &str, count: u32) -> Result<Vec<Vec<u8>>, Error> {
     };
 
     // Committed records of shard 0, from the first one that was appended above to the end.
-    let mut reader = Reader::connect(address, &ReaderConfig::at(&first.wait()?))?;
+    let mut reader = Reader::connect(address, &config.reader_at(&first.wait()?))?;
     let mut values = Vec::new();
     while let Some(message) = reader.next_record()? {
         values.push(message.value);

@@ -59,9 +59,7 @@ fn filter() -> Result<EnvFilter, ConfigError> {
         LEVELS.contains(&level.trim().to_ascii_lowercase().as_str())
     };
     let filter = text.split(',').all(has_level);
-    let filter = filter
-        .then(|| EnvFilter::try_new(&text).ok())
-        .flatten();
+    let filter = filter.then(|| EnvFilter::try_new(&text).ok()).flatten();
     filter.ok_or_else(|| {
         let levels = LEVELS.join(", ");
         let rule = format!("must be one of {levels}, or MODULE=LEVEL, separated by commas");

@@ -56,7 +56,7 @@ use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::types::LogId;
 use preflight::Connections;
-use process::notify::{self, Manager};
+use process::notify;
 use process::{founding, kernel};
 
 use socket2::Socket;
@@ -360,7 +360,6 @@ fn wait(
     ended: &Receiver<Ended>,
     before_stop: impl FnOnce(),
 ) -> Result<ExitCode, ConfigError> {
-    let manager = Manager::from_environment();
     let stops = signals.listen().map_err(thread_refused)?;
     let mut is_ready = false;
     let signal = loop {
@@ -381,11 +380,11 @@ fn wait(
         }
         if !is_ready && logs_are_recovered(node) {
             is_ready = true;
-            manager.notify(notify::READY);
+            notify::ready();
         }
     };
     tracing::info!(signal, "stopping");
-    manager.notify(notify::STOPPING);
+    notify::stopping();
     before_stop();
     node.must_stop.store(true, Ordering::Release);
     node.bells.iter().for_each(|bell| bell.ring());

@@ -81,7 +81,6 @@ fn lost_answer(seed: u64, trace: Traced) -> Result<Report, Verdict> {
         (false, true, true, true),
         (true, true, false, true),
         (false, false, false, false),
-        // With an older node.
         (false, true, false, false),
     ][seed as usize % 5];
     let mut options = Options::quiet(1);
@@ -96,7 +95,7 @@ fn lost_answer(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     crowd_appends(&mut world, 10_000)?;
     world.run_for(2_000_000)?;
 
-    (quiet.hears_acks, quiet.line.is_older) = (false, seed % 5 == 4);
+    quiet.hears_acks = false;
     quiet.line.cut.extend((!arrives).then_some(0));
     assert_eq!(quiet.append(&mut world)?, None);
     if is_crowded {

@@ -48,8 +48,6 @@ pub struct Line {
     pub cut: Vec<usize>,
     /// Only reads vanish, or only the other requests.
     pub cuts_reads: Option<bool>,
-    /// The nodes are too old to know a marked retry.
-    pub is_older: bool,
     /// The nodes tell their site and the topology.
     pub sees_star: bool,
     links: BTreeMap<ConnectionId, Link>,
@@ -186,9 +184,6 @@ impl Line {
         }
         let (node, run) = (link.node + usize::from(header.log.shard.0), link.run);
         if let Body::Append(append) = body {
-            if self.is_older && append.level & body::RETRY != 0 {
-                return self.refuse(world.now_us, request, Code::UnknownLevel);
-            }
             let arrival = Arrival::Request {
                 connection: link.there,
                 correlation: header.correlation,

@@ -37,7 +37,6 @@ pub fn load(
     let document = layers.document()?;
     let mut config = check::config(document, &layers.tasks)?;
     config.values = layers.values(Some(&config));
-    config.warnings.extend(layers.warnings);
     Ok(config)
 }
 
@@ -94,8 +93,6 @@ struct Layers {
     sources: BTreeMap<&'static str, Source>,
     /// The tasks of the file; no other layer has any.
     tasks: Vec<Task>,
-    /// Warnings to log at start.
-    warnings: Vec<String>,
 }
 
 impl Layers {
@@ -107,8 +104,7 @@ impl Layers {
         let ids = ["node.id", "cluster.id"].map(|name| lookup(&self.table, name).cloned());
         let [node, cluster] = ids;
         let holds_data = |path: &Path| holds_data(path, node.as_ref(), cluster.as_ref());
-        // The other files never fall back to the working directory (see `paths.rs`), because no
-        // release looked for them there.
+        // No release looked for the other files below the working directory (see `paths.rs`).
         let never = |_: &Path| false;
         let is_used: [(&str, IsUsed<'_>); 8] = [
             ("node.data_dir", &holds_data),
@@ -123,7 +119,7 @@ impl Layers {
         for (key, is_used) in is_used {
             let in_file = matches!(self.sources.get(key), Some(Source::File { .. }));
             if in_file && let Some(mut value) = lookup(&self.table, key).cloned() {
-                place(key, &mut value, folder, is_used, &mut self.warnings)?;
+                place(key, &mut value, folder, is_used)?;
                 insert(&mut self.table, key, value)?;
             }
         }
@@ -131,7 +127,7 @@ impl Layers {
             for key in forward::PATHS {
                 if let Some(value) = task.table.get_mut(key) {
                     let key = forward::full_name(index, key);
-                    place(&key, value, folder, &never, &mut self.warnings)?;
+                    place(&key, value, folder, &never)?;
                 }
             }
         }
