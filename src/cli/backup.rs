@@ -23,7 +23,7 @@ use time::format_description::well_known::Rfc3339;
 pub(super) struct Arguments {
     /// A node of the cluster. To name several, separate them with commas or repeat the option. The
     /// other nodes are discovered automatically.
-    #[arg(long, visible_alias = "nodes", value_name = "HOST:PORT", value_parser = node_address)]
+    #[arg(long, value_name = "HOST:PORT", value_parser = node_address)]
     #[arg(
         env = "MILLRACE_NODES",
         value_delimiter = ',',

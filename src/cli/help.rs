@@ -15,10 +15,7 @@ const GROUPS: [(&str, &str); 8] = [
         "recover restore scrub salvage dump diverge",
     ),
     ("One link or leader", "link promote"),
-    (
-        "Clusters configured by hand",
-        "replace resize",
-    ),
+    ("Where `node` is not enough", "replace resize"),
 ];
 
 /// Not for parsing: `cli.rs` needs the error about a missing `--node`, to look for the local node.

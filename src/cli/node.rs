@@ -145,8 +145,8 @@ fn part(ids: &[u32], new: &[String], options: &Options, secrets: &Secrets) -> Re
     let status = stage::first(&mut Sockets::new(), &options.nodes.addresses)?.status;
     change(ids, new, None, options)?;
     // A cluster without rules has no access to take away.
-    let has_rules = status.security.as_ref().and_then(|it| it.rules_version);
-    let has_secret = status.resize.as_ref().is_some_and(|it| it.has_secret);
+    let has_rules = status.security.rules_version;
+    let has_secret = status.resize.has_secret;
     if options.dry_run || secrets.keep_secrets || has_rules.is_none() || !has_secret {
         return Ok(());
     }

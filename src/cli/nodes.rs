@@ -24,12 +24,7 @@ use std::thread;
 pub(super) struct Nodes {
     /// Client addresses of the nodes to ask; separate them with commas or repeat the option.
     /// Default: the node of millrace.toml, or else of /etc/millrace/node.toml.
-    #[arg(
-        long = "node",
-        visible_alias = "nodes",
-        value_name = "HOST:PORT",
-        required = true
-    )]
+    #[arg(long = "node", value_name = "HOST:PORT", required = true)]
     #[arg(env = "MILLRACE_NODES", value_delimiter = ',', value_parser = node_address)]
     pub(super) addresses: Vec<String>,
 }
@@ -79,7 +74,9 @@ fn too_old(status: &str) -> Option<String> {
     lacks.retain(|name| !program.capabilities.contains(name));
     (!lacks.is_empty()).then(|| {
         let (node, version, lacks) = (program.node, program.version, lacks.join(" "));
-        format!("node {node} runs millrace {version}, which lacks {lacks}; fix: upgrade it to 0.4 first")
+        format!(
+            "node {node} runs millrace {version}, which lacks {lacks}; fix: upgrade it to 0.4 first"
+        )
     })
 }
 

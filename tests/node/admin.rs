@@ -122,7 +122,7 @@ fn metrics(page: &str) -> BTreeMap<String, f64> {
 fn a_node_serves_the_released_counters_and_its_problems() {
     let mut set = fixed_on_node_1(2).started();
     append_lines(&set, 1);
-    let released = include_str!("../data/status/7a0d4cd-primary.json");
+    let released = include_str!("../data/status/6f7f514-primary.json");
     let released: Value = serde_json::from_str(released).unwrap();
     let status = set.status(1);
     for part in ["/counters", "/shards/0/counters"] {

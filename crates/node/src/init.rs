@@ -55,7 +55,5 @@ pub struct Invitation {
 pub fn found(config: &Config) -> Result<(), ConfigError> {
     let directory = &config.node.data_dir;
     let _lock = identity::lock(directory)?;
-    identity::found(config)
-        .map_err(|error| refused_file(directory, &error, "must be writable"))
+    identity::found(config).map_err(|error| refused_file(directory, &error, "must be writable"))
 }
-

@@ -132,14 +132,14 @@ impl Snapshot {
     /// Finds the problems at `now`, and writes them into the status document.
     pub fn judge(&mut self, now: Instant) {
         let found = problems::of_node(self, now);
-        self.status.problems = Some(problems::by_stream(&found, &self.status));
+        self.status.problems = problems::by_stream(&found, &self.status);
         let failing = self.status.health_problems();
         self.status.reasons = failing.iter().map(ToString::to_string).collect();
     }
 
     /// The lines of the problems of one severity.
     pub fn lines(&self, severity: Severity) -> Vec<String> {
-        let problems = self.status.problems.iter().flatten();
+        let problems = self.status.problems.iter();
         let chosen = problems.filter(|problem| problem.severity == severity);
         chosen.map(ToString::to_string).collect()
     }

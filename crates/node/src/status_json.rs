@@ -5,7 +5,7 @@
 //! rename one.
 //!
 //! A reader meets nodes of other versions. It ignores unknown keys, and keeps an unknown state as
-//! `Other`. A key that a released version lacks is an `Option` or an empty list. Every other key is
+//! `Other`. A key that release 0.4 may leave out is an `Option` or an empty list. Every other key is
 //! required, so a missing number is an error and never a 0. A new key must therefore be optional.
 
 mod bucket;
@@ -64,8 +64,7 @@ pub struct Status {
     pub cores: u64,
     /// Client requests that each core has handed to another core.
     pub core_handoffs: Vec<u64>,
-    /// The time of each core; empty from an older node.
-    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    /// The time of each core.
     pub core_times: Vec<CoreTime>,
     /// The durations of each stage that has occurred, over all cores.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -84,19 +83,17 @@ pub struct Status {
     /// The links from the logs that it leads to their followers.
     pub links: Vec<Link>,
     /// The links on which it sends blocks to mirrors.
-    #[serde(default)]
     pub feeds: Vec<Link>,
     /// The counters of its process.
     pub counters: Counters,
     /// The newest topology that it knows; `None` without a star.
     pub star: Option<Star>,
-    /// The settings that matter to a star; `None` if its version has no stars.
-    pub settings: Option<Settings>,
-    /// TLS and access rules; `None` if its version has neither.
-    pub security: Option<Security>,
+    /// The settings that matter to a star.
+    pub settings: Settings,
+    /// TLS and access rules.
+    pub security: Security,
     /// The node list, and whether the cluster can be resized.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub resize: Option<Resize>,
+    pub resize: Resize,
     /// The index of keyed records and its tasks; `None` without `[bucket]`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bucket: Option<Bucket>,
@@ -104,11 +101,9 @@ pub struct Status {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kafka: Option<Kafka>,
     /// Why it is unhealthy: the lines of `/healthz`.
-    #[serde(default)]
     pub reasons: Vec<String>,
-    /// Everything that the node finds wrong, here or elsewhere; `None` from an older node.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub problems: Option<Vec<ReportedProblem>>,
+    /// Everything that the node finds wrong, here or elsewhere.
+    pub problems: Vec<ReportedProblem>,
 }
 
 /// A node of the cluster, as the answering node sees it.
@@ -189,17 +184,13 @@ pub struct Counters {
     /// Segment files that had to be made when a log needed one.
     pub segments_provided_cold: u64,
     /// Trimmed segment files that a log got as they were.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub segments_provided_reused: Option<u64>,
+    pub segments_provided_reused: u64,
     /// Zero-copy sends that the kernel made without a copy.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub zero_copy_sends_uncopied: Option<u64>,
+    pub zero_copy_sends_uncopied: u64,
     /// Zero-copy sends that the kernel copied after all.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub zero_copy_sends_copied: Option<u64>,
+    pub zero_copy_sends_copied: u64,
     /// Zero-copy sends that the kernel refused, and that were repeated as plain ones.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub zero_copy_sends_refused: Option<u64>,
+    pub zero_copy_sends_refused: u64,
     /// Counters without a field here: new rows of `status/counters.rs`, or of a later version.
     #[serde(flatten)]
     pub other: BTreeMap<String, Value>,
@@ -208,10 +199,7 @@ pub struct Counters {
 impl Status {
     /// Whether the node packs its sealed segments.
     pub fn packs(&self) -> bool {
-        !self
-            .resize
-            .as_ref()
-            .is_some_and(|it| it.shared_settings.contains_key("log.pack"))
+        !self.resize.shared_settings.contains_key("log.pack")
     }
 
     /// Refuses a node whose pool differs from `stream_shards`, for a command that needs all logs.
@@ -229,7 +217,7 @@ impl Status {
 
     /// The size of the node's pool.
     pub fn stream_shards(&self) -> u16 {
-        self.settings.and_then(|it| it.stream_shards).unwrap_or(0)
+        self.settings.stream_shards.unwrap_or(0)
     }
 
     /// Whether the cluster is a set, which commits by majority.
@@ -239,7 +227,7 @@ impl Status {
 
     /// The random number that tells clusters with one id apart, if the node reports it.
     pub fn cluster_number(&self) -> Option<&str> {
-        self.resize.as_ref()?.cluster_number.as_deref()
+        self.resize.cluster_number.as_deref()
     }
 
     /// That number; 0 if the node has none yet.
@@ -247,14 +235,14 @@ impl Status {
         number_of(self.cluster_number())
     }
 
-    /// The number of the node's own disk; 0 from an older node.
+    /// The number of the node's own disk.
     pub fn disk(&self) -> u64 {
-        number_of(self.resize.as_ref().and_then(|it| it.disk.as_deref()))
+        number_of(Some(&self.resize.disk))
     }
 
     /// Whether the cluster was recovered without this node.
     pub fn is_shut_out(&self) -> bool {
-        self.resize.as_ref().is_some_and(|it| it.shut_out)
+        self.resize.shut_out
     }
 
     /// A member, as this node sees it.
@@ -270,32 +258,25 @@ impl Status {
 
     /// Whether the node is empty, and waits until a cluster lists it.
     pub fn waits_to_join(&self) -> bool {
-        self.resize
-            .as_ref()
-            .is_some_and(|it| it.waiting_disk.is_some())
+        self.resize.waiting_disk.is_some()
     }
 
     /// How often the node list was changed, and by which node last; 0 for what is not known.
     pub fn list_version(&self) -> (u32, u32) {
-        let of = |it: &Resize| (it.version.unwrap_or(0), it.changed_by.unwrap_or(0));
-        self.resize.as_ref().map(of).unwrap_or_default()
+        let resize = &self.resize;
+        (resize.version.unwrap_or(0), resize.changed_by.unwrap_or(0))
     }
 
     /// Copies that each shard should have.
     pub fn wanted_copies(&self) -> usize {
-        let copies = self.resize.as_ref().and_then(|it| it.copies);
+        let copies = self.resize.copies;
         copies.map_or(self.members.len(), |it| it as usize)
     }
 
     /// The shared settings in which this node differs from `other`, each as "KEY = VALUE instead of
-    /// VALUE". Empty if one of the two is too old to report them.
+    /// VALUE".
     pub fn differences_from(&self, other: &Status) -> Vec<String> {
-        let [Some(own), Some(other)] = [self, other].map(|status| {
-            let settings = &status.resize.as_ref()?.shared_settings;
-            (!settings.is_empty()).then_some(settings)
-        }) else {
-            return Vec::new();
-        };
+        let [own, other] = [self, other].map(|it| &it.resize.shared_settings);
         let keys = BTreeSet::from_iter(own.keys().chain(other.keys()));
         let difference = |key: &String| {
             let [own, other] = [own, other].map(|it| it.get(key).map_or("(not set)", |it| it));
@@ -309,13 +290,9 @@ impl Status {
         self.admin.as_ref().is_some_and(|admin| admin.control)
     }
 
-    /// The problems that `/healthz` lists, from a node of any version.
+    /// The problems that `/healthz` lists.
     pub fn health_problems(&self) -> Vec<ReportedProblem> {
-        let Some(problems) = &self.problems else {
-            let lines = self.reasons.iter().map(String::as_str);
-            return lines.map(ReportedProblem::of_older_node).collect();
-        };
-        let failing = problems.iter().filter(|it| it.severity.fails_health());
+        let failing = self.problems.iter().filter(|it| it.severity.fails_health());
         failing.cloned().collect()
     }
 

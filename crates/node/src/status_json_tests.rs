@@ -1,13 +1,11 @@
-//! Tests with the status documents of released nodes, in `tests/data/status`.
+//! Tests with the status documents of release 0.4, in `tests/data/status`.
 
 use super::*;
 use serde_json::json;
 
 /// A node with TLS and a bucket, in the primary of a star.
-const PRIMARY: &str = include_str!("../../../tests/data/status/7a0d4cd-primary.json");
-const SECONDARY: &str = include_str!("../../../tests/data/status/7a0d4cd-secondary.json");
-/// The same primary, cut down to the keys that f92b274 sends.
-const OLDEST: &str = include_str!("../../../tests/data/status/f92b274.json");
+const PRIMARY: &str = include_str!("../../../tests/data/status/6f7f514-primary.json");
+const SECONDARY: &str = include_str!("../../../tests/data/status/6f7f514-secondary.json");
 
 pub(crate) fn primary() -> Status {
     serde_json::from_str(PRIMARY).expect("a status")
@@ -29,14 +27,11 @@ fn a_released_status_is_written_back_unchanged() {
     }
 }
 
-/// The keys that a330931 has beyond those of 7a0d4cd.
 #[test]
-fn the_keys_of_the_third_release_are_written_back_unchanged() {
+fn keys_that_only_some_nodes_send_are_written_back_unchanged() {
     let mut released = value(PRIMARY);
-    released["resize"] = json!({
-        "version": 2, "copies": 3, "removed": [4], "waiting_disk": null, "needs_join": false,
-        "has_secret": true, "refuses": "",
-    });
+    released["resize"]["version"] = json!(2);
+    released["resize"]["copies"] = json!(3);
     released["members"][0]["rack"] = json!("east");
     released["shards"][0]["roster"] = json!({
         "epoch": 2, "step": "joint", "from": [1], "to": [2], "preferred": 2, "waits_for": "",
@@ -49,15 +44,8 @@ fn the_keys_of_the_third_release_are_written_back_unchanged() {
     released["security"]["warnings"] = json!(["a certificate expires soon"]);
     released["security"]["certificates"][0]["problem"] = json!("it has expired");
     released["security"]["denials"] = json!([{ "name": "ann", "right": "read", "count": 1 }]);
-    for counter in [
-        "segments_provided_reused",
-        "zero_copy_sends_uncopied",
-        "zero_copy_sends_copied",
-        "zero_copy_sends_refused",
-    ] {
-        released["counters"][counter] = json!(1);
-    }
-    let pass = json!({ "since_us": 1, "lasted_us": 1, "bytes": 4096, "found": 1 });
+    let pass =
+        json!({ "since_us": 1, "lasted_us": 1, "bytes": 4096, "total_bytes": 8192, "found": 1 });
     released["shards"][0]["damage"]["running"] = pass;
     released["shards"][0]["damage"]["faulty"] = json!([{ "from": 1, "end": 2, "since_us": 3 }]);
     let status: Status = serde_json::from_value(released.clone()).expect("a status");
@@ -79,15 +67,6 @@ fn a_released_status_has_no_unknown_names() {
         "waiting_for_credit"
     );
     assert_eq!(MirrorState::NoSource.to_string(), "no_source");
-}
-
-#[test]
-fn keys_that_an_older_node_lacks_are_unknown() {
-    let status: Status = serde_json::from_str(OLDEST).expect("a status");
-    assert_eq!((status.settings, status.resources), (None, None));
-    assert_eq!((&status.security, &status.star), (&None, &None));
-    assert_eq!(status.shards[1].behind, None);
-    assert_eq!(status.links, primary().links);
 }
 
 #[test]
@@ -120,17 +99,6 @@ fn a_later_node_may_add_severities_and_subjects() {
     assert_eq!(flood.to_string(), "a; fix: b");
     assert_eq!(flood.subject, Subject::Node);
     assert_eq!(json!(full), later["problems"][1]);
-}
-
-#[test]
-fn the_reasons_of_an_older_node_are_its_problems() {
-    let mut older = primary();
-    older.reasons = vec!["core 0 is stopping".into(), "bucket: a; fix: b".into()];
-    let problems = older.health_problems();
-    let lines = Vec::from_iter(problems.iter().map(ToString::to_string));
-    assert_eq!(lines, older.reasons);
-    assert_eq!(problems[1].subject, Subject::Bucket);
-    assert_eq!(problems[1].text_and_fix(), "a; fix: b");
 }
 
 #[test]

@@ -67,7 +67,7 @@ pub fn print_age(world: &mut dyn World, backup: &Backup) -> Result<(), Failure> 
         LastRun::NoneComplete => Ok(()),
         _ => Ok(say!(
             world,
-            "an older version wrote this backup, and did not record whether a run was complete; \
+            "a release before 0.2 wrote this backup, and did not record whether a run was complete; \
              the next `millrace backup` records that"
         )?),
     }

@@ -78,11 +78,7 @@ fn joined(names: &BTreeSet<String>) -> String {
 }
 
 /// Shows the capabilities of the cluster at `seeds`, and with `yes` finalizes them.
-pub fn run(
-    world: &mut dyn World,
-    seeds: &[String],
-    yes: bool,
-) -> Result<(), Failure> {
+pub fn run(world: &mut dyn World, seeds: &[String], yes: bool) -> Result<(), Failure> {
     let first = stage::first(world, seeds)?.status;
     let addresses = Vec::from_iter(first.members.iter().map(|it| it.address.clone()));
     let members = first.members.iter().zip(world.statuses(&addresses)?);
@@ -133,10 +129,7 @@ fn obstacle_in_star(
 }
 
 /// Sends the finalize request to all nodes, after checking that every node accepts admin requests.
-fn send_orders(
-    world: &mut dyn World,
-    members: &[NodeVersion],
-) -> Result<(), Failure> {
+fn send_orders(world: &mut dyn World, members: &[NodeVersion]) -> Result<(), Failure> {
     let mut recipients = Vec::new();
     for member in members {
         let node = member.node;

@@ -40,11 +40,7 @@ pub fn wait(
 pub fn after_restore(cluster: &Cluster, ask: impl Fn(&[String]) -> Vec<Answer>) -> Vec<Problem> {
     let mut found = holds::warnings(cluster);
     for (member, status) in cluster.answering() {
-        let Some(old) = status
-            .resize
-            .as_ref()
-            .and_then(|it| it.restored_from.as_ref())
-        else {
+        let Some(old) = status.resize.restored_from.as_ref() else {
             continue;
         };
         let mut addresses = old.addresses.clone();

@@ -168,10 +168,7 @@ fn wanted(request: &Request, new: &[Running], now: &Status) -> Result<Wanted, Fa
         }
     }
     for id in leaving {
-        let was_removed = now
-            .resize
-            .as_ref()
-            .is_some_and(|it| it.removed.contains(id));
+        let was_removed = now.resize.removed.contains(id);
         if now.address_of(*id).is_none() && !was_removed {
             return Err(Failure::input(format!(
                 "there is no node {id}; fix: see `millrace node list`"

@@ -135,7 +135,7 @@ fn line(log: &Log) -> String {
         parts.push("not scrubbed by this node's version".to_owned());
     }
     if let Some(pass) = damage.running {
-        let (read, all) = (pass.bytes, pass.total_bytes.unwrap_or(damage.bytes));
+        let (read, all) = (pass.bytes, pass.total_bytes);
         let percent = (read * 100).checked_div(all).unwrap_or(100).min(100);
         parts.push(format!("reading: {read} of {all} bytes ({percent} %)"));
     }

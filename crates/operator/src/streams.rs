@@ -222,7 +222,7 @@ pub fn warn_of_node_retention(
         }
         Ok(None)
     })?;
-    let kind = status.and_then(|it| it.resize?.shared_settings.remove("log.retention"));
+    let kind = status.and_then(|mut it| it.resize.shared_settings.remove("log.retention"));
     if kind.is_some_and(|it| it != "none") {
         note!(
             world,

@@ -80,7 +80,7 @@ impl Sites {
             .filter(|it| !it.removed);
         if sites.clone().any(|it| it.id == own) {
             for site in sites.filter(|it| it.id != own) {
-                if status.security.as_ref().is_some_and(|it| it.own_grants) {
+                if status.security.own_grants {
                     let id = site.id;
                     let text = format!("with tls.node_ca_file, cluster {id} has its own tokens");
                     world.say(Line::Note(text))?;

@@ -94,7 +94,7 @@ fn print_jobs(cluster: &Cluster) -> io::Result<()> {
         let (mut bytes_per_us, mut unread) = (0.0, 0);
         for pass in status.shards.iter().filter_map(|log| log.damage.running) {
             bytes_per_us += pass.bytes as f64 / pass.lasted_us.max(1) as f64;
-            unread += pass.total_bytes.unwrap_or(0).saturating_sub(pass.bytes);
+            unread += pass.total_bytes.saturating_sub(pass.bytes);
         }
         let scrub_us = (bytes_per_us > 0.0).then_some((unread as f64 / bytes_per_us) as u64);
         let catch_up_us = status

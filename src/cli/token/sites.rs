@@ -11,7 +11,6 @@ use millrace::operator::tokens::{self, Sites};
 use millrace::operator::{self, stage};
 use millrace::security::grants::TokenList;
 use millrace::wire::body::{Body, Tokens};
-use millrace::wire::code::Code;
 use millrace::wire::grants::{Grant, Grants};
 use std::path::PathBuf;
 

@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// The metrics of a330931, which include those of the older releases.
+/// The metrics of a330931, which include those of the earlier releases.
 const RELEASED: &str = include_str!("../../../../tests/data/status/a330931-metrics.txt");
 
 /// A log that has the parts of every role at once.
@@ -102,7 +102,7 @@ fn node_with_everything() -> Snapshot {
         right: "read".to_owned(),
         count: 1,
     };
-    node.status.security.as_mut().unwrap().denials.push(denials);
+    node.status.security.denials.push(denials);
     node
 }
 

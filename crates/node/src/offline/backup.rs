@@ -209,7 +209,7 @@ impl Backup {
         self.manifest.is_packed()
     }
 
-    /// Lets each later [`Backup::copy`] pack its finished segments. Older versions refuse the
+    /// Lets each later [`Backup::copy`] pack its finished segments. Releases before 0.3 refuse the
     /// backup from now on.
     pub fn start_packing(&mut self) -> io::Result<()> {
         if self.is_packed() {
@@ -319,14 +319,12 @@ impl Backup {
 
     /// Notes the settings of the node with this status.
     pub fn note_settings(&self, status: &crate::status_json::Status) -> io::Result<()> {
-        let Some(noted) = NotedSettings::of(status) else {
-            return Ok(());
-        };
+        let noted = NotedSettings::of(status);
         let text = toml::to_string(&noted).expect("flags and text are valid TOML");
         SETTINGS.write(&self.directory, &text)
     }
 
-    /// None if an older version made the backup, or if it lacked the right `status`.
+    /// None if a release before 0.3 made the backup, or if it lacked the right `status`.
     pub fn noted_settings(&self) -> io::Result<Option<NotedSettings>> {
         let damaged = |why: &str| {
             io::Error::other(format!(
@@ -408,7 +406,7 @@ impl Backup {
         Ok(size)
     }
 
-    /// Where the nodes were at the last complete run; none if an older version made it.
+    /// Where the nodes were at the last complete run; none if a330931 or an earlier release made it.
     pub fn nodes(&self) -> Vec<String> {
         let text = NODES.read(&self.directory).unwrap_or_default();
         text.split_whitespace()

@@ -40,7 +40,7 @@ pub struct Node {
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Version {
-    /// The cluster's random number; empty if its nodes are too old to tell it.
+    /// The cluster's random number; empty until its nodes have met.
     cluster: String,
     /// How often its node list was changed.
     changes: u32,

@@ -1,7 +1,6 @@
 //! The key `cause_code` of a link or a mirror: what programs need to know of its `cause`.
 //!
-//! The key is absent while the cause is empty. Released nodes lack it, so their fixed texts stand
-//! here. Released commands still match those texts, so a node must go on sending them.
+//! The key is absent while the cause is empty.
 
 use millrace_engine::shard::status::CauseKind;
 use serde::{Deserialize, Serialize};
@@ -40,29 +39,5 @@ impl CauseCode {
             CauseKind::NeedsRejoin => CauseCode::NeedsRejoin,
             CauseKind::Other => CauseCode::Other,
         })
-    }
-
-    /// The code of a released node's link, at either end.
-    pub(super) fn of_released(cause: &str) -> CauseCode {
-        match cause {
-            "manual" => CauseCode::PausedHere,
-            "follower: manual" | "paused at its leader" => CauseCode::PausedThere,
-            "the follower's disk is full" => CauseCode::PeerFull,
-            _ if cause.starts_with("refused: ") => CauseCode::Refused,
-            _ => CauseCode::Other,
-        }
-    }
-
-    /// The code of a released node's mirror.
-    pub(super) fn of_released_mirror(cause: &str) -> CauseCode {
-        if cause.contains("WrongSecret") || cause.contains("SecretMissing") {
-            CauseCode::WrongSecret
-        } else if cause.contains(": refused: ") {
-            CauseCode::Refused
-        } else if cause.ends_with("run `millrace star rejoin`") {
-            CauseCode::NeedsRejoin
-        } else {
-            CauseCode::Other
-        }
     }
 }

@@ -153,8 +153,7 @@ pub struct LagPercentiles {
 impl Link {
     /// The cause for programs.
     pub fn code(&self) -> CauseCode {
-        self.cause_code
-            .unwrap_or_else(|| CauseCode::of_released(&self.cause))
+        self.cause_code.unwrap_or(CauseCode::Other)
     }
 
     /// The origin and shard of the link's log.

@@ -22,8 +22,7 @@ pub struct Log {
     /// log is free, or other nodes hold it.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stream: Option<StreamShard>,
-    /// What is in force in this copy. None during recovery, if other nodes hold the log, and
-    /// from an older node.
+    /// What is in force in this copy. None during recovery, and if other nodes hold the log.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tag: Option<Tag>,
     /// The live workers of each group. Only the leader of a stream's shard 0 knows them.
@@ -47,9 +46,8 @@ pub struct Log {
     pub durable_end: u64,
     /// The end of all blocks.
     pub log_end: u64,
-    /// The epoch of the last block. Older nodes do not report it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub last_epoch: Option<u32>,
+    /// The epoch of the last block.
+    pub last_epoch: u32,
     /// The offset after the last durable record.
     pub durable_offset: u64,
     /// The offset after the last committed record.
@@ -76,7 +74,7 @@ pub struct Log {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub doubt: Option<Doubt>,
     /// Whether the node has all its votes and acknowledged blocks. If not, it may not vote or lead
-    /// until it has caught up. `None` during recovery, and from an older node.
+    /// until it has caught up. `None` during recovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub whole_history: Option<bool>,
     /// The limit on the catch-up rate.
@@ -95,7 +93,7 @@ pub struct Log {
     pub disk_write_times: Option<Durations>,
     /// Counters since the start.
     pub counters: LogCounters,
-    /// What its files hold, and may hold. Older nodes do not report it.
+    /// What its files hold, and may hold. `None` during recovery.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub size: Option<Size>,
     /// The log's cursors, sorted by name.
@@ -134,10 +132,8 @@ pub struct Size {
     /// With `hard` retention, the `record_bytes` at which the node refuses appends as leader.
     pub refuse_bytes: Option<u64>,
     /// Sealed segments that wait to be packed.
-    #[serde(default)]
     pub unpacked_segments: u64,
     /// Whether the log has yet to get whole files, because it has no records.
-    #[serde(default)]
     pub sparse: bool,
 }
 
@@ -210,8 +206,7 @@ pub struct Following {
 impl Following {
     /// The cause for programs.
     pub fn code(&self) -> CauseCode {
-        self.cause_code
-            .unwrap_or_else(|| CauseCode::of_released(&self.cause))
+        self.cause_code.unwrap_or(CauseCode::Other)
     }
 }
 
@@ -281,9 +276,8 @@ pub struct ScrubPass {
     pub lasted_us: u64,
     /// Bytes read.
     pub bytes: u64,
-    /// Bytes that the whole pass is expected to read. Older nodes do not report it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub total_bytes: Option<u64>,
+    /// Bytes that the whole pass is expected to read.
+    pub total_bytes: u64,
     /// Damaged places found.
     pub found: u64,
 }
@@ -346,9 +340,8 @@ pub struct StreamShard {
     pub name: String,
     /// The shard's number in it.
     pub shard: u16,
-    /// The offset in the log's files that is the shard's offset 0. Older nodes do not report it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub first_offset: Option<u64>,
+    /// The offset in the log's files that is the shard's offset 0.
+    pub first_offset: u64,
 }
 
 impl Log {

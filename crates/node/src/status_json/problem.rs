@@ -86,22 +86,6 @@ pub enum Subject {
 const BUCKET_MARK: &str = "bucket: ";
 
 impl ReportedProblem {
-    /// A line of `reasons` from a node that has no `problems`. Only the bucket's lines are marked,
-    /// so the subject of every other line is the node.
-    pub(super) fn of_older_node(line: &str) -> ReportedProblem {
-        let (subject, text) = match line.strip_prefix(BUCKET_MARK) {
-            Some(text) => (Subject::Bucket, text),
-            None => (Subject::Node, line),
-        };
-        ReportedProblem {
-            kind: "unknown".to_owned(),
-            severity: Severity::Unhealthy,
-            subject,
-            text: text.to_owned(),
-            fix: None,
-        }
-    }
-
     /// The text and the fix in one line, without the bucket's mark.
     pub fn text_and_fix(&self) -> String {
         let text = one_line(&self.text);

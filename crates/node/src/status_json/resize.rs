@@ -22,20 +22,16 @@ pub struct Resize {
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub shut_out: bool,
     /// The number of this node's disk, whether or not the cluster lists it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub disk: Option<String>,
+    pub disk: String,
     /// This node's address, as its own configuration has it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub address: Option<String>,
+    pub address: String,
     /// Where the old cluster was, if this node was restored from its backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restored_from: Option<RestoredFrom>,
     /// This node's values of the settings that all nodes should share.
-    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub shared_settings: BTreeMap<String, String>,
     /// This node's `log.segment_bytes`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub segment_bytes: Option<u64>,
+    pub segment_bytes: u64,
     /// Copies of each shard; none until the cluster is resized.
     pub copies: Option<u32>,
     /// The ids of the removed nodes.

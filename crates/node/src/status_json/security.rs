@@ -24,7 +24,7 @@ pub struct Security {
     pub anonymous_requests: u64,
     /// Grows with each change of the rules; `None` without rules.
     pub rules_version: Option<u64>,
-    /// Equal on nodes with equal rules; `None` without rules, and from an older node.
+    /// Equal on nodes with equal rules; `None` without rules.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rules_digest: Option<String>,
     /// The same without the names that only mirror, which differ between sites.

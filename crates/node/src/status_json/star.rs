@@ -103,16 +103,14 @@ pub struct Mirror {
     pub source: Option<Source>,
     /// Records that it lacks; `None` if that is not known.
     pub lag_records: Option<u64>,
-    /// Whether it is connected to the primary's leader. Older nodes report a lag just then.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub hears_leader: Option<bool>,
+    /// Whether it is connected to the primary's leader.
+    pub hears_leader: bool,
 }
 
 impl Mirror {
     /// The cause for programs.
     pub fn code(&self) -> CauseCode {
-        self.cause_code
-            .unwrap_or_else(|| CauseCode::of_released_mirror(&self.cause))
+        self.cause_code.unwrap_or(CauseCode::Other)
     }
 }
 

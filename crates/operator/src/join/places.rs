@@ -25,11 +25,7 @@ fn follow_primary(settings: &mut Settings, member: &Status) -> Result<(), Failur
         Some(primary) => primary.nodes.iter().map(|it| it.address.clone()).collect(),
         None => member.members.iter().map(|it| it.address.clone()).collect(),
     };
-    join_star(
-        settings,
-        member.settings.map_or(member.cluster, |it| it.origin),
-        addresses,
-    )
+    join_star(settings, member.settings.origin, addresses)
 }
 
 /// A node that joins the cluster of `member`.
@@ -41,11 +37,7 @@ pub fn in_cluster(
     settings: &mut Settings,
 ) -> Result<Place, Failure> {
     let id = wanted_id.unwrap_or(invitation.id);
-    if member
-        .resize
-        .as_ref()
-        .is_some_and(|it| it.removed.contains(&id))
-    {
+    if member.resize.removed.contains(&id) {
         return Err(Failure::input(format!(
             "nothing was written: node {id} was removed, and an id is never used again; fix: \
              leave --node-id out"

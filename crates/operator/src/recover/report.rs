@@ -102,7 +102,7 @@ pub(super) fn after(
         )?;
     }
     for node in &survivors.nodes {
-        let problems = node.status.problems.iter().flatten();
+        let problems = node.status.problems.iter();
         for kept in problems.filter(|it| it.kind == "records_kept") {
             say!(world, "node {}: {kept}", node.status.node)?;
         }

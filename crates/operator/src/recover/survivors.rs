@@ -223,10 +223,7 @@ impl Survivors {
     }
 
     pub(super) fn formers(&self) -> Vec<u64> {
-        let all = self
-            .nodes
-            .iter()
-            .filter_map(|it| Some(&it.status.resize.as_ref()?.former_numbers));
+        let all = self.nodes.iter().map(|it| &it.status.resize.former_numbers);
         all.max_by_key(|it| it.len())
             .into_iter()
             .flatten()
@@ -290,7 +287,7 @@ impl Survivors {
                         .collect(),
                 ],
             },
-            position: (Epoch(log.last_epoch.unwrap_or(0)), BlockNo(log.log_end)),
+            position: (Epoch(log.last_epoch), BlockNo(log.log_end)),
             promised: Epoch(log.epoch),
             is_whole: log.whole_history == Some(true),
             doubt: log.doubt.as_ref().map(|it| BlockNo(it.committed_end)),
@@ -308,11 +305,10 @@ impl Survivors {
 /// Refuses a node whose status does not show all that it holds.
 fn check_ready(status: &Status) -> Result<(), Failure> {
     let with = |role| status.shards.iter().find(|it| it.role == role);
-    let logs = status.settings.map_or(0, |it| usize::from(it.logs()));
+    let logs = usize::from(status.settings.logs());
     let lost_list = status
         .problems
         .iter()
-        .flatten()
         .find(|it| it.kind == "member_list_lost");
     let for_now = |why| Err(Failure::temporary(format!("node {} {why}", status.node)));
     let why = if status.is_shut_out() {

@@ -37,13 +37,10 @@ pub(crate) fn lists(member: &Status, new: &Running) -> bool {
 /// Refuses a machine that cannot take the place of the node with its id.
 pub(crate) fn check_fits(new: &Running, cluster: &Cluster) -> Result<(), Failure> {
     let (Running { address, status }, member) = (new, newest(cluster));
-    let (id, own) = (
-        status.node,
-        status.resize.as_ref().and_then(|it| it.address.as_ref()),
-    );
+    let (id, own) = (status.node, &status.resize.address);
     let listed = cluster.listed(id).map(|it| it.disk_number());
     let is_known = status.number() == member.number() && listed == Some(status.disk());
-    let certificate = status.security.iter().flat_map(|it| it.reasons()).next();
+    let certificate = status.security.reasons().next();
     let why = if status.cluster != member.cluster {
         "belongs to another cluster; fix: correct the address, or run this at its site".to_owned()
     } else if listed.is_none() {
@@ -54,7 +51,7 @@ pub(crate) fn check_fits(new: &Running, cluster: &Cluster) -> Result<(), Failure
             "nothing was changed: the node at {address} has a disk that the cluster does not \
              accept; fix: start it with an empty data directory"
         )));
-    } else if let Some(own) = own.filter(|it| *it != address) {
+    } else if own != address {
         format!("calls itself {own}; fix: use that address")
     } else if let Some(why) = certificate {
         format!("has a problem: {why}")

@@ -46,8 +46,8 @@ struct Run<'a> {
     pause: Duration,
     /// The passes that each node's scrub must reach in each shard.
     passes: BTreeMap<(u32, u16), u64>,
-    /// The version of the list that this plan holds. None while a node is too old to check it.
-    base: Option<(u32, u32)>,
+    /// The version of the list that this plan holds.
+    base: (u32, u32),
     /// Whether the leader of shard 0 has taken this plan's list.
     has_begun: bool,
     /// The cluster at the last look.
@@ -75,7 +75,7 @@ pub(super) fn carry_out(
         waiting: Waiting::new(patience),
         pause: FIRST_PAUSE,
         passes: BTreeMap::new(),
-        base: Some(newest(cluster).list_version()),
+        base: newest(cluster).list_version(),
         has_begun: false,
         seen: Version::of(newest(cluster)),
     };
@@ -116,9 +116,7 @@ fn next_hand_overs(survey: &Survey, addresses: &[String]) -> Next<()> {
         return Ok(Step::Done(()));
     };
     let (mut is_done, mut orders) = (true, Orders::new());
-    for (member, status) in cluster
-        .answering()
-    {
+    for (member, status) in cluster.answering() {
         let mut pairs = Vec::new();
         for log in status.shards.iter().filter(|it| it.role == Role::Leader) {
             let to = log.roster.as_ref().map_or(member.id, |it| it.preferred);
@@ -180,11 +178,7 @@ fn overrule_old_addresses(
     orders: &mut Orders,
 ) -> Result<Waits, Ask> {
     let mut waits = Waits::new();
-    let is_restored = |it: &Status| {
-        it.resize
-            .as_ref()
-            .is_some_and(|it| it.restored_from.is_some())
-    };
+    let is_restored = |it: &Status| it.resize.restored_from.is_some();
     if !cluster.answering().any(|(_, it)| is_restored(it)) {
         return Ok(waits);
     }
@@ -222,8 +216,8 @@ fn is_reconnecting(cluster: &Cluster) -> bool {
 impl Run<'_> {
     fn next(&mut self, stage: Stage, survey: &Survey) -> Next<()> {
         for given in &survey.given {
-            if let ((leader, Order::ChangeList(change)), Ok(_)) = given {
-                self.base = change.base.map(|(count, _)| (count + 1, leader.node));
+            if let ((leader, Order::ChangeList(_)), Ok(_)) = given {
+                self.base = (self.base.0 + 1, leader.node);
                 self.has_begun = true;
             }
         }
@@ -275,7 +269,7 @@ impl Run<'_> {
     /// Fails if another plan has changed the list.
     fn check_version(&mut self, newest: &Status) -> Result<(), Failure> {
         let (found, now) = (newest.list_version(), Version::of(newest));
-        if self.base.is_some_and(|base| found > base) {
+        if found > self.base {
             return Err(Failure::new(format!(
                 "the cluster has changed under this plan ({}); fix: if another command is at work, \
                  let it end and see `millrace node list`; else repeat this one",
@@ -330,10 +324,7 @@ impl Run<'_> {
             return vec!["shard 0 has no leader".to_owned().into()];
         };
         let node = |node: &millrace_node::plans::cluster::Node| {
-            let disk = added
-                .get(&node.id)
-                .and_then(|it| it.resize.clone())
-                .and_then(|it| it.waiting_disk.or(it.disk));
+            let disk = added.get(&node.id).map(|it| it.resize.disk.clone());
             let place = Place {
                 address: node.address.clone(),
                 rack: node.rack.clone().unwrap_or_default(),
@@ -355,8 +346,7 @@ impl Run<'_> {
         let staying = cluster
             .answering()
             .filter(|(it, _)| wanted.node(it.id).is_some());
-        let lagging =
-            staying.filter(|(_, it)| !has_list(it) || Some(it.list_version()) < self.base);
+        let lagging = staying.filter(|(_, it)| !has_list(it) || it.list_version() < self.base);
         waits.extend(lagging.map(|(member, _)| {
             format!(
                 "node {} lacks the new list; its log lines name a refusal",
@@ -377,7 +367,7 @@ impl Run<'_> {
 
     /// The nodes refuse an order with this version once another plan has begun.
     fn base(&self) -> Option<ListVersion> {
-        self.base.map(|(count, node)| (count, NodeId(node)))
+        Some((self.base.0, NodeId(self.base.1)))
     }
 
     /// Gives each leader the targets that it lacks.

@@ -86,7 +86,7 @@ impl Plan {
         }
         let listed = cluster.members.iter().map(|it| it.id);
         let (mut shards, mut now) = (Vec::new(), Vec::new());
-        for shard in 0..first.settings.map_or(0, |it| it.logs().into()) {
+        for shard in 0..first.settings.logs().into() {
             let (from, to, bytes) = whereabouts(cluster, shard)?;
             let is_possible = to.nodes.iter().all(|it| wanted.node(it.0).is_some());
             // A move that the file does not allow turns back, if it can.
@@ -249,12 +249,7 @@ impl Plan {
                  number of nodes, or switch the bucket off"
             ));
         }
-        let segment = status
-            .resize
-            .as_ref()
-            .and_then(|it| it.segment_bytes)
-            .unwrap_or(1)
-            .max(1);
+        let segment = status.resize.segment_bytes.max(1);
         // A node packs if any other node does.
         let packs = cluster.answering().any(|(_, member)| member.packs());
         let needed = self.needed_bytes(status, segment, packs);
@@ -366,11 +361,11 @@ impl Plan {
             }
         }
         for (member, status) in cluster.answering() {
-            let resize = status.resize.clone().unwrap_or_default();
+            let resize = &status.resize;
             let is_alone =
                 resize.needs_join || cluster.members.len() == 1 && resize.version.is_none();
             if nodes > 1 && is_alone && self.wanted.node(member.id).is_some() {
-                let (node, shards) = (member.id, status.settings.map_or(0, |it| it.shards.into()));
+                let (node, shards) = (member.id, status.settings.shards.into());
                 all.push(Problem::NodeListedAlone { node, shards }.to_string());
             }
         }
@@ -478,8 +473,7 @@ fn whereabouts(cluster: &Cluster, shard: usize) -> Result<(Group, Group, u64), S
 
 fn takes_part(status: &Status) -> Result<(), String> {
     let why = match &status.resize {
-        None => "its version cannot resize; fix: upgrade it",
-        Some(it) if !it.refuses.is_empty() && it.waiting_disk.is_none() => &it.refuses,
+        it if !it.refuses.is_empty() && it.waiting_disk.is_none() => &it.refuses,
         _ if !status.takes_orders() => {
             "it takes no orders; fix: set node.admin and node.admin_control = true, and restart it"
         }
@@ -494,11 +488,7 @@ fn newcomer(
     member: &Status,
     survey: &Survey,
 ) -> Result<Status, Stop> {
-    if member
-        .resize
-        .as_ref()
-        .is_some_and(|it| it.removed.contains(id))
-    {
+    if member.resize.removed.contains(id) {
         return Err(format!(
             "node {id} was removed, and an id is never used again; fix: make a new node in an \
              empty folder, with `millrace init --join`"
@@ -509,9 +499,9 @@ fn newcomer(
         let why = without_fix(&why.why);
         format!("new node {id} does not answer: {why}; fix: start it, or correct its address")
     })?;
-    let settings = |it: &Status| it.settings.map(|it| it.star_fingerprint);
-    let has_secret = |it: &Status| it.resize.as_ref().map(|it| it.has_secret);
-    let shards = member.settings.map_or(0, |it| it.shards);
+    let settings = |it: &Status| it.settings.star_fingerprint;
+    let has_secret = |it: &Status| it.resize.has_secret;
+    let shards = member.settings.shards;
     let lacks = member
         .finalized
         .iter()
@@ -546,7 +536,7 @@ fn newcomer(
 
 /// Refuses a new node whose shared settings or access rules differ from a member's.
 fn agrees(new: &Status, member: &Status) -> Result<(), String> {
-    let rules = |it: &Status| it.security.as_ref()?.rules_digest.clone();
+    let rules = |it: &Status| it.security.rules_digest.clone();
     let mut differences = new.differences_from(member);
     if rules(new) != rules(member) {
         differences.push("other rules in access.file".to_owned());

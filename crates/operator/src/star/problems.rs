@@ -36,7 +36,9 @@ pub(crate) fn other_node_without(
     };
     let mut others = watch.all().filter(|it| it.cluster != watch.first().cluster);
     Ok(others.find_map(|it| {
-        let lacks = capabilities.iter().find(|name| !it.status.capabilities.contains(name))?;
+        let lacks = capabilities
+            .iter()
+            .find(|name| !it.status.capabilities.contains(name))?;
         let (cluster, node) = (it.cluster.0, it.node.0);
         Some((StarNode { cluster, node }, lacks.clone()))
     }))

@@ -129,7 +129,7 @@ fn primary_answers(watch: &Watch) -> Failure {
 /// Whether the node is connected to the primary's leader of shard 0.
 fn hears_leader(node: &Seen) -> bool {
     let mirror = node.shard(0).and_then(Log::mirror);
-    mirror.is_some_and(|it| it.hears_leader.unwrap_or(it.lag_records.is_some()))
+    mirror.is_some_and(|it| it.hears_leader)
 }
 
 /// Checks that cluster `here` can be promoted, and chooses the node to send the request to.

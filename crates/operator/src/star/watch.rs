@@ -60,8 +60,8 @@ impl Seen {
     }
 
     /// A setting that matters to a star; 0 if the node's release has no stars.
-    pub(super) fn setting<T: Default>(&self, of: fn(Settings) -> T) -> T {
-        self.status.settings.map(of).unwrap_or_default()
+    pub(super) fn setting<T>(&self, of: fn(Settings) -> T) -> T {
+        of(self.status.settings)
     }
 
     /// The origin and the number of shards. They never change, and all nodes of a star share them.

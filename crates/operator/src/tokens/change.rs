@@ -94,7 +94,7 @@ impl Revocation {
 
     /// Fails unless every node of every site has stored the revocation.
     pub fn run(&self, world: &mut dyn World, mut sites: Sites, now_s: u64) -> Result<(), Failure> {
-        // A node that is too old lists no token, which says nothing about this name.
+        // A node that has not answered lists no token, which says nothing about this name.
         sites.check()?;
         let (known, name) = (sites.tokens(), &self.name);
         // Revoked tokens count too, so that a repeated command finishes the first one.

@@ -15,7 +15,7 @@ fn show(world: &mut dyn World) -> Result<(), Failure> {
 
 /// Gives node 1 a link to node 2 for shard 0.
 fn linked() -> Scene {
-    let text = include_str!("../../../../tests/data/status/7a0d4cd-primary.json");
+    let text = include_str!("../../../../tests/data/status/6f7f514-primary.json");
     let status: Value = serde_json::from_str(text).unwrap();
     let mut scene = Scene::of(3);
     scene

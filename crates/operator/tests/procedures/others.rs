@@ -47,7 +47,9 @@ fn finalize_needs_every_node() {
     let rows: &[Row] = &[
         ("node 3 (n13:1) cannot be reached", |it| it.kill(13)),
         ("node 7 of cluster 1 answers", |it| it.set(13, "node", 7)),
-        ("node 3 lacks warp", |it| it.set(13, "capabilities", Capabilities::HERE.names())),
+        ("node 3 lacks warp", |it| {
+            it.set(13, "capabilities", Capabilities::HERE.names())
+        }),
         ("node 3 takes no orders", |it| {
             it.set(13, "admin.control", false)
         }),

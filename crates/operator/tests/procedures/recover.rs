@@ -32,7 +32,7 @@ fn emptied(size: u32, nodes: &[u32]) -> Scene {
 
 /// Node 1 leads both shards, and node 2 has caught up.
 fn elect(scene: &mut Scene) -> &mut Scene {
-    let primary = include_str!("../../../../tests/data/status/7a0d4cd-primary.json");
+    let primary = include_str!("../../../../tests/data/status/6f7f514-primary.json");
     let link = serde_json::from_str::<serde_json::Value>(primary).unwrap()["links"][0].take();
     scene
         .set(11, "shards.*.role", "leader")

@@ -153,7 +153,7 @@ fn a_placement_that_is_unsafe_is_refused() {
             .set(1, "shards.*.roster", roster(&[1, 2], &[1, 2]))
     })];
     refuses(&Scene::of(3), apply("", &[1, 2, 3]), rows);
-    let primary = include_str!("../../../../tests/data/status/7a0d4cd-primary.json");
+    let primary = include_str!("../../../../tests/data/status/6f7f514-primary.json");
     let bucket = serde_json::from_str::<serde_json::Value>(primary).unwrap()["bucket"].take();
     let rows: &[Row] = &[("node 2 has a bucket", |it| it)];
     refuses(

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 /// It has two shards, with 103 and 100 records.
-const TEMPLATE: &str = include_str!("../../../../tests/data/status/7a0d4cd-secondary.json");
+const TEMPLATE: &str = include_str!("../../../../tests/data/status/6f7f514-secondary.json");
 
 #[derive(Clone)]
 pub struct Scene {
@@ -92,12 +92,14 @@ impl Scene {
     pub fn blank(&mut self, at: u32, id: u32) -> &mut Scene {
         self.nodes
             .insert(at, serde_json::from_str(TEMPLATE).unwrap());
-        let resize = json!({ "disk": at.to_string(), "waiting_disk": at.to_string(), "removed": [],
-            "needs_join": false, "has_secret": true, "refuses": "" });
         self.set(at, "node", id)
             .set(at, "cluster", at / 10)
             .set(at, "members", vec![member(at, id)])
-            .set(at, "resize", resize)
+            .set(at, "resize.cluster_number", ())
+            .set(at, "resize.disk", at.to_string())
+            .set(at, "resize.waiting_disk", at.to_string())
+            .set(at, "resize.address", address(at))
+            .set(at, "resize.has_secret", true)
             .set(at, "capabilities", Capabilities::HERE.names())
             .set(at, "finalized", Capabilities::HERE.names())
             .set(at, "star", ())

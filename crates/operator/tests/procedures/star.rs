@@ -83,10 +83,6 @@ pub fn star() -> Scene {
     scene
 }
 
-fn cursors() -> Value {
-    json!([{ "name": "a", "offset": 0, "lag": 0, "missed": 0, "moved_us": 0 }])
-}
-
 fn add(world: &mut dyn World) -> Result<(), Failure> {
     star::add(world, &addresses(&[11]), &address(21), false, true)
 }

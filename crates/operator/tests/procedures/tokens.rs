@@ -75,8 +75,8 @@ fn a_change_of_tokens_must_reach_every_site() {
     does(star().on_order(store), revoke("shop"), rows);
     let rows: &[Row] = &[
         ("Input .. is no member", |it| it.blank(11, 1)),
-        ("nothing was changed .. too old", |it| {
-            it.on_order(|_, _, _| Err(Failure::new("too old".to_owned())))
+        ("nothing was changed .. refused", |it| {
+            it.on_order(|_, _, _| Err(Failure::new("refused".to_owned())))
         }),
     ];
     refuses(&star(), revoke("shop"), rows);

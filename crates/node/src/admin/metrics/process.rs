@@ -134,7 +134,7 @@ fn resources(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
 /// Every kind has a sample, so that an alert sees a problem begin and end.
 fn problems_by_kind(page: &mut Page<'_>, status: &Status) -> fmt::Result {
     let rows = problems::kinds_of_nodes().map(|(kind, severity)| {
-        let found = status.problems.iter().flatten();
+        let found = status.problems.iter();
         let count = found.filter(|problem| problem.kind == kind).count();
         let labels = vec![("kind", kind), ("severity", severity.to_string())];
         (labels, Sample::Whole(count as u64))

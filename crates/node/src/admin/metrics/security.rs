@@ -6,9 +6,7 @@ use prometheus_client::registry::Unit;
 use std::fmt;
 
 pub(super) fn security(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
-    let Some(status) = &snapshot.status.security else {
-        return Ok(());
-    };
+    let status = &snapshot.status.security;
     let one = |value: u64| vec![(Vec::new(), Sample::Whole(value))];
     let rows = status.certificates.iter().map(|it| {
         let labels = vec![("file", it.file.clone()), ("serial", it.serial.clone())];

@@ -1,7 +1,7 @@
 //! The small text files of a backup. Each has a spare, so that one damaged file costs nothing.
 //!
-//! `NAME` and `NAME.spare` have the same text under a checksum (`wire/src/sealed.rs`). Older
-//! versions write only `NAME`, and without a checksum, so that file counts unless it is damaged.
+//! `NAME` and `NAME.spare` have the same text under a checksum (`wire/src/sealed.rs`). Early
+//! releases write only `NAME`, and without a checksum, so that file counts unless it is damaged.
 
 use crate::atomic_file;
 use millrace_wire::sealed::{self, Contents};
@@ -10,7 +10,7 @@ use std::{fs, io};
 
 pub(super) struct List {
     name: &'static str,
-    /// How the file begins without a checksum. None if older versions would misread a checksum:
+    /// How the file begins without a checksum. None if a release would misread a checksum:
     /// only the spare then has one, and the spare counts first.
     old_start: Option<&'static str>,
 }
@@ -30,7 +30,7 @@ pub(super) const REMOVALS: List = List {
     name: "removed.toml",
     old_start: Some("[["),
 };
-/// The addresses of the nodes, one a line. Older versions would refuse them in the manifest.
+/// The addresses of the nodes, one a line. Release 0.4 would refuse them in the manifest.
 pub(super) const NODES: List = List {
     name: "nodes",
     old_start: None,
@@ -67,7 +67,7 @@ impl List {
         }
     }
 
-    /// The file of the two that cannot be read. A missing spare is normal after an older version.
+    /// The file of the two that cannot be read. A missing spare is normal after an early release.
     pub(super) fn damaged(&self, directory: &Path) -> Option<PathBuf> {
         if self.exists(directory) && self.read_own(directory).is_err() {
             return Some(self.path(directory));

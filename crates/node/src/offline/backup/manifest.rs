@@ -13,9 +13,9 @@ use std::collections::BTreeSet;
 /// The format without a record of runs.
 const UNRECORDED: u32 = 1;
 const FORMAT: u32 = 2;
-/// The format with a pool. An older version would extend only `default`, so it must refuse it.
+/// The format with a pool. A program without streams would extend only `default`, so it refuses.
 const WITH_POOL: u32 = 3;
-/// The format with packed segments, which an older version would take for damage.
+/// The format with packed segments, which a release before 0.3 would take for damage.
 const PACKED: u32 = 4;
 
 /// What to do if neither the file nor its spare can be read.

@@ -15,15 +15,14 @@ pub struct NotedSettings {
 }
 
 impl NotedSettings {
-    pub(super) fn of(status: &Status) -> Option<NotedSettings> {
-        let resize = status.resize.as_ref()?;
-        let mut shared = resize.shared_settings.clone();
-        let segment_bytes = resize.segment_bytes?.to_string();
+    pub(super) fn of(status: &Status) -> NotedSettings {
+        let mut shared = status.resize.shared_settings.clone();
+        let segment_bytes = status.resize.segment_bytes.to_string();
         shared.insert("log.segment_bytes".to_owned(), segment_bytes);
-        Some(NotedSettings {
+        NotedSettings {
             compact_records: true,
             shared,
-        })
+        }
     }
 
     /// Keeps only the keys about logs. A restored cluster has no star, and its own ports and files.

@@ -34,7 +34,6 @@ use millrace_wire::limits;
 use millrace_wire::types::{BufferId, Epoch, Level, LogId, Offset, ReadLevel};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
-use std::time::Instant;
 
 /// The frames of one client, from the first one on.
 pub(crate) async fn serve(

@@ -113,11 +113,11 @@ pub(super) fn status(node: &Node, logs: &[LogStatus]) -> json::Resize {
             .map(|it| format!("{it:016x}"))
             .collect(),
         shut_out: standing.is_shut_out,
-        disk: Some(format!("{:016x}", standing.disk)),
-        address: Some(node.config.node.public_address.clone()),
+        disk: format!("{:016x}", standing.disk),
+        address: node.config.node.public_address.clone(),
         restored_from: crate::runtime::process::resources::restored_from(),
         shared_settings: node.config.shared_settings(),
-        segment_bytes: Some(node.config.log.segment_bytes),
+        segment_bytes: node.config.log.segment_bytes,
         copies: shape.map(|it| it.copies.into()),
         removed: shape
             .iter()

@@ -117,19 +117,19 @@ fn document(
         feeds: feeds.collect(),
         counters: counters(node, logs, cores),
         star: newest.as_ref().map(topology),
-        settings: Some(json::Settings {
+        settings: json::Settings {
             origin: config.cluster.origin.0,
             shards: config.cluster.shards,
             stream_shards: Some(config.cluster.stream_shards).filter(|it| *it > 0),
             star_fingerprint: config.star_fingerprint(),
             core_connections: node.connections.clients as u64,
-        }),
-        security: Some(node.security.status(plain)),
-        resize: Some(super::resize::status(node, logs)),
+        },
+        security: node.security.status(plain),
+        resize: super::resize::status(node, logs),
         bucket: None,
         kafka: kafka(node),
         reasons: Vec::new(),
-        problems: None,
+        problems: Vec::new(),
     }
 }
 
@@ -225,7 +225,7 @@ fn log(status: &LogStatus, kind: LogKind, usage: Option<&ShardUsage>) -> json::L
         high_watermark: status.high_watermark.0,
         durable_end: status.durable_end.0,
         log_end: status.log_end.0,
-        last_epoch: Some(status.last_epoch.0),
+        last_epoch: status.last_epoch.0,
         durable_offset: status.shown(status.durable_offset),
         committed_offset: status.shown(status.committed_offset),
         disk_full: status.is_full,
@@ -297,7 +297,7 @@ fn stream_shard(status: &LogStatus) -> Option<json::StreamShard> {
     Some(json::StreamShard {
         name: label.name.to_string(),
         shard: label.shard,
-        first_offset: status.tag.map(|it| it.start.offset.0),
+        first_offset: status.tag?.start.offset.0,
     })
 }
 
@@ -401,7 +401,7 @@ fn mirror(view: &MirrorView) -> json::Mirror {
             node: it.node.0,
         }),
         lag_records: view.lag_records,
-        hears_leader: Some(view.hears_leader),
+        hears_leader: view.hears_leader,
     }
 }
 
@@ -415,7 +415,7 @@ fn damage(view: &DamageView) -> json::Damage {
         since_us: view.since_us,
         lasted_us: view.lasted_us,
         bytes: view.bytes,
-        total_bytes: Some(view.total_bytes),
+        total_bytes: view.total_bytes,
         found: view.found,
     };
     json::Damage {

@@ -80,5 +80,4 @@ impl Board for Node {
         let to = (node, known.as_deref().unwrap_or(address));
         super::replace::greet_new_node(&self.config, &self.security, to)
     }
-
 }

@@ -25,7 +25,7 @@ pub(super) fn invite(node: &Node, purpose: Purpose) -> Result<Invitation, String
     }
     let members = snapshot.status.members.into_iter();
     let nodes = BTreeMap::from_iter(members.map(|it| (it.node, it.address)));
-    let removed = snapshot.status.resize.unwrap_or_default().removed;
+    let removed = snapshot.status.resize.removed;
     let note = config.node.data_dir.join("last-invited");
     let invited = fs::read_to_string(&note)
         .ok()

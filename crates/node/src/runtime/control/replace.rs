@@ -6,12 +6,12 @@
 
 use crate::config::{Config, ConfigError};
 use crate::datadir::identity;
+use crate::runtime::cluster::members::require;
 use crate::runtime::cluster::node::Node;
 use crate::security::{Security, Session, member};
 use crate::status::Replacement;
 use millrace_client::transport::Stream;
 use millrace_wire::body::{Body, Channel, Hello, PROTOCOL, Trusted};
-use crate::runtime::cluster::members::require;
 use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::disks::{Membership, Purpose, Standing, is_address};
@@ -237,7 +237,10 @@ impl Wire {
         let Body::HelloOk(ok) = answer else {
             return Err(Code::SecretMissing.explain([0, 1]));
         };
-        require(Capabilities::RELEASED, Capabilities::from_bits(ok.capabilities))
-            .map_err(|(code, details)| code.explain(details))
+        require(
+            Capabilities::RELEASED,
+            Capabilities::from_bits(ok.capabilities),
+        )
+        .map_err(|(code, details)| code.explain(details))
     }
 }

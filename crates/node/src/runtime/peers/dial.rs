@@ -6,9 +6,9 @@
 //! host name has several addresses, they share one timeout. Read `reactor/names.rs` and `peer.rs`
 //! next.
 
+use super::hello::check_capabilities;
 use super::hello::hello;
 use super::peer;
-use super::hello::check_capabilities;
 use super::trust::{self, HandshakeError};
 use crate::config::TlsMode;
 use crate::reactor::names;

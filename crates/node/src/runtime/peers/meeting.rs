@@ -41,65 +41,64 @@ pub(super) async fn agree(
     dialed: bool,
 ) -> Result<Agreed, HandshakeError> {
     let members = &core.node.members;
-        for _ in 0..ROUNDS {
-            let changes = members.changes();
-            let standing = members.standing();
-            let said = exchange(core, connection, reader, &standing).await?;
-            if standing.is_lost() {
-                write(core, move |it| it.members.recall(&it.config, peer, &said)).await?;
-                if members.standing().is_lost() {
-                    return Err(Code::DisksUnknown.into());
-                }
-                continue;
+    for _ in 0..ROUNDS {
+        let changes = members.changes();
+        let standing = members.standing();
+        let said = exchange(core, connection, reader, &standing).await?;
+        if standing.is_lost() {
+            write(core, move |it| it.members.recall(&it.config, peer, &said)).await?;
+            if members.standing().is_lost() {
+                return Err(Code::DisksUnknown.into());
             }
-            if matches!(said.purpose(), Purpose::Replacement(_)) && standing.membership.is_none() {
-                create_first_list(core, Some((peer, &said))).await?;
-                if members.standing().membership.is_none() {
-                    return Err(Code::DisksUnknown.into());
-                }
-                continue;
+            continue;
+        }
+        if matches!(said.purpose(), Purpose::Replacement(_)) && standing.membership.is_none() {
+            create_first_list(core, Some((peer, &said))).await?;
+            if members.standing().membership.is_none() {
+                return Err(Code::DisksUnknown.into());
             }
-            let known = standing.membership.clone();
-            let nodes = NodeList::new(&core.node.config, &known);
-            let mut outcome = standing.meet(peer, &said, nodes.ids(), false);
-            if matches!(outcome, Outcome::Refuse(Code::NotReplaced, _))
-                && (said.is_new == NEW_MEMBER || runs_without(&core.node, peer, nodes.ids()))
-                && (dialed || is_at_home(core, connection, peer, said.disk).await)
-            {
-                outcome = standing.meet(peer, &said, nodes.ids(), true);
+            continue;
+        }
+        let known = standing.membership.clone();
+        let nodes = NodeList::new(&core.node.config, &known);
+        let mut outcome = standing.meet(peer, &said, nodes.ids(), false);
+        if matches!(outcome, Outcome::Refuse(Code::NotReplaced, _))
+            && (said.is_new == NEW_MEMBER || runs_without(&core.node, peer, nodes.ids()))
+            && (dialed || is_at_home(core, connection, peer, said.disk).await)
+        {
+            outcome = standing.meet(peer, &said, nodes.ids(), true);
+        }
+        match outcome {
+            // Two nodes without a list agree, but they must know each other.
+            Outcome::Agree if core.node.address(peer).is_none() => {
+                return Err(Code::NotJoined.into());
             }
-            match outcome {
-                // Two nodes without a list agree, but they must know each other.
-                Outcome::Agree if core.node.address(peer).is_none() => {
-                    return Err(Code::NotJoined.into());
+            Outcome::Agree => {
+                let facts = members.note(&core.node.config, peer, &said);
+                if standing.proof == Proof::Unchecked {
+                    let confirm = move |it: &Node| it.members.confirm(&it.config, &known);
+                    // A full disk must not part the nodes. The next connection tries again.
+                    let _ = write(core, confirm).await;
                 }
-                Outcome::Agree => {
-                    let facts = members.note(&core.node.config, peer, &said);
-                    if standing.proof == Proof::Unchecked {
-                        let confirm = move |it: &Node| it.members.confirm(&it.config, &known);
-                        // A full disk must not part the nodes. The next connection tries again.
-                        let _ = write(core, confirm).await;
-                    }
-                    adopt_finalized(core, facts.finalized).await?;
-                    return Ok(Some(changes));
-                }
-                Outcome::Learn(list) => {
-                    write(core, move |it| it.members.learn(&it.config, &known, list)).await?;
-                }
-                Outcome::Store(after) => {
-                    let unless_changed =
-                        move |now: &Standing| (*now == *standing).then_some(*after);
-                    write(core, move |it| {
-                        it.members.recover(&it.config, unless_changed)
-                    })
-                    .await?;
-                }
-                Outcome::Again => {}
-                Outcome::Refuse(code, details) => {
-                    return Err(HandshakeError::Here((code, details)));
-                }
+                adopt_finalized(core, facts.finalized).await?;
+                return Ok(Some(changes));
+            }
+            Outcome::Learn(list) => {
+                write(core, move |it| it.members.learn(&it.config, &known, list)).await?;
+            }
+            Outcome::Store(after) => {
+                let unless_changed = move |now: &Standing| (*now == *standing).then_some(*after);
+                write(core, move |it| {
+                    it.members.recover(&it.config, unless_changed)
+                })
+                .await?;
+            }
+            Outcome::Again => {}
+            Outcome::Refuse(code, details) => {
+                return Err(HandshakeError::Here((code, details)));
             }
         }
+    }
     Err(Code::NotReady.into())
 }
 

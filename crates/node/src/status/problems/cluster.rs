@@ -1,7 +1,4 @@
 //! Finds the problems of a cluster in the status of all its nodes.
-//!
-//! The nodes may be of any release, as in a rolling upgrade. So these checks read the facts that
-//! every release reports, and use a newer key only where it is present.
 
 use super::{NodeFlag, Problem, Remedy, StarNode, Tally, redundancy};
 use crate::status::cluster::{AskedNode, Cluster, LogKey, blocked_at, commits, is_behind};
@@ -83,12 +80,7 @@ pub fn twins(cluster: &Cluster) -> impl Iterator<Item = Problem> {
 /// Finds the nodes whose shared settings differ from those of most nodes. This is only a warning,
 /// because a rolling restart that changes a setting waits for a cluster without problems.
 fn different_settings(cluster: &Cluster) -> Vec<Problem> {
-    let reports = |it: &&Status| {
-        it.resize
-            .as_ref()
-            .is_some_and(|it| !it.shared_settings.is_empty())
-    };
-    let all = Vec::from_iter(cluster.answering().map(|(_, it)| it).filter(reports));
+    let all = Vec::from_iter(cluster.answering().map(|(_, it)| it));
     let others = |one: &&&Status| {
         all.iter()
             .filter(|it| !it.differences_from(one).is_empty())
@@ -198,7 +190,7 @@ pub fn one_copy(cluster: &Cluster) -> Option<&'static str> {
 
 /// Compares the tokens of two nodes that should have the same.
 pub fn other_tokens(own: &Status, other: &Status) -> Option<Problem> {
-    let (here, there) = (own.security.as_ref()?, other.security.as_ref()?);
+    let (here, there) = (&own.security, &other.security);
     let node = StarNode {
         cluster: other.cluster,
         node: other.node,
@@ -218,17 +210,11 @@ pub fn other_tokens(own: &Status, other: &Status) -> Option<Problem> {
     }
 }
 
-/// The warnings that a node reports. An older node has only those about security.
+/// The warnings that a node reports.
 fn own_warnings(node: u32, status: &Status) -> Vec<Problem> {
     let warns = |why| Problem::NodeWarns { node, why };
-    let Some(problems) = &status.problems else {
-        let security = status.security.iter();
-        return security
-            .flat_map(|it| it.warnings.clone())
-            .map(warns)
-            .collect();
-    };
-    let warnings = problems
+    let warnings = status
+        .problems
         .iter()
         .filter(|it| it.severity == Severity::Warning);
     warnings.map(|it| warns(it.to_string())).collect()
@@ -290,7 +276,7 @@ fn whole_node(found: &mut Vec<Problem>, cluster: &Cluster, member: &AskedNode) {
     if status.stopping {
         found.push(Problem::NodeStopping { node });
     }
-    if status.resize.as_ref().is_some_and(|it| it.needs_join) {
+    if status.resize.needs_join {
         let shards = status.shards.iter().filter(|it| it.kind.is_none()).count();
         found.push(Problem::NodeListedAlone { node, shards });
     }
@@ -343,10 +329,7 @@ fn other_disk(cluster: &Cluster, member: &AskedNode, status: &Status) -> Problem
 
 /// Finds the nodes without access rules in a cluster in which others have them.
 fn missing_rules(found: &mut Vec<Problem>, cluster: &Cluster) {
-    let has_rules = |status: &Status| {
-        let security = status.security.as_ref();
-        security.is_some_and(|it| it.rules_version.is_some())
-    };
+    let has_rules = |status: &Status| status.security.rules_version.is_some();
     if !cluster.answering().any(|(_, status)| has_rules(status)) {
         return;
     }
@@ -359,8 +342,7 @@ fn missing_rules(found: &mut Vec<Problem>, cluster: &Cluster) {
 fn different_rules(found: &mut Vec<Problem>, cluster: &Cluster) {
     let mut groups: BTreeMap<&str, Vec<u32>> = BTreeMap::new();
     for (member, status) in cluster.answering() {
-        let security = status.security.as_ref();
-        if let Some(digest) = security.and_then(|it| it.rules_digest.as_deref()) {
+        if let Some(digest) = status.security.rules_digest.as_deref() {
             groups.entry(digest).or_default().push(member.id);
         }
     }
@@ -569,20 +551,12 @@ fn no_leader(cluster: &Cluster, key: LogKey) -> Option<Problem> {
 }
 
 fn is_starved(status: &Status) -> bool {
-    status
-        .problems
-        .iter()
-        .flatten()
-        .any(|it| it.kind == "starved")
+    status.problems.iter().any(|it| it.kind == "starved")
 }
 
 fn has_lost_history(replica: &Log) -> bool {
-    match replica.whole_history {
-        // A replica without blocks is new, or has a new disk.
-        Some(is_whole) => !is_whole && replica.log_end > 0,
-        // An older node does not say. Damage is the usual cause.
-        None => !replica.damage.faulty.is_empty(),
-    }
+    // A replica without blocks is new, or has a new disk.
+    replica.whole_history == Some(false) && replica.log_end > 0
 }
 
 #[cfg(test)]

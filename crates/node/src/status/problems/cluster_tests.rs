@@ -1,4 +1,4 @@
-//! Tests the checks of a whole cluster, with nodes of this release and of older ones.
+//! Tests the checks of a whole cluster.
 
 use super::*;
 use crate::status::cluster::NoStatus;
@@ -71,12 +71,6 @@ fn a_voter_that_lost_its_history_explains_a_missing_leader() {
 }
 
 #[test]
-fn of_an_older_node_only_damage_shows_a_lost_history() {
-    assert!(blames_history(damage));
-    assert!(!blames_history(|_| {}));
-}
-
-#[test]
 fn a_node_that_refuses_may_be_the_leader() {
     let mut cluster = leaderless(|_| {});
     let why = "wrong token".to_owned();
@@ -96,14 +90,7 @@ fn a_nodes_own_problem_with_a_log_gives_way_to_its_cause() {
         },
         Problem::CoreStopping { core: 0 },
     ];
-    let cluster = leaderless(|it| it.problems = Some(own.iter().map(Problem::report).collect()));
+    let cluster = leaderless(|it| it.problems = own.iter().map(Problem::report).collect());
     let lines = Vec::from_iter(problems(&cluster).iter().map(Problem::to_string));
     assert_eq!(lines[2..], ["node 2: core 0 is stopping"]);
-}
-
-#[test]
-fn the_reasons_of_an_older_node_are_all_shown() {
-    let cluster = leaderless(|it| it.reasons = vec!["log 1-1 has no leader".to_owned()]);
-    let lines = Vec::from_iter(problems(&cluster).iter().map(Problem::to_string));
-    assert_eq!(lines[2..], ["node 2: log 1-1 has no leader"]);
 }

@@ -42,7 +42,6 @@ const LOSS_SHOWN: Duration = Duration::from_secs(3600);
 /// How long a refusal of the Kafka port does so. Its clients try again sooner.
 const REFUSAL_SHOWN: Duration = Duration::from_secs(600);
 
-
 /// The node's problems at `now`. Those that make it unready come first.
 pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     let mut found = Vec::new();
@@ -54,7 +53,7 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     if snapshot.waits_for_cluster {
         found.push(Problem::WaitsForCluster {});
     }
-    if let Some(why) = security.as_ref().and_then(Security::lockout).cloned() {
+    if let Some(why) = security.lockout().cloned() {
         found.push(Problem::ClientsLockedOut { why });
     }
     let shards = snapshot.shards.iter();
@@ -74,9 +73,7 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
         let node = snapshot.status.node;
         found.push(Problem::DataInMemory { node, file_system });
     }
-    if let Some(security) = security {
-        security_files(&mut found, security);
-    }
+    security_files(&mut found, security);
     if let Some(bucket) = bucket {
         forwarding(&mut found, bucket);
     }
@@ -101,7 +98,7 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
 /// A rolling restart that raises the pool must not wait for logs that need its end.
 pub(crate) fn is_added_to_pool(status: &Status, shard: &LogStatus) -> bool {
     let number = shard.log.shard.0;
-    let is_in_pool = status.settings.is_some_and(|all| number >= all.shards);
+    let is_in_pool = number >= status.settings.shards;
     is_in_pool && status.shard(number).is_some_and(|it| it.is_unfounded())
 }
 

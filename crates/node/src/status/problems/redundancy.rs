@@ -13,10 +13,7 @@ const STUCK_MS: u64 = 3000;
 
 /// The nodes that have a whole copy of a log; none while that is not known.
 pub fn holders(status: &Status, log: &Log) -> Option<Vec<u32>> {
-    let is_resized = status
-        .resize
-        .as_ref()
-        .is_some_and(|it| it.version.is_some());
+    let is_resized = status.resize.version.is_some();
     match &log.roster {
         Some(roster) => Some(roster.voters()[0].to_vec()),
         None if is_resized || status.waits_to_join() || !status.is_set() => None,

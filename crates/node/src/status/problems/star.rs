@@ -21,9 +21,7 @@ pub fn of_absent_node(node: StarNode, error: NoStatus) -> Problem {
 /// The problems of a node that should have these shards.
 pub fn of_node(node: StarNode, status: &Status, shards: Range<u16>) -> Vec<Problem> {
     let (mut found, mut explained) = (Vec::new(), Vec::new());
-    let end = status
-        .settings
-        .map_or(shards.end, |it| it.logs().min(shards.end));
+    let end = status.settings.logs().min(shards.end);
     if end < shards.end {
         let logs = shards.end - end;
         found.push(Problem::StarPoolSmaller { node, logs });
@@ -57,7 +55,7 @@ pub fn of_node(node: StarNode, status: &Status, shards: Range<u16>) -> Vec<Probl
 
 /// What a node warns of about its logs, such as records in `salvaged/`.
 pub fn warnings_on_logs(node: StarNode, status: &Status) -> Vec<Problem> {
-    let all = status.problems.iter().flatten();
+    let all = status.problems.iter();
     let own = all
         .filter(|it| it.severity == Severity::Warning && matches!(it.subject, Subject::Log { .. }));
     own.cloned()

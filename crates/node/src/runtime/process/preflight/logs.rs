@@ -196,7 +196,10 @@ fn check_settings(config: &Config) -> Result<(), ConfigError> {
     }
     let has_list = standing.as_ref().is_some_and(|it| !it.membership.is_none());
     let is_used = standing.is_some_and(|it| !it.is_new && !it.is_lost());
-    let mut checkpoints = config.cluster.logs().flat_map(|log| identity::checkpoints(config, log));
+    let mut checkpoints = config
+        .cluster
+        .logs()
+        .flat_map(|log| identity::checkpoints(config, log));
     let has_fixed_log = checkpoints.any(|it| it.roster.is_none() && !it.members.is_empty());
     let rule = format!("{directory} belongs to a cluster whose nodes are configured by hand");
     match config.cluster.first_copies() {
