@@ -5,16 +5,11 @@ use crate::support::{
     self, Cluster, Node, Place, assert_appended, copies, finish, millrace, ports, prints, text,
     wait_until,
 };
-use millrace::limits::FRAME_HEADER;
 use millrace::offline::backup::pace::least_time;
 use millrace::offline::backup::removals::{Removals, Start, Starts};
 use millrace::types::LogId;
-use millrace::wire::body::{Body, Error};
-use millrace::wire::code::Code;
-use millrace::wire::frame;
 use std::fs;
-use std::io::{self, Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::io::Write;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
@@ -298,62 +293,6 @@ fn the_load_generator_verifies_a_backup() {
     );
 }
 
-/// Carries frames between clients and a node, and knows no `Blocks`, as an older node.
-fn older_node(address: String) -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
-    let own = listener.local_addr().expect("bound").to_string();
-    std::thread::spawn(move || {
-        for client in listener.incoming() {
-            let node = TcpStream::connect(&address);
-            // Ends with the connection.
-            let _ = client.and_then(|client| carry(client, node?));
-        }
-    });
-    own
-}
-
-fn carry(mut client: TcpStream, mut node: TcpStream) -> io::Result<()> {
-    loop {
-        let (header, frame) = read_frame(&mut client)?;
-        if header.kind == 0x1A {
-            let refusal = Body::from(Error {
-                code: Code::Unsupported.number(),
-                detail: 0,
-                detail_two: 0,
-            });
-            client.write_all(&refusal.encode(header.correlation, header.log, 0))?;
-            continue;
-        }
-        node.write_all(&frame)?;
-        client.write_all(&read_frame(&mut node)?.1)?;
-    }
-}
-
-fn read_frame(from: &mut TcpStream) -> io::Result<(frame::FrameHeader, Vec<u8>)> {
-    let mut head = [0; FRAME_HEADER];
-    from.read_exact(&mut head)?;
-    let header = frame::read_header(&head).expect("a frame");
-    let mut whole = head.to_vec();
-    whole.resize(FRAME_HEADER + header.body_len + header.payload_len, 0);
-    from.read_exact(&mut whole[FRAME_HEADER..])?;
-    Ok((header, whole))
-}
-
-/// An older node is named as such; a newer one beside it gives what is needed.
-#[test]
-fn an_older_node_is_named() {
-    let place = Place::new();
-    let node = Node::start(&place.write_config(1, ""), &place.address());
-    append(&node.address, &lines(0..3));
-    let older = older_node(node.address.clone());
-    let backup = place.directory.path().join("backup");
-    let said = prints(&["backup", "--node", &older, "--to", path(&backup)], 1);
-    assert!(said.contains("an older version of millrace"), "{said}");
-    assert!(said.contains("no node returned the whole log"), "{said}");
-    let said = prints(&["backup", "--verify", path(&backup)], 1);
-    assert!(said.contains("interrupted or failed"), "{said}");
-}
-
 /// Another machine with a hand-written configuration. `init` has no way to begin with a backup.
 fn new_machine(shards: u16) -> Cluster {
     Cluster::by_hand(1).shards(shards).pool(support::SMALL_POOL)
@@ -429,7 +368,7 @@ fn a_backup_of_format_1_is_checked_restored_and_continued() {
     prints(&run, 0);
     let format_1 = "format = 1\ncluster = 7\nshards = 2\n";
     fs::write(backup.join("backup.toml"), format_1).unwrap();
-    assert!(prints(&verify, 0).contains("an older version wrote this backup"));
+    assert!(prints(&verify, 0).contains("a release before 0.2 wrote this backup"));
     let new = new_machine(2);
     restore(&new, &backup, &[], 0);
     new.started().assert_holds(0..10);

@@ -57,52 +57,48 @@ fn threads_share_a_producer_and_each_ack_names_its_record() {
 
 #[test]
 fn keyed_records_keep_their_acks_and_get_rising_times_however_they_are_sent() {
-    // Only the first has compact records.
-    for cluster in [Cluster::new(1), Cluster::by_hand(1)] {
-        let cluster = cluster.shards(3).started();
-        let producer = connect(&cluster, ProducerConfig::new().max_batch_records(40));
-        let values = Vec::from_iter((0..2000).map(|it| format!("{it:04}")));
-        let mut records = values.iter().map(|it| RecordRef::new(it).key(&it[3..]));
-        let (mut bulk, mut acks) = (producer.bulk(), Vec::new());
-        for round in 0..12 {
-            // 200 records overfill a batch, and one that names its shard is of another kind.
-            for (index, record) in records.by_ref().take([7, 60, 200][round % 3]).enumerate() {
-                bulk.push(if round >= 6 && index == 5 {
-                    record.shard(1)
-                } else {
-                    record
-                })
-                .unwrap();
-            }
-            let pending = producer.send_bulk(&mut bulk).unwrap();
-            let single = producer.send_ref(records.next().unwrap()).unwrap();
-            let mut note = |first: millrace::Ack, count| {
-                acks.extend((first.offset.0..).take(count).map(|at| (first.shard.0, at)))
-            };
-            if round % 2 == 0 {
-                pending
-                    .wait()
-                    .unwrap()
-                    .into_iter()
-                    .for_each(|ack| note(ack, 1));
+    let cluster = Cluster::new(1).shards(3).started();
+    let producer = connect(&cluster, ProducerConfig::new().max_batch_records(40));
+    let values = Vec::from_iter((0..2000).map(|it| format!("{it:04}")));
+    let mut records = values.iter().map(|it| RecordRef::new(it).key(&it[3..]));
+    let (mut bulk, mut acks) = (producer.bulk(), Vec::new());
+    for round in 0..12 {
+        // 200 records overfill a batch, and one that names its shard is of another kind.
+        for (index, record) in records.by_ref().take([7, 60, 200][round % 3]).enumerate() {
+            bulk.push(if round >= 6 && index == 5 {
+                record.shard(1)
             } else {
-                pending
-                    .into_parts()
-                    .for_each(|(count, it)| note(it.wait().unwrap(), count));
-            }
-            note(single.wait().unwrap(), 1);
+                record
+            })
+            .unwrap();
         }
-        let logs = [0, 1, 2].map(|shard| read(&cluster, shard));
-        assert_eq!((acks.len(), logs.concat().len()), (1080, 1080));
-        let mut last_us = [1_700_000_000_000_000; 10];
-        for (index, (shard, offset)) in acks.into_iter().enumerate() {
-            let stored = &logs[usize::from(shard)][offset as usize];
-            assert_eq!(stored.value, values[index].as_bytes());
-            assert!(
-                std::mem::replace(&mut last_us[index % 10], stored.timestamp_us)
-                    < stored.timestamp_us
-            );
+        let pending = producer.send_bulk(&mut bulk).unwrap();
+        let single = producer.send_ref(records.next().unwrap()).unwrap();
+        let mut note = |first: millrace::Ack, count| {
+            acks.extend((first.offset.0..).take(count).map(|at| (first.shard.0, at)))
+        };
+        if round % 2 == 0 {
+            pending
+                .wait()
+                .unwrap()
+                .into_iter()
+                .for_each(|ack| note(ack, 1));
+        } else {
+            pending
+                .into_parts()
+                .for_each(|(count, it)| note(it.wait().unwrap(), count));
         }
+        note(single.wait().unwrap(), 1);
+    }
+    let logs = [0, 1, 2].map(|shard| read(&cluster, shard));
+    assert_eq!((acks.len(), logs.concat().len()), (1080, 1080));
+    let mut last_us = [1_700_000_000_000_000; 10];
+    for (index, (shard, offset)) in acks.into_iter().enumerate() {
+        let stored = &logs[usize::from(shard)][offset as usize];
+        assert_eq!(stored.value, values[index].as_bytes());
+        assert!(
+            std::mem::replace(&mut last_us[index % 10], stored.timestamp_us) < stored.timestamp_us
+        );
     }
 }
 

@@ -142,11 +142,9 @@ fn commits_never_stall_a_handover() {
 
 #[test]
 fn the_commands_read_list_set_and_delete() {
-    let node = Cluster::by_hand(1).for_star(1, 2).started().unfinalized();
+    let node = Cluster::by_hand(1).for_star(1, 2).started();
     let run = |words: &str| succeeds(node.command(words));
     crate::support::feed(node.command("append"), "a\nb\nc\n");
-    fails(node.command("read --cursor billing"), &["finalize"]);
-    node.finalize();
     assert_eq!(run("read --cursor billing --count 2"), "a\nb\n");
     let list = run("cursor list");
     let row: Vec<&str> = list.lines().nth(1).unwrap().split_whitespace().collect();
@@ -255,9 +253,7 @@ fn a_cursor_of_a_mesh_lives_at_the_origin_of_its_log() {
         .shards(1)
         .with("cluster.kind = 'mesh'")
         .started();
-    wait_until("finalize", || {
-        finish(mesh.command("finalize --yes")).status.success()
-    });
+    mesh.wait_until_led();
     let flags = ["--if-offset", "0"];
     crate::support::assert_appended(&crate::support::append(&mesh.address(2), 0, "a\nb", &flags));
     let read = || {
@@ -276,16 +272,11 @@ fn a_cursor_of_a_mesh_lives_at_the_origin_of_its_log() {
 
 #[test]
 fn a_cursor_follows_a_switch_and_is_valid_after_a_forced_promotion() {
-    let [mut one, two] = plain_star(1);
-    let mut two = two.unfinalized();
+    let [mut one, mut two] = plain_star(1);
     one.append(0..10);
     // A reader on a secondary commits in the primary.
     two.wait_level_with(&one);
     assert_eq!(consume(&two, "a").len(), 10);
-    fails(one.command("star switch 2 --yes"), &["cursors", "finalize"]);
-    wait_until("finalize", || {
-        finish(two.command("finalize --yes")).status.success()
-    });
     one.append(10..20);
     let mut held = reader(&one, "a");
     held.next_record().unwrap();

@@ -14,7 +14,7 @@ fn a_new_cluster_has_everything_on_and_takes_orders_only_with_the_token() {
     let a = Machine::founder("");
     assert_appended(&append(&a.address, 0, "one\n", &[]));
     assert_eq!(succeeds(a.command("read --cursor billing")), "one\n");
-    assert!(succeeds(a.command("finalize")).contains("compact_records is on"));
+    assert!(succeeds(a.command("finalize")).contains("nothing is left to do"));
     assert!(succeeds(a.command("status --wait 20")).contains("all is well"));
     succeeds(a.command("check"));
     for name in ["secret", "node.key", "join.token", "operator.token"] {
@@ -115,22 +115,14 @@ fn init_overwrites_nothing_and_a_failure_leaves_nothing() {
 }
 
 #[test]
-fn blank_nodes_with_released_configurations_finalize_all_but_compact_records() {
+fn a_new_hand_written_cluster_finalizes_itself() {
     for nodes in [1, 3] {
         let cluster = Cluster::by_hand(nodes).started();
         cluster.wait_until_led();
-        let said = || succeeds(cluster.command("finalize"));
         wait_until("all have finalized", || {
-            said().contains("nothing is left to do")
+            succeeds(cluster.command("finalize")).contains("nothing is left to do")
         });
-        assert!(said().contains("compact_records stays off"));
-        let upgraded = cluster.unfinalized();
-        upgraded.wait_until_led();
-        assert!(
-            upgraded
-                .ids()
-                .all(|node| upgraded.status(node)["finalized"][0].is_null())
-        );
+        assert!(!cluster.log(1).contains("all formats of millrace 0.4"));
     }
 }
 

@@ -11,6 +11,8 @@
 //! describes 7a0d4cd. Earlier releases made no backups.
 
 use crate::support::{Cluster, assert_appended, copies, feed, prints, succeeds};
+use millrace::wire::capability::Capabilities;
+use std::fs;
 
 const FIFO: &str = "log = { retention = 'fifo', retention_bytes = 8388608 }";
 
@@ -31,8 +33,53 @@ fn assert_whole(cluster: &Cluster) {
     );
 }
 
+fn numbers(last: usize) -> String {
+    String::from_iter((1..=last).map(|it| format!("{it}\n")))
+}
+
 #[test]
-fn a_killed_set_of_the_last_release_goes_on_and_its_backup_is_restored() {
+fn the_first_start_on_the_data_of_each_release_records_all_formats_and_reads_whole() {
+    let long = String::from_iter((288..384).map(|at| format!("{at:.<60000}\n")));
+    // Each has its pool, its records, and whether it was not yet packing.
+    for (commit, pool, mut lines, begins_to_pack) in [
+        ("7a0d4cd", 0, numbers(60), true),
+        ("a330931", 0, long, true),
+        ("6f7f514", 2, numbers(300), false),
+    ] {
+        let mut set = Cluster::by_hand(3).shards(1).pool(pool).with(FIFO);
+        for node in set.ids() {
+            copies::unpack(&format!("{commit}/node-{node}"), &set.data(node));
+        }
+        set.start_all();
+        set.wait_until_equal();
+        assert_appended(&feed(set.command("append"), "new\n"));
+        lines += "new\n";
+        set.stop_all();
+        set.start_all();
+        set.wait_until_led();
+        assert!(
+            succeeds(set.command("read --level confirmed")) == lines,
+            "{commit}"
+        );
+        if pool > 0 {
+            let read = set.command("read --stream orders --level confirmed");
+            assert_eq!(succeeds(read), numbers(20), "{commit}");
+        }
+        for node in set.ids() {
+            let stored = fs::read_to_string(set.data(node).join("node.toml")).unwrap();
+            for name in Capabilities::RELEASED.names() {
+                assert!(stored.contains(&format!("{name:?}")), "{commit}: {stored}");
+            }
+            let log = set.log(node);
+            let told = Vec::from_iter(log.lines().filter(|it| it.contains("all formats of")));
+            assert_eq!(told.len(), 1, "{commit}: {log}");
+            assert_eq!(told[0].contains("are packed"), begins_to_pack, "{told:?}");
+        }
+    }
+}
+
+#[test]
+fn a_killed_set_of_0_2_goes_on_and_its_backup_is_restored() {
     let mut set = Cluster::by_hand(3).shards(1).with(FIFO);
     for node in set.ids() {
         copies::unpack(&format!("a330931/node-{node}"), &set.data(node));
@@ -58,13 +105,13 @@ fn a_killed_set_of_the_last_release_goes_on_and_its_backup_is_restored() {
 
 #[test]
 fn the_backup_of_each_release_is_restored_and_extended() {
-    let numbers = |last| String::from_iter((1..=last).map(|it| format!("{it}\n")));
     let long = String::from_iter((288..384).map(|at| format!("{at:.<60000}\n")));
     for (commit, pool, mut lines) in [
         ("7a0d4cd", 0, numbers(60)),
         ("a330931", 0, long),
         ("9ee2d54", 2, numbers(300)),
         ("e89a3a5", 2, numbers(300)),
+        ("6f7f514", 2, numbers(300)),
     ] {
         let mut single = Cluster::by_hand(1).pool(pool).with(FIFO);
         copies::unpack(&format!("{commit}/backup"), &single.file("backup"));

@@ -245,24 +245,23 @@ fn a_limit_holds_ten_times_the_records_also_under_a_new_leader() {
 }
 
 #[test]
-fn nothing_is_packed_before_finalize_or_against_the_setting() {
-    let mut cluster = Cluster::by_hand(3)
-        .shards(1)
-        .with(SMALL)
-        .started()
-        .unfinalized();
+fn segments_are_packed_while_any_node_has_the_setting() {
+    let mut cluster = Cluster::by_hand(3).shards(1).with(SMALL);
+    cluster.set("log.pack = false");
+    cluster.start_all();
     append_awaited(&cluster, 0..1300);
     cluster.back_up();
     assert_eq!(
         packed_files(&cluster.data(1)) + packed_files(&cluster.file("backup")),
         0
     );
-    cluster.stop(3);
-    cluster.set_node(3, "log.pack = false");
-    cluster.start_node(3);
+    for node in [1, 2] {
+        cluster.stop(node);
+        cluster.unset_node(node, "log.pack");
+        cluster.start_node(node);
+        cluster.wait_until_equal();
+    }
     cluster.wait_until_status_says("log.pack = false");
-    cluster.wait_until_equal();
-    cluster.finalize();
     wait_until("the old segments are packed", || {
         [1, 3].map(|node| packed_files(&cluster.data(node))) == [5, 5]
     });

@@ -309,7 +309,7 @@ fn two_nodes_in_a_primary_and_a_secondary_switch_on_compact_records() {
             output.status.success()
         });
         let said = succeeds(cluster.command("finalize"));
-        assert!(said.contains("compact_records is on:"), "{said}");
+        assert!(said.contains("nothing is left to do"), "{said}");
     }
     assert_star_works(&a, &b, 20);
 }

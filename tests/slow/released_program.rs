@@ -8,6 +8,7 @@ use crate::packing::{SMALL, append_awaited, assert_holds, packed_files, wait_unt
 use crate::resize::rig::{Load, Rig};
 use crate::room::{Room, printed};
 use crate::runbooks::Runbook;
+use crate::support::load;
 use crate::support::machine::Machine;
 use crate::support::wait_until;
 use crate::support::{
@@ -16,6 +17,8 @@ use crate::support::{
 use lab::local::process::Process;
 use millrace::ReaderConfig;
 use millrace::blocking::Reader;
+use millrace::wire::capability::Capabilities;
+use serde_json::json;
 use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
@@ -59,6 +62,81 @@ fn start_released(cluster: &mut Cluster) {
     }
 }
 
+/// Starts the release on a cluster that was upgraded to it, and never finalized.
+fn start_unfinalized(cluster: &mut Cluster) {
+    start_released(cluster);
+    let has_list = |node| cluster.status(node)["members"][0]["disk"].is_string();
+    wait_until("the cluster is founded", || cluster.ids().all(has_list));
+    cluster.stop_all();
+    for node in cluster.ids() {
+        fs::remove_file(cluster.data(node).join("node.toml")).unwrap();
+    }
+    start_released(cluster);
+    assert!(
+        cluster
+            .ids()
+            .all(|node| cluster.status(node)["finalized"] == json!([]))
+    );
+}
+
+/// Restarts one node with this version, and waits until its cluster is healthy.
+fn upgrade(cluster: &mut Cluster, node: usize) {
+    cluster.stop(node);
+    cluster.start_node(node);
+    succeeds(cluster.command("status --wait 60"));
+}
+
+/// The nodes of the release take over what the first upgraded node has finalized.
+#[test]
+#[ignore = "scripts/check release runs it"]
+fn a_set_that_was_never_finalized_is_upgraded_under_load() {
+    let mut cluster = Cluster::by_hand(3).with(SMALL);
+    start_unfinalized(&mut cluster);
+    cluster.wait_until_led();
+    let appends = load::Load::start(&cluster, "load", 3000);
+    appends.wait_until_acks(1000);
+    for node in [2, 1, 3] {
+        upgrade(&mut cluster, node);
+        appends.wait_until_resumed(load::now_ms());
+        for other in cluster.ids() {
+            let released = json!(Capabilities::RELEASED.names());
+            assert_eq!(cluster.status(other)["finalized"], released, "node {other}");
+        }
+    }
+    let run = appends.finish();
+    cluster.wait_until_equal();
+    cluster.stop_all();
+    load::verify(&cluster, &run);
+}
+
+/// The primary goes first, so the unfinalized mirrors of the release get every new format.
+#[test]
+#[ignore = "scripts/check release runs it"]
+fn a_star_is_upgraded_node_by_node_under_load() {
+    let mut primary = Cluster::by_hand(3).for_star(1, 2);
+    start_released(&mut primary);
+    primary.wait_until_led();
+    let mut secondary = primary.secondary_by_hand(2, 3);
+    start_unfinalized(&mut secondary);
+    primary.apply(&[&secondary]);
+    let appends = load::Load::start(&primary, "load", 3000);
+    appends.wait_until_acks(1000);
+    for cluster in [&mut primary, &mut secondary] {
+        for node in cluster.ids() {
+            upgrade(cluster, node);
+            appends.wait_until_resumed(load::now_ms());
+        }
+    }
+    let run = appends.finish();
+    primary.wait_until_equal();
+    secondary.wait_level_with(&primary);
+    succeeds(primary.command("star show"));
+    secondary.stop_all();
+    primary.stop_all();
+    load::verify(&primary, &run);
+    load::verify(&secondary, &run);
+}
+
 #[test]
 #[ignore = "scripts/check release runs it"]
 fn a_cluster_made_by_init_is_upgraded_node_by_node() {
@@ -92,6 +170,7 @@ fn a_cluster_made_by_init_is_upgraded_node_by_node() {
         assert_appended(&feed(as_released(machine.command(append)), record));
     }
     let [a, ..] = &machines;
+    let mut book = Runbook::of("upgrades.md", "Finalize");
     succeeds(book.typed(a, "millrace finalize"));
     succeeds(book.typed(a, "millrace finalize --yes"));
     let read = "read --stream orders";
@@ -254,7 +333,6 @@ fn an_upgraded_cluster_takes_a_node_made_by_init() {
         cluster.start_node(node);
         succeeds(cluster.command("status --wait 20"));
     }
-    cluster.finalize();
     assert_takes_a_node_made_by_init(&cluster);
 }
 
@@ -332,9 +410,9 @@ fn new_workers_share_a_group_with_a_released_one_at_released_nodes() {
 
 #[test]
 #[ignore = "scripts/check release runs it"]
-fn the_release_opens_what_this_version_wrote_until_finalize_packs_it() {
+fn the_release_opens_what_this_version_wrote_and_packed() {
     let mut cluster = Cluster::by_hand(3).shards(1).with(SMALL);
-    start_released(&mut cluster);
+    start_unfinalized(&mut cluster);
     append_awaited(&cluster, 0..600);
     let mut backup = released(&format!("backup --node {} --to", cluster.address(1)));
     backup.arg(cluster.file("backup"));
@@ -345,14 +423,13 @@ fn the_release_opens_what_this_version_wrote_until_finalize_packs_it() {
     cluster.start_all();
     append_awaited(&cluster, 600..1300);
     cluster.wait_until_equal();
+    wait_until_packed(&cluster);
     cluster.kill_all();
     start_released(&mut cluster);
     assert_holds(&cluster, 1300);
     cluster.stop_all();
     cluster.start_all();
     cluster.wait_until_equal();
-    cluster.finalize();
-    wait_until_packed(&cluster);
     cluster.back_up();
     assert_eq!(packed_files(&cluster.file("backup")), 5);
     cluster.restore();
@@ -385,7 +462,7 @@ fn a_log_that_the_release_took_past_1024_epochs_reads_whole() {
 fn an_upgrade_removes_no_record_from_a_log_at_its_limit() {
     let fifo = "log = { retention = 'fifo', retention_bytes = 6000000 }";
     let mut cluster = Cluster::by_hand(3).shards(1).with(SMALL).with(fifo);
-    start_released(&mut cluster);
+    start_unfinalized(&mut cluster);
     for _ in 0..4 {
         cluster.fill_mib("default", 2);
         append_awaited(&cluster, 0..600);
@@ -403,7 +480,6 @@ fn an_upgrade_removes_no_record_from_a_log_at_its_limit() {
     cluster.stop_all();
     cluster.start_all();
     assert_eq!(start(&cluster), before);
-    cluster.finalize();
     cluster.wait("packing", |log| log["size"]["unpacked_segments"] == 0);
     assert_eq!(start(&cluster), before);
 }

@@ -1,7 +1,7 @@
-//! Sets with two versions: mixed operation, the upgrade, and the guarantees after finalizing it.
+//! Versions in one set: who is refused, and what `finalize` leaves to do.
 //!
-//! The older node is a real one, seen through `older.rs`. What a node does with a capability that
-//! its peer lacks is shown step by step in `crates/engine/src/replica/election/tests.rs`.
+//! The node of release 0.3 is a real one of this version, seen through `older.rs`.
+//! `released_program.rs` has the upgrades from the last release.
 
 mod older;
 
@@ -13,6 +13,7 @@ use crate::support::{
 use millrace::client::driver::blocking::Client;
 use millrace::limits;
 use millrace::types::{BlockNo, LogId, ShardId};
+use millrace::wire::capability::Capabilities;
 use millrace::wire::message::Message;
 use millrace::wire::{batch, block};
 use older::Older;
@@ -25,42 +26,10 @@ use std::process::Output;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The number of the frame `TakeOver`.
-const TAKE_OVER: u8 = 0x30;
-/// The number of the frame `Sealed`.
-const SEALED: u8 = 0x0f;
-/// This version's capabilities.
-const ALL: [&str; 17] = [
-    "take_over",
-    "sealed_bytes",
-    "disk_numbers",
-    "stopped_links",
-    "star",
-    "compact_records",
-    "resize",
-    "cursors",
-    "pulses",
-    "doubts",
-    "shared_facts",
-    "marked_epochs",
-    "packed_segments",
-    "recovery",
-    "grants",
-    "short_segments",
-    "copy_checks",
-];
-/// Those that `finalize` takes without being asked.
-const USUAL: &str = "take_over sealed_bytes disk_numbers stopped_links star resize cursors pulses \
-                     doubts shared_facts marked_epochs packed_segments recovery grants \
-                     short_segments copy_checks";
-/// A node that was caught up for ten seconds is given its shard back.
-const NOT_GIVEN_BACK: Duration = Duration::from_secs(14);
-
 /// Starts three nodes. The third talks to its peers through proxies that can hide its capabilities.
-fn start(is_older: bool) -> (Cluster, Arc<Older>) {
+fn start() -> (Cluster, Arc<Older>) {
     let mut cluster = Cluster::by_hand(3);
     let older = Arc::new(Older::default());
-    older.set(is_older);
     let to = older.way_to(&cluster.address(3));
     for other in [1, 2] {
         cluster.route(other, 3, &to);
@@ -91,6 +60,11 @@ fn said(output: &Output) -> String {
     text(&output.stdout) + &text(&output.stderr)
 }
 
+/// This version's capabilities.
+fn all() -> Value {
+    json!(Capabilities::HERE.names())
+}
+
 /// What a node knows of another one.
 fn member(cluster: &Cluster, node: usize, other: usize) -> Value {
     let status = cluster.try_status(node).unwrap_or_default();
@@ -98,14 +72,14 @@ fn member(cluster: &Cluster, node: usize, other: usize) -> Value {
 }
 
 /// Waits until all nodes are connected to each other and know node 3's capabilities.
-fn wait_until_known(cluster: &Cluster, capabilities: &Value) {
+fn wait_until_known(cluster: &Cluster) {
     wait_until("all know one another", || {
         let pairs = cluster
             .ids()
             .flat_map(|node| [1, 2, 3].map(|other| (node, other)));
         pairs.into_iter().all(|(node, other)| {
             let member = member(cluster, node, other);
-            let as_said = node == 3 || other != 3 || member["capabilities"] == *capabilities;
+            let as_said = node == 3 || other != 3 || member["capabilities"] == all();
             member["connected"] == true && as_said
         })
     });
@@ -124,10 +98,6 @@ fn http(cluster: &Cluster, node: usize, request: &str) -> String {
     answer
 }
 
-fn promote(cluster: &Cluster, shard: &str, to: &str, at: usize) -> Output {
-    command(&["promote", shard, to, "--node", &cluster.address(at)])
-}
-
 fn append_everywhere(cluster: &mut Cluster) {
     let quorum = ["--level", "quorum", "--timeout-ms", "20000"];
     for shard in 0..3 {
@@ -135,102 +105,6 @@ fn append_everywhere(cluster: &mut Cluster) {
         assert_appended(&append(&cluster.address(1), shard, input, &quorum));
     }
     cluster.wait_until_equal();
-}
-
-/// Neither the command nor node 1 itself finalizes the cluster, and both say why.
-fn assert_not_finalized(cluster: &Cluster, command_says: &[&str], node_says: &str) {
-    let refused = finalize(cluster, &["--yes"]);
-    let why = said(&refused);
-    assert_eq!(refused.status.code(), Some(1), "{why}");
-    assert!(
-        command_says.iter().all(|words| why.contains(words)),
-        "{why}"
-    );
-    let page = http(cluster, 1, "POST /finalize");
-    assert!(page.contains(" 409 ") && page.contains(node_says), "{page}");
-    let status = cluster.status(1);
-    assert_eq!(status["finalized"], json!([]));
-}
-
-/// An older node follows, leads and acknowledges like any member. It is never sent the frame that
-/// it does not know, either on an operator's command or to give its shard back. The cluster cannot
-/// be finalized until that node is upgraded, or while any node is down.
-#[test]
-fn an_older_node_is_served_in_the_old_form_until_it_is_upgraded() {
-    let (mut cluster, older) = start(true);
-    wait_until_known(&cluster, &json!([]));
-    append_everywhere(&mut cluster);
-    // Its shard goes to another node.
-    cluster.stop(3);
-    cluster.wait_until_led();
-    cluster.start_node(3);
-    wait_until_known(&cluster, &json!([]));
-    append_everywhere(&mut cluster);
-    let refused = promote(&cluster, "0", "3", 1);
-    let why = said(&refused);
-    assert_eq!(refused.status.code(), Some(1), "{why}");
-    assert!(
-        why.contains("node 3 does not know the capability take_over"),
-        "{why}"
-    );
-    assert!(why.contains("fix: upgrade it"), "{why}");
-    let done = promote(&cluster, "0", "2", 1);
-    assert!(done.status.success(), "{}", said(&done));
-    std::thread::sleep(NOT_GIVEN_BACK);
-    assert_eq!((older.sent(TAKE_OVER), older.sent(SEALED)), (0, 0));
-    assert_eq!(
-        cluster.roles(3).get(2).map(String::as_str),
-        Some("follower")
-    );
-
-    let shown = finalize(&cluster, &[]);
-    let words = "cannot be finalized now: node 3 lacks copy_checks cursors disk_numbers doubts \
-                 grants marked_epochs packed_segments pulses recovery resize sealed_bytes \
-                 shared_facts short_segments star stopped_links take_over; fix: upgrade";
-    assert!(
-        shown.status.success() && said(&shown).contains(words),
-        "{}",
-        said(&shown)
-    );
-    assert_not_finalized(
-        &cluster,
-        &[
-            "node 3 lacks copy_checks cursors disk_numbers doubts grants marked_epochs \
-             packed_segments pulses recovery resize sealed_bytes shared_facts short_segments star \
-             stopped_links take_over",
-        ],
-        "node 3 lacks take_over sealed_bytes disk_numbers stopped_links star resize cursors \
-         pulses doubts",
-    );
-
-    let refused = finalize(&cluster, &["--yes", "--compact-records"]);
-    assert_eq!(refused.status.code(), Some(1));
-    assert!(said(&refused).contains("node 3 lacks compact_records"));
-    let page = http(&cluster, 1, "POST /finalize/compact-records");
-    assert!(
-        page.contains(" 409 ") && page.contains("compact_records"),
-        "{page}"
-    );
-
-    // The upgrade of node 3: from here on it announces its capabilities, and gets its shard back.
-    cluster.stop(3);
-    older.set(false);
-    cluster.start_node(3);
-    wait_until_known(&cluster, &json!(ALL));
-    wait_until("node 3 leads shard 2", || cluster.leads(3, 2));
-    assert!(older.sent(TAKE_OVER) > 0 && older.sent(SEALED) > 0);
-    append_everywhere(&mut cluster);
-
-    cluster.stop(2);
-    let words = ["node 2 (", "cannot be reached"];
-    assert_not_finalized(&cluster, &words, "not connected to node 2");
-    cluster.start_node(2);
-    wait_until_known(&cluster, &json!(ALL));
-    let done = finalize(&cluster, &["--yes"]);
-    assert!(done.status.success(), "{}", said(&done));
-    let again = said(&finalize(&cluster, &["--yes"]));
-    assert!(again.contains("nothing is left to do"), "{again}");
-    cluster.stop_all();
 }
 
 /// Digests of the segments that node 3 holds.
@@ -249,29 +123,13 @@ fn segments(cluster: &Cluster) -> Vec<(PathBuf, u32)> {
     in_logs.collect()
 }
 
-/// A finalized cluster refuses a node that lacks a finalized capability, and both sides log it. A
+/// Nodes and commands refuse a node that lacks a capability of 0.4, and both sides log it. A
 /// version that does not know a finalized capability refuses to start on the data. Neither case
 /// changes any data, and the node works again with the right version.
 #[test]
-fn a_finalized_cluster_refuses_a_downgraded_node() {
-    let (cluster, older) = start(false);
-    let mut cluster = cluster.unfinalized();
-    wait_until_known(&cluster, &json!(ALL));
-    let done = finalize(&cluster, &["--yes"]);
-    let told = said(&done);
-    assert!(done.status.success(), "{told}");
-    for node in cluster.ids() {
-        // The nodes after the first may hear it from a peer before their order arrives.
-        let says = |verb| told.contains(&format!("node {node} {verb} finalized with {USUAL}"));
-        assert!(says("is") || node > 1 && says("was"), "{told}");
-        cluster.stop(node);
-        cluster.start_node(node);
-    }
-    cluster.wait_until_led();
-    for node in cluster.ids() {
-        let status = cluster.status(node);
-        assert_eq!(status["finalized"], usual(), "after a restart");
-    }
+fn a_node_from_before_0_4_is_refused_by_name() {
+    let (mut cluster, older) = start();
+    wait_until_known(&cluster);
     let page = http(&cluster, 2, "GET /metrics");
     let row = "millrace_capability_finalized{capability=\"take_over\"} 1";
     assert!(page.contains(row), "{page}");
@@ -288,11 +146,26 @@ fn a_finalized_cluster_refuses_a_downgraded_node() {
             .ids()
             .all(|node| log(node).contains("LacksCapability"))
     });
-    let words = "(finalized: take_over sealed_bytes disk_numbers stopped_links star resize \
-                 cursors pulses doubts shared_facts marked_epochs packed_segments recovery \
-                 grants short_segments copy_checks, the refused side has: none); fix: start";
+    let required = Capabilities::HERE.names().join(" ");
+    let words = [
+        &format!("(required: {required}, the refused side has: take_over "),
+        "recovery grants); fix: upgrade that node to 0.4 first",
+    ];
     for node in cluster.ids() {
-        assert!(log(node).contains(words), "node {node}: {}", log(node));
+        let log = log(node);
+        assert!(
+            words.iter().all(|it| log.contains(it)),
+            "node {node}: {log}"
+        );
+    }
+    let disguised = older.way_to(&cluster.address(3));
+    for words in ["status", "status --json", "finalize --yes", "scrub"] {
+        let mut command = millrace();
+        command.args(words.split(' ')).args(["--node", &disguised]);
+        let why = "lacks short_segments copy_checks; fix: upgrade it to 0.4 first";
+        let output = finish(command);
+        assert_eq!(output.status.code(), Some(1), "{words}");
+        assert!(said(&output).contains(why), "{words}: {}", said(&output));
     }
     let quorum = ["--level", "quorum", "--timeout-ms", "20000"];
     assert_appended(&append(&cluster.address(1), 0, lines(0, 500), &quorum));
@@ -351,51 +224,35 @@ fn codecs(cluster: &Cluster) -> Vec<u16> {
     }
 }
 
-/// Producers write compact batches only after the operator has asked for them by name. Readers get
-/// the records of both encodings.
+/// Producers write compact batches from the start. Scripts of 0.4 may still ask for them.
 #[test]
-fn compact_records_are_switched_on_only_by_name() {
-    let (mut cluster, _) = start(false);
-    wait_until_known(&cluster, &json!(ALL));
-    let add = |cluster: &Cluster, codec: &str| {
+fn compact_records_are_on_and_finalize_changes_nothing() {
+    let (mut cluster, _) = start();
+    wait_until_known(&cluster);
+    for codec in ["zstd", "none"] {
         let flags = ["--codec", codec, "--linger-ms", "1000"];
         assert_appended(&append(&cluster.address(1), 0, lines(0, 500), &flags));
-    };
-    let tells = |cluster: &Cluster, flags: &[&str], words: &str| {
-        let output = finalize(cluster, flags);
+    }
+    assert_eq!(read(&cluster.address(1), 0, 1000), lines(0, 500).repeat(2));
+    assert_eq!(codecs(&cluster), [3, 2]);
+    for flags in [&["--yes"][..], &["--yes", "--compact-records"]] {
+        let output = finalize(&cluster, flags);
         let told = said(&output);
-        assert!(output.status.success() && told.contains(words), "{told}");
-    };
-    add(&cluster, "none");
-    tells(&cluster, &["--yes"], "compact_records stays off");
-    tells(
-        &cluster,
-        &["--compact-records"],
-        "upgrade every program that reads",
-    );
-    add(&cluster, "auto");
-    tells(
-        &cluster,
-        &["--yes", "--compact-records"],
-        "star compact_records",
-    );
-    cluster.stop_all();
-    cluster.start_all();
-    cluster.wait_until_led();
-    // A plain request does not take it back.
-    assert!(http(&cluster, 1, "POST /finalize").contains("was finalized with"));
-    tells(&cluster, &["--yes"], "compact_records is on: ");
-    add(&cluster, "zstd");
-    add(&cluster, "none");
-    assert_eq!(read(&cluster.address(1), 0, 2000), lines(0, 500).repeat(4));
-    assert_eq!(codecs(&cluster), [0, 1, 3, 2]);
+        assert!(
+            output.status.success() && told.contains("nothing is left to do"),
+            "{told}"
+        );
+    }
+    for request in ["POST /finalize", "POST /finalize/compact-records"] {
+        assert!(http(&cluster, 1, request).contains("was finalized with"));
+    }
 
     let flags = ["--codec", "auto", "--payload", "constant"];
     let load = Load::start_with(&cluster, "load", 3000, &flags);
     load.wait_until_acks(1000);
     let run = load.finish();
     cluster.wait_until_equal();
-    assert_eq!(codecs(&cluster), [0, 1, 3, 2, 3]);
+    assert_eq!(codecs(&cluster), [3, 2, 3]);
     cluster.stop_all();
     load::verify(&cluster, &run);
 }
@@ -404,7 +261,7 @@ fn compact_records_are_switched_on_only_by_name() {
 /// own connection, so no election starts, and the rest of the set keeps acknowledging.
 #[test]
 fn slow_blocks_delay_no_heartbeat() {
-    let (mut cluster, way) = start(false);
+    let (mut cluster, way) = start();
     append_everywhere(&mut cluster);
     let elections = |cluster: &Cluster| {
         cluster
@@ -430,8 +287,4 @@ fn slow_blocks_delay_no_heartbeat() {
     assert_eq!(elections(&cluster), before, "node 3 heard no leader");
     way.hold_runs(Duration::ZERO);
     cluster.wait_until_equal();
-}
-
-fn usual() -> Value {
-    json!(USUAL.split(' ').collect::<Vec<_>>())
 }

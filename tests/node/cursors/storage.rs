@@ -61,7 +61,6 @@ fn cursor_is_never_ahead_after_power_loss_or_restore() {
     assert_eq!(offset_of(&set, "a"), 100);
     set.append(100..120);
     assert_eq!(consume(&set, "a"), (100..120).collect::<Vec<_>>());
-    // The restored nodes are not finalized, and take more cursors all the same.
     assert_eq!(consume(&set, "b").len(), 120);
 }
 

@@ -60,20 +60,6 @@ fn unequal_shard_counts_are_refused() {
 }
 
 #[test]
-fn apply_is_refused_before_finalize() {
-    let a = Cluster::by_hand(1).for_star(1, 1).started().unfinalized();
-    let b = a.secondary(2, 1).started();
-    a.append(0..10);
-    fails(a.apply_command(&[&b]), &["millrace finalize"]);
-    assert!(a.status(1)["star"].is_null());
-    assert_eq!(b.shard()["log_end"], 0);
-    assert_eq!(b.try_append(), "NotReady");
-    a.finalize();
-    a.apply(&[&b]);
-    b.assert_holds(0..10);
-}
-
-#[test]
 fn a_star_that_would_crowd_out_clients_is_refused() {
     let mut a = Cluster::of_star(1, 1, 6).founded();
     a.stop(1);

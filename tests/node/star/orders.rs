@@ -85,11 +85,10 @@ fn star_orders_have_the_guards_of_other_orders_and_a_bounded_body() {
 
 #[test]
 fn apply_warns_of_missing_preparations_and_refuses_a_wrong_secret() {
-    let one = single(1).started().unfinalized();
+    let one = single(1).started();
     let mut two = one.secondary(2, 1).with(NO_ORDERS).started();
     let preview = ["star", "apply", &star_file(&one, &[&two])];
-    let said = run(&one, &preview, 0, "node 1 of cluster 2 takes no orders");
-    assert!(said.contains("millrace finalize --yes"), "{said}");
+    run(&one, &preview, 0, "node 1 of cluster 2 takes no orders");
     two.kill_all();
     let secret = two.file("secret");
     fs::write(&secret, "s".repeat(40)).unwrap();

@@ -7,6 +7,8 @@ use millrace::config::{self, Overrides};
 use millrace::limits::FRAME_HEADER;
 use millrace::types::{Epoch, NodeId, OriginId};
 use millrace::wire::body::{Body, Channel, Hello, HelloOk, PROTOCOL, TYPES, Watch};
+use millrace::wire::capability::Capabilities;
+use millrace::wire::code::Code;
 use millrace::wire::frame;
 use millrace::wire::topology::Version;
 use std::fs::{self, Permissions};
@@ -94,7 +96,7 @@ fn hello(to: &Cluster) -> Hello {
         cores: 1,
         core: 0,
         fingerprint: config.star_fingerprint(),
-        capabilities: 0,
+        capabilities: Capabilities::HERE.bits(),
     }
 }
 
@@ -227,7 +229,7 @@ fn bad_frames_from_a_source_are_refused() {
             protocol: PROTOCOL,
             node: NodeId(1),
             cores: 1,
-            capabilities: 0,
+            capabilities: Capabilities::HERE.bits(),
         };
         wire.send_body(ok, 0, LOG);
         wire
@@ -249,4 +251,19 @@ fn bad_frames_from_a_source_are_refused() {
     a.start_all();
     a.append(0..10);
     b.assert_holds(0..10);
+}
+
+#[test]
+fn a_mirror_from_before_0_4_is_refused_by_name() {
+    let [primary, _secondary] = plain_star(1);
+    let of_0_3 = u64::from(u16::MAX - 1);
+    let hello = Hello {
+        capabilities: of_0_3,
+        ..hello(&primary)
+    };
+    let mut wire = Wire::open(&primary.address(1));
+    wire.send_body(hello, 0, LOG);
+    let refusal = wire.next().unwrap().refusal();
+    let both = [Capabilities::RELEASED.bits(), of_0_3];
+    assert_eq!(refusal, Some((Code::LacksCapability, both)));
 }

@@ -69,7 +69,7 @@ fn an_upgrade_keeps_the_times_at_the_target_and_a_backfill_adds_the_rest() {
     let numbered = log.iter().zip(0..);
     site.send(numbered.map(|((key, time), number)| record(*key, *time, &number.to_string())));
     site.edge.stop(1);
-    // An older version has sent the first record of each valid key and time.
+    // Release 0.4 has sent the first record of each valid key and time.
     let central = Producer::connect(site.central.addresses(), &ProducerConfig::new()).unwrap();
     for (time, value) in [(5, "0"), (6, "2"), (8, "5")] {
         central

@@ -1,7 +1,7 @@
 //! Attacks by a member that the nodes dial: it follows a shard and sends arbitrary answers.
 
 use crate::hostile::frames::{self, Sample, reseal};
-use crate::hostile::members::{FOLLOWED, ME, outcome, until_still_there};
+use crate::hostile::members::{FOLLOWED, ME, compare_disks, outcome, until_still_there};
 use crate::hostile::nodes::{Witness, log};
 use crate::hostile::tally::Tally;
 use crate::support::Cluster;
@@ -11,6 +11,7 @@ use millrace::types::{BlockNo, Epoch};
 use millrace::wire::body::{
     Body, Channel, CreditLimits, HelloOk, PROTOCOL, Position, ReplicaHistory,
 };
+use millrace::wire::capability::Capabilities;
 use std::net::TcpListener;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread::spawn;
@@ -149,9 +150,10 @@ fn accept(wire: &mut Wire, cores: u16) {
         protocol: PROTOCOL,
         node: ME,
         cores,
-        capabilities: 0,
+        capabilities: Capabilities::HERE.bits(),
     };
     wire.send_body(ok, 0, log(FOLLOWED));
+    compare_disks(wire);
 }
 
 /// Handles an incoming connection. Connections of the followed shard go to the test. Control

@@ -58,6 +58,22 @@ pub fn until_still_there(wire: &mut Wire) -> (Vec<Answer>, bool) {
     (before, false)
 }
 
+/// Answers the node's `Disks`. Without a disk number, the test's member is never put on a list.
+/// Returns false if the node sent something else.
+pub fn compare_disks(wire: &mut Wire) -> bool {
+    let Some(Answer {
+        body: Body::Disks(mut disks),
+        log,
+        ..
+    }) = wire.next()
+    else {
+        return false;
+    };
+    (disks.disk, disks.is_new) = (0, 0);
+    wire.send_body(disks, 0, log);
+    true
+}
+
 /// Names the last refusal or frame among the answers, ignoring frames that the node sends unasked.
 pub fn outcome(answers: &[Answer], open: bool) -> String {
     let own = |answer: &&Answer| {
@@ -134,7 +150,7 @@ impl Dialing<'_> {
             cores: 1,
             core: 0,
             fingerprint: self.fingerprint,
-            capabilities: 0,
+            capabilities: Capabilities::HERE.bits(),
         }
     }
 
@@ -144,13 +160,21 @@ impl Dialing<'_> {
         wire.send_body(self.hello(channel), 0, log);
         let answer = wire.next().expect("the Hello is answered");
         assert!(matches!(answer.body, Body::HelloOk(_)), "{answer:?}");
+        assert!(compare_disks(&mut wire), "the node names its disk");
         wire
     }
 
-    /// A peer is accepted with any capabilities. Unknown ones are assumed to be from a newer
-    /// version.
+    /// A peer needs the capabilities of 0.4. Unknown ones are assumed to be from a newer version.
     pub fn capabilities(&mut self) {
-        for bits in [0, 1 << 1, 1 << 63, u64::MAX - 1] {
+        let released = Capabilities::RELEASED.bits();
+        for bits in [
+            0,
+            1 << 1,
+            1 << 63,
+            released,
+            released | 1 << 63,
+            u64::MAX - 1,
+        ] {
             let mut wire = Wire::open(&self.address);
             let capabilities = bits;
             let hello = Hello {
@@ -159,10 +183,16 @@ impl Dialing<'_> {
             };
             wire.send_body(hello, 0, log(LED));
             let answer = wire.next().expect("the Hello is answered");
-            let Body::HelloOk(ok) = &answer.body else {
-                panic!("{bits:x}: {answer:?}");
-            };
-            assert_eq!(ok.capabilities, Capabilities::HERE.bits());
+            match &answer.body {
+                Body::HelloOk(ok) if bits & released == released => {
+                    assert_eq!(ok.capabilities, Capabilities::HERE.bits());
+                }
+                _ => {
+                    assert_ne!(bits & released, released, "{answer:?}");
+                    let code = answer.refusal().map(|it| it.0);
+                    assert_eq!(code, Some(Code::LacksCapability), "{bits:x}");
+                }
+            }
             self.tally.count("Hello", "capabilities", answer.name());
         }
         self.witness.works_soon();

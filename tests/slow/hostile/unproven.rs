@@ -11,6 +11,7 @@ use crate::support::wire::{Answer, Wire};
 use millrace::limits::{FRAME_HEADER, HANDSHAKE_MS};
 use millrace::types::NodeId;
 use millrace::wire::body::{Body, Challenge, Channel, Hello, HelloOk, PROTOCOL, ProofOk, Trusted};
+use millrace::wire::capability::Capabilities;
 use millrace::wire::code::Code;
 use millrace::wire::trust::{HAS_SECRET, Meeting, Secret, Secrets};
 use std::net::TcpListener;
@@ -36,7 +37,7 @@ pub struct Unproven<'a>(pub Dialing<'a>);
 impl Unproven<'_> {
     fn hello(&self, channel: Channel) -> Hello {
         Hello {
-            capabilities: HAS_SECRET,
+            capabilities: Capabilities::HERE.bits() | HAS_SECRET,
             ..self.0.hello(channel)
         }
     }
@@ -311,7 +312,7 @@ fn let_in(wire: &mut Wire, meeting: &Meeting, manner: Manner) -> Option<Answer> 
         protocol: PROTOCOL,
         node,
         cores: 1,
-        capabilities: 0,
+        capabilities: Capabilities::HERE.bits(),
     };
     if manner == Manner::AtOnce {
         wire.send_body(ok(ME), 0, log);

@@ -83,7 +83,7 @@ fn the_manual_lists_exactly_the_metrics(cluster: &Cluster) {
 
 /// Random values do not compress, and with fixed heads they outgrow the largest batch.
 #[test]
-fn full_batches_pass_with_and_without_compact_records() {
+fn full_batches_pass() {
     let mut random = Random::new(1);
     let mut byte = |at| {
         if at % 101 == 100 {
@@ -93,13 +93,11 @@ fn full_batches_pass_with_and_without_compact_records() {
         }
     };
     let lines = Vec::from_iter((0..101 * 20_000).map(&mut byte));
-    let unfinalized = Cluster::by_hand(1).pool(2).with_kafka().started();
-    for cluster in [set_of(1).started(), unfinalized.unfinalized()] {
-        let brokers = cluster.brokers();
-        produce(&brokers, "default -X linger.ms=1000", lines.clone());
-        let read = crate::support::finish(kcat(&brokers, "-C -e -q -t default"));
-        assert!(read.stdout == lines, "{}", text(&read.stderr));
-    }
+    let cluster = set_of(1).started();
+    let brokers = cluster.brokers();
+    produce(&brokers, "default -X linger.ms=1000", lines.clone());
+    let read = crate::support::finish(kcat(&brokers, "-C -e -q -t default"));
+    assert!(read.stdout == lines, "{}", text(&read.stderr));
 }
 
 #[test]

@@ -12,17 +12,11 @@ fn assert_not_resized(rig: &Rig) {
 }
 
 #[test]
-fn a_cluster_must_be_finalized_and_hold_elections() {
-    let mut rig = Rig::by_hand(3, 1, "cluster.election = false");
+fn a_cluster_must_hold_elections() {
+    let rig = Rig::by_hand(3, 1, "cluster.election = false");
     fails(
         rig.resizing(&[1, 2], 2, " --yes"),
         &["cluster.election = false"],
-    );
-    assert_not_resized(&rig);
-    rig.cluster = Cluster::by_hand(3).started().unfinalized();
-    fails(
-        rig.resizing(&[1, 2], 2, " --yes"),
-        &["millrace finalize --yes"],
     );
     assert_not_resized(&rig);
 }

@@ -26,10 +26,6 @@ fn wait_until_status_says(machine: &Machine, words: &str) {
 fn a_running_cluster_takes_every_order() {
     let [a, b, c] = cluster();
 
-    let mut book = Runbook::of("upgrades.md", "Switch on compact records");
-    let said = succeeds(book.typed(&a, "millrace finalize --compact-records --yes"));
-    assert!(said.contains("compact_records is on"), "{said}");
-
     let mut book = Runbook::of("operations.md", "Move a leader");
     book.set("SHARD", 0);
     book.set("NODE", 3);
@@ -71,7 +67,7 @@ fn the_founder_gives_up_diverged_blocks() {
     let mut book = Runbook::of("operations.md", "Resolve diverged logs");
     let all = [&a, &b, &c].map(|it| it.address.as_str()).join(",");
     book.set("HOST:PORT,HOST:PORT,HOST:PORT", all);
-    let show = "millrace diverge show --nodes HOST:PORT,HOST:PORT,HOST:PORT";
+    let show = "millrace diverge show --node HOST:PORT,HOST:PORT,HOST:PORT";
     a.stop();
     succeeds(a.command("diverge resolve --config millrace.toml --log 1-0 --from 0 --keep 2 --yes"));
     a.start();

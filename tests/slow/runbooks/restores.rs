@@ -16,7 +16,7 @@ fn clients_refuse_old_nodes_beside_a_restored_one_in_any_order() {
         .for_each(Machine::start);
     for order in [[&a, &b, &c], [&b, &c, &a], [&c, &a, &b]] {
         let append = format!(
-            "append --nodes {}",
+            "append --node {}",
             order.map(|it| it.address.as_str()).join(",")
         );
         // A seed that is slow to answer is not waited for, and this machine may be busy.

@@ -1,21 +1,24 @@
-//! A proxy that makes a real node look like an older version.
+//! A proxy that makes a real node look like one of release 0.3.
 //!
-//! It removes the capabilities from the node's `Hello`, `HelloOk` and status, and counts the frames
-//! sent to the node by type. Everything else passes unchanged. The disguise can be switched for new
-//! connections, and runs of blocks can be delayed. The threads end with the test's process.
+//! It removes the later capabilities from the node's `Hello`, `HelloOk` and status. Everything else
+//! passes unchanged. The disguise can be switched for new connections, and runs of blocks can be
+//! delayed. The threads end with the test's process.
 
 use crate::support::relay::{self, Direction};
 use millrace::limits::FRAME_HEADER;
 use millrace::wire::body::{Body, HelloOk};
+use millrace::wire::capability::Capabilities;
 use millrace::wire::frame;
 use serde_json::{Value, json};
-use std::collections::BTreeMap;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
+
+/// The bits 1 to 15.
+const OF_0_3: u64 = 0xfffe;
 
 /// State shared by all proxies of one node.
 #[derive(Default)]
@@ -23,8 +26,6 @@ pub struct Older {
     is_older: AtomicBool,
     /// How long each run of blocks for the node is held back, milliseconds.
     hold_runs_ms: AtomicU64,
-    /// Counts of frames sent to the node, by type.
-    sent: Mutex<BTreeMap<u8, u64>>,
 }
 
 /// Which side sent a frame.
@@ -45,12 +46,6 @@ impl Older {
     pub fn hold_runs(&self, time: Duration) {
         let ms = time.as_millis() as u64;
         self.hold_runs_ms.store(ms, Ordering::SeqCst);
-    }
-
-    /// Frames of this type that were sent to the node so far.
-    pub fn sent(&self, number: u8) -> u64 {
-        let sent = self.sent.lock().expect("sound");
-        sent.get(&number).copied().unwrap_or(0)
     }
 
     /// Starts a proxy through which peers reach the node. Returns its `host:port`.
@@ -96,18 +91,16 @@ impl Older {
         let mut head = head.to_vec();
         let mut rest = vec![0; header.body_len + header.payload_len];
         from.read_exact(&mut rest)?;
-        if whose == Whose::Others {
-            let mut sent = self.sent.lock().expect("sound");
-            *sent.entry(header.kind).or_default() += 1;
-        }
         if whose == Whose::Others && header.payload_len > 0 {
             let ms = self.hold_runs_ms.load(Ordering::SeqCst);
             thread::sleep(Duration::from_millis(ms));
         }
         let (body, payload) = rest.split_at(header.body_len);
         let body = Body::decode(header.kind, body).and_then(Result::ok);
-        // An older node also ignores its peers' capabilities.
-        if is_older && let Some((body, payload)) = body.and_then(|body| as_older(body, payload)) {
+        if is_older
+            && whose == Whose::Node
+            && let Some((body, payload)) = body.and_then(|body| as_older(body, payload))
+        {
             head = body.encode(header.correlation, header.log, payload.len());
             rest = payload;
         }
@@ -116,20 +109,20 @@ impl Older {
     }
 }
 
-/// What an older version would say instead; none if the same.
+/// What release 0.3 would say instead; none if the same.
 fn as_older(body: Body, payload: &[u8]) -> Option<(Body, Vec<u8>)> {
     match body {
         Body::Hello(mut hello) => {
-            hello.capabilities = 0;
+            hello.capabilities &= OF_0_3;
             Some((hello.into(), Vec::new()))
         }
         Body::HelloOk(ok) => {
-            let capabilities = 0;
+            let capabilities = ok.capabilities & OF_0_3;
             Some((HelloOk { capabilities, ..ok }.into(), Vec::new()))
         }
         Body::StatusOk(_) => {
             let mut status: Value = serde_json::from_slice(payload).expect("the status is JSON");
-            status["capabilities"] = json!([]);
+            status["capabilities"] = json!(Capabilities::from_bits(OF_0_3).names());
             Some((body, status.to_string().into_bytes()))
         }
         _ => None,

@@ -6,7 +6,7 @@ use millrace_engine::star::change::{self, Plan, Planned};
 use millrace_operator::{Failure, Order, Outcome, Reply, World, star};
 use millrace_wire::topology::{Node, Topology};
 use millrace_wire::types::{BlockNo, Epoch, NodeId, OriginId};
-use serde_json::{Value, json};
+use serde_json::json;
 
 /// Cluster 2 mirrors cluster 1.
 fn plan() -> Plan {
