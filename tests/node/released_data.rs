@@ -1,14 +1,15 @@
-//! Files of a330931 open whole: a resized set with a cursor and reused files, and its backup.
+//! The data directories and backups in `tests/data` open whole. Each release wrote its own folder.
 //!
-//! That program wrote `tests/data/a330931`; spare segments are left out. Its one shard went from
-//! three copies to two and back, and got 384 records under `fifo`: each is its offset, filled with
-//! dots to 60,000 bytes. The cursor `billing` was set to 380. After the backup, all nodes were
-//! killed, so the newest segments hold leftovers.
+//! `a330931` has a resized set with a cursor and reused files, and its backup. Spare segments are
+//! left out. Its one shard went from three copies to two and back, and got 384 records under
+//! `fifo`: each is its offset, filled with dots to 60,000 bytes. The cursor `billing` was set to
+//! 380. After the backup, all nodes were killed, so the newest segments hold leftovers.
 //!
 //! The backups in `tests/data/9ee2d54` and `tests/data/e89a3a5` have the formats 3 and 4. Each had
 //! one run with the lines 1 to 5 in the stream `gone`. A second run followed its delete, the lines
-//! 1 to 300 in `default`, and 1 to 20 in `orders`, which has a limit. `slow/forward/released.rs`
-//! describes 7a0d4cd. Earlier releases made no backups.
+//! 1 to 300 in `default`, and 1 to 20 in `orders`, which has a limit. `6f7f514` has such a backup,
+//! and the hand-written set that it is of, stopped cleanly. `slow/forward/released.rs` describes
+//! 7a0d4cd. Earlier releases made no backups.
 
 use crate::support::{Cluster, assert_appended, copies, feed, prints, succeeds};
 use millrace::wire::capability::Capabilities;
