@@ -67,8 +67,8 @@ pub fn print_age(world: &mut dyn World, backup: &Backup) -> Result<(), Failure> 
         LastRun::NoneComplete => Ok(()),
         _ => Ok(say!(
             world,
-            "a release before 0.2 wrote this backup, and did not record whether a run was complete; \
-             the next `millrace backup` records that"
+            "a release before 0.2 wrote this backup, and did not record whether a run was \
+             complete; the next `millrace backup` records that"
         )?),
     }
 }

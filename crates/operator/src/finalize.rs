@@ -112,7 +112,7 @@ pub fn run(world: &mut dyn World, seeds: &[String], yes: bool) -> Result<(), Fai
     Ok(())
 }
 
-/// Why another cluster of the star prevents it: its mirrors would get formats that they cannot read.
+/// Why another cluster of the star prevents it: its mirrors could not read the new formats.
 fn obstacle_in_star(
     world: &mut dyn World,
     own: &Status,

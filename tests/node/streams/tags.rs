@@ -108,7 +108,7 @@ fn a_secondary_from_now_opens_the_earlier_streams() {
     second.assert_reads(&orders, "c", 3..6);
 }
 
-/// Leaves the catalog as a primary before 0.4 sent it with `from = "now"`: it begins after its table.
+/// Leaves the catalog as release 0.3 sent it with `from = "now"`: it begins after its table.
 fn skip_the_table(node: &mut Cluster) {
     node.stop(1);
     let folder = node.data(1).join(format!("1-{CATALOG}"));

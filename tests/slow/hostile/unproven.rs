@@ -3,7 +3,9 @@
 //! The steps are listed in `crates/wire/src/trust.rs`. The test builds its proofs with that module.
 
 use crate::hostile::frames::{self, Sample, reseal};
-use crate::hostile::members::{Dialing, LED, ME, outcome, sealed, until_still_there};
+use crate::hostile::members::{
+    Dialing, LED, ME, compare_disks, outcome, sealed, until_still_there,
+};
 use crate::hostile::nodes::log;
 use crate::hostile::tally::Tally;
 use crate::support::Cluster;
@@ -201,6 +203,7 @@ impl Unproven<'_> {
         }
         let mut member = self.believed(Channel::Control);
         member.send_body(Trusted {}, 0, log(LED));
+        assert!(compare_disks(&mut member), "the node names its disk");
         for (what, mut wire) in waiting {
             let answers = wire.until_closed();
             self.count("nothing", what, &answers, None);

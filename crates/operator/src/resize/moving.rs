@@ -216,8 +216,9 @@ fn is_reconnecting(cluster: &Cluster) -> bool {
 impl Run<'_> {
     fn next(&mut self, stage: Stage, survey: &Survey) -> Next<()> {
         for given in &survey.given {
-            if let ((leader, Order::ChangeList(_)), Ok(_)) = given {
-                self.base = (self.base.0 + 1, leader.node);
+            if let ((leader, Order::ChangeList(change)), Ok(_)) = given {
+                let (count, _) = change.base.expect("each change names its base");
+                self.base = (count + 1, leader.node);
                 self.has_begun = true;
             }
         }

@@ -131,7 +131,7 @@ fn a_machine_that_cannot_keep_the_id_is_refused() {
         ("1 other nodes answer, 2 are needed", |it| {
             it.kill(12).kill(13)
         }),
-        ("after 0 s .. takes none", |it| {
+        ("after 0 s .. takes no orders", |it| {
             it.set(12, "admin.control", false)
         }),
         ("after 0 s .. another cluster", |it| {

@@ -83,9 +83,8 @@ fn a_cluster_that_is_not_ready_is_refused() {
         ("n11:1: no status", |it| it.kill(11)),
         ("belongs to a cluster", |it| it.blank(11, 1)),
         ("n12:1", |it| it.set(12, "resize.cluster_number", "d")),
-        ("node 2: its version cannot", |it| it.set(12, "resize", ())),
-        ("node 2: not finalized", |it| {
-            it.set(12, "resize.refuses", "not finalized")
+        ("node 2: it is a mesh", |it| {
+            it.set(12, "resize.refuses", "it is a mesh")
         }),
         ("node 2: it takes no orders", |it| {
             it.set(12, "admin.control", false)

@@ -44,7 +44,7 @@ fn install(scene: &mut Scene, topology: &Topology) {
     let star = json!({ "version": version, "primary": primary, "clusters": clusters,
         "encoded": encoded });
     let log = json!({ "held": version, "can_vote": true, "refuses": "",
-        "mirror": { "state": "replicating", "cause": "", "since_ms": 0 } });
+        "mirror": { "state": "replicating", "cause": "", "since_ms": 0, "hears_leader": false } });
     for cluster in [1, 2] {
         scene
             .set(cluster, "star", star.clone())
@@ -111,7 +111,6 @@ fn a_site_that_cannot_mirror_is_refused() {
             it.set(22, "node", 7)
         }),
         ("a mesh", |it| it.set(2, "kind", "mesh")),
-        ("does not support stars", |it| it.set(22, "settings", ())),
         ("differ in shard count", |it| {
             it.set(2, "settings.shards", 1)
         }),

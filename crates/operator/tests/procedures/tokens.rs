@@ -50,7 +50,8 @@ fn store(scene: &mut Scene, at: u32, order: &Order) -> Outcome {
     if !scene.nodes.contains_key(&at) {
         return Err(Failure::temporary("it is down".to_owned()));
     }
-    let list = json!({ "ids": [at / 10, at % 10], "stored": [], "of_file": [] });
+    let list = json!({ "ids": [at / 10, at % 10], "stored": [], "of_file": [],
+        "visitors": [], "has_tls": false });
     let mut list: grants::TokenList = serde_json::from_value(list).unwrap();
     list.of_file = [token("operator", "aa"), token("shop", "ab")]
         .map(grants::Row)
