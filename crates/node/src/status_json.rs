@@ -5,8 +5,8 @@
 //! rename one.
 //!
 //! A reader meets nodes of other versions. It ignores unknown keys, and keeps an unknown state as
-//! `Other`. A key that release 0.4 may leave out is an `Option` or an empty list. Every other key is
-//! required, so a missing number is an error and never a 0. A new key must therefore be optional.
+//! `Other`. A key that release 0.4 may leave out is an `Option` or an empty list. Every other key
+//! is required, so a missing number is an error and never a 0. So a new key must be optional.
 
 mod bucket;
 mod cause;

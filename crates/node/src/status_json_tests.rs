@@ -1,4 +1,4 @@
-//! Tests with the status documents of release 0.4, in `tests/data/status`.
+//! Tests with the documents in `tests/data/status`, which have every key that 0.4 always sends.
 
 use super::*;
 use serde_json::json;

@@ -406,7 +406,7 @@ impl Backup {
         Ok(size)
     }
 
-    /// Where the nodes were at the last complete run; none if a330931 or an earlier release made it.
+    /// Where the nodes were at the last complete run; none in backups up to a330931.
     pub fn nodes(&self) -> Vec<String> {
         let text = NODES.read(&self.directory).unwrap_or_default();
         text.split_whitespace()

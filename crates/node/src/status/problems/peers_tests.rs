@@ -43,17 +43,21 @@ fn a_peer_that_is_down_is_named_with_what_it_lacks() {
 
 #[test]
 fn a_pause_is_resumed_where_it_began() {
-    let paused = |cause: &str| {
+    let paused = |cause: &str, code| {
         let mut found = lines(|status| {
             status.links[0].status = LinkState::Paused;
             status.links[0].cause = cause.to_owned();
+            status.links[0].cause_code = Some(code);
         });
         found.remove(0)
     };
-    assert!(paused("manual").ends_with("resume 2 --node 127.0.0.1:33100`"));
-    assert!(paused("follower: manual").ends_with("resume 1 --node 127.0.0.1:33200`"));
+    assert!(paused("manual", CauseCode::PausedHere).ends_with("resume 2 --node 127.0.0.1:33100`"));
+    assert!(
+        paused("follower: manual", CauseCode::PausedThere)
+            .ends_with("resume 1 --node 127.0.0.1:33200`")
+    );
     assert_eq!(
-        paused("follower: slow_disk"),
+        paused("follower: slow_disk", CauseCode::Other),
         "node 2 takes no records: follower: slow_disk"
     );
 }
