@@ -449,18 +449,6 @@ impl Cluster {
         self
     }
 
-    /// Restarts all nodes as an upgrade leaves them: with nothing finalized.
-    pub fn unfinalized(mut self) -> Cluster {
-        assert!(self.made == Made::ByHand, "`init` finalizes everything");
-        let is_finalized = |node| self.status(node)["finalized"][0].is_string();
-        wait_until("the cluster is founded", || self.ids().all(is_finalized));
-        self.stop_all();
-        for node in self.ids() {
-            fs::remove_file(self.data(node).join("node.toml")).expect("it was there");
-        }
-        self.started()
-    }
-
     pub fn back_up(&self) {
         let to = self.file("backup");
         super::succeeds(self.command(&format!("backup --to {}", to.display())));

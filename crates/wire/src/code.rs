@@ -206,8 +206,8 @@ codes! {
         "the blocks are damaged on this node's disk and being fetched from another node",
         "retry; see `millrace scrub` for what is damaged, and whether the other nodes are up";
     LacksCapability 42 Final
-        "the refused node lacks a capability that the finalized cluster requires",
-        "start the version of millrace that finalized the cluster, or a newer one, on that node";
+        "the refused node lacks a capability that the cluster requires",
+        "upgrade that node to 0.4 first, and then to the version that finalized the cluster";
     WrongDisk 43 Final
         "this disk was replaced or belongs to another node; the cluster accepts a different disk \
          for this node id",
@@ -345,7 +345,7 @@ impl Code {
             Code::WrongVersion | Code::WrongCluster | Code::WrongFingerprint => {
                 ["the refusing side's", "the refused side's"]
             }
-            Code::LacksCapability => ["finalized", "the refused side has"],
+            Code::LacksCapability => ["required", "the refused side has"],
             Code::ForeignDisk => ["the refusing side's cluster", "the refused side's"],
             Code::WrongDisk | Code::NotReplaced => ["accepted disk", "refused disk"],
             Code::SecretMissing => ["the refusing side has", "the refused side has"],
@@ -539,7 +539,7 @@ mod tests {
         assert!(!bare.contains('('), "{bare}");
         let lacks = Code::LacksCapability.explain([2, 0]);
         assert!(
-            lacks.contains("(finalized: take_over, the refused side has: none)"),
+            lacks.contains("(required: take_over, the refused side has: none)"),
             "{lacks}"
         );
         let prints = Code::WrongFingerprint.explain([0x00ab_cdef, 0xfe]);

@@ -224,9 +224,7 @@ fn renew(cluster: &Cluster) -> Result<(), Failure> {
         let status = exchange::status(address).map_err(Failure::failed)?;
         let links = status.links.into_iter();
         let links = links.map(|link| (link.status, link.connections));
-        let certificate = status
-            .security
-            .and_then(|it| it.certificates.into_iter().next());
+        let certificate = status.security.certificates.into_iter().next();
         let missing = || Failure::Failed(format!("{address} shows no certificate"));
         let serial = certificate.ok_or_else(missing)?.serial;
         Ok((serial, links.collect::<Vec<_>>()))

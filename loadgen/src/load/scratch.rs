@@ -166,11 +166,10 @@ impl Room {
             )));
         }
         let free = statuses.iter().filter_map(|it| it.resources);
-        let segments = statuses.iter().filter_map(|it| it.resize.as_ref());
-        let (Some(free_bytes), Some(segment_bytes)) = (
-            free.map(|it| it.disk_free_bytes).min(),
-            segments.filter_map(|it| it.segment_bytes).max(),
-        ) else {
+        let segments = statuses.iter().map(|it| it.resize.segment_bytes);
+        let (Some(free_bytes), Some(segment_bytes)) =
+            (free.map(|it| it.disk_free_bytes).min(), segments.max())
+        else {
             return Err(Failure::Failed(format!(
                 "no node reports its free disk space and its segment size; fix: see `millrace \
                  status`; {OTHER_STREAM}"

@@ -58,7 +58,7 @@ fn places_in(statuses: &[NodeStatus], stream: &str) -> Places {
     let logs = statuses.iter().flat_map(|it| &it.0.shards);
     let places = logs.filter_map(|log| {
         let shard = log.stream.as_ref().filter(|it| it.name == stream)?;
-        Some((shard.shard, (log.shard, shard.first_offset?)))
+        Some((shard.shard, (log.shard, shard.first_offset)))
     });
     places.collect()
 }

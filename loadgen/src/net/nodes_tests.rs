@@ -24,14 +24,14 @@ fn this_process_can_be_read() {
 
 #[test]
 fn the_lag_leaves_out_free_logs_and_other_streams() {
-    let text = include_str!("../../../tests/data/status/f92b274.json");
+    let text = include_str!("../../../tests/data/status/6f7f514-primary.json");
     let mut status = NodeStatus(serde_json::from_str(text).expect("a status"));
     status.0.links[0].lag_percentiles_us.count = 1;
     let links = |status: &NodeStatus| ["default", "orders"].map(|it| status.lags(it, None).len());
     assert_eq!(links(&status), [1, 0]);
     status.0.shards[0].kind = Some("pool".to_owned());
     assert_eq!(links(&status), [0, 0]);
-    let stream = serde_json::from_str(r#"{"name": "orders", "shard": 0}"#);
+    let stream = serde_json::from_str(r#"{"name": "orders", "shard": 0, "first_offset": 0}"#);
     status.0.shards[0].stream = stream.expect("a stream");
     assert_eq!(links(&status), [0, 1]);
 }
@@ -39,7 +39,7 @@ fn the_lag_leaves_out_free_logs_and_other_streams() {
 #[test]
 fn the_lag_leaves_out_blocks_from_before_the_run() {
     let status = |times: serde_json::Value| {
-        let text = include_str!("../../../tests/data/status/f92b274.json");
+        let text = include_str!("../../../tests/data/status/6f7f514-primary.json");
         let mut status: Status = serde_json::from_str(text).expect("a status");
         status.links[0].lag_times = serde_json::from_value(times).expect("durations");
         let lag = &mut status.links[0].lag_percentiles_us;
@@ -66,7 +66,7 @@ fn the_lag_leaves_out_blocks_from_before_the_run() {
 
 #[test]
 fn a_status_is_read_by_key() {
-    let text = include_str!("../../../tests/data/status/f92b274.json");
+    let text = include_str!("../../../tests/data/status/6f7f514-primary.json");
     let mut status: Status = serde_json::from_str(text).expect("a status");
     let link = &mut status.links[0];
     (link.lag.records, link.sent_bytes, link.connections) = (4, 77, 2);

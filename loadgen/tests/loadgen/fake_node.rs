@@ -233,7 +233,7 @@ impl Inner {
     }
 
     fn status(&self) -> Vec<u8> {
-        let real = include_str!("../../../tests/data/status/f92b274.json");
+        let real = include_str!("../../../tests/data/status/6f7f514-primary.json");
         let mut status: Status = serde_json::from_str(real).expect("a status");
         status.node = self.id.0;
         let lag = &mut status.links[0].lag_percentiles_us;

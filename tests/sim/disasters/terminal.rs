@@ -15,10 +15,11 @@ use std::time::Duration;
 
 /// Supplies the figures of a process, which no decision reads.
 static TEMPLATE: LazyLock<Status> = LazyLock::new(|| {
-    let text = include_str!("../../data/status/7a0d4cd-primary.json");
+    let text = include_str!("../../data/status/6f7f514-primary.json");
     let mut status: Status = serde_json::from_str(text).expect("a status");
-    (status.star, status.settings, status.security, status.bucket) = (None, None, None, None);
-    (status.feeds, status.problems) = (Vec::new(), Some(Vec::new()));
+    (status.star, status.bucket, status.feeds) = (None, None, Vec::new());
+    status.settings.shards = 1;
+    status.security.certificates.clear();
     status.capabilities = Capabilities::HERE.names();
     status.finalized = Capabilities::HERE.names();
     status.admin = serde_json::from_value(json!({"address": "", "control": true})).expect("a port");
@@ -138,6 +139,9 @@ fn status(world: &World, node: usize) -> Option<Status> {
         "former_numbers": Vec::from_iter(standing.recoveries.formers.iter().map(hex)),
         "shut_out": standing.is_shut_out,
         "disk": hex(&standing.disk),
+        "address": address(node),
+        "shared_settings": {},
+        "segment_bytes": TEMPLATE.resize.segment_bytes,
         "copies": world.options.copies,
         "removed": [],
         "waiting_disk": (may_move && list.is_none()).then(|| hex(&standing.disk)),

@@ -143,7 +143,6 @@ impl<'a> Years<'a> {
         for (name, young) in ["orders/0", "the catalog"].into_iter().zip(young) {
             // Unlike the node's epoch, that of the last block proves that a leader has written.
             let [from, to] = [young.last_epoch, self.log(young.shard)?.last_epoch];
-            let (from, to) = (from.unwrap_or(0), to.unwrap_or(0));
             let text = format!("the epoch of {name} rose from {from} to {to}");
             checks.push((to >= from + self.shard.rounds, text));
         }

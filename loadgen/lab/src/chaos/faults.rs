@@ -853,7 +853,7 @@ impl<'a> Faults<'a> {
                     .0
                     .shards
                     .iter()
-                    .map(|it| it.counters.segments_packed)
+                    .filter_map(|it| it.counters.segments_packed)
                     .sum(),
             );
             // Who is disturbed now is nobody else's delay.
@@ -903,8 +903,7 @@ pub struct Total {
 }
 
 impl Total {
-    fn note(&mut self, node: u16, count: Option<u64>) {
-        let count = count.unwrap_or(0);
+    fn note(&mut self, node: u16, count: u64) {
         let before = self.last.insert(node, count).unwrap_or(0);
         // A restart sets the counter back.
         self.sum += count.checked_sub(before).unwrap_or(count);
