@@ -267,6 +267,11 @@ impl Status {
         (resize.version.unwrap_or(0), resize.changed_by.unwrap_or(0))
     }
 
+    /// Whether its configuration names the cluster's nodes, so that no shard can move.
+    pub fn has_fixed_rosters(&self) -> bool {
+        self.resize.version.is_none() && !self.waits_to_join()
+    }
+
     /// Copies that each shard should have.
     pub fn wanted_copies(&self) -> usize {
         let copies = self.resize.copies;

@@ -99,15 +99,15 @@ pub enum SecretStep {
     Retire,
 }
 
-/// The `level` of a `Read` that a majority confirms. Older nodes answer `UnknownLevel`.
+/// The `level` of a `Read` that a majority confirms.
 pub const CONFIRMED: u8 = 3;
 
 /// Added to the `level` of an append with sequence 0 that may be in the log already. A log that may
-/// have forgotten the producer then answers `UnknownProducer`. Older nodes answer `UnknownLevel`.
+/// have forgotten the producer then answers `UnknownProducer`.
 pub const RETRY: u8 = 0x80;
 
 /// Added to the `level` of an append whose producer may go on at any sequence, if the log does not
-/// know that producer. Older nodes answer `UnknownLevel`.
+/// know that producer.
 pub const RESUMING: u8 = 0x40;
 
 /// Flow-control credit that a receiver grants for one link. The limits are totals since the
@@ -581,7 +581,7 @@ frames! {
         /// `header_crc` of the block before it; 0 if there is none.
         prev_crc: u32,
     }
-    /// Asks for the clusters of the node's star. An older node answers `Unsupported`.
+    /// Asks for the clusters of the node's star.
     Star 0x1C {}
     /// Answers a Star.
     StarOk 0x1D {

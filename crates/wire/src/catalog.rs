@@ -23,7 +23,7 @@ const MAGIC: [u8; 4] = *b"MRST";
 const ROOM_QUESTION: u16 = 0x8000;
 
 /// The log to name in a `Metadata` request, to ask whether a new stream fits the node's disk. If it
-/// does not, the answer is `StreamTooLarge`. Older nodes ignore the log of that request.
+/// does not, the answer is `StreamTooLarge`.
 pub fn room_question(shards: u16) -> LogId {
     LogId {
         origin: OriginId(0),

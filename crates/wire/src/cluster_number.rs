@@ -2,7 +2,7 @@
 //!
 //! A client *watches* by naming the log [`WATCH`] in its `Metadata` request. The answer's payload
 //! then has the cluster's random number, and the node repeats the answer whenever its node list
-//! changes. Older nodes ignore the log of that request, and older clients name none.
+//! changes.
 
 use crate::capability::Capabilities;
 use crate::catalog::PoolLeaders;
@@ -46,7 +46,7 @@ pub fn add_formers(payload: &mut Vec<u8>, formers: &[u64]) {
     formers.to_vec().put(payload);
 }
 
-/// The numbers that the cluster had before its recoveries. An older node tells none.
+/// The numbers that the cluster had before its recoveries.
 pub fn formers_from_payload(payload: &[u8]) -> Vec<u64> {
     let mut rest = payload.get(POOL_AT..).unwrap_or_default();
     let formers = PoolLeaders::take(&mut rest).and_then(|_| Vec::take(&mut rest));

@@ -561,7 +561,7 @@ mod tests {
         let [mut one, ..] = cluster(7);
         let [_, _, mut foreign] = cluster(8);
         assert_eq!(meet(&mut one, &mut foreign, true), Err(Code::ForeignDisk));
-        // A directory of an older version has records, and no list yet.
+        // A directory of the first release has records, and no list yet.
         foreign.membership = Membership::default();
         foreign.disk = 99;
         assert_eq!(meet(&mut one, &mut foreign, true), Err(Code::WrongDisk));

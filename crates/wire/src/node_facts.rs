@@ -26,8 +26,7 @@ impl TrimLimits {
     }
 }
 
-/// Set in `NodeFacts::finalized` if the node has `log.pack` on. No capability has this bit, so
-/// older nodes ignore it.
+/// Set in `NodeFacts::finalized` if the node has `log.pack` on. No capability has this bit.
 pub const PACKS: u64 = 1;
 
 /// See the module.

@@ -148,7 +148,7 @@ impl NodeStatus {
             .collect()
     }
 
-    /// The voters of a shard; empty unless the cluster is resized.
+    /// The voters of a shard; empty while this node knows none.
     pub fn voters(&self, shard: u16) -> Vec<u32> {
         let roster = self.0.shard(shard).and_then(|log| log.roster.as_ref());
         roster.map(|it| it.voters().concat()).unwrap_or_default()
@@ -223,16 +223,7 @@ impl NodeStatus {
 /// two. So the counts bound each percentile.
 fn lag_since(link: &Link, earlier: Option<&Link>) -> Option<Lag> {
     let all = link.lag_percentiles_us;
-    let Some(times) = &link.lag_times else {
-        // An older node has no counts.
-        let before = earlier.map_or(0, |it| it.lag_percentiles_us.count);
-        return (before * 100 < all.count).then_some(Lag {
-            p50: all.p50,
-            p95: all.p95,
-            p99: all.p99,
-            blocks: all.count,
-        });
-    };
+    let times = link.lag_times.as_ref()?;
     let before = earlier.and_then(|it| it.lag_times.clone());
     let times = times.since(&before.unwrap_or_default());
     let bounded = |percent: u64, exact_us: u64| {

@@ -60,8 +60,8 @@ fn the_lag_leaves_out_blocks_from_before_the_run() {
     };
     assert_eq!(later.lags("default", Some(&earlier)), [lag]);
     assert_eq!(later.lags("default", Some(&later)), []);
-    let older = status(serde_json::Value::Null);
-    assert_eq!(older.lags("default", Some(&older)), []);
+    let unused = status(serde_json::Value::Null);
+    assert_eq!(unused.lags("default", None), []);
 }
 
 #[test]

@@ -194,7 +194,7 @@ pub struct ScrubView {
 /// key in the status document, and the metric.
 ///
 /// A row has the name, the type in the document, the metric's name if it has one, and the help. A
-/// new counter is an `Option<u64>` in the document, because older nodes lack it.
+/// new counter is an `Option<u64>` in the document, because the last release lacks it.
 #[macro_export]
 macro_rules! with_log_counters {
     ($then:ident) => {

@@ -275,6 +275,7 @@ impl Survivors {
 
     fn copy(&self, status: &Status, log: &Log) -> LogCopy {
         let ids = |group: &[u32]| group.iter().copied().map(NodeId).collect();
+        let may_move = log.roster.as_ref().filter(|_| !status.has_fixed_rosters());
         LogCopy {
             voters: match &log.roster {
                 Some(roster) => roster.voters().into_iter().map(ids).collect(),
@@ -294,7 +295,7 @@ impl Survivors {
             leads: log.role == Role::Leader,
             commits: commits(status, log),
             blocked_at: blocked_at(status, log).map(BlockNo),
-            target: log.roster.as_ref().map(|it| Group {
+            target: may_move.map(|it| Group {
                 nodes: ids(&it.to),
                 leader: NodeId(it.preferred),
             }),

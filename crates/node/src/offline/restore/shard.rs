@@ -95,14 +95,16 @@ fn reported<'a>(config: &Config, log: LogId, peers: &'a [Status]) -> Result<&'a 
         let fix = "promote a secondary, or restore the whole cluster";
         return refuse("in a star, mirrors may be ahead of the backup", fix);
     }
-    let copies = || peers.iter().filter_map(|it| it.shard(log.shard.0));
-    if copies().any(|it| it.role == Role::Leader) {
+    let mut copies = peers.iter().filter_map(|it| it.shard(log.shard.0));
+    if copies.any(|it| it.role == Role::Leader) {
         return refuse(
             "the shard has a leader, so it is not lost",
             "start this node",
         );
     }
-    let placed = copies().filter_map(|it| Some((it.roster.as_ref()?.epoch, it)));
+    let listed = peers.iter().filter(|it| !it.has_fixed_rosters());
+    let listed = listed.filter_map(|it| it.shard(log.shard.0));
+    let placed = listed.filter_map(|it| Some((it.roster.as_ref()?.epoch, it)));
     let Some((_, newest)) = placed.max_by_key(|(epoch, _)| *epoch) else {
         let fix = "start the other nodes; if all disks are lost, restore without --shard";
         return refuse(

@@ -522,12 +522,12 @@ fn no_leader(cluster: &Cluster, key: LogKey) -> Option<Problem> {
     };
     let mut logs = cluster.answering().flat_map(|(_, status)| &status.shards);
     let is_empty = |member: &AskedNode| {
-        let is_refused = member
-            .status
-            .as_ref()
-            .is_ok_and(|it| cluster.lists_other_disk(it));
-        let replica = cluster.replica(member, key);
-        replica.is_some_and(|it| it.log_end == 0 && (it.roster.is_some() || is_refused))
+        let (Ok(status), Some(replica)) = (&member.status, cluster.replica(member, key)) else {
+            return false;
+        };
+        // A fixed roster does not show that the log was ever founded.
+        let has_past = replica.roster.is_some() && !status.has_fixed_rosters();
+        replica.log_end == 0 && (has_past || cluster.lists_other_disk(status))
     };
     Some(if !voters.is_majority() {
         Problem::TooFewAnswer { log, voters }

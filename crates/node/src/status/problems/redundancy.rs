@@ -13,10 +13,11 @@ const STUCK_MS: u64 = 3000;
 
 /// The nodes that have a whole copy of a log; none while that is not known.
 pub fn holders(status: &Status, log: &Log) -> Option<Vec<u32>> {
-    let is_resized = status.resize.version.is_some();
     match &log.roster {
+        _ if !status.is_set() => None,
         Some(roster) => Some(roster.voters()[0].to_vec()),
-        None if is_resized || status.waits_to_join() || !status.is_set() => None,
+        None if !status.has_fixed_rosters() => None,
+        // A node of 0.4 does not show a fixed roster.
         None => Some(status.members.iter().map(|it| it.node).collect()),
     }
 }
