@@ -152,8 +152,8 @@ fn part(ids: &[u32], new: &[String], options: &Options, secrets: &Secrets) -> Re
     }
     let config = secrets.own.arguments().load().ok();
     let config = config.filter(|it| !identity::has_removed(it, it.node.id));
-    let number = config.and_then(|it| identity::standing(&it).ok());
-    let replaced = if number.is_some_and(|it| it.membership.cluster == status.number()) {
+    let number = config.and_then(|it| identity::membership(&it).ok());
+    let replaced = if number.is_some_and(|it| it.list.cluster == status.number()) {
         super::secrets::replace(&secrets.own)
     } else {
         Err(Failure::Failed(

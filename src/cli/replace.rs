@@ -7,7 +7,7 @@ use clap::Args;
 use millrace::config::NodeList;
 use millrace::datadir::identity;
 use millrace::operator::replace::{self, Machine};
-use millrace::runtime::replace::standing;
+use millrace::runtime::replace::membership;
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -39,14 +39,14 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         return Err(replace::without_peers(node, config.cluster.join).into());
     }
     let security = super::credentials::act_as_node(&config)?;
-    let standing = standing(&config)?;
+    let membership = membership(&config)?;
     let logs = config.cluster.logs().map(|it| (it.origin.0, it.shard.0));
     let machine = Machine {
         cluster: config.cluster.id.0,
         node: node.0,
         address: config.node.public_address.clone(),
-        disk: standing.disk,
-        list: standing.membership.clone(),
+        disk: membership.disk,
+        list: membership.list.clone(),
         seeds: identity::peer_addresses(&config),
         peers: &|stored| {
             let list = NodeList::new(&config, stored);
@@ -60,7 +60,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let mut world = Sockets::of_node(OwnNode {
         config: config.clone(),
         security,
-        standing,
+        membership,
     });
     replace::run(&mut world, &machine, Duration::from_secs(arguments.wait))?;
     Ok(ExitCode::SUCCESS)

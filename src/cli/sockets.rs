@@ -14,8 +14,8 @@ use millrace::security::Security;
 use millrace::star::change::{self, Plan, Planned};
 use millrace::types::NodeId;
 use millrace::types::ShardId;
-use millrace::wire::disks::Standing;
-use millrace::wire::node_list::Change;
+use millrace::wire::membership::layout::Change;
+use millrace::wire::membership::list::Membership;
 use serde_json::{Value, json};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ pub(super) struct Sockets {
 pub(super) struct OwnNode {
     pub(super) config: Config,
     pub(super) security: Arc<Security>,
-    pub(super) standing: Standing,
+    pub(super) membership: Membership,
 }
 
 impl Sockets {
@@ -200,7 +200,7 @@ fn invite(to: &Recipient, purpose: Purpose) -> Outcome {
 
 fn announce(to: &Recipient, own: &OwnNode) -> Outcome {
     let peer = (NodeId(to.node), to.address.as_str());
-    let list = replace::order(&own.config, &own.security, &own.standing, peer)
+    let list = replace::order(&own.config, &own.security, &own.membership, peer)
         .map_err(Failure::temporary)?;
     let members = NodeList::new(&own.config, &list);
     own.security

@@ -18,7 +18,7 @@ use millrace::client::streams::Raised;
 use millrace::limits::MAX_SHARDS;
 use millrace::operator;
 use millrace::types::whole;
-use millrace::wire::node_facts::TrimLimits;
+use millrace::wire::membership::facts::TrimLimits;
 use millrace::wire::streams::{DEFAULT, NAME_RULE, stream_name};
 use millrace::{Error, Retention, StreamInfo, StreamsConfig};
 use std::process::ExitCode;

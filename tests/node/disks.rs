@@ -1,7 +1,7 @@
 //! A set accepts only its own disks, one per node id.
 //!
-//! The rule is in `crates/wire/src/disks.rs`, with its tests. These tests swap, empty and restore
-//! real directories.
+//! The rule is in `crates/wire/src/membership/list.rs`, with its tests. These tests swap, empty and
+//! restore real directories.
 
 use crate::support::load::{Load, now_ms, verify};
 use crate::support::{

@@ -15,7 +15,7 @@ use millrace::types::{BlockNo, Epoch, NodeId, Offset, OriginId};
 use millrace::wire::body::TagOk;
 use millrace::wire::catalog::{Entry, Table};
 use millrace::wire::cursors::Name;
-use millrace::wire::node_facts::TrimLimits;
+use millrace::wire::membership::facts::TrimLimits;
 use millrace::wire::streams::{LogKind, Tag, TagChange, TagOrder};
 use millrace::wire::topology::{self, Topology};
 use std::cell::{Cell, RefCell, RefMut};

@@ -7,13 +7,13 @@ use crate::parts::rng::Rng;
 use crate::runs::scaled;
 use millrace::membership::{changed, hears_unknown_peers, may_found, may_replace, trim_limits};
 use millrace::types::NodeId;
-use millrace::wire::disks::{ListedDisk, Membership, Outcome, Proof, Standing};
-use millrace::wire::node_facts::TrimLimits;
-use millrace::wire::node_list::{Change, Place};
+use millrace::wire::membership::facts::TrimLimits;
+use millrace::wire::membership::layout::{Change, Place};
+use millrace::wire::membership::list::{ListedDisk, MemberList, Membership, Outcome, Proof};
 use std::collections::BTreeSet;
 
 struct Machine {
-    standing: Standing,
+    membership: Membership,
     /// `[[cluster.nodes]]` and `cluster.join`, which nobody ever edits.
     configured: Vec<NodeId>,
     joins: bool,
@@ -30,12 +30,12 @@ fn id(index: usize) -> NodeId {
     NodeId(index as u32 + 1)
 }
 
-fn blank(index: usize, rng: &mut Rng) -> Standing {
-    Standing {
+fn blank(index: usize, rng: &mut Rng) -> Membership {
+    Membership {
         node: id(index),
         disk: rng.next_u64().max(1),
         is_new: true,
-        membership: Membership::default(),
+        list: MemberList::default(),
         proof: Proof::Checked,
         recoveries: Default::default(),
         is_shut_out: false,
@@ -47,7 +47,7 @@ impl Site {
     fn new(seed: u64, founders: usize) -> Site {
         let mut rng = Rng::new(seed);
         let machine = |index: usize| Machine {
-            standing: blank(index, &mut rng),
+            membership: blank(index, &mut rng),
             configured: (0..founders.max(index + 1)).map(id).collect(),
             joins: index >= founders,
         };
@@ -58,18 +58,18 @@ impl Site {
         }
     }
 
-    fn list(&self, at: usize) -> &Membership {
-        &self.machines[at].standing.membership
+    fn list(&self, at: usize) -> &MemberList {
+        &self.machines[at].membership.list
     }
 
-    fn store(&mut self, at: usize, list: Membership) {
+    fn store(&mut self, at: usize, list: MemberList) {
         self.clusters.insert(list.cluster);
-        let standing = &mut self.machines[at].standing;
-        (standing.membership, standing.is_new) = (list, false);
+        let membership = &mut self.machines[at].membership;
+        (membership.list, membership.is_new) = (list, false);
     }
 
     fn wipe(&mut self, at: usize) {
-        self.machines[at].standing = blank(at, &mut self.rng);
+        self.machines[at].membership = blank(at, &mut self.rng);
     }
 
     /// A plan that is made from the list of machine `at`.
@@ -78,7 +78,7 @@ impl Site {
             (
                 id(*it),
                 Place::default(),
-                Some(self.machines[*it].standing.disk),
+                Some(self.machines[*it].membership.disk),
             )
         };
         Change {
@@ -90,7 +90,7 @@ impl Site {
     }
 
     fn apply(&mut self, at: usize, plan: &Change) -> bool {
-        changed(&self.machines[at].standing, plan)
+        changed(&self.machines[at].membership, plan)
             .map(|list| self.store(at, list))
             .is_ok()
     }
@@ -98,22 +98,21 @@ impl Site {
     /// A machine founds if it may, and if none of its configured nodes has a list.
     fn try_to_found(&mut self, at: usize) {
         let Machine {
-            standing,
+            membership,
             configured,
             joins,
         } = &self.machines[at];
         let all = self.machines[..configured.len()]
             .iter()
-            .map(|it| &it.standing);
-        if may_found(standing, configured, *joins) && all.clone().all(|it| it.membership.is_none())
-        {
-            let entry = |it: &Standing| ListedDisk {
+            .map(|it| &it.membership);
+        if may_found(membership, configured, *joins) && all.clone().all(|it| it.list.is_none()) {
+            let entry = |it: &Membership| ListedDisk {
                 node: it.node,
                 generation: 0,
                 disk: it.disk,
                 address: String::new(),
             };
-            let list = Membership::found(self.rng.next_u64().max(1), all.map(entry));
+            let list = MemberList::found(self.rng.next_u64().max(1), all.map(entry));
             self.store(at, list);
         }
     }
@@ -126,24 +125,24 @@ impl Site {
     }
 
     fn dial(&mut self, from: usize, to: usize) {
-        let is_heard = self.knows(to, from) || hears_unknown_peers(&self.machines[to].standing);
+        let is_heard = self.knows(to, from) || hears_unknown_peers(&self.machines[to].membership);
         if from == to || !self.knows(from, to) || !is_heard {
             return;
         }
         for (at, peer) in [(from, to), (to, from)].repeat(3) {
             let Machine {
-                standing,
+                membership,
                 configured,
                 ..
             } = &self.machines[at];
-            match standing.meet(
+            match membership.meet(
                 id(peer),
-                &self.machines[peer].standing.says(),
+                &self.machines[peer].membership.says(),
                 configured,
                 true,
             ) {
                 Outcome::Learn(list) => self.store(at, list),
-                Outcome::Store(standing) => self.machines[at].standing = *standing,
+                Outcome::Store(membership) => self.machines[at].membership = *membership,
                 Outcome::Refuse(..) => return,
                 Outcome::Agree | Outcome::Again => {}
             }
@@ -275,11 +274,11 @@ fn a_replacement_expels_no_live_node_and_leaves_the_old_disk_no_majority() {
         }
         for peer in peers {
             site.machines[peer]
-                .standing
                 .membership
+                .list
                 .replace(id(typed), 1, None);
         }
-        let old = site.machines[typed].standing.disk;
+        let old = site.machines[typed].membership.disk;
         let accepts = |at: &&usize| {
             site.list(**at)
                 .of(id(typed))

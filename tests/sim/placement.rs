@@ -4,7 +4,7 @@ use crate::parts::rng::Rng;
 use crate::runs::scaled;
 use millrace::placement::{Machine, place, spread_leaders};
 use millrace::types::{NodeId, ShardId};
-use millrace::wire::roster::{Group, Roster};
+use millrace::wire::membership::roster::{Group, Roster};
 
 fn machines(ids: impl Iterator<Item = u32>, racks: u32) -> Vec<Machine<'static>> {
     let rack = |id: u32| Some(["a", "b", "c", "d", "e"][id.checked_rem(racks)? as usize]);
@@ -95,7 +95,7 @@ fn any_cluster_ends_even_and_a_second_run_changes_nothing() {
 fn first_rosters_are_as_they_always_were() {
     let racks = ["b", "a", "a", "c", "b", "a"];
     let nodes = (1..).map(NodeId).zip(racks);
-    let listed = millrace::wire::roster::ClusterNodes::new(nodes, 3);
+    let listed = millrace::wire::membership::roster::ClusterNodes::new(nodes, 3);
     let first = |shard| listed.first_roster(ShardId(shard)).unwrap().voters;
     let named = (0..7).map(first).map(|it| format!("{}: {it}", it.leader));
     let golden = [

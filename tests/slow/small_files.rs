@@ -1,7 +1,7 @@
 //! Damage to the small files of a data directory costs only their node, and does not last.
 //!
-//! The rules are in `crates/wire/src/sealed.rs` and `crates/wire/src/disks.rs`, with their tests.
-//! These tests change the files of real nodes.
+//! The rules are in `crates/wire/src/sealed.rs` and `crates/wire/src/membership/list.rs`, with
+//! their tests. These tests change the files of real nodes.
 
 use crate::support::{
     Cluster, append, assert_appended, finish, http, lines, refuses, succeeds, text, wait_until,

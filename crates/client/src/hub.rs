@@ -24,9 +24,9 @@ use super::event::{Action, Event, Failure};
 use bytes::Bytes;
 use millrace_wire::body::{Body, Error, Metadata, MetadataOk, PROTOCOL, Progress, Star};
 use millrace_wire::capability::{Capabilities, Capability};
-use millrace_wire::cluster_number::{self, UNASKED, WATCH};
 use millrace_wire::code::{Code, Retry};
 use millrace_wire::limits::CLIENT_PROGRESS_MS;
+use millrace_wire::membership::number::{self, UNASKED, WATCH};
 use millrace_wire::types::{ConnectionId, Epoch, LogId, NodeId, OriginId, ShardId, Time};
 use outbox::Outbox;
 use pauses::{BACKOFF_MOST_US, OPEN_US, SEARCH_MOST_US, backoff_us};
@@ -808,7 +808,7 @@ impl Hub {
 
     /// Compares the cluster's number. After the session's first answer, asks the other seeds.
     fn kin(&mut self, now: Time, from: ConnectionId, found: &MetadataOk, payload: &[u8]) -> Kin {
-        let number = cluster_number::from_payload(payload);
+        let number = number::from_payload(payload);
         let Some(home) = self.routes.cluster() else {
             if number.is_some() {
                 let mut others = self.seeds.clone();
@@ -823,7 +823,7 @@ impl Hub {
         if home.cluster != found.cluster {
             return Kin::Same;
         }
-        let formers = cluster_number::formers_from_payload(payload);
+        let formers = number::formers_from_payload(payload);
         let is_gone = self.links.values().all(|it| it.state != State::Ready);
         self.twins.judge(number, &formers, is_gone)
     }

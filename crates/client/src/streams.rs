@@ -20,7 +20,7 @@ use millrace_wire::catalog::{Entry, Table};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::Name;
 use millrace_wire::faults::{Fault, active};
-use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::membership::facts::TrimLimits;
 use millrace_wire::streams::{DEFAULT, DEFAULT_ID, Label, StreamKey, TagChange, TagOrder};
 use millrace_wire::types::{Epoch, NodeId, Offset};
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,43 +1,43 @@
 //! The rules that keep a cluster one cluster: who founds it, whom a node listens to, which plans
 //! apply, and what may be trimmed.
 //!
-//! `wire/src/disks.rs` compares the lists of two nodes, and `runtime/cluster/members.rs` stores
-//! them.
+//! `wire/src/membership/list.rs` compares the lists of two nodes, and `runtime/cluster/members.rs`
+//! stores them.
 
 use crate::faults::{Fault, active};
 use crate::shard::{LinkStatus, LogStatus, Role};
 use crate::star::Seat;
-use millrace_wire::disks::{Membership, Standing};
-use millrace_wire::node_facts::TrimLimits;
-use millrace_wire::node_list::Change;
+use millrace_wire::membership::facts::TrimLimits;
+use millrace_wire::membership::layout::Change;
+use millrace_wire::membership::list::{MemberList, Membership};
 use millrace_wire::types::NodeId;
 
 /// Whether a node creates the first list, once it has met the other `configured` nodes. A node that
 /// `joins` never does: its cluster was founded by a command, and may be running elsewhere.
-pub fn may_found(standing: &Standing, configured: &[NodeId], joins: bool) -> bool {
+pub fn may_found(membership: &Membership, configured: &[NodeId], joins: bool) -> bool {
     let waits = joins && !active(Fault::FoundAgain);
-    !waits && standing.membership.is_none() && configured.first() == Some(&standing.node)
+    !waits && membership.list.is_none() && configured.first() == Some(&membership.node)
 }
 
 /// Whether a node compares lists with peers that it does not know. A node without a list cannot
 /// know which members were added after its configuration was written.
-pub fn hears_unknown_peers(standing: &Standing) -> bool {
-    let is_blank = standing.is_new && standing.membership.is_none();
-    (is_blank || standing.is_lost()) && !active(Fault::DeafToOwnCluster)
+pub fn hears_unknown_peers(membership: &Membership) -> bool {
+    let is_blank = membership.is_new && membership.list.is_none();
+    (is_blank || membership.is_lost()) && !active(Fault::DeafToOwnCluster)
 }
 
 /// The list after an operator's change, or why it is refused.
-pub fn changed(standing: &Standing, change: &Change) -> Result<Membership, String> {
+pub fn changed(membership: &Membership, change: &Change) -> Result<MemberList, String> {
     let is_stale = change
         .base
-        .is_some_and(|it| it != standing.membership.version());
+        .is_some_and(|it| it != membership.list.version());
     if is_stale && !active(Fault::IgnorePlanVersion) {
         return Err(
             "another plan has changed the cluster; fix: see `millrace node list`".to_owned(),
         );
     }
     // Clients know a single node's cluster by the number of its disk.
-    change.apply(standing, standing.disk)
+    change.apply(membership, membership.disk)
 }
 
 /// How many other nodes must store a new disk, so that the old one is in no majority of `nodes`.
@@ -51,7 +51,7 @@ pub fn needed_to_replace(nodes: usize) -> usize {
 /// `up` has the `nodes` that are connected, and this one. Without `elections`, no leader is needed.
 pub fn runs_without(
     peer: NodeId,
-    standing: &Standing,
+    membership: &Membership,
     nodes: &[NodeId],
     up: &[NodeId],
     elections: bool,
@@ -60,12 +60,9 @@ pub fn runs_without(
     if active(Fault::TakeAnyBlankDisk) {
         return true;
     }
-    let own = standing.node;
+    let own = membership.node;
     // To a replacement every log looks new, until it has heard of it.
-    let is_replacement = standing
-        .membership
-        .of(own)
-        .is_some_and(|it| it.generation > 0);
+    let is_replacement = membership.list.of(own).is_some_and(|it| it.generation > 0);
     let holds_all = |node: &&NodeId| match log.links.iter().find(|it| it.peer == **node) {
         _ if **node == own => log.star.can_vote,
         Some(link) if log.role == Role::Leader => {

@@ -8,7 +8,7 @@
 //! New copies are also mixed, so that all pairs of nodes share about as many shards. A later drain
 //! then finds room for each copy without moving another.
 
-use millrace_wire::roster::Group;
+use millrace_wire::membership::roster::Group;
 use millrace_wire::types::NodeId;
 
 /// The cost of a move is 1.

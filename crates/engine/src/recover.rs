@@ -17,8 +17,8 @@ mod copies;
 use crate::faults::{Fault, active};
 use copies::Copies;
 use millrace_wire::limits::FORMER_NUMBERS;
-use millrace_wire::recoveries::Recoveries;
-use millrace_wire::roster::Group;
+use millrace_wire::membership::recoveries::Recoveries;
+use millrace_wire::membership::roster::Group;
 use millrace_wire::types::{BlockNo, Epoch, NodeId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -56,8 +56,8 @@ use millrace_wire::body::{Body, Channel, Error, Fetch, PauseReason, ReplicaHisto
 use millrace_wire::checkpoint::Checkpoint;
 use millrace_wire::code::Code;
 use millrace_wire::doubt::Doubt;
+use millrace_wire::membership::roster::{ClusterNodes, Group, Roster};
 use millrace_wire::message::Message;
-use millrace_wire::roster::{ClusterNodes, Group, Roster};
 use millrace_wire::topology::Version;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Offset, Time};
 use repair::Repairs;
@@ -751,9 +751,9 @@ impl Replica {
 impl Replica {
     /// Sets the conditions that the star imposes on this replica. With `None`, the log is a mirror:
     /// the replica neither leads nor follows, but keeps its control connections.
-    pub fn set_membership(&mut self, membership: Option<StarTerms>) {
+    pub fn set_star_terms(&mut self, star_terms: Option<StarTerms>) {
         let state = &mut self.state;
-        if state.set_membership(membership) && state.is_running() {
+        if state.set_star_terms(star_terms) && state.is_running() {
             self.follower.forget_leaders(state);
             self.leader.step_down("the star has another primary", state);
             state.restart_election();
@@ -770,7 +770,7 @@ impl Replica {
 
     /// Whether the replica takes part in its set.
     pub fn is_member(&self) -> bool {
-        self.state.membership().is_some()
+        self.state.star_terms().is_some()
     }
 
     /// The last value of [`Replica::disk_hangs`].
@@ -896,7 +896,7 @@ impl Replica {
         let state = &mut self.state;
         let is_busy = state.is_saving() || state.rosters().is_busy() || log.is_truncating();
         let is_led = self.leader.phase() > Phase::Gathering || state.heard_leader().is_some();
-        if !state.is_running() || state.membership().is_none() || is_busy {
+        if !state.is_running() || state.star_terms().is_none() || is_busy {
             return None;
         }
         match adoption {
@@ -977,7 +977,7 @@ impl Replica {
     }
 
     fn is_follower(&self) -> bool {
-        !self.leads() && self.state.membership().is_some() && !self.state.is_idle()
+        !self.leads() && self.state.star_terms().is_some() && !self.state.is_idle()
     }
 
     fn leads(&self) -> bool {

@@ -123,7 +123,7 @@ impl Star {
         self.standing = Standing::new(&self.config, known, joined);
         self.borrow_role(log);
         self.follow_standing();
-        replica.set_membership(self.standing.membership(log));
+        replica.set_star_terms(self.standing.membership(log));
         self.follow_cluster_nodes(replica);
         if self.standing.known().or(log.topology()).is_some() || self.is_mirror() {
             self.contact.begin_asking(self.now);
@@ -515,7 +515,7 @@ impl Star {
         // A mirror becomes a member only once that is saved. An existing member is updated even
         // during a save, because a new commit limit must apply at once.
         if self.saving == 0 || replica.is_member() {
-            replica.set_membership(self.standing.membership(log));
+            replica.set_star_terms(self.standing.membership(log));
         }
         let end = self.mirror.diverged_at().unwrap_or(log.log_end());
         replica.set_missed_reign(self.standing.missed_reign(end, log));
@@ -682,7 +682,7 @@ impl Star {
             self.contact.renew_lease(self.now);
         }
         if self.is_mirror() {
-            replica.set_membership(None);
+            replica.set_star_terms(None);
         } else {
             self.end_intake(Code::Replaced);
         }

@@ -5,7 +5,7 @@
 
 use crate::errors::{Error, Refusal};
 use millrace_client::driver::Retention;
-use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::membership::facts::TrimLimits;
 use std::time::Duration;
 
 const HARMLESS: [&str; 11] = [

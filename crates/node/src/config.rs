@@ -128,15 +128,15 @@ pub struct Cluster {
     pub election: bool,
     /// Whether it can never be resized: a mesh, or a set with `cluster.election = false`.
     pub is_fixed: bool,
-    /// Whether this node gets its node list and its rosters from a resized cluster.
+    /// Whether this node gets its node list and its rosters from a cluster with a layout.
     pub join: bool,
-    /// Copies of each shard in a new cluster, which then counts as resized from its first start.
+    /// Copies of each shard in a new cluster, which then has a layout from its first start.
     pub copies: Option<u8>,
     /// Minimum election timeout, milliseconds. The maximum is twice this value.
     pub election_timeout_ms: u64,
     /// How long a bare majority waits for the other voters after a loss of power, seconds.
     pub crash_wait_s: u64,
-    /// `cluster.nodes`, by ascending id. Private, because it is stale once the cluster is resized:
+    /// `cluster.nodes`, by ascending id. Private, because it is stale once it has a layout:
     /// use a [`NodeList`].
     nodes: Vec<NodeEntry>,
     /// The secret's files: none, one, or two during rotation. Their contents are not part of the
@@ -390,7 +390,8 @@ impl Cluster {
         self.nodes.len() == 1 && !self.join
     }
 
-    /// The copies with which this node founds a resized cluster, unless it has a list already.
+    /// The copies with which this node founds a cluster with a layout, unless it has a list
+    /// already.
     pub fn first_copies(&self) -> Option<u8> {
         if self.join || self.nodes.len() <= 1 {
             return None;
@@ -398,7 +399,7 @@ impl Cluster {
         self.copies
     }
 
-    /// Whether the node takes no part in any log until it has the list of a resized cluster.
+    /// Whether the node takes no part in any log until it has the list of a cluster with a layout.
     pub fn needs_list(&self) -> bool {
         self.join || self.first_copies().is_some()
     }
@@ -458,8 +459,8 @@ impl Cluster {
         log.shard.0 < self.log_count() && self.origins().contains(&log.origin)
     }
 
-    /// The voters of a log that has no roster, ascending. These are not the nodes of a resized
-    /// cluster, so only the settings of a log may use them.
+    /// The voters of a fixed roster, ascending. The member list may name other nodes, so
+    /// only the settings of a log may use them.
     pub(crate) fn first_voters(&self) -> Vec<NodeId> {
         self.nodes.iter().map(|entry| entry.id).collect()
     }

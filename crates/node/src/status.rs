@@ -34,10 +34,10 @@ use crate::security::Security;
 use crate::status_json::{self, Severity, Status};
 use millrace_engine::recover::Adoption;
 use millrace_engine::star::change;
-use millrace_wire::disks::Membership;
-use millrace_wire::node_list::{Change, ListVersion};
-use millrace_wire::recoveries::Recoveries;
-use millrace_wire::roster::Group;
+use millrace_wire::membership::layout::{Change, ListVersion};
+use millrace_wire::membership::list::MemberList;
+use millrace_wire::membership::recoveries::Recoveries;
+use millrace_wire::membership::roster::Group;
 use millrace_wire::topology::Version;
 use millrace_wire::types::{Buckets, LogId, NodeId, ShardId};
 use serde::{Deserialize, Serialize};
@@ -68,7 +68,7 @@ pub trait Board: Send + Sync {
     fn finalize(&self) -> Result<String, String>;
 
     /// Changes the node list. Returns the new one, or the error and its fix. Writes to the disk.
-    fn change_list(&self, change: &Change) -> Result<Membership, String>;
+    fn change_list(&self, change: &Change) -> Result<MemberList, String>;
 
     /// The version of the node list.
     fn list_version(&self) -> ListVersion;

@@ -9,11 +9,11 @@ use millrace_node::status::cluster::AskedNode;
 use millrace_node::status::{BackfillProgress, Replacement};
 use millrace_node::status_json::Status;
 use millrace_wire::body::NewSecret;
-use millrace_wire::disks::Membership;
 use millrace_wire::grants::Grant;
-use millrace_wire::node_list::{Change, ListVersion};
-use millrace_wire::recoveries::Recoveries;
-use millrace_wire::roster::Group;
+use millrace_wire::membership::layout::{Change, ListVersion};
+use millrace_wire::membership::list::MemberList;
+use millrace_wire::membership::recoveries::Recoveries;
+use millrace_wire::membership::roster::Group;
 use millrace_wire::types::{Epoch, NodeId, Offset, ShardId, Tick};
 
 /// A request to one node.
@@ -81,7 +81,7 @@ pub enum Reply {
     /// What a new node needs.
     Invitation(Invitation),
     /// The node's list after the order.
-    List(Membership),
+    List(MemberList),
     /// The epoch, tick and end of a batch, which no other batch shares.
     Batch(Option<(Epoch, Tick, Offset)>),
     /// How far a backfill is.

@@ -17,7 +17,7 @@ use millrace_engine::membership::{Irreplaceable, may_replace, needed_to_replace}
 use millrace_node::security::RENEW;
 use millrace_node::status::cluster::LogKey;
 use millrace_node::status_json::Status;
-use millrace_wire::disks::Membership;
+use millrace_wire::membership::list::MemberList;
 use millrace_wire::types::NodeId;
 use records::{Patience, wait_for_records};
 use std::collections::{BTreeMap, BTreeSet};
@@ -37,11 +37,11 @@ pub struct Machine<'a> {
     /// The number of its disk.
     pub disk: u64,
     /// The list on that disk.
-    pub list: Membership,
+    pub list: MemberList,
     /// The addresses of the other nodes that it knows.
     pub seeds: Vec<String>,
     /// Its peers under a list. Its configuration may overrule their addresses.
-    pub peers: &'a dyn Fn(&Membership) -> Vec<(NodeId, String)>,
+    pub peers: &'a dyn Fn(&MemberList) -> Vec<(NodeId, String)>,
     /// Its logs.
     pub logs: BTreeSet<LogKey>,
     /// Its `cluster.stream_shards`.
@@ -169,7 +169,7 @@ fn check_replacement(node: u32, disk: u64, all: usize, answers: &[&Status]) -> R
 /// Sends the new disk id to all other nodes.
 struct Announcement {
     /// The newest list that a peer has sent back.
-    newest: Membership,
+    newest: MemberList,
     outcomes: BTreeMap<NodeId, Result<(), Failure>>,
 }
 

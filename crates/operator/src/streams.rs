@@ -10,7 +10,7 @@ use millrace_node::status::cluster::Cluster;
 use millrace_node::status::problems::Problem;
 use millrace_node::status_json::{Log, Role, Status};
 use millrace_wire::catalog::Table;
-use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::membership::facts::TrimLimits;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 

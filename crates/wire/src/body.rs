@@ -43,7 +43,7 @@
 //! | 0x31 | Stopped | leader -> replica, control connection | | |
 //! | 0x32 | Pulse | node <-> node, control connection | | |
 //! | 0x33 | Rest | leader -> replica, control connection, after a Ping | | |
-//! | 0x34 | Roster | node <-> node, in a resized cluster | | |
+//! | 0x34 | Roster | node <-> node, in a cluster with a layout | | |
 //! | 0x35 | Doubt | replica -> leader, before a Position | | |
 //! | 0x36 | Marked | leader -> replica, before any block | | |
 //! | 0x37 | HasBlock | former holder -> leader, control connection | HasBlockOk | |
@@ -74,13 +74,13 @@
 //! positions are block numbers unless their type is `Offset`. Every end is exclusive.
 
 use super::cursors;
-use super::disks::ListedDisk;
 use super::field::{Field, struct_fields};
 use super::frame;
 use super::grants::Grant;
 use super::streams;
 use super::topology::{Topology, Version};
 use crate::limits::FRAME_HEADER;
+use crate::membership::list::ListedDisk;
 use crate::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId};
 
 /// Version of the protocol, exchanged in Hello and Metadata. Nodes with different numbers refuse
@@ -623,7 +623,7 @@ frames! {
     /// The dialing node accepts the ProofOk and the HelloOk. Later frames are trusted.
     Trusted 0x23 {}
     /// The sender's disk and the disks that it accepts for other nodes (capability `disk_numbers`).
-    /// Both sides resend it until they agree: see `disks.rs`.
+    /// Both sides resend it until they agree: see `membership/list.rs`.
     Disks 0x24 {
         /// Number of the sender's disk.
         disk: u64,
@@ -637,8 +637,8 @@ frames! {
         cluster: u64,
         /// The members of the cluster.
         members: Vec<ListedDisk>,
-        /// The rest of a resized cluster's list.
-        resized: super::node_list::Resized,
+        /// The rest of the member list.
+        extras: crate::membership::layout::Extras,
     }
     /// A transfer is slow but moves, so its sender should keep waiting. A node sends this only to a
     /// client that has sent one.
@@ -672,7 +672,7 @@ frames! {
     /// save, and before `Where` and `Position`.
     Roster 0x34 {
         /// None if the sender has saved no roster.
-        saved: Option<super::roster::Roster>,
+        saved: Option<crate::membership::roster::Roster>,
         /// Highest epoch that the sender has promised.
         promised: Epoch,
         /// Whether the sender has its whole history.

@@ -222,7 +222,10 @@ mod tests {
         assert_eq!(rows, published);
         assert_eq!(Capabilities::HERE.bits(), 0b11_1111_1111_1111_1110);
         let released = published[..17].iter().map(|(_, name, _)| *name);
-        assert_eq!(Capabilities::from_names(released), Ok(Capabilities::RELEASED));
+        assert_eq!(
+            Capabilities::from_names(released),
+            Ok(Capabilities::RELEASED)
+        );
     }
 
     #[test]

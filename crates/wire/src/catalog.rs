@@ -12,9 +12,9 @@
 use super::body::BodyError;
 use super::cursors::Name;
 use super::field::{Field, struct_fields, versioned, with_version};
-use super::node_facts::TrimLimits;
 use super::streams::StreamKey;
 use crate::limits::{MAX_SHARDS, POSITION_MAX};
+use crate::membership::facts::TrimLimits;
 use crate::types::{Epoch, LogId, NodeId, OriginId, ShardId};
 
 const MAGIC: [u8; 4] = *b"MRST";
@@ -97,7 +97,7 @@ impl Table {
 }
 
 /// The leaders of the catalog and the pool, as `MetadataOk` has them for the configured shards.
-/// They follow the cluster's number in its payload (`cluster_number.rs`).
+/// They follow the cluster's number in its payload (`membership/number.rs`).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PoolLeaders {
     /// The catalog's leader comes first. Empty without a pool.

@@ -45,9 +45,9 @@ use super::bytes::{
     all_zero, crc_with_zeroed, epoch_fits, position_fits, put, u16_at, u32_at, u64_at,
 };
 use super::doubt::{self, Doubt};
-use super::roster::{PACKED, Roster};
 use super::topology::Topology;
 use crate::limits::{CHECKPOINT_COPY, MAX_NODES};
+use crate::membership::roster::{PACKED, Roster};
 use crate::types::{BlockNo, Epoch, LogId, NodeId, Offset, OriginId, ShardId};
 
 const MAGIC: [u8; 4] = *b"MRCP";
@@ -118,7 +118,8 @@ pub struct Checkpoint {
     /// In a star: the last reign (`Topology::reign`) in which this replica became a member of the
     /// primary cluster's replica set.
     pub config_epoch: u64,
-    /// The nodes that hold the log, ascending. Empty while a node of a resized cluster knows none.
+    /// The nodes that hold the log, ascending. Empty while a node of a cluster with a layout knows
+    /// none.
     pub members: Vec<NodeId>,
     /// The newest roster. Without one, all `members` vote.
     pub roster: Option<Roster>,

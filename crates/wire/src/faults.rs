@@ -128,7 +128,7 @@ pub enum Fault {
     WholeWithoutRoster,
     /// Count a learner's acks towards a majority.
     LearnerCounts,
-    /// In a resized cluster, found a log without asking all listed nodes.
+    /// In a cluster with a layout, found a log without asking all listed nodes.
     FoundAmongVoters,
     /// Answer reads on a node that does not hold the log.
     IdleReadsEmpty,
@@ -144,7 +144,7 @@ pub enum Fault {
     ConfirmBeforeFirstCommit,
     /// Refuse conditions and list cursors without asking a majority.
     AnswerUnconfirmed,
-    /// In a resized cluster, take a missing roster from the configuration.
+    /// In a cluster with a layout, take a missing roster from the configuration.
     RosterFromConfiguration,
     /// Delete a copy by a roster that is older than its last block.
     DeleteByOldRoster,

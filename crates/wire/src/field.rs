@@ -6,9 +6,9 @@
 
 use super::body::{BodyError, Channel, CreditLimits, NodeAddress, PauseReason, ReplicaHistory};
 use super::cursors::{ClaimKind, Marking, Operation, Position};
-use super::disks::ListedDisk;
 use crate::body::SecretStep;
 use crate::limits::{EPOCH_MAX, POSITION_MAX};
+use crate::membership::list::ListedDisk;
 use crate::types::{BlockNo, Epoch, NodeId, Offset, OriginId};
 
 /// A field of a typed body.

@@ -16,8 +16,8 @@ use super::body::BodyError;
 use super::cursors::Name;
 use super::faults::{Fault, active};
 use super::field::{Field, struct_fields, versioned, with_version};
-use super::node_facts::TrimLimits;
 use crate::limits::{CURSOR_NAME_BYTES, EPOCH_MAX};
+use crate::membership::facts::TrimLimits;
 use crate::types::{BlockNo, Epoch, Offset};
 
 const MAGIC: [u8; 4] = *b"MRTG";

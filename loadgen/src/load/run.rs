@@ -334,7 +334,7 @@ fn measure(args: &RunArgs, run: u32) -> Result<Report, Failure> {
     }
     report.silent_nodes = silent_nodes(&metadata, &later);
     if let Some(path) = &args.ledger {
-        stream::to_stored(&later, args.stream(), &mut entries)?;
+        stream::to_stored(&args.nodes, &later, args.stream(), &mut entries)?;
         write_ledger(path, args, &plan, &metadata, entries)?;
     }
     Ok(report)

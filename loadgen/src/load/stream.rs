@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use millrace_client::driver::{ClientError, Cursors, CursorsConfig};
+use millrace_client::driver::{ClientError, Cursors, CursorsConfig, Streams, StreamsConfig};
+use millrace_wire::batch;
 use millrace_wire::body::MetadataOk;
 use millrace_wire::streams::DEFAULT;
-use millrace_wire::types::ShardId;
+use millrace_wire::types::{Offset, ShardId};
 
 use crate::Failure;
 use crate::net::nodes::NodeStatus;
@@ -25,6 +26,7 @@ pub fn metadata(nodes: &[String], stream: &str) -> Result<MetadataOk, Failure> {
 
 /// Rewrites a stream's shards and offsets as its logs count, which is what `verify` reads.
 pub fn to_stored(
+    nodes: &[String],
     statuses: &[NodeStatus],
     stream: &str,
     entries: &mut [Entry],
@@ -32,14 +34,11 @@ pub fn to_stored(
     if stream == DEFAULT {
         return Ok(());
     }
-    let places = places_in(statuses, stream);
+    let mut places = places_in(statuses, stream);
     let is_placed =
         |entry: &Entry| entry.log.shard == ANY_SHARD || places.contains_key(&entry.log.shard.0);
     if !entries.iter().all(is_placed) {
-        return Err(Failure::Failed(format!(
-            "no node that answers holds every shard of {stream}; fix: start all nodes, and run \
-             the load again"
-        )));
+        places = wait(read_places(nodes, stream))?;
     }
     for entry in entries {
         if let Some(&(log, first)) = places.get(&entry.log.shard.0) {
@@ -62,6 +61,28 @@ fn places_in(statuses: &[NodeStatus], stream: &str) -> Places {
         Some((shard.shard, (log.shard, shard.first_offset)))
     });
     places.collect()
+}
+
+/// For a token without the right `status`. This needs the right `read`.
+async fn read_places(nodes: &[String], stream: &str) -> Result<Places, ClientError> {
+    let config = StreamsConfig::new().credentials(credentials::current());
+    let logs = Streams::connect(nodes, &config)
+        .await?
+        .get(stream)
+        .await?
+        .logs;
+    let (shards, mut places) = (connect(nodes, stream).await?, Places::new());
+    for (shard, log) in (0..).zip(logs) {
+        // A batch travels with the offsets of its log.
+        let end = shards.offsets(shard).await?.end;
+        let last = shards
+            .batch_of(shard, Offset(end.saturating_sub(1)))
+            .await?;
+        let last = last.and_then(|(_, bytes)| batch::check(&bytes).ok());
+        let first = last.map_or(0, |it| it.end_offset().0.saturating_sub(end));
+        places.extend(log.map(|log| (shard, (log, first))));
+    }
+    Ok(places)
 }
 
 async fn connect(nodes: &[String], stream: &str) -> Result<Cursors, ClientError> {

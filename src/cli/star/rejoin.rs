@@ -55,7 +55,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
             .logs()
             .map(|it| (it, config.cluster.kind_of(it)))
             .collect(),
-        is_resized: identity::is_resized(&config),
+        follows_list: identity::follows_list(&config),
         dump: arguments.dump.clone(),
         has_dump: arguments.dump.as_ref().is_some_and(|it| it.exists()),
         yes: arguments.yes,

@@ -93,7 +93,7 @@ fn find(arguments: &ConfigArguments) -> Result<Sites, Failure> {
         return refuse("this node was removed; fix: run this on a machine of the cluster");
     }
     act_as_node(&config)?;
-    let number = identity::standing(&config).map_or(0, |it| it.membership.cluster);
+    let number = identity::membership(&config).map_or(0, |it| it.list.cluster);
     let (own, ids) = (&config.node.public_address, (config.cluster.id.0, number));
     let (world, peers) = (&mut Sockets::new(), identity::peer_addresses(&config));
     let status = stage::once(world, |it| tokens::member(it, own, &peers, ids))?;

@@ -7,7 +7,7 @@ use super::facts::BlockFacts;
 use super::verdict::{Checked, Name, ensure};
 use millrace::types::{Epoch, NodeId};
 use millrace::wire::checkpoint::{Checkpoint, History};
-use millrace::wire::roster::{Group, Roster, RosterStamp, Step};
+use millrace::wire::membership::roster::{Group, Roster, RosterStamp, Step};
 use std::collections::{BTreeMap, BTreeSet};
 
 /// Whether the nodes that fulfil `counts` are a majority of each half.

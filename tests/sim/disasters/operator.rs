@@ -129,9 +129,9 @@ fn follow(site: &mut Site, advice: Advice) -> Result<bool, Verdict> {
 
 /// `diverge resolve` needs real files. Here it keeps the whole log, and not only its end.
 fn resolve(site: &mut Site, node: usize) -> Checked {
-    let (old, standing) = site.empty(node);
+    let (old, membership) = site.empty(node);
     site.aside.push(old);
-    site.world.nodes[node].standing = standing;
+    site.world.nodes[node].membership = membership;
     site.world.start_node(node)
 }
 

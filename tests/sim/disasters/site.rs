@@ -17,11 +17,11 @@ use millrace::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT};
 use millrace::shard::{Event, FileName, Role};
 use millrace::types::{BlockNo, ConnectionId, Level};
 use millrace::wire::body::Body;
-use millrace::wire::disks::Standing;
+use millrace::wire::membership::list::Membership;
 use std::collections::BTreeSet;
 
 /// A data directory.
-pub type Volume = (Disk, Standing);
+pub type Volume = (Disk, Membership);
 
 pub struct Site {
     pub world: World,
@@ -134,18 +134,18 @@ impl Site {
 
     pub fn snapshot(&mut self, node: usize) -> Volume {
         let at = &self.world.nodes[node];
-        (at.disk.crash(&mut self.rng), at.standing.clone())
+        (at.disk.crash(&mut self.rng), at.membership.clone())
     }
 
     /// Stops a node, and exchanges its data directory.
-    pub fn mount(&mut self, node: usize, (disk, standing): Volume) -> Volume {
+    pub fn mount(&mut self, node: usize, (disk, membership): Volume) -> Volume {
         self.stop(node);
         self.world
-            .note(format_args!("n{node} gets the disk {}", standing.disk));
+            .note(format_args!("n{node} gets the disk {}", membership.disk));
         let at = &mut self.world.nodes[node];
         (
             std::mem::replace(&mut at.disk, disk),
-            std::mem::replace(&mut at.standing, standing),
+            std::mem::replace(&mut at.membership, membership),
         )
     }
 

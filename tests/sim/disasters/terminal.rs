@@ -98,20 +98,20 @@ impl operator::World for Terminal<'_> {
 }
 
 fn carry_out(world: &mut World, node: usize, order: &Order) -> Checked {
-    let mut standing = world.nodes[node].standing.clone();
+    let mut membership = world.nodes[node].membership.clone();
     match order {
         Order::Trial | Order::Tokens(_) => Ok(()),
-        Order::Renumber(number, recoveries) => match standing.renumbered(*number, recoveries) {
-            Some(after) => world.store_standing(node, after),
+        Order::Renumber(number, recoveries) => match membership.renumbered(*number, recoveries) {
+            Some(after) => world.store_membership(node, after),
             None => Ok(()),
         },
         Order::Replace(new) => {
-            let (id, list) = (NodeId(new.node), &mut standing.membership);
+            let (id, list) = (NodeId(new.node), &mut membership.list);
             if new.checks_only || list.of(id).is_none_or(|it| it.disk == new.disk) {
                 return Ok(());
             }
             list.replace(id, new.disk, None);
-            world.store_standing(node, standing)
+            world.store_membership(node, membership)
         }
         Order::Adopt(_, orders) => world.deliver(node, Event::Adopt(orders[0].1.clone().into())),
         Order::HandOver(orders) => world.deliver(node, Event::Promote { to: orders[0].1 }),
@@ -123,7 +123,7 @@ fn carry_out(world: &mut World, node: usize, order: &Order) -> Checked {
 fn status(world: &World, node: usize) -> Option<Status> {
     let (at, may_move) = (&world.nodes[node], world.options.may_move);
     let log = at.process.as_ref()?.shard.status(at.time(world.now_us));
-    let (standing, list) = (&at.standing, &at.standing.membership);
+    let (membership, list) = (&at.membership, &at.membership.list);
     let hex = |number: &u64| format!("{number:016x}");
     let member = |other: usize| {
         let (mut member, id) = (TEMPLATE.members[0].clone(), node_id(other));
@@ -136,15 +136,15 @@ fn status(world: &World, node: usize) -> Option<Status> {
     let resize = json!({
         "version": (may_move && !list.is_none()).then_some(1),
         "cluster_number": (!list.is_none()).then(|| hex(&list.cluster)),
-        "former_numbers": Vec::from_iter(standing.recoveries.formers.iter().map(hex)),
-        "shut_out": standing.is_shut_out,
-        "disk": hex(&standing.disk),
+        "former_numbers": Vec::from_iter(membership.recoveries.formers.iter().map(hex)),
+        "shut_out": membership.is_shut_out,
+        "disk": hex(&membership.disk),
         "address": address(node),
         "shared_settings": {},
         "segment_bytes": TEMPLATE.resize.segment_bytes,
         "copies": world.options.copies,
         "removed": [],
-        "waiting_disk": (may_move && list.is_none()).then(|| hex(&standing.disk)),
+        "waiting_disk": (may_move && list.is_none()).then(|| hex(&membership.disk)),
         "needs_join": false,
         "has_secret": false,
         "refuses": "",

@@ -8,8 +8,8 @@
 use super::report::{KINDS, MOVES, OF_AGE, OF_STARS, Report};
 use super::seed::{self, Shape, Wanted};
 use super::{Script, complain, run as run_one};
-use crate::checks::verdict::Verdict;
 use crate::checks::excuses;
+use crate::checks::verdict::Verdict;
 use crate::scenarios::Traced;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};

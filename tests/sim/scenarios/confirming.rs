@@ -9,8 +9,8 @@ use millrace::types::{Epoch, Level, NodeId, Offset, ReadLevel};
 use millrace::wire::body::{Body, Cursor};
 use millrace::wire::code::{CUT_OFF, Code};
 use millrace::wire::cursors::{Marking, Name, Operation, Position};
+use millrace::wire::membership::roster::{ClusterNodes, Group, Step};
 use millrace::wire::record::{BatchBuilder, Record};
-use millrace::wire::roster::{ClusterNodes, Group, Step};
 use std::collections::BTreeMap;
 
 /// Fails with a verdict, which `scripts/mutants` tells from any other panic.

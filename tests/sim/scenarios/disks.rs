@@ -17,7 +17,7 @@ use crate::set::node::node_index;
 use crate::set::world::{Task, World};
 use millrace::shard::status::Role;
 use millrace::types::Level;
-use millrace::wire::disks::Standing;
+use millrace::wire::membership::list::Membership;
 
 /// Time for a side of a partition to elect a leader and to acknowledge appends, microseconds.
 const SIDE_US: u64 = 4_000_000;
@@ -25,20 +25,20 @@ const LOOK_US: u64 = 100_000;
 
 /// A disk that is in no machine.
 #[derive(Debug)]
-pub struct Kept(Disk, Standing);
+pub struct Kept(Disk, Membership);
 
 impl World {
     /// What is on a node's disk now.
     fn copy_disk(&self, node: usize) -> Kept {
         let at = &self.nodes[node];
-        Kept(at.disk.clone(), at.standing.clone())
+        Kept(at.disk.clone(), at.membership.clone())
     }
 
     /// Gives a stopped node a disk that is not part of the set. Returns its previous disk.
     fn put_strange_disk(&mut self, node: usize, disk: Kept) -> Kept {
         let own = self.copy_disk(node);
         let at = &mut self.nodes[node];
-        (at.disk, at.standing) = (disk.0, disk.1);
+        (at.disk, at.membership) = (disk.0, disk.1);
         at.is_stranger = true;
         // What the node acknowledged is on its own disk, which comes back.
         at.before_loss = Some(std::mem::take(&mut at.image));
@@ -51,7 +51,7 @@ impl World {
             self.crash_node(node, true);
         }
         let at = &mut self.nodes[node];
-        (at.disk, at.standing) = (own.0, own.1);
+        (at.disk, at.membership) = (own.0, own.1);
         at.is_stranger = false;
         at.before_loss = None;
         self.disk_checker(node).history_lost(node);
@@ -65,7 +65,7 @@ impl World {
         // With so few copies one node is its cluster's majority, and rightly takes in a blank one.
         let set = self.set_of(node);
         let has_few = set.len() <= 2 || !self.sites[at.site].rosters.is_empty();
-        let is_blank = |it: &usize| self.nodes[*it].standing.membership.is_none();
+        let is_blank = |it: &usize| self.nodes[*it].membership.list.is_none();
         if !able || !self.budget_allows(node) || has_few && set.iter().any(is_blank) {
             return Ok(());
         }
@@ -92,9 +92,9 @@ impl World {
             return Ok(());
         };
         own.0.heal(&self.options.disk);
-        let foreign = self.nodes[node].standing.membership.cluster;
+        let foreign = self.nodes[node].membership.list.cluster;
         let mut others = self.nodes.iter().filter(|it| !it.is_stranger);
-        let joined = others.find(|it| it.standing.membership.cluster == foreign);
+        let joined = others.find(|it| it.membership.list.cluster == foreign);
         let joined = joined.map(|it| it.id);
         ensure(joined.is_none(), Name::Stuck, || {
             format!("{joined:?} has joined the cluster of a foreign disk")
@@ -159,7 +159,7 @@ pub fn second_majority(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     }
     world.crash_node(LEADER, true);
     world.crash_node(SECOND, true);
-    (world.nodes[SECOND].disk, world.nodes[SECOND].standing) = (old.0, old.1);
+    (world.nodes[SECOND].disk, world.nodes[SECOND].membership) = (old.0, old.1);
     // The two sides contradict each other, so each has checkers of its own.
     *world.checker = Checker::new(3);
     world.join(FIRST, SECOND);

@@ -13,7 +13,7 @@ use millrace::wire::batch::{self, ClientHalf, Kind, LeaderHalf};
 use millrace::wire::block::{self, BatchesCrc, BlockHeader};
 use millrace::wire::body::{self, Body, Channel, Position, ReplicaHistory, Replicate, Where};
 use millrace::wire::code::Code;
-use millrace::wire::roster::{Group, Roster, RosterStamp, Step};
+use millrace::wire::membership::roster::{Group, Roster, RosterStamp, Step};
 
 use crate::parts::buffers::SimBuffers;
 use crate::parts::disk::{Disk, DiskFault, DiskOptions};

@@ -12,7 +12,7 @@ use crate::set::resizing::group;
 use crate::set::world::World;
 use millrace::shard::{Event, Obstacle, Request, Role};
 use millrace::types::{Epoch, Level, Offset, ReadLevel};
-use millrace::wire::roster::{Roster, Step};
+use millrace::wire::membership::roster::{Roster, Step};
 
 type Ran = Result<Report, Verdict>;
 

@@ -15,7 +15,7 @@ use crate::set::world::World;
 use millrace::recover::{LogCopy, Participant, Recovery, Step};
 use millrace::shard::{Event, Role};
 use millrace::types::ShardId;
-use millrace::wire::roster::Roster;
+use millrace::wire::membership::roster::Roster;
 
 /// The survivor that holds all. It led before the loss.
 const BEST: usize = 0;
@@ -64,7 +64,7 @@ impl Disaster {
             world.run_for(3_000_000)?;
             let at = &world.nodes[node];
             ensure(
-                at.standing.is_shut_out && at.image.end() == end,
+                at.membership.is_shut_out && at.image.end() == end,
                 Name::CommittedChanged,
                 || format!("node {node} is back, and is not shut out with its blocks"),
             )?;
@@ -127,7 +127,7 @@ impl Disaster {
     ) -> Result<bool, Verdict> {
         let formers = self
             .answering()
-            .map(|it| &world.nodes[it].standing.recoveries.formers);
+            .map(|it| &world.nodes[it].membership.recoveries.formers);
         let formers = formers
             .max_by_key(|it| it.len())
             .cloned()
@@ -138,9 +138,9 @@ impl Disaster {
                 Step::Done(lost) => return Ok(lost.is_empty()),
                 _ if orders == 0 => return Ok(false),
                 Step::Renumber(node) => {
-                    let standing = &world.nodes[node_index(node)].standing;
-                    let after = standing.renumbered(recovery.number, &recovery.recoveries);
-                    world.store_standing(node_index(node), after.expect("it takes part"))?;
+                    let membership = &world.nodes[node_index(node)].membership;
+                    let after = membership.renumbered(recovery.number, &recovery.recoveries);
+                    world.store_membership(node_index(node), after.expect("it takes part"))?;
                     orders -= 1;
                 }
                 Step::Adopt(mut all) => {
@@ -178,12 +178,12 @@ impl Disaster {
                 target: status.roster.map(|it| it.target().clone()),
                 blocked_at: None,
             };
-            let standing = &world.nodes[node].standing;
+            let membership = &world.nodes[node].membership;
             Ok(Participant {
-                node: standing.node,
-                disk: standing.disk,
-                cluster: standing.membership.cluster,
-                is_listed: !standing.membership.is_none(),
+                node: membership.node,
+                disk: membership.disk,
+                cluster: membership.list.cluster,
+                is_listed: !membership.list.is_none(),
                 is_replaced: false,
                 logs: [(ShardId(0), copy)].into(),
             })

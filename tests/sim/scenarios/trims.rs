@@ -5,7 +5,7 @@ use super::lockstep::Lockstep;
 use super::streams::stream;
 use crate::set::tenants::{label, limited};
 use millrace::wire::body::Body;
-use millrace::wire::node_facts::TrimLimits;
+use millrace::wire::membership::facts::TrimLimits;
 
 const KEEPS_25_S: TrimLimits = TrimLimits {
     bytes: None,

@@ -22,7 +22,7 @@ use millrace::limits::CHECKPOINT_COPY;
 use millrace::shard::Event;
 use millrace::wal::op::DiskOp;
 use millrace::wal::op::FileName;
-use millrace::wire::roster::Roster;
+use millrace::wire::membership::roster::Roster;
 use millrace::wire::topology::Version;
 use std::collections::{BTreeMap, VecDeque};
 
@@ -459,7 +459,7 @@ impl World {
         for node in self.beside(node) {
             self.wipe(node);
             let at = &mut self.nodes[node];
-            at.standing = known_disks::blank(node_index(at.id), at.run);
+            at.membership = known_disks::blank(node_index(at.id), at.run);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Applies the disk membership rule of `wire/src/disks.rs` to simulated nodes.
+//! Applies the disk membership rule of `wire/src/membership/list.rs` to simulated nodes.
 //!
 //! Two nodes compare their disk lists as soon as either sees a new connection. Updates are durable
 //! at once. A set starts with a complete list.
@@ -9,7 +9,7 @@ use crate::checks::verdict::{Checked, Verdict};
 use millrace::membership::runs_without;
 use millrace::types::NodeId;
 use millrace::wire::body::Channel;
-use millrace::wire::disks::{ListedDisk, Membership, Outcome, Proof, Standing};
+use millrace::wire::membership::list::{ListedDisk, MemberList, Membership, Outcome, Proof};
 
 /// The cluster id in every run.
 const CLUSTER: u64 = 7;
@@ -17,12 +17,12 @@ const CLUSTER: u64 = 7;
 const ROUNDS: usize = 8;
 
 /// The membership state of a node in a new set.
-pub fn founded(index: usize, members: usize) -> Standing {
+pub fn founded(index: usize, members: usize) -> Membership {
     foreign(CLUSTER, index, members)
 }
 
 /// The membership state of a node in the set `cluster`.
-pub fn foreign(cluster: u64, index: usize, members: usize) -> Standing {
+pub fn foreign(cluster: u64, index: usize, members: usize) -> Membership {
     let disk = |index: usize| cluster * 1000 + index as u64;
     let member = |index| ListedDisk {
         node: node_id(index),
@@ -30,11 +30,11 @@ pub fn foreign(cluster: u64, index: usize, members: usize) -> Standing {
         disk: disk(index),
         address: String::new(),
     };
-    Standing {
+    Membership {
         node: node_id(index),
         disk: disk(index),
         is_new: false,
-        membership: Membership::found(cluster, (0..members).map(member)),
+        list: MemberList::found(cluster, (0..members).map(member)),
         proof: Proof::Checked,
         recoveries: Default::default(),
         is_shut_out: false,
@@ -42,12 +42,12 @@ pub fn foreign(cluster: u64, index: usize, members: usize) -> Standing {
 }
 
 /// The membership state of a node that got a blank disk after `run` process starts.
-pub fn blank(index: usize, run: u64) -> Standing {
-    Standing {
+pub fn blank(index: usize, run: u64) -> Membership {
+    Membership {
         node: node_id(index),
         disk: 1_000_000 + 1000 * run + index as u64,
         is_new: true,
-        membership: Membership::default(),
+        list: MemberList::default(),
         proof: Proof::Checked,
         recoveries: Default::default(),
         is_shut_out: false,
@@ -73,13 +73,13 @@ impl World {
         if self.is_disaster
             && [one, two]
                 .iter()
-                .all(|it| self.nodes[*it].standing.membership.is_none())
+                .all(|it| self.nodes[*it].membership.list.is_none())
         {
             return Ok(false);
         }
         let nodes: Vec<NodeId> = (0..self.sites[site].machines.len()).map(node_id).collect();
         for _ in 0..ROUNDS {
-            let [first, second] = [one, two].map(|node| self.nodes[node].standing.clone());
+            let [first, second] = [one, two].map(|node| self.nodes[node].membership.clone());
             let outcomes = [
                 (
                     one,
@@ -109,17 +109,11 @@ impl World {
             let mut refused = false;
             for (node, outcome) in outcomes {
                 match outcome {
-                    Outcome::Learn(membership) => {
-                        let known = self.nodes[node].standing.clone();
-                        self.store_standing(
-                            node,
-                            Standing {
-                                membership,
-                                ..known
-                            },
-                        )?;
+                    Outcome::Learn(list) => {
+                        let known = self.nodes[node].membership.clone();
+                        self.store_membership(node, Membership { list, ..known })?;
                     }
-                    Outcome::Store(standing) => self.store_standing(node, *standing)?,
+                    Outcome::Store(membership) => self.store_membership(node, *membership)?,
                     Outcome::Refuse(code, _) => {
                         self.note(format_args!("n{node} refuses a disk: {code:?}"));
                         refused = true;
@@ -145,7 +139,7 @@ impl World {
                 let log = process.shard.status(at.time(self.now_us));
                 runs_without(
                     self.nodes[peer].id,
-                    &at.standing,
+                    &at.membership,
                     &nodes,
                     &self.reached_by(node),
                     true,
@@ -164,9 +158,9 @@ impl World {
         peers.chain([node]).map(|it| self.nodes[it].id).collect()
     }
 
-    pub fn store_standing(&mut self, node: usize, standing: Standing) -> Checked {
-        self.note(format_args!("n{node} learns {:?}", standing.membership));
-        self.nodes[node].standing = standing;
+    pub fn store_membership(&mut self, node: usize, membership: Membership) -> Checked {
+        self.note(format_args!("n{node} learns {:?}", membership.list));
+        self.nodes[node].membership = membership;
         let Some(process) = &self.nodes[node].process else {
             return Ok(());
         };

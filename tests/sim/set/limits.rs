@@ -5,7 +5,7 @@
 
 use super::options::Options;
 use crate::checks::facts::BlockFacts;
-use millrace::wire::node_facts::TrimLimits;
+use millrace::wire::membership::facts::TrimLimits;
 use std::collections::BTreeMap;
 
 const PAGE: u64 = 4096;

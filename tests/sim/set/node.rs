@@ -23,8 +23,8 @@ use millrace::star::{self, NodeView, Peer};
 use millrace::types::{BlockNo, ConnectionId, FileId, LogId, NodeId, OriginId, ShardId, Time};
 use millrace::wal::op::{CHECKPOINT_FILE, DiskOp, FileName};
 use millrace::wire::checkpoint::{Checkpoint, History};
-use millrace::wire::disks::Standing;
-use millrace::wire::roster::Roster;
+use millrace::wire::membership::list::Membership;
+use millrace::wire::membership::roster::Roster;
 use millrace::wire::streams::LogKind;
 use millrace::wire::summary::Summary;
 use millrace::wire::topology::Version;
@@ -40,8 +40,11 @@ pub const LOG: LogId = LogId {
 const WALL_START_US: u64 = 1_700_000_000_000_000;
 
 /// A resized cluster of so many nodes, without racks.
-pub fn listed(nodes: usize, copies: usize) -> millrace::wire::roster::ClusterNodes {
-    millrace::wire::roster::ClusterNodes::new((0..nodes).map(|it| (node_id(it), "")), copies)
+pub fn listed(nodes: usize, copies: usize) -> millrace::wire::membership::roster::ClusterNodes {
+    millrace::wire::membership::roster::ClusterNodes::new(
+        (0..nodes).map(|it| (node_id(it), "")),
+        copies,
+    )
 }
 
 /// The id of the machine at this place of its site.
@@ -206,7 +209,7 @@ pub struct Node {
     /// Total time that its processes were paused.
     pub paused_us: u64,
     /// Its view of the set's disks. Stored on its disk, like the logs.
-    pub standing: Standing,
+    pub membership: Membership,
     /// Whether it runs with a disk that is not part of the set. The checkers then skip it.
     pub is_stranger: bool,
     /// Its last status with an open log. It outlives the process, but not the disk.
@@ -262,7 +265,7 @@ impl Node {
             boot: 1,
             new_member: false,
             paused_us: 0,
-            standing: known_disks::founded(place, machines.len()),
+            membership: known_disks::founded(place, machines.len()),
             is_stranger: false,
             status: None,
             branch: 0,

@@ -18,7 +18,7 @@ use millrace::shard::status::{LogStatus, Role};
 use millrace::types::ConnectionId;
 use millrace::wal::op::FileName;
 use millrace::wire::body::Body;
-use millrace::wire::roster::{Group, Roster, RosterStamp, Step};
+use millrace::wire::membership::roster::{Group, Roster, RosterStamp, Step};
 
 /// How often the operator repeats its order.
 const ORDER_EVERY_US: u64 = 40_000;

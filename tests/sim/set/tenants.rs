@@ -17,7 +17,7 @@ use millrace::types::{ConnectionId, Epoch, Level, Offset, ReadLevel, Time};
 use millrace::wire::body::{self, Body, Cursor};
 use millrace::wire::code::Code;
 use millrace::wire::cursors::{self, ClaimKind, Marking, Operation, Position};
-use millrace::wire::node_facts::TrimLimits;
+use millrace::wire::membership::facts::TrimLimits;
 use millrace::wire::streams::{Label, StreamKey, TagChange, TagOrder};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;

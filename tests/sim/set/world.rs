@@ -101,7 +101,7 @@ pub struct World {
     /// The operator who moves the log of a set.
     pub resizing: Option<super::resizing::Resizing>,
     /// For each connection: the last roster stamp that came, and that of the last request.
-    pub stamps: BTreeMap<ConnectionId, [millrace::wire::roster::RosterStamp; 2]>,
+    pub stamps: BTreeMap<ConnectionId, [millrace::wire::membership::roster::RosterStamp; 2]>,
     /// The shard whose events and actions the trace shows. In a star, `SHARD` names it.
     traced_shard: Option<u64>,
     agenda: BTreeMap<(u64, u64), Task>,

@@ -21,7 +21,7 @@ use millrace::types::{BufferId, ConnectionId, Ticket};
 use millrace::wal::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult};
 use millrace::wire::body::{self, Body, ReplicateOk};
 use millrace::wire::code::Code;
-use millrace::wire::disks::starts_history;
+use millrace::wire::membership::list::starts_history;
 use millrace::wire::message::Message;
 
 /// Maximum actions per event. More means that the shard is looping.
@@ -675,7 +675,7 @@ impl World {
             }
         }
         if is_from_member && starts_history(&decoded.body) {
-            self.nodes[node].standing.is_new = false;
+            self.nodes[node].membership.is_new = false;
             self.note_offer(node, &decoded.body);
         }
         let mut payload = None;

@@ -12,7 +12,7 @@ use millrace::star::{self, MirrorState, Neighbour, NodeView, Peer};
 use millrace::types::ConnectionId;
 use millrace::wire::block;
 use millrace::wire::body::{Body, Channel};
-use millrace::wire::roster::Roster;
+use millrace::wire::membership::roster::Roster;
 use millrace::wire::topology::{self, Topology, Version};
 
 /// Time between two `NodeView`s, as in the runtime.

@@ -5,7 +5,7 @@ use crate::checks::verdict::Checked;
 use crate::set::resizing::{draw_voters, group};
 use crate::set::world::World;
 use millrace::shard::Event;
-use millrace::wire::roster::{Group, Step};
+use millrace::wire::membership::roster::{Group, Step};
 
 impl World {
     /// The groups of logs of which `log` needs a majority each.

@@ -133,7 +133,7 @@ impl Backup {
             world.wipe(node);
             let (is_chosen, joins) = (world.machine_of(node) == chosen, world.is_star());
             let at = &mut world.nodes[node];
-            at.standing = known_disks::founded(node_index(at.id), machines.len());
+            at.membership = known_disks::founded(node_index(at.id), machines.len());
             (at.joins, at.before_loss) = (joins, None);
             if !is_chosen && copies.is_none() {
                 empty.push(node);

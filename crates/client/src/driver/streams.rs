@@ -17,7 +17,7 @@ use millrace_wire::catalog::{Entry, Table};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::Name;
 use millrace_wire::limits::{MAX_SHARDS, STREAM_COMMAND_TIMEOUTS};
-use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::membership::facts::TrimLimits;
 use millrace_wire::record::{self, BatchBuilder, Record};
 use millrace_wire::streams::{DEFAULT, DEFAULT_ID, KAFKA_GROUPS, NAME_RULE, TagOrder, stream_name};
 use millrace_wire::types::{Level, NodeId, Offset};

@@ -6,7 +6,7 @@
 use millrace_wire::catalog::Table;
 use millrace_wire::cursors::Name;
 use millrace_wire::faults::{Fault, active};
-use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::membership::facts::TrimLimits;
 use std::collections::BTreeMap;
 
 /// The stream id and the retention of each log whose tag is known. None if it has no label.

@@ -12,7 +12,7 @@ use millrace_wire::body::TagOk;
 use millrace_wire::catalog::{Entry, Table};
 use millrace_wire::cursors::Name;
 use millrace_wire::faults::{Fault, active};
-use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::membership::facts::TrimLimits;
 use millrace_wire::streams::{Label, StreamKey};
 use millrace_wire::types::{Epoch, Offset};
 use std::collections::{BTreeMap, BTreeSet};

@@ -5,7 +5,7 @@
 use super::{Adoption, LogCopy, Need, Participant};
 use crate::faults::{Fault, active};
 use core::cmp::Reverse;
-use millrace_wire::roster::Group;
+use millrace_wire::membership::roster::Group;
 use millrace_wire::types::{BlockNo, NodeId, ShardId};
 use std::collections::BTreeSet;
 

@@ -4,8 +4,8 @@
 
 use super::{LogView, Promise, State, fresh_epoch};
 use millrace_wire::body::ReplicaHistory;
+use millrace_wire::membership::roster::{Group, Roster, RosterStamp, Step};
 use millrace_wire::message::Message;
-use millrace_wire::roster::{Group, Roster, RosterStamp, Step};
 use millrace_wire::types::Epoch;
 
 /// Lets a voter without history vote again, in epochs far above `after` and all that it knows.

@@ -15,7 +15,7 @@
 use crate::faults::{Fault, active};
 use millrace_wire::body::CreditLimits;
 use millrace_wire::limits;
-use millrace_wire::roster::{ClusterNodes, Roster, Step};
+use millrace_wire::membership::roster::{ClusterNodes, Roster, Step};
 use millrace_wire::topology::Version;
 use millrace_wire::types::{BlockNo, Epoch, LogId, NodeId};
 

@@ -25,8 +25,8 @@ use millrace_wire::body::{
     Replicate, ReplicateOk, Resume, Stopped,
 };
 use millrace_wire::code::Code;
+use millrace_wire::membership::roster::RosterStamp;
 use millrace_wire::message::Message;
-use millrace_wire::roster::RosterStamp;
 use millrace_wire::topology::Version;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use pausing::Pausing;
@@ -382,7 +382,7 @@ impl Follower {
         let Some(peer) = self.heard_from(connection, state) else {
             return false;
         };
-        let may_lead = state.config().is_candidate(peer) && state.membership().is_some();
+        let may_lead = state.config().is_candidate(peer) && state.star_terms().is_some();
         match body {
             Body::Reign(body) => _ = self.reigns.insert(connection, body.reign),
             Body::Where(body) => {

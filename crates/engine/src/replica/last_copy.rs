@@ -38,7 +38,8 @@ impl CopyCheck {
 /// Whether the leader holds the copy's records. The leader's heartbeats lead to further calls,
 /// which repeat a lost question.
 pub fn check(state: &mut State, log: &dyn LogView) -> Finding {
-    let needs_proof = state.membership().is_some() && !log.is_empty() && !active(Fault::DeleteLastCopy);
+    let needs_proof =
+        state.star_terms().is_some() && !log.is_empty() && !active(Fault::DeleteLastCopy);
     let Some((leader, _)) = state.watched().filter(|_| needs_proof) else {
         return Finding::NotAsked;
     };

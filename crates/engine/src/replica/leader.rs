@@ -33,8 +33,8 @@ use millrace_wire::body::{
 };
 use millrace_wire::code::Code;
 use millrace_wire::limits::HEARTBEATS_TO_COMPARE;
+use millrace_wire::membership::roster::Roster;
 use millrace_wire::message::Message;
-use millrace_wire::roster::Roster;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use moves::Moves;
 use sealed::SealedBlocks;
@@ -297,7 +297,7 @@ impl Leader {
         assert!(end <= own, "a committed block is durable on the leader");
         // Blocks of earlier epochs commit only with a block of this epoch (Raft, section 5.4.2).
         if end > self.epoch_block {
-            let limit = state.membership().and_then(|it| it.commit_limit);
+            let limit = state.star_terms().and_then(|it| it.commit_limit);
             state.commit(limit.map_or(end, |limit| limit.min(end)));
         }
     }
@@ -671,7 +671,7 @@ impl Leader {
     fn election_at(&self, state: &State) -> Option<Time> {
         let is_candidate = state.config().is_candidate(state.config().node);
         let waits = is_candidate && state.is_running() && self.phase() == Phase::Idle;
-        (waits && state.membership().is_some()).then(|| state.election().due())
+        (waits && state.star_terms().is_some()).then(|| state.election().due())
     }
 
     fn on_election_timeout(&mut self, state: &mut State, log: &dyn LogView) {
@@ -922,7 +922,7 @@ impl Leader {
         let (config, committed) = (state.config(), state.high_watermark());
         // A block that came from another cluster may be committed on this node alone. A commit in
         // this reign has put it on a majority.
-        let reign = state.membership().map(|it| it.reign).unwrap_or_default();
+        let reign = state.star_terms().map(|it| it.reign).unwrap_or_default();
         let is_on_majority = match log.topology() {
             Some(logged) => logged.reign == reign && logged.block.next() < committed,
             None => reign.0 == 0,

@@ -9,8 +9,8 @@ use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{Body, FetchOk, HasBlock, ReplicaHistory, Replicate};
 use millrace_wire::checkpoint::LogStart;
 use millrace_wire::code::Code;
+use millrace_wire::membership::roster::Roster;
 use millrace_wire::message::Message;
-use millrace_wire::roster::Roster;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId};
 
 /// What the checkpoint must remember for the protocol.

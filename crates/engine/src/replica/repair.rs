@@ -91,7 +91,7 @@ impl Repairs {
         if self.request.is_some() {
             return None;
         }
-        let is_mirror = state.membership().is_none();
+        let is_mirror = state.star_terms().is_none();
         let nodes =
             sources
                 .iter()

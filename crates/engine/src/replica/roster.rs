@@ -1,4 +1,4 @@
-//! Spreads a log's roster (`wire/src/roster.rs`), and lets this node act on it.
+//! Spreads a log's roster (`wire/src/membership/roster.rs`), and lets this node act on it.
 //!
 //! Only the leader of an open epoch writes a roster (`moves.rs`). Every node saves the highest
 //! stamp that it sees, and only then acts on it. A node that the roster omits is *idle*: it deletes
@@ -20,7 +20,7 @@ use super::{Config, LogView, Output, Promise, State};
 use crate::faults::{Fault, active};
 use millrace_wire::body::{self, Ping, ReplicaHistory};
 use millrace_wire::checkpoint::Checkpoint;
-use millrace_wire::roster::{ClusterNodes, Group, Roster, RosterStamp, Step};
+use millrace_wire::membership::roster::{ClusterNodes, Group, Roster, RosterStamp, Step};
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use std::collections::BTreeMap;
 
@@ -167,7 +167,8 @@ impl Rosters {
     fn all_report(&self, node: NodeId, holds: impl Fn(NodeId, Report) -> bool) -> bool {
         let nodes = self.cluster_nodes().unwrap_or_default();
         let agrees = |peer: &NodeId| self.report_of(*peer).is_some_and(|it| holds(*peer, it));
-        self.is_fixed() || nodes.contains(&node) && nodes.iter().filter(|it| **it != node).all(agrees)
+        self.is_fixed()
+            || nodes.contains(&node) && nodes.iter().filter(|it| **it != node).all(agrees)
     }
 
     pub fn report_of(&self, peer: NodeId) -> Option<Report> {
@@ -343,7 +344,7 @@ fn must_delete(state: &State, log: &dyn LogView) -> bool {
     let is_outdated = log.last_epoch() > roster.stamp.epoch && !active(Fault::DeleteByOldRoster);
     let has_copy = log.log_end() > BlockNo(0) || state.is_whole();
     // The new holders may have lost their disks while this node was down.
-    let may_be_last = state.membership().is_some()
+    let may_be_last = state.star_terms().is_some()
         && state.watched().is_none()
         && !active(Fault::DeleteWithoutLeader)
         && !is_early

@@ -12,8 +12,8 @@ use crate::trouble::{EpochWait, Trouble};
 use millrace_wire::body::{Body, CreditLimits, Nack, ReplicaHistory};
 use millrace_wire::code::Code;
 use millrace_wire::doubt::Doubt;
+use millrace_wire::membership::roster::Roster;
 use millrace_wire::message::Message;
-use millrace_wire::roster::Roster;
 use millrace_wire::topology::Version;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId, Time};
 use std::collections::VecDeque;
@@ -34,7 +34,7 @@ pub struct State {
     high_watermark: BlockNo,
     started: bool,
     failed: bool,
-    membership: Option<StarTerms>,
+    star_terms: Option<StarTerms>,
     /// See `Replica::set_missed_reign`.
     pub missed_reign: Option<Version>,
     election: Election,
@@ -62,7 +62,7 @@ impl State {
             started: false,
             failed: false,
             missed_reign: None,
-            membership: Some(StarTerms::default()),
+            star_terms: Some(StarTerms::default()),
             outputs: VecDeque::new(),
         }
     }
@@ -98,14 +98,14 @@ impl State {
     }
 
     /// None while the log is a mirror.
-    pub fn membership(&self) -> Option<StarTerms> {
-        self.membership
+    pub fn star_terms(&self) -> Option<StarTerms> {
+        self.star_terms
     }
 
     /// Returns whether the replica has entered or left a reign (a cluster's time as primary).
-    pub fn set_membership(&mut self, membership: Option<StarTerms>) -> bool {
-        let changes = membership.map(|it| it.reign) != self.membership.map(|it| it.reign);
-        self.membership = membership;
+    pub fn set_star_terms(&mut self, star_terms: Option<StarTerms>) -> bool {
+        let changes = star_terms.map(|it| it.reign) != self.star_terms.map(|it| it.reign);
+        self.star_terms = star_terms;
         changes
     }
 
@@ -183,7 +183,7 @@ impl State {
             self.heard_leader().map(|heard| heard.node)
         };
         let sole_candidate = (!self.config.electing).then_some(self.config.leader);
-        self.membership.and(sole_candidate.or(heard))
+        self.star_terms.and(sole_candidate.or(heard))
     }
 
     /// Whether [`State::known_leader`] is this node. A node that elects hears only of others.
@@ -311,7 +311,7 @@ impl State {
 
     /// The reign in which the replica votes without taking blocks.
     pub fn witnessed_reign(&self) -> Option<Version> {
-        let may_vote = self.membership.is_none() && !active(Fault::LeftBehindIsAbsent);
+        let may_vote = self.star_terms.is_none() && !active(Fault::LeftBehindIsAbsent);
         self.missed_reign.filter(|_| may_vote)
     }
 

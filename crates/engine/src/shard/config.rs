@@ -7,7 +7,7 @@ use crate::star;
 use crate::wal::config::Config as WalConfig;
 use millrace_wire::body::CreditLimits;
 use millrace_wire::limits;
-use millrace_wire::roster::ClusterNodes;
+use millrace_wire::membership::roster::ClusterNodes;
 use millrace_wire::types::{LogId, NodeId};
 
 /// Settings of a shard.

@@ -19,8 +19,8 @@ use crate::wal::{Log, State};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::body::Body;
 use millrace_wire::code::Code;
+use millrace_wire::membership::roster::ClusterNodes;
 use millrace_wire::message::Message;
-use millrace_wire::roster::ClusterNodes;
 use millrace_wire::types::{BufferId, ConnectionId, NodeId, Offset, Time};
 use std::collections::VecDeque;
 

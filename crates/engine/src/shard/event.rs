@@ -11,9 +11,9 @@ use crate::wal::op::{DiskOp, DiskResult};
 use millrace_wire::body::{Body, Channel, Tag};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::ClaimKind;
+use millrace_wire::membership::facts::TrimLimits;
+use millrace_wire::membership::roster::{ClusterNodes, Group};
 use millrace_wire::message::Message;
-use millrace_wire::node_facts::TrimLimits;
-use millrace_wire::roster::{ClusterNodes, Group};
 use millrace_wire::streams::StreamKey;
 use millrace_wire::types::{
     BlockNo, BufferId, ConnectionId, Epoch, Level, LogId, NodeId, Offset, ReadLevel, Ticket,

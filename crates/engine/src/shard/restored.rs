@@ -8,7 +8,7 @@ use crate::replica::fresh_epoch;
 use crate::star::change::{self, Order, Plan, Planned};
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
 use millrace_wire::cursors::Name;
-use millrace_wire::roster::Roster;
+use millrace_wire::membership::roster::Roster;
 use millrace_wire::topology::{Topology, Version};
 use millrace_wire::types::{LogId, Time};
 

@@ -40,8 +40,8 @@ use crate::faults::{self, Fault};
 use crate::replica::{Confirmation, Ticket};
 use crate::wal::Mark;
 use millrace_wire::limits::{TICK_AHEAD_S, bookkeeping_allowance};
+use millrace_wire::membership::facts::TrimLimits;
 use millrace_wire::message::Message;
-use millrace_wire::node_facts::TrimLimits;
 use millrace_wire::streams::{Label, LogKind, TagChange, TagOrder};
 use millrace_wire::types::{BlockNo, Time};
 

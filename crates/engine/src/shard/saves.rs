@@ -9,7 +9,7 @@ use crate::replica::{Promise, SaveToken};
 use crate::wal::{SaveId, State};
 use millrace_wire::body::ReplicaHistory;
 use millrace_wire::checkpoint::History;
-use millrace_wire::roster::Roster;
+use millrace_wire::membership::roster::Roster;
 use millrace_wire::topology::{Topology, Version};
 use millrace_wire::types::Time;
 use std::collections::VecDeque;

@@ -104,7 +104,7 @@ pub struct LogStatus {
     /// This leader's links to its followers.
     pub links: Vec<LinkView>,
     /// Who holds the log; none while this node does not know.
-    pub roster: Option<millrace_wire::roster::Roster>,
+    pub roster: Option<millrace_wire::membership::roster::Roster>,
     /// What this leader's move waits for.
     pub obstacle: Option<Obstacle>,
     /// The log's part in a star.

@@ -35,7 +35,7 @@ pub(super) fn corrected(known: &Topology, here: OriginId, own: &[Neighbour]) -> 
     with_addresses(known, moved.map(|it| (here, &it.node)))
 }
 
-/// `known` with the `cluster_nodes` of the resized cluster `here`. None if it has them already.
+/// `known` with the `cluster_nodes` of the cluster `here`. None if it has them already.
 pub(super) fn resized(
     known: &Topology,
     here: OriginId,

@@ -27,7 +27,9 @@ use crate::faults::{self, Fault};
 use millrace_wire::batch;
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
-use millrace_wire::limits::{BLOCK_HEADER, CATALOG_ROOM, CONTROL_ROOM, FREE_LOG_ROOM, SEGMENT_HEADER};
+use millrace_wire::limits::{
+    BLOCK_HEADER, CATALOG_ROOM, CONTROL_ROOM, FREE_LOG_ROOM, SEGMENT_HEADER,
+};
 use millrace_wire::segment::SegmentHeader;
 use millrace_wire::streams::LogKind;
 use millrace_wire::types::{BlockNo, BufferId, FileId, Tick, Time};

@@ -40,8 +40,7 @@ use millrace_wire::body::ReplicaHistory;
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
 use millrace_wire::cursors::{Entry, Name};
 use millrace_wire::limits::{
-    BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER, SPACE_RESERVE,
-    STOP_ZERO_MS,
+    BATCH_HEADER, BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER, SPACE_RESERVE, STOP_ZERO_MS,
 };
 use millrace_wire::producers::{KnownBatch, Producer};
 use millrace_wire::segment::file_name;

@@ -248,7 +248,9 @@ fn read_headers(found: &mut Found, files: &mut Files, buffers: &dyn Buffers) -> 
     }
     found.first = sound_header(&bytes[SEGMENT_HEADER..], files.config.log);
     let first_batch = &bytes[SEGMENT_HEADER + BLOCK_HEADER..];
-    found.epoch_before = found.first.and(millrace_wire::batch::epoch_before(first_batch));
+    found.epoch_before = found
+        .first
+        .and(millrace_wire::batch::epoch_before(first_batch));
     Ok(())
 }
 

@@ -40,7 +40,9 @@ use core::ops::Range;
 use damage::Site;
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint;
-use millrace_wire::limits::{BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, FIRST_SCRUB_S, SEGMENT_HEADER};
+use millrace_wire::limits::{
+    BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, FIRST_SCRUB_S, SEGMENT_HEADER,
+};
 use millrace_wire::segment::{self, SegmentHeader, file_name};
 use millrace_wire::types::{BlockNo, BufferId, Time};
 use repair::proven;

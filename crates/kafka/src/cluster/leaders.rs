@@ -16,7 +16,7 @@ use millrace_node::status_json::Status;
 use millrace_wire::body::{self, Body, Metadata, PROTOCOL};
 use millrace_wire::capability::Capability;
 use millrace_wire::catalog::PoolLeaders;
-use millrace_wire::cluster_number::WATCH;
+use millrace_wire::membership::number::WATCH;
 use millrace_wire::streams::StreamStart;
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{LogId, NodeId};

@@ -14,7 +14,7 @@ use millrace_client::streams::default_entry;
 use millrace_wire::catalog::Entry;
 use millrace_wire::code::Code;
 use millrace_wire::cursors::Name;
-use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::membership::facts::TrimLimits;
 use millrace_wire::streams::{DEFAULT, DEFAULT_ID, DOT, KAFKA_GROUPS, StreamKey, stream_name};
 use std::collections::BTreeMap;
 use std::sync::Arc;

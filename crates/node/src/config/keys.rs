@@ -45,7 +45,7 @@ keys! {
     "cluster.shards", "set: number of nodes; mesh: 1", "shards, fixed for the life of the cluster";
     "cluster.stream_shards", "0", "logs that streams can use; can be raised, but never lowered";
     "cluster.copies", "number of nodes", "copies of each shard in a new cluster";
-    "cluster.join", "false", "whether an empty node waits to be added to a resized cluster";
+    "cluster.join", "false", "whether an empty node waits to be added to a cluster";
     "cluster.election", "sets of three nodes or more", "whether any node of a set may lead";
     "cluster.election_timeout_ms", limits::ELECTION_TIMEOUT_MS,
         "shortest silence of a leader before an election; the longest is twice that";

@@ -6,12 +6,13 @@
 //! `datadir/identity.rs` reads the list of a data directory.
 
 use super::Config;
-use millrace_wire::disks::Membership;
-use millrace_wire::node_list::{Place, Shape};
+use millrace_wire::membership::layout::{Layout, Place};
+use millrace_wire::membership::list::MemberList;
 use millrace_wire::types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The nodes of a cluster: the stored ones once it is resized, and the configured ones until then.
+/// The nodes of a cluster: the stored ones once the list has a layout, and the configured ones
+/// until then.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeList {
     own: NodeId,
@@ -23,15 +24,18 @@ pub struct NodeList {
 
 impl NodeList {
     /// Combines a node's configuration with a stored list: its own, or one that a peer has sent.
-    pub fn new(config: &Config, stored: &Membership) -> NodeList {
+    pub fn new(config: &Config, stored: &MemberList) -> NodeList {
         let configured = &config.cluster.nodes;
-        let (ids, copies) = match &stored.shape {
-            Some(shape) => (shape.places.keys().copied().collect(), shape.copies.into()),
+        let (ids, copies) = match &stored.layout {
+            Some(layout) => (
+                layout.places.keys().copied().collect(),
+                layout.copies.into(),
+            ),
             None => (config.cluster.first_voters(), configured.len()),
         };
         // A later source wins. The configuration beats `millrace resize`, because two nodes may
         // reach a third by different routes. `millrace replace` beats both.
-        let placed = stored.shape.iter().flat_map(|it| &it.places);
+        let placed = stored.layout.iter().flat_map(|it| &it.places);
         let mut addresses: BTreeMap<NodeId, String> = placed
             .map(|(node, place)| (*node, &place.address))
             .chain(configured.iter().map(|it| (it.id, &it.address)))
@@ -97,8 +101,8 @@ impl Config {
     }
 
     /// What `cluster.copies` adds to a new cluster's first list.
-    pub(crate) fn first_shape(&self) -> Option<Shape> {
-        Some(Shape {
+    pub(crate) fn first_layout(&self) -> Option<Layout> {
+        Some(Layout {
             version: (1, self.node.id),
             copies: self.cluster.first_copies()?,
             places: self.founders(),

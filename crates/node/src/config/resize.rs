@@ -1,4 +1,4 @@
-//! The settings of a resized cluster: `cluster.join`, `cluster.copies` and racks.
+//! The settings of a cluster with a layout: `cluster.join`, `cluster.copies` and racks.
 
 use super::check::{Checked, missing, or};
 use super::{Cluster, ConfigError, file};

@@ -3,7 +3,7 @@
 
 use super::Config;
 use millrace_wire::limits::CRASH_WAIT_S;
-use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::membership::facts::TrimLimits;
 use std::collections::BTreeMap;
 
 impl Config {

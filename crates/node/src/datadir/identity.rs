@@ -16,9 +16,9 @@ use crate::config::{Config, ConfigError, Kind, NodeList};
 use millrace_engine::membership;
 use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::checkpoint::{self, Checkpoint};
-use millrace_wire::disks::{Membership, Proof, Standing};
 use millrace_wire::limits::CHECKPOINT_COPY;
-use millrace_wire::node_list::{Change, Place};
+use millrace_wire::membership::layout::{Change, Place};
+use millrace_wire::membership::list::{MemberList, Membership, Proof};
 use millrace_wire::sealed::{self, Contents};
 use millrace_wire::types::{LogId, NodeId};
 use rustix::fs::{FlockOperation, flock};
@@ -190,19 +190,19 @@ pub(crate) fn found(config: &Config) -> io::Result<()> {
 }
 
 /// The first list of a cluster that a command has founded on this disk.
-fn only_member(config: &Config, disk: u64) -> io::Result<Standing> {
-    let mut standing = without_list(config, disk, Proof::Checked);
+fn only_member(config: &Config, disk: u64) -> io::Result<Membership> {
+    let mut membership = without_list(config, disk, Proof::Checked);
     let place = Place {
         address: config.node.public_address.clone(),
         rack: String::new(),
     };
     let change = Change {
         copies: 1,
-        nodes: vec![(standing.node, place, None)],
+        nodes: vec![(membership.node, place, None)],
         ..Change::default()
     };
-    standing.membership = membership::changed(&standing, &change).map_err(io::Error::other)?;
-    Ok(standing)
+    membership.list = membership::changed(&membership, &change).map_err(io::Error::other)?;
+    Ok(membership)
 }
 
 /// Whether neither the configuration nor any log of a founder names another node. No peer could
@@ -239,7 +239,7 @@ pub fn warnings(config: &Config) -> Vec<String> {
     if stored.is_ok_and(is_damaged) {
         found.push("node.toml is damaged, and a start writes it again".to_owned());
     }
-    if !config.cluster.is_alone() && standing(config).is_ok_and(|it| it.is_lost()) {
+    if !config.cluster.is_alone() && membership(config).is_ok_and(|it| it.is_lost()) {
         found.push(lost_list(config));
     }
     found
@@ -293,7 +293,7 @@ fn parse(config: &Config, path: &Path, bytes: &[u8]) -> Result<Identity, ConfigE
 /// The identity in a damaged `node.toml`, if its checksum or its text is intact and is what this
 /// node would have written with some set of finalized capabilities.
 fn reconstruct(config: &Config, bytes: &[u8]) -> Option<Identity> {
-    let Ok(Found::Sound(standing)) = members::read(config) else {
+    let Ok(Found::Sound(membership)) = members::read(config) else {
         return None;
     };
     let mut sets = vec![Capabilities::NONE];
@@ -302,7 +302,7 @@ fn reconstruct(config: &Config, bytes: &[u8]) -> Option<Identity> {
         sets.extend(larger.collect::<Vec<_>>());
     }
     let fits = |set: &Capabilities| {
-        let text = text_of(config, *set, Some(standing.disk));
+        let text = text_of(config, *set, Some(membership.disk));
         bytes.ends_with(text.as_bytes()) || bytes.starts_with(sealed::first_line(&text).as_bytes())
     };
     Some(of(config, sets.into_iter().rfind(fits)?))
@@ -374,27 +374,27 @@ fn check_join(config: &Config) -> Result<(), ConfigError> {
 fn check_members(config: &Config, write: bool) -> Result<Option<u64>, ConfigError> {
     let is_alone = config.cluster.is_alone();
     let made = || -> io::Result<Option<u64>> {
-        let Some(mut standing) = find_standing(config)? else {
+        let Some(mut membership) = find_membership(config)? else {
             if !write {
                 return Ok(None);
             }
-            let mut standing = without_list(config, random()?, Proof::Checked);
+            let mut membership = without_list(config, random()?, Proof::Checked);
             // The first vote with a peer clears `is_new`. A single node has no peer, so it never
             // counts as new.
-            standing.is_new = is_blank(config)? && !is_alone;
-            return members::write(config, &standing).map(|()| Some(standing.disk));
+            membership.is_new = is_blank(config)? && !is_alone;
+            return members::write(config, &membership).map(|()| Some(membership.disk));
         };
-        if write && standing.is_lost() && is_lone_founder(config) {
-            standing = only_member(config, standing.disk)?;
-            members::write(config, &standing)?;
+        if write && membership.is_lost() && is_lone_founder(config) {
+            membership = only_member(config, membership.disk)?;
+            members::write(config, &membership)?;
         }
-        let needs_peers = !standing.membership.is_none() || standing.is_lost() && !is_alone;
-        if write && standing.proof != Proof::Checked && !needs_peers {
-            standing.proof = Proof::Checked;
+        let needs_peers = !membership.list.is_none() || membership.is_lost() && !is_alone;
+        if write && membership.proof != Proof::Checked && !needs_peers {
+            membership.proof = Proof::Checked;
             // A node with a full disk must start all the same. The next start tries again.
-            let _ = members::write(config, &standing);
+            let _ = members::write(config, &membership);
         }
-        Ok(Some(standing.disk))
+        Ok(Some(membership.disk))
     };
     made().map_err(|error| {
         let value = format!("{} ({error})", members::path(config).display());
@@ -434,19 +434,19 @@ pub fn random() -> io::Result<u64> {
 }
 
 /// What `members.toml` says. If that file is damaged or gone, the list is lost.
-pub fn standing(config: &Config) -> io::Result<Standing> {
-    find_standing(config)?.ok_or_else(|| io::ErrorKind::NotFound.into())
+pub fn membership(config: &Config) -> io::Result<Membership> {
+    find_membership(config)?.ok_or_else(|| io::ErrorKind::NotFound.into())
 }
 
-/// Whether the node belongs to a resized cluster, or waits to join or found one.
-pub fn is_resized(config: &Config) -> bool {
-    config.cluster.needs_list() || standing(config).is_ok_and(|it| it.membership.is_resized())
+/// Whether the member list names the cluster's nodes, or the node waits for such a list.
+pub fn follows_list(config: &Config) -> bool {
+    config.cluster.needs_list() || membership(config).is_ok_and(|it| it.list.has_layout())
 }
 
 /// The cluster's nodes, as the data directory has them. A directory without a list has only the
 /// configured ones, so a command that needs a majority must then ask those for their list.
 pub fn node_list(config: &Config) -> NodeList {
-    let stored = standing(config).map(|it| it.membership);
+    let stored = membership(config).map(|it| it.list);
     NodeList::new(config, &stored.unwrap_or_default())
 }
 
@@ -459,7 +459,7 @@ pub fn peer_addresses(config: &Config) -> Vec<String> {
 
 /// Whether the directory says that the cluster has removed `node`.
 pub fn has_removed(config: &Config, node: NodeId) -> bool {
-    standing(config).is_ok_and(|it| it.membership.has_removed(node))
+    membership(config).is_ok_and(|it| it.list.has_removed(node))
 }
 
 /// Whether a node was made to join others, and has no vote, roster or block yet. Its list may have
@@ -474,15 +474,15 @@ fn has_only_waited(config: &Config) -> bool {
             .any(|it| it.file_name() != "checkpoint");
         has_segment || !checkpoints(config, log).is_empty()
     };
-    let has_peers = NodeList::new(config, &Membership::default()).has_peers();
+    let has_peers = NodeList::new(config, &MemberList::default()).has_peers();
     config.cluster.join && has_peers && !config.cluster.logs().any(has_files)
 }
 
 /// `None` if the disk needs a number.
-fn find_standing(config: &Config) -> io::Result<Option<Standing>> {
+fn find_membership(config: &Config) -> io::Result<Option<Membership>> {
     let lost = |disk| {
         if has_only_waited(config) {
-            Standing {
+            Membership {
                 is_new: true,
                 ..without_list(config, disk, Proof::Checked)
             }
@@ -491,7 +491,7 @@ fn find_standing(config: &Config) -> io::Result<Option<Standing>> {
         }
     };
     match members::read(config)? {
-        Found::Sound(standing) => Ok(Some(standing)),
+        Found::Sound(membership) => Ok(Some(membership)),
         Found::Missing => Ok(copy_of_disk(config).map(lost)),
         Found::Damaged(legible) => match copy_of_disk(config).or(legible) {
             // No other node knows the number of a single node's disk.
@@ -504,12 +504,12 @@ fn find_standing(config: &Config) -> io::Result<Option<Standing>> {
     }
 }
 
-fn without_list(config: &Config, disk: u64, proof: Proof) -> Standing {
-    Standing {
+fn without_list(config: &Config, disk: u64, proof: Proof) -> Membership {
+    Membership {
         node: config.node.id,
         disk,
         is_new: false,
-        membership: Membership::default(),
+        list: MemberList::default(),
         proof,
         recoveries: Default::default(),
         is_shut_out: false,
@@ -547,7 +547,7 @@ fn finalized(path: &Path, found: &Identity) -> Result<Capabilities, ConfigError>
 /// Durably records the finalized capabilities. This process must hold the directory lock.
 pub(crate) fn finalize(config: &Config, capabilities: Capabilities) -> io::Result<()> {
     let directory = &config.node.data_dir;
-    let text = text_of(config, capabilities, Some(standing(config)?.disk));
+    let text = text_of(config, capabilities, Some(membership(config)?.disk));
     atomic_file::write(
         &directory.join("node.toml"),
         sealed::write(&text).as_bytes(),

@@ -1,4 +1,5 @@
-//! `members.toml`: the number of this disk, and the disks of all members (`wire/src/disks.rs`).
+//! `members.toml`: the number of this disk, and the disks of all members
+//! (`wire/src/membership/list.rs`).
 //!
 //! It is not part of `node.toml`, so that release 0.4 can still read that file. A file without a
 //! checksum gets one only after a peer has confirmed its list. Until then it overrules no other
@@ -9,9 +10,9 @@
 use super::files::create_directory;
 use crate::atomic_file;
 use crate::config::Config;
-use millrace_wire::disks::{ListedDisk, Membership, Proof, Standing};
-use millrace_wire::node_list::{Place, Shape};
-use millrace_wire::recoveries::Recoveries;
+use millrace_wire::membership::layout::{Layout, Place};
+use millrace_wire::membership::list::{ListedDisk, MemberList, Membership, Proof};
+use millrace_wire::membership::recoveries::Recoveries;
 use millrace_wire::sealed::{self, Contents};
 use millrace_wire::types::NodeId;
 use serde::{Deserialize, Serialize};
@@ -20,8 +21,8 @@ use std::{fs, io};
 
 /// Version of the file.
 const FORMAT: u32 = 1;
-/// The version once the cluster is resized. Releases that cannot resize refuse it.
-const RESIZED_FORMAT: u32 = 2;
+/// The version of a list with a layout. Releases that cannot resize refuse it.
+const LAYOUT_FORMAT: u32 = 2;
 
 /// How releases without checksums began this file and `node.toml`.
 pub(super) const OLD_START: &str = "format = ";
@@ -36,7 +37,7 @@ struct Members {
     new: bool,
     #[serde(default, skip_serializing_if = "String::is_empty")]
     cluster: String,
-    /// See `wire/src/recoveries.rs`.
+    /// See `wire/src/membership/recoveries.rs`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     former_clusters: Vec<String>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -46,12 +47,12 @@ struct Members {
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     members: Vec<Row>,
     #[serde(skip_serializing_if = "Option::is_none")]
-    resized: Option<Resized>,
+    resized: Option<StoredLayout>,
 }
 
-/// See `wire/src/node_list.rs`.
+/// See `wire/src/membership/layout.rs`.
 #[derive(Debug, Deserialize, Serialize)]
-struct Resized {
+struct StoredLayout {
     version: (u32, u32),
     copies: u8,
     removed: Vec<u32>,
@@ -59,10 +60,10 @@ struct Resized {
     places: Vec<(u32, String, String)>,
 }
 
-impl From<Resized> for Shape {
-    fn from(found: Resized) -> Shape {
+impl From<StoredLayout> for Layout {
+    fn from(found: StoredLayout) -> Layout {
         let place = |(node, address, rack)| (NodeId(node), Place { address, rack });
-        Shape {
+        Layout {
             version: (found.version.0, NodeId(found.version.1)),
             copies: found.copies,
             places: found.places.into_iter().map(place).collect(),
@@ -71,20 +72,20 @@ impl From<Resized> for Shape {
     }
 }
 
-impl From<Shape> for Resized {
-    fn from(shape: Shape) -> Resized {
+impl From<Layout> for StoredLayout {
+    fn from(layout: Layout) -> StoredLayout {
         let place = |(node, it): (NodeId, Place)| (node.0, it.address, it.rack);
-        Resized {
-            version: (shape.version.0, shape.version.1.0),
-            copies: shape.copies,
-            removed: shape.removed.iter().map(|node| node.0).collect(),
-            places: shape.places.into_iter().map(place).collect(),
+        StoredLayout {
+            version: (layout.version.0, layout.version.1.0),
+            copies: layout.copies,
+            removed: layout.removed.iter().map(|node| node.0).collect(),
+            places: layout.places.into_iter().map(place).collect(),
         }
     }
 }
 
-fn format_of(is_resized: bool) -> u32 {
-    if is_resized { RESIZED_FORMAT } else { FORMAT }
+fn format_of(has_layout: bool) -> u32 {
+    if has_layout { LAYOUT_FORMAT } else { FORMAT }
 }
 
 #[derive(Debug, Deserialize, Serialize)]
@@ -99,7 +100,7 @@ struct Row {
 /// What a data directory has in place of the file.
 #[derive(Debug)]
 pub(super) enum Found {
-    Sound(Standing),
+    Sound(Membership),
     /// With the disk's number, if its line is still legible. The peers will check that number.
     Damaged(Option<u64>),
     Missing,
@@ -139,7 +140,7 @@ fn number(text: &str) -> Option<u64> {
     u64::from_str_radix(text, 16).ok()
 }
 
-fn parse(node: NodeId, text: &str, proof: Proof) -> Option<Standing> {
+fn parse(node: NodeId, text: &str, proof: Proof) -> Option<Membership> {
     let found: Members = toml::from_str(text).ok()?;
     let member = |row: Row| {
         Some(ListedDisk {
@@ -156,7 +157,7 @@ fn parse(node: NodeId, text: &str, proof: Proof) -> Option<Standing> {
     };
     let numbers =
         |texts: &[String]| -> Option<Vec<u64>> { texts.iter().map(|it| number(it)).collect() };
-    (found.format == format_of(found.resized.is_some())).then_some(Standing {
+    (found.format == format_of(found.resized.is_some())).then_some(Membership {
         node,
         disk: number(&found.disk)?,
         is_new: found.new,
@@ -165,17 +166,17 @@ fn parse(node: NodeId, text: &str, proof: Proof) -> Option<Standing> {
             disks: numbers(&found.recovered_disks)?,
         },
         is_shut_out: found.shut_out,
-        membership: Membership {
+        list: MemberList {
             cluster,
             members: members?,
-            shape: found.resized.map(Shape::from),
+            layout: found.resized.map(Layout::from),
         },
         proof,
     })
 }
 
-fn text_of(standing: &Standing) -> String {
-    let membership = &standing.membership;
+fn text_of(membership: &Membership) -> String {
+    let list = &membership.list;
     let row = |member: &ListedDisk| Row {
         node: member.node.0,
         disk: format!("{:016x}", member.disk),
@@ -184,27 +185,27 @@ fn text_of(standing: &Standing) -> String {
     };
     let texts = |numbers: &[u64]| numbers.iter().map(|it| format!("{it:016x}")).collect();
     let members = Members {
-        format: format_of(membership.is_resized()),
-        disk: format!("{:016x}", standing.disk),
-        new: standing.is_new,
-        former_clusters: texts(&standing.recoveries.formers),
-        recovered_disks: texts(&standing.recoveries.disks),
-        shut_out: standing.is_shut_out,
-        cluster: match membership.cluster {
+        format: format_of(list.has_layout()),
+        disk: format!("{:016x}", membership.disk),
+        new: membership.is_new,
+        former_clusters: texts(&membership.recoveries.formers),
+        recovered_disks: texts(&membership.recoveries.disks),
+        shut_out: membership.is_shut_out,
+        cluster: match list.cluster {
             0 => String::new(),
             cluster => format!("{cluster:016x}"),
         },
-        members: membership.members.iter().map(row).collect(),
-        resized: membership.shape.clone().map(Resized::from),
+        members: list.members.iter().map(row).collect(),
+        resized: list.layout.clone().map(StoredLayout::from),
     };
     toml::to_string(&members).expect("numbers and strings are valid TOML")
 }
 
 /// Writes the file, durably. Does nothing while the list is lost.
-pub(crate) fn write(config: &Config, standing: &Standing) -> io::Result<()> {
-    let file = match standing.proof {
-        Proof::Checked => sealed::write(&text_of(standing)),
-        Proof::Unchecked => text_of(standing),
+pub(crate) fn write(config: &Config, membership: &Membership) -> io::Result<()> {
+    let file = match membership.proof {
+        Proof::Checked => sealed::write(&text_of(membership)),
+        Proof::Unchecked => text_of(membership),
         Proof::Lost(_) => return Ok(()),
     };
     create_directory(&config.node.data_dir)?;

@@ -5,7 +5,7 @@
 
 use crate::atomic_file;
 use crate::status_json::RestoredFrom;
-use millrace_wire::disks::is_address;
+use millrace_wire::membership::list::is_address;
 use std::io;
 use std::path::{Path, absolute};
 

@@ -30,7 +30,7 @@ use crate::datadir::{identity, restored_from};
 use millrace_engine::shard::restored::{self, Restored};
 use millrace_engine::star::change::Planned;
 use millrace_wire::checkpoint::LogStart;
-use millrace_wire::roster::ClusterNodes;
+use millrace_wire::membership::roster::ClusterNodes;
 use millrace_wire::topology::{Node, Topology, Version};
 use millrace_wire::types::{LogId, Time};
 use std::fs::{self, File};

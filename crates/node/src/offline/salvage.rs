@@ -70,14 +70,14 @@ pub struct GivenUp {
 }
 
 /// Whether a node other than this one votes for the log in `directory`. Without a roster, a node of
-/// a resized cluster must assume so.
+/// a cluster with a layout must assume so.
 pub fn has_peers(config: &crate::config::Config, directory: &Path) -> bool {
-    let is_resized = crate::datadir::identity::is_resized(config);
+    let follows_list = crate::datadir::identity::follows_list(config);
     match read_checkpoint(directory).ok().flatten() {
-        Some(known) if is_resized || known.roster.is_some() => {
+        Some(known) if follows_list || known.roster.is_some() => {
             known.has_other_voter(config.node.id)
         }
-        _ => is_resized || crate::datadir::identity::node_list(config).has_peers(),
+        _ => follows_list || crate::datadir::identity::node_list(config).has_peers(),
     }
 }
 

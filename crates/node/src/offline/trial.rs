@@ -18,7 +18,7 @@ use std::path::Path;
 /// each kind of log that is not whole.
 pub fn recover(config: &Config, boot_id: [u8; 16]) -> Result<Vec<String>, ConfigError> {
     let (mut blank, mut lost) = (Vec::new(), Vec::new());
-    let has_list = identity::standing(config).is_ok_and(|it| it.membership.is_resized());
+    let has_list = identity::membership(config).is_ok_and(|it| it.list.has_layout());
     let knows_nodes = has_list || !config.cluster.needs_list();
     let is_alone = knows_nodes && !identity::node_list(config).has_peers();
     for log in config.cluster.logs() {
@@ -76,7 +76,7 @@ fn history(
             ReplicaHistory::Lost
         }));
     }
-    let members = match identity::is_resized(config) {
+    let members = match identity::follows_list(config) {
         true => Vec::new(),
         false => config.cluster.first_voters(),
     };

@@ -4,8 +4,8 @@
 
 use super::{from_toml, node_address};
 use crate::status_json::Status;
-use millrace_wire::disks::is_address;
 use millrace_wire::limits::{MAX_NODES, RACK_NAME_BYTES};
+use millrace_wire::membership::list::is_address;
 use millrace_wire::types::is_rack;
 use serde::Deserialize;
 use std::collections::BTreeSet;

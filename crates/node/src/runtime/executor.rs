@@ -33,7 +33,8 @@ use crate::reactor::timer::sleep;
 use crate::reactor::{bell, blocking};
 use futures_lite::future::zip;
 use millrace_engine::shard::{
-    Event, FileEntry, FileName, HintBudget, LinkConfig, LogSettings, ReplicatedLog, Retention, WalConfig,
+    Event, FileEntry, FileName, HintBudget, LinkConfig, LogSettings, ReplicatedLog, Retention,
+    WalConfig,
 };
 use millrace_wire::limits;
 use millrace_wire::streams::LogKind;

@@ -99,7 +99,7 @@ pub struct Log {
     /// The log's cursors, sorted by name.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cursors: Vec<Cursor>,
-    /// Which nodes hold the log, in a resized cluster.
+    /// Which nodes hold the log; none while this node does not know.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub roster: Option<super::Roster>,
 }

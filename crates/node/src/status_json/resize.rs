@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[non_exhaustive]
 pub struct Resize {
-    /// How often the node list was changed; none until the cluster is resized.
+    /// How often the node list was changed; none until the list has a layout.
     pub version: Option<u32>,
     /// The node that made the last change.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -32,7 +32,7 @@ pub struct Resize {
     pub shared_settings: BTreeMap<String, String>,
     /// This node's `log.segment_bytes`.
     pub segment_bytes: u64,
-    /// Copies of each shard; none until the cluster is resized.
+    /// Copies of each shard; none until the list has a layout.
     pub copies: Option<u32>,
     /// The ids of the removed nodes.
     pub removed: Vec<u32>,

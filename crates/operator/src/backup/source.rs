@@ -36,7 +36,7 @@ pub trait Source {
 
 /// Why copying a log from a node stopped.
 pub(super) enum Stopped {
-    /// In a resized cluster, other nodes hold that log.
+    /// In a cluster with a layout, other nodes hold that log.
     NotHeld,
     /// The node failed; another node may still supply the blocks.
     Node(String),

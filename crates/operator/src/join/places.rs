@@ -50,7 +50,7 @@ pub fn in_cluster(
                 "warning: node {id} runs, and cannot be replaced until it has stopped"
             )?;
         }
-        // A cluster that was never resized knows its nodes from their configurations.
+        // A cluster without a layout knows its nodes from their configurations.
         if member.list_version().0 == 0 && invitation.nodes.len() > 1 {
             settings.set("cluster.join", "false")?;
         }

@@ -7,7 +7,7 @@ use millrace_engine::recover::{LogCopy, Participant};
 use millrace_node::status::cluster::{AskedNode, Cluster, blocked_at, commits};
 use millrace_node::status::problems::cluster::other_tokens;
 use millrace_node::status_json::{Log, Role, Status, number_of};
-use millrace_wire::roster::Group;
+use millrace_wire::membership::roster::Group;
 use millrace_wire::types::{BlockNo, Epoch, NodeId, ShardId};
 
 /// Within so many seconds of its start, each node that runs has dialed a survivor. Only then does

@@ -16,7 +16,7 @@ use millrace_node::plans::cluster::Version;
 use millrace_node::status::cluster::{AskedNode, Cluster};
 use millrace_node::status_json::{LinkState, Log, Role, Status, number_of};
 use millrace_wire::limits::SPACE_RESERVE;
-use millrace_wire::node_list::{Change, ListVersion, Place};
+use millrace_wire::membership::layout::{Change, ListVersion, Place};
 use millrace_wire::types::{NodeId, ShardId};
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use millrace_node::status::cluster::{AskedNode, Cluster};
 use millrace_node::status::problems::Problem;
 use millrace_node::status_json::{Log, Status};
 use millrace_wire::limits::{SPACE_RESERVE, THINNEST_RATIO, UNPACKED_SEGMENTS};
-use millrace_wire::roster::{Group, Roster};
+use millrace_wire::membership::roster::{Group, Roster};
 use millrace_wire::topology;
 use millrace_wire::types::{NodeId, OriginId, ShardId};
 use std::collections::{BTreeMap, BTreeSet};

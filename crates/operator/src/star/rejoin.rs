@@ -30,7 +30,7 @@ pub struct Request {
     /// The logs of the node's cluster.
     pub logs: Vec<(LogId, LogKind)>,
     /// Whether the node may hold only some of them.
-    pub is_resized: bool,
+    pub follows_list: bool,
     /// `--dump`.
     pub dump: Option<PathBuf>,
     /// Whether that file exists.
@@ -83,7 +83,7 @@ pub fn run(
     {
         node.dump(path)?;
         say!(world, "the records are in {}", path.display())?;
-        if request.is_resized {
+        if request.follows_list {
             say!(
                 world,
                 "that file has only this node's shards: keep the dump of every node"

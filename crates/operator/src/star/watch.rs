@@ -335,7 +335,7 @@ impl Watch {
         listed.map_or(0, |it| it.nodes.len()) / 2 + 1
     }
 
-    /// The voters of a shard in a resized cluster of which too few nodes fulfil `counts`.
+    /// The voters of a shard of which too few nodes fulfil `counts`.
     pub(super) fn lacks_majority(
         &self,
         cluster: OriginId,

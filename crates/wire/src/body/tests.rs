@@ -110,7 +110,7 @@ fn later_peer_bodies() -> Vec<Body> {
                 disk: U64,
                 address: String::new(),
             }],
-            resized: Default::default(),
+            extras: Default::default(),
         }
         .into(),
         Progress {}.into(),
@@ -124,7 +124,7 @@ fn later_peer_bodies() -> Vec<Body> {
         Pulse {}.into(),
         Rest { epoch: E1 }.into(),
         Roster {
-            saved: crate::roster::Roster::first(&[NodeId(1), NodeId(2)], ShardId(1)),
+            saved: crate::membership::roster::Roster::first(&[NodeId(1), NodeId(2)], ShardId(1)),
             promised: E1,
             history: ReplicaHistory::Lost,
         }

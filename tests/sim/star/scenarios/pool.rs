@@ -12,7 +12,7 @@ use crate::star::operator::Operator;
 use millrace::shard::{FileName, Role};
 use millrace::star::MirrorState;
 use millrace::star::change::Order;
-use millrace::wire::node_facts::TrimLimits;
+use millrace::wire::membership::facts::TrimLimits;
 use millrace::wire::topology::Version;
 
 fn with_pool(sizes: &[usize], seed: u64, trace: Traced) -> Operator {
@@ -483,9 +483,15 @@ fn follower_without_blocks(seed: u64, trace: Traced) -> Result<Operator, Verdict
     leave_behind(&mut it, 3)?;
     let (end, until_us) = (it.world.nodes[3].image.end(), it.world.now_us + 5 * SECOND);
     it.world.start_machines(1..2)?;
-    let start = |it: &Operator| it.world.nodes[3].checkpoint().map(|it| it.log_start.block.0);
+    let start = |it: &Operator| {
+        it.world.nodes[3]
+            .checkpoint()
+            .map(|it| it.log_start.block.0)
+    };
     while start(&it) <= Some(end) {
-        ensure(it.world.step(until_us)?, Name::Stuck, || "no skip".to_owned())?;
+        ensure(it.world.step(until_us)?, Name::Stuck, || {
+            "no skip".to_owned()
+        })?;
     }
     it.world.crash_machines(0..2, false);
     it.world.damage_at(3, Damage::Missing, FileName::Next, 0);

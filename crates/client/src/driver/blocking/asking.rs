@@ -14,9 +14,9 @@ use millrace_wire::body::{
     Blocks, BlocksOk, Body, Metadata, MetadataOk, PROTOCOL, Progress, Star, Status, Use,
 };
 use millrace_wire::catalog::room_question;
-use millrace_wire::cluster_number::{UNASKED, WATCH};
 use millrace_wire::code::Code;
 use millrace_wire::limits::CLIENT_PROGRESS_MS;
+use millrace_wire::membership::number::{UNASKED, WATCH};
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{BlockNo, LogId};
 use std::io::{self, Read as _, Write as _};

@@ -98,7 +98,7 @@ pub fn objection<'a>(
     let mut doubts = answering.filter_map(|(node, tail)| Some((node, tail.doubt?)));
     let may_abandon = |doubt: &Doubt| {
         state
-            .membership()
+            .star_terms()
             .is_some_and(|it| it.may_abandon(doubt.epoch))
             && !active(Fault::MirroredProof)
     };
@@ -158,7 +158,8 @@ impl DoubtView {
             (None, Some(at)) => Some(at.since_us(now).div_ceil(1_000_000)),
             _ => None,
         };
-        let is_absent = |it: &NodeId| *it != config.node && state.rosters().control_of(*it).is_none();
+        let is_absent =
+            |it: &NodeId| *it != config.node && state.rosters().control_of(*it).is_none();
         let absent = config.voters.iter().copied().filter(is_absent).collect();
         Some(DoubtView {
             doubt,

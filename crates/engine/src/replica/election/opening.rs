@@ -378,9 +378,9 @@ impl Opening {
         } else {
             (ReplicaHistory::Lost, 1)
         };
-        let membership = state.membership().unwrap_or_default();
-        let Some(epoch) = membership.epoch_from(highest.0 + step) else {
-            let wait = match membership.epoch_from(log.last_epoch().0 + step) {
+        let star_terms = state.star_terms().unwrap_or_default();
+        let Some(epoch) = star_terms.epoch_from(highest.0 + step) else {
+            let wait = match star_terms.epoch_from(log.last_epoch().0 + step) {
                 Some(_) => EpochWait::LastEpochPromised(highest),
                 None => EpochWait::EpochsUsed(highest),
             };
@@ -650,7 +650,7 @@ fn after_lost_votes(members: &[Member], state: &State, log: &dyn LogView) -> Opt
     let mut all = all.chain([own]);
     let last = all.clone().map(|(.., last)| last).max()?;
     // Empty nodes copy the blocks of a restored node, but not the epochs that it skips.
-    let lacks_restored = state.membership().is_some_and(|it| it.is_leaving)
+    let lacks_restored = state.star_terms().is_some_and(|it| it.is_leaving)
         && all.clone().all(|(_, promised, _)| promised == Epoch(0))
         && !active(Fault::CopiesReuseEpoch);
     let is_adopted = all.any(|it| it == (ReplicaHistory::Whole, Epoch(0), Epoch(0)));
@@ -703,7 +703,7 @@ fn is_new_log(members: &[Member], state: &State, log: &dyn LogView) -> bool {
 
 /// Why a candidate has too few voters.
 fn explain_wait(members: &[Member], answered: usize, voters: usize, state: &State) -> EpochWait {
-    let is_in_star = state.membership().is_some_and(|it| it.slot.is_some());
+    let is_in_star = state.star_terms().is_some_and(|it| it.slot.is_some());
     if state.is_alone_and_lost() {
         return if is_in_star {
             EpochWait::LostInStar

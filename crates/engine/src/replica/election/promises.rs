@@ -16,7 +16,7 @@ use crate::link::credit::NOTHING;
 use crate::replica::{LogView, Promise, State};
 use millrace_wire::body::{CreditLimits, Position, ReplicaHistory, Where};
 use millrace_wire::code::Code;
-use millrace_wire::roster::RosterStamp;
+use millrace_wire::membership::roster::RosterStamp;
 use millrace_wire::topology::Version;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId};
 
@@ -59,7 +59,7 @@ impl Request {
         // A node that missed a forced promotion must not have its records truncated by a leader of
         // the new reign.
         let is_witness = self.is_to_witness(state);
-        let is_in_reign = state.membership().map(|it| it.reign) == Some(self.reign);
+        let is_in_reign = state.star_terms().map(|it| it.reign) == Some(self.reign);
         if !is_in_reign && !is_witness {
             return Err(Code::OtherReign);
         }

@@ -11,8 +11,8 @@
 use super::member::{Member, has};
 use crate::replica::{LogView, State};
 use millrace_wire::body::TakeOver;
+use millrace_wire::membership::roster::Group;
 use millrace_wire::message::Message;
-use millrace_wire::roster::Group;
 use millrace_wire::types::{BlockNo, Epoch, NodeId, Time};
 use std::collections::BTreeMap;
 

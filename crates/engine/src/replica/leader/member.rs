@@ -191,7 +191,7 @@ impl Member {
         self.end_handshake(Code::Replaced, state);
         self.link.up(state.now(), connection);
         (self.stage, self.next_tail) = (Stage::Connected, TailReport::default());
-        let reign = state.membership().unwrap_or_default().reign;
+        let reign = state.star_terms().unwrap_or_default().reign;
         if reign.0 > 0 {
             state.send(connection, Reign { reign });
         }

@@ -21,8 +21,8 @@ use super::member::{Member, Stage};
 use crate::faults::{Fault, active};
 use crate::replica::{LogView, State};
 use millrace_wire::body::ReplicaHistory;
+use millrace_wire::membership::roster::{Group, Roster, RosterStamp, Step};
 use millrace_wire::message::Message;
-use millrace_wire::roster::{Group, Roster, RosterStamp, Step};
 use millrace_wire::types::{BlockNo, Epoch, NodeId};
 
 /// What a move waits for.

@@ -19,7 +19,7 @@ use millrace_wire::batch::{self, ClientHalf, Kind, LeaderHalf};
 use millrace_wire::block::{self, BatchesCrc, BlockHeader};
 use millrace_wire::cursors::{Change, Entry, Name};
 use millrace_wire::limits::{BATCH_HEADER, BLOCK_HEADER, SEGMENT_HEADER, cursors_of};
-use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::membership::facts::TrimLimits;
 use millrace_wire::streams::{LogKind, Tag};
 use millrace_wire::types::{Epoch, Tick, padded};
 use std::collections::BTreeMap;

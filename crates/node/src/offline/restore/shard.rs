@@ -1,4 +1,4 @@
-//! Restores one log on a stopped node of a resized cluster that has lost every copy of it.
+//! Restores one log on a stopped node of a cluster with a layout that has lost every copy of it.
 //!
 //! Which nodes hold the log is for the cluster to say, because it may have moved since the backup.
 //! The log is built in a folder of its own and then renamed. A crash leaves the empty log or none.
@@ -13,7 +13,7 @@ use crate::status_json::{Log, Role, Status};
 use millrace_engine::replica::fresh_epoch;
 use millrace_engine::shard::restored::{HOLD, Restored};
 use millrace_wire::checkpoint::Checkpoint;
-use millrace_wire::roster::{Group, Roster, Step};
+use millrace_wire::membership::roster::{Group, Roster, Step};
 use millrace_wire::streams::StreamStart;
 use millrace_wire::types::{Epoch, LogId, NodeId, ShardId, Time};
 use std::fs;
@@ -112,7 +112,7 @@ fn reported<'a>(config: &Config, log: LogId, peers: &'a [Status]) -> Result<&'a 
             fix,
         );
     };
-    if !identity::standing(config).is_ok_and(|it| it.membership.is_resized()) {
+    if !identity::membership(config).is_ok_and(|it| it.list.has_layout()) {
         return Err(not_met());
     }
     Ok(newest)

@@ -12,7 +12,7 @@ use millrace_engine::shard::{LogStatus, Role};
 use millrace_engine::star::NodeView;
 use millrace_wire::body::{Body, MetadataOk, NodeAddress, PROTOCOL, StarOk};
 use millrace_wire::catalog::PoolLeaders;
-use millrace_wire::cluster_number::{self, UNASKED, WATCH};
+use millrace_wire::membership::number::{self, UNASKED, WATCH};
 use millrace_wire::types::{Level, LogId, NodeId, ReadLevel, ShardId};
 use std::collections::BTreeMap;
 
@@ -46,9 +46,9 @@ fn frame(core: &Core, correlation: u64, log: LogId) -> Vec<u8> {
     let mut payload = members.finalized().to_payload();
     if log == WATCH {
         let number = members.cluster_number(&core.node.config);
-        payload = cluster_number::to_payload(members.finalized(), number);
+        payload = number::to_payload(members.finalized(), number);
         pool.add_to(&mut payload);
-        cluster_number::add_formers(&mut payload, &members.standing().recoveries.formers);
+        number::add_formers(&mut payload, &members.membership().recoveries.formers);
     }
     let head = Body::from(known).encode(correlation, log, payload.len());
     [head, payload].concat()

@@ -20,10 +20,10 @@ use millrace_engine::shard::status::Refused;
 use millrace_wire::body::Disks;
 use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
-use millrace_wire::disks::{ListedDisk, Membership, Proof, Standing};
+use millrace_wire::membership::facts::{NodeFacts, PACKS, TrimLimits};
+use millrace_wire::membership::list::{ListedDisk, MemberList, Membership, Proof};
+use millrace_wire::membership::roster::ClusterNodes;
 use millrace_wire::message::Message;
-use millrace_wire::node_facts::{NodeFacts, PACKS, TrimLimits};
-use millrace_wire::roster::ClusterNodes;
 use millrace_wire::types::NodeId;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -45,14 +45,14 @@ pub(crate) struct Members {
     /// written.
     required: AtomicU64,
     /// The contents of `members.toml`. This lock is held only briefly.
-    standing: Mutex<Arc<Standing>>,
+    membership: Mutex<Arc<Membership>>,
     /// Held while that file is written.
     writing: Mutex<()>,
     /// Counts the changes of the list of members.
     changes: AtomicU64,
     /// Whether the disk was blank when this process started.
     started_blank: bool,
-    /// A copy of that field of the standing, because every append asks for it.
+    /// A copy of that field of the membership, because every append asks for it.
     is_shut_out: AtomicBool,
     /// Whether a peer has shown this blank node a list with another disk for it.
     is_awaited: AtomicBool,
@@ -83,9 +83,9 @@ pub(crate) fn require(required: Capabilities, said: Capabilities) -> Result<(), 
 }
 
 /// Logs how the member list has changed.
-fn log_changes(standing: &Standing, after: &Membership) {
-    let (here, before) = (standing.node, &standing.membership);
-    let is_unchecked = standing.proof == Proof::Unchecked;
+fn log_changes(membership: &Membership, after: &MemberList) {
+    let (here, before) = (membership.node, &membership.list);
+    let is_unchecked = membership.proof == Proof::Unchecked;
     if before.is_none() {
         let cluster = format!("{:016x}", after.cluster);
         tracing::info!(cluster, "all nodes know one another's disks from now on");
@@ -94,7 +94,7 @@ fn log_changes(standing: &Standing, after: &Membership) {
             tracing::warn!(id = id.name(), "{}; fix: {}", id.meaning(), id.fix());
         }
     }
-    if after.is_resized() && after.shape != before.shape {
+    if after.has_layout() && after.layout != before.layout {
         let ids = Vec::from_iter(after.members.iter().map(|it| it.node.0));
         tracing::info!(?ids, "the cluster has a new list of nodes");
     }
@@ -147,8 +147,8 @@ impl Members {
         may_found: bool,
         security: Arc<Security>,
     ) -> Members {
-        let standing = identity::standing(config).expect("it was read at the start");
-        if standing.is_lost() {
+        let membership = identity::membership(config).expect("it was read at the start");
+        if membership.is_lost() {
             tracing::warn!("{}", identity::lost_list(config));
         }
         if !may_found {
@@ -156,17 +156,17 @@ impl Members {
         }
         security
             .grants()
-            .set_informed(!(standing.is_new && config.cluster.join));
+            .set_informed(!(membership.is_new && config.cluster.join));
         let members = Members {
             others: Mutex::default(),
             security,
             finalized: AtomicU64::new(finalized.bits()),
             required: AtomicU64::new(finalized.bits()),
-            started_blank: standing.is_new,
+            started_blank: membership.is_new,
             is_awaited: AtomicBool::new(false),
             may_found,
-            is_shut_out: AtomicBool::new(standing.is_shut_out),
-            standing: Mutex::new(Arc::new(standing)),
+            is_shut_out: AtomicBool::new(membership.is_shut_out),
+            membership: Mutex::new(Arc::new(membership)),
             writing: Mutex::new(()),
             changes: AtomicU64::new(0),
         };
@@ -180,7 +180,7 @@ impl Members {
 
     /// The cluster's nodes with their addresses.
     pub(crate) fn list(&self, config: &Config) -> NodeList {
-        NodeList::new(config, &self.standing().membership)
+        NodeList::new(config, &self.membership().list)
     }
 
     /// The cluster's nodes, ascending.
@@ -188,13 +188,13 @@ impl Members {
         self.list(config).ids().to_vec()
     }
 
-    /// The nodes of a resized cluster. Empty while this node waits to join or found one.
+    /// The nodes of a cluster with a layout. Empty while this node waits to join or found one.
     pub(crate) fn listed(&self, config: &Config) -> Option<ClusterNodes> {
-        let Some(shape) = &self.standing().membership.shape else {
+        let Some(layout) = &self.membership().list.layout else {
             return config.cluster.needs_list().then(ClusterNodes::default);
         };
-        let nodes = shape.places.iter().map(|(id, it)| (*id, it.rack.as_str()));
-        Some(ClusterNodes::new(nodes, shape.copies.into()))
+        let nodes = layout.places.iter().map(|(id, it)| (*id, it.rack.as_str()));
+        Some(ClusterNodes::new(nodes, layout.copies.into()))
     }
 
     /// The nodes whose lists this one believes: those that its list or its configuration names.
@@ -206,21 +206,21 @@ impl Members {
     }
 
     pub(crate) fn has_removed(&self, node: NodeId) -> bool {
-        self.standing().membership.has_removed(node)
+        self.membership().list.has_removed(node)
     }
 
     pub(crate) fn is_connected(&self, node: NodeId) -> bool {
         self.other(node).connections.load(Ordering::SeqCst) > 0
     }
 
-    /// Whether this node of a resized cluster reaches no majority of its list. Then nobody else may
-    /// be left to tell it of a node that was added while it was down.
+    /// Whether this node of a cluster with a layout reaches no majority of its list. Then nobody
+    /// else may be left to tell it of a node that was added while it was down.
     pub(crate) fn may_miss_nodes(&self, config: &Config) -> bool {
         let nodes = self.nodes(config);
         let up = nodes
             .iter()
             .filter(|it| **it == config.node.id || self.is_connected(**it));
-        self.standing().membership.is_resized() && 2 * up.count() <= nodes.len()
+        self.membership().list.has_layout() && 2 * up.count() <= nodes.len()
     }
 
     pub(crate) fn started_blank(&self) -> bool {
@@ -229,16 +229,16 @@ impl Members {
 
     /// Whether this node is blank, and can only join a cluster that exists.
     pub(crate) fn waits_for_cluster(&self) -> bool {
-        let own = self.standing();
-        !self.may_found && own.is_new && own.membership.is_none()
+        let own = self.membership();
+        !self.may_found && own.is_new && own.list.is_none()
     }
 
     /// Whether this node must not found a cluster with the peer that has `said` this. Either it was
     /// started without `--new-cluster`, or its own cluster has shown itself. That cluster may not
     /// accept the blank disk for a long time.
     pub(crate) fn would_found_again(&self, said: &Disks) -> bool {
-        let own = self.standing();
-        if !own.is_new || !own.membership.is_none() {
+        let own = self.membership();
+        if !own.is_new || !own.list.is_none() {
             return false;
         }
         let has_other_disk = |it: &ListedDisk| it.node == own.node && it.disk != own.disk;
@@ -253,10 +253,10 @@ impl Members {
 
     /// The fingerprint for a Hello. One that has a list leaves the node ids to that list.
     pub(crate) fn fingerprint(&self, config: &Config) -> u32 {
-        let standing = self.standing();
-        let has_list = !standing.membership.is_none() || standing.is_lost();
+        let membership = self.membership();
+        let has_list = !membership.list.is_none() || membership.is_lost();
         let may_resize = !config.cluster.is_fixed;
-        if config.cluster.join || standing.membership.is_resized() || may_resize && has_list {
+        if config.cluster.join || membership.list.has_layout() || may_resize && has_list {
             config.star_fingerprint()
         } else {
             config.fingerprint()
@@ -264,8 +264,8 @@ impl Members {
     }
 
     /// This node's disk id and the member list, as saved in `members.toml`.
-    pub(crate) fn standing(&self) -> Arc<Standing> {
-        lock(&self.standing).clone()
+    pub(crate) fn membership(&self) -> Arc<Membership> {
+        lock(&self.membership).clone()
     }
 
     /// A node's address. None for a node that is removed or unknown.
@@ -280,9 +280,9 @@ impl Members {
 
     /// The random number by which clients know the cluster. None until the nodes have met.
     pub(crate) fn cluster_number(&self, config: &Config) -> Option<u64> {
-        let standing = self.standing();
-        match standing.membership.cluster {
-            0 => config.cluster.is_alone().then_some(standing.disk),
+        let membership = self.membership();
+        match membership.list.cluster {
+            0 => config.cluster.is_alone().then_some(membership.disk),
             number => Some(number),
         }
     }
@@ -299,8 +299,8 @@ impl Members {
     /// Remembers what an accepted node said about itself, and returns that.
     pub(crate) fn note(&self, config: &Config, node: NodeId, said: &Disks) -> NodeFacts {
         // `millrace replace` speaks for a node and tells no retention, so it objects to none.
-        let facts = said.resized.facts.as_deref().copied().unwrap_or(NodeFacts {
-            finalized: said.resized.finalized,
+        let facts = said.extras.facts.as_deref().copied().unwrap_or(NodeFacts {
+            finalized: said.extras.finalized,
             started_blank: said.is_new != 0,
             trims: config.trim_limits(),
         });
@@ -360,10 +360,10 @@ impl Members {
     fn change(
         &self,
         config: &Config,
-        change: impl FnOnce(&Standing) -> Option<Standing>,
+        change: impl FnOnce(&Membership) -> Option<Membership>,
     ) -> io::Result<()> {
         let _writing = lock(&self.writing);
-        let before = self.standing();
+        let before = self.membership();
         let Some(after) = change(&before) else {
             return Ok(());
         };
@@ -373,8 +373,8 @@ impl Members {
             written?;
         }
         self.is_shut_out.store(after.is_shut_out, Ordering::SeqCst);
-        let is_other = after.membership != before.membership || after.is_shut_out;
-        *lock(&self.standing) = Arc::new(after);
+        let is_other = after.list != before.list || after.is_shut_out;
+        *lock(&self.membership) = Arc::new(after);
         if is_other {
             self.security.set_members(&self.list(config));
             self.changes.fetch_add(1, Ordering::SeqCst);
@@ -387,15 +387,15 @@ impl Members {
     pub(crate) fn learn(
         &self,
         config: &Config,
-        known: &Membership,
-        list: Membership,
+        known: &MemberList,
+        list: MemberList,
     ) -> io::Result<()> {
-        self.change(config, |standing| {
-            (standing.membership == *known).then(|| {
-                log_changes(standing, &list);
-                Standing {
-                    membership: list,
-                    ..standing.clone()
+        self.change(config, |membership| {
+            (membership.list == *known).then(|| {
+                log_changes(membership, &list);
+                Membership {
+                    list: list,
+                    ..membership.clone()
                 }
             })
         })
@@ -410,14 +410,14 @@ impl Members {
     pub(crate) fn recover(
         &self,
         config: &Config,
-        after: impl FnOnce(&Standing) -> Option<Standing>,
+        after: impl FnOnce(&Membership) -> Option<Membership>,
     ) -> io::Result<()> {
-        self.change(config, |standing| {
-            let after = after(standing)?;
+        self.change(config, |membership| {
+            let after = after(membership)?;
             if after.is_shut_out {
                 tracing::error!("{}", Code::ShutOut.explain([0, 0]));
             } else {
-                let cluster = format!("{:016x}", after.membership.cluster);
+                let cluster = format!("{:016x}", after.list.cluster);
                 tracing::warn!(cluster, "a recovery has given the cluster a new number");
             }
             Some(after)
@@ -425,33 +425,33 @@ impl Members {
     }
 
     /// Gives an unchecked list its checksum, because a peer holds `list` too. Writes to the disk.
-    pub(crate) fn confirm(&self, config: &Config, list: &Membership) -> io::Result<()> {
-        self.change(config, |standing| {
-            (standing.proof == Proof::Unchecked && standing.membership == *list).then(|| Standing {
+    pub(crate) fn confirm(&self, config: &Config, list: &MemberList) -> io::Result<()> {
+        self.change(config, |membership| {
+            (membership.proof == Proof::Unchecked && membership.list == *list).then(|| Membership {
                 proof: Proof::Checked,
-                ..standing.clone()
+                ..membership.clone()
             })
         })
     }
 
     /// Rebuilds a lost list from what `peer` said. Writes to the disk once the list is complete.
     pub(crate) fn recall(&self, config: &Config, peer: NodeId, said: &Disks) -> io::Result<()> {
-        self.change(config, |standing| {
-            let nodes = NodeList::new(config, &standing.membership);
-            let after = standing.recall(peer, said, nodes.ids());
-            if standing.is_lost() && !after.is_lost() {
+        self.change(config, |membership| {
+            let nodes = NodeList::new(config, &membership.list);
+            let after = membership.recall(peer, said, nodes.ids());
+            if membership.is_lost() && !after.is_lost() {
                 tracing::info!("members.toml is repaired from the other nodes");
             }
-            (after != *standing).then_some(after)
+            (after != *membership).then_some(after)
         })
     }
 
     /// Clears the disk's `is_new` mark, because the node is about to replicate. Writes to the disk.
     pub(crate) fn clear_new_mark(&self, config: &Config) -> io::Result<()> {
-        self.change(config, |standing| {
-            standing.is_new.then(|| Standing {
+        self.change(config, |membership| {
+            membership.is_new.then(|| Membership {
                 is_new: false,
-                ..standing.clone()
+                ..membership.clone()
             })
         })
     }
@@ -463,11 +463,11 @@ impl Members {
         config: &Config,
         replaced: Option<ListedDisk>,
     ) -> Option<Vec<ListedDisk>> {
-        let standing = self.standing();
-        let nodes = NodeList::new(config, &standing.membership).ids().to_vec();
+        let membership = self.membership();
+        let nodes = NodeList::new(config, &membership.list).ids().to_vec();
         let (_, others) = nodes.split_first()?;
         let joins = config.cluster.join || self.is_awaited.load(Ordering::SeqCst);
-        if !membership::may_found(&standing, &nodes, joins) || others.is_empty() {
+        if !membership::may_found(&membership, &nodes, joins) || others.is_empty() {
             return None;
         }
         let entry = |node, disk| ListedDisk {
@@ -476,7 +476,7 @@ impl Members {
             disk,
             address: String::new(),
         };
-        let mut entries = vec![entry(standing.node, standing.disk)];
+        let mut entries = vec![entry(membership.node, membership.disk)];
         for node in others {
             if let Some(entry) = replaced.as_ref().filter(|entry| entry.node == *node) {
                 entries.push(entry.clone());
@@ -592,17 +592,17 @@ impl Members {
 
     /// The address, connection state and announced capabilities of each node.
     pub(crate) fn status(&self, config: &Config) -> Vec<status_json::ListedNode> {
-        let standing = self.standing();
+        let membership = self.membership();
         let row = |node: NodeId| {
-            let entry = standing.membership.of(node);
+            let entry = membership.list.of(node);
             let is_own = node == config.node.id;
             let said = if is_own {
                 Some(Capabilities::HERE)
             } else {
                 self.other(node).capabilities()
             };
-            let shape = standing.membership.shape.as_ref();
-            let rack = shape.and_then(|it| Some(it.places.get(&node)?.rack.clone()));
+            let layout = membership.list.layout.as_ref();
+            let rack = layout.and_then(|it| Some(it.places.get(&node)?.rack.clone()));
             status_json::ListedNode {
                 node: node.0,
                 address: self.address(config, node).unwrap_or_default(),

@@ -1,7 +1,7 @@
 //! A node's part in resizing: it takes an operator's changes of the node list, and shows them.
 //!
-//! Only the leader of shard 0 changes the list (`wire/src/node_list.rs`). The change closes its
-//! connections, and each new one compares the lists (`meeting.rs`). The logs move by themselves
+//! Only the leader of shard 0 changes the list (`wire/src/membership/layout.rs`). The change closes
+//! its connections, and each new one compares the lists (`meeting.rs`). The logs move by themselves
 //! (`replica/leader/moves.rs`). A wrong list can stall a log, but changes no majority.
 
 use millrace_wire::topology::Topology;
@@ -12,9 +12,9 @@ use crate::status_json as json;
 use millrace_engine::membership;
 use millrace_engine::shard::{LogStatus, Obstacle, Role};
 use millrace_engine::star::NodeView;
-use millrace_wire::disks::Membership;
-use millrace_wire::node_list::Change;
-use millrace_wire::roster::{Group, Step};
+use millrace_wire::membership::layout::Change;
+use millrace_wire::membership::list::MemberList;
+use millrace_wire::membership::roster::{Group, Step};
 use millrace_wire::types::NodeId;
 
 /// Why this cluster cannot be resized, with the fix.
@@ -41,9 +41,9 @@ pub(crate) fn obstacle(node: &Node, logs: &[LogStatus]) -> Option<&'static str> 
 }
 
 /// Carries out an operator's change of the list. Writes to the disk.
-pub(crate) fn change_list(node: &Node, change: &Change) -> Result<Membership, String> {
+pub(crate) fn change_list(node: &Node, change: &Change) -> Result<MemberList, String> {
     let logs = super::status::snapshot(node).shards;
-    let (config, standing) = (&node.config, node.members.standing());
+    let (config, membership) = (&node.config, node.members.membership());
     if let Some(why) = obstacle(node, &logs) {
         return Err(why.to_owned());
     }
@@ -51,7 +51,7 @@ pub(crate) fn change_list(node: &Node, change: &Change) -> Result<Membership, St
         return Err("this node does not lead shard 0; fix: use `millrace resize`".to_owned());
     }
     let has_peers = node.members.nodes(config).len() > 1;
-    if standing.is_lost() || standing.membership.is_none() && has_peers {
+    if membership.is_lost() || membership.list.is_none() && has_peers {
         return Err("the nodes have never all met; fix: start them all".to_owned());
     }
     // A node is removed only when no roster names it, because a log cannot reach an unlisted node.
@@ -70,18 +70,18 @@ pub(crate) fn change_list(node: &Node, change: &Change) -> Result<Membership, St
         ));
     }
 
-    let list = membership::changed(&standing, change)?;
+    let list = membership::changed(&membership, change)?;
     if let Some(topology) = &logs[0].star.topology {
         let others = topology.clusters.iter();
         let others = others.filter(|it| !it.removed && it.id != config.cluster.id);
         let nodes = others.map(|it| it.nodes.len()).sum::<usize>() + list.members.len();
         check_room(node, Some(topology), nodes)?;
     }
-    let known = &standing.membership;
+    let known = &membership.list;
     node.members
         .learn(config, known, list.clone())
         .map_err(unwritable)?;
-    if node.members.standing().membership != list {
+    if node.members.membership().list != list {
         return Err("the list has just changed; fix: try again".to_owned());
     }
     Ok(list)
@@ -93,40 +93,40 @@ pub(crate) fn unwritable(error: std::io::Error) -> String {
 
 /// Whether a log may be told to move to these nodes.
 pub(crate) fn are_listed(node: &Node, target: &Group) -> bool {
-    let list = &node.members.standing().membership;
-    list.is_resized() && target.nodes.iter().all(|it| list.of(*it).is_some())
+    let list = &node.members.membership().list;
+    list.has_layout() && target.nodes.iter().all(|it| list.of(*it).is_some())
 }
 
 /// The node's part of the status.
 pub(super) fn status(node: &Node, logs: &[LogStatus]) -> json::Resize {
-    let (cluster, standing) = (&node.config.cluster, node.members.standing());
-    let shape = standing.membership.shape.as_ref();
+    let (cluster, membership) = (&node.config.cluster, node.members.membership());
+    let layout = membership.list.layout.as_ref();
     let number = node.members.cluster_number(&node.config);
     json::Resize {
-        version: shape.map(|it| it.version.0),
-        changed_by: shape.map(|it| it.version.1.0),
+        version: layout.map(|it| it.version.0),
+        changed_by: layout.map(|it| it.version.1.0),
         cluster_number: number.map(|it| format!("{it:016x}")),
-        former_numbers: standing
+        former_numbers: membership
             .recoveries
             .formers
             .iter()
             .map(|it| format!("{it:016x}"))
             .collect(),
-        shut_out: standing.is_shut_out,
-        disk: format!("{:016x}", standing.disk),
+        shut_out: membership.is_shut_out,
+        disk: format!("{:016x}", membership.disk),
         address: node.config.node.public_address.clone(),
         restored_from: crate::runtime::process::resources::restored_from(),
         shared_settings: node.config.shared_settings(),
         segment_bytes: node.config.log.segment_bytes,
-        copies: shape.map(|it| it.copies.into()),
-        removed: shape
+        copies: layout.map(|it| it.copies.into()),
+        removed: layout
             .iter()
             .flat_map(|it| &it.removed)
             .map(|it| it.0)
             .collect(),
-        waiting_disk: (cluster.join && shape.is_none() && !standing.is_lost())
-            .then(|| format!("{:016x}", standing.disk)),
-        needs_join: cluster.is_alone() && standing.membership.members.len() > 1,
+        waiting_disk: (cluster.join && layout.is_none() && !membership.is_lost())
+            .then(|| format!("{:016x}", membership.disk)),
+        needs_join: cluster.is_alone() && membership.list.members.len() > 1,
         has_secret: node.security.secrets().is_some(),
         refuses: obstacle(node, logs).unwrap_or_default().to_owned(),
     }

@@ -37,7 +37,7 @@ pub(crate) fn snapshot(node: &Node) -> Snapshot {
     shards.sort_by_key(|status| status.log);
     let resources = resources::last();
     let bucket = node.bucket.report.read();
-    let is_lost = node.members.standing().is_lost();
+    let is_lost = node.members.membership().is_lost();
     let folder = |log: &LogId| node.config.node.data_dir.join(log.to_string());
     let full = shards.iter().filter(|it| it.is_full).map(|it| it.log);
     let mut snapshot = Snapshot {

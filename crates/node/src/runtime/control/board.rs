@@ -7,9 +7,9 @@ use crate::security::Security;
 use crate::status::{
     Board, BucketDesk, Glance, KafkaDesk, Mailbox, Replacement, Slot, Snapshot, StarOrder,
 };
-use millrace_wire::disks::Membership;
-use millrace_wire::node_list::{Change, ListVersion};
-use millrace_wire::recoveries::Recoveries;
+use millrace_wire::membership::layout::{Change, ListVersion};
+use millrace_wire::membership::list::MemberList;
+use millrace_wire::membership::recoveries::Recoveries;
 use millrace_wire::types::NodeId;
 use std::sync::Arc;
 
@@ -51,12 +51,12 @@ impl Board for Node {
         self.members.finalize(&self.config)
     }
 
-    fn change_list(&self, change: &Change) -> Result<Membership, String> {
+    fn change_list(&self, change: &Change) -> Result<MemberList, String> {
         crate::runtime::cluster::resize::change_list(self, change)
     }
 
     fn list_version(&self) -> ListVersion {
-        self.members.standing().membership.version()
+        self.members.membership().list.version()
     }
 
     fn invite(&self, purpose: Purpose) -> Result<Invitation, String> {

@@ -2,7 +2,7 @@
 //!
 //! `millrace node replace` and `millrace recover` order that at each member's HTTP port. `millrace
 //! replace` needs no such port: it connects to each peer with the replaced node's configuration and
-//! secret, and sends a `Disks` frame (`wire/src/disks.rs`). Everything here blocks.
+//! secret, and sends a `Disks` frame (`wire/src/membership/list.rs`). Everything here blocks.
 
 use crate::config::{Config, ConfigError};
 use crate::datadir::identity;
@@ -14,9 +14,9 @@ use millrace_client::transport::Stream;
 use millrace_wire::body::{Body, Channel, Hello, PROTOCOL, Trusted};
 use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
-use millrace_wire::disks::{Membership, Purpose, Standing, is_address};
 use millrace_wire::frame;
 use millrace_wire::limits::{FRAME_HEADER, HANDSHAKE_MS};
+use millrace_wire::membership::list::{MemberList, Membership, Purpose, is_address};
 use millrace_wire::trust::{HAS_SECRET, Meeting};
 use millrace_wire::types::{LogId, NodeId, ShardId};
 use std::io::{self, Read, Write};
@@ -26,17 +26,19 @@ use std::time::Duration;
 const ANSWERS: usize = 8;
 
 /// Reads this node's disk id and member list. Creates the identity files if they are missing.
-pub fn standing(config: &Config) -> Result<Standing, ConfigError> {
+pub fn membership(config: &Config) -> Result<Membership, ConfigError> {
     let directory = &config.node.data_dir;
-    if identity::standing(config).is_err() {
+    if identity::membership(config).is_err() {
         crate::runtime::process::preflight::data_directory(directory)?;
         match identity::lock(directory) {
             Ok(_lock) => identity::check(config, true).map(|_| ())?,
             // A node that just started holds the lock and has written the file meanwhile.
-            Err(error) => identity::standing(config).map(|_| ()).map_err(|_| error)?,
+            Err(error) => identity::membership(config)
+                .map(|_| ())
+                .map_err(|_| error)?,
         }
     }
-    identity::standing(config).map_err(|error| {
+    identity::membership(config).map_err(|error| {
         let rule = "members.toml must be readable";
         let fix = "correct its owner or its disk";
         ConfigError::new(
@@ -53,10 +55,10 @@ pub fn standing(config: &Config) -> Result<Standing, ConfigError> {
 pub fn order(
     config: &Config,
     security: &Security,
-    standing: &Standing,
+    membership: &Membership,
     to: (NodeId, &str),
-) -> Result<Membership, String> {
-    let fingerprint = if identity::is_resized(config) {
+) -> Result<MemberList, String> {
+    let fingerprint = if identity::follows_list(config) {
         config.star_fingerprint()
     } else {
         config.fingerprint()
@@ -70,11 +72,11 @@ pub fn order(
         let entry = said
             .members
             .iter()
-            .find(|entry| entry.node == standing.node);
-        if entry.is_some_and(|entry| entry.disk == standing.disk && entry.address == own) {
-            return Ok(Membership::of_frame(&said));
+            .find(|entry| entry.node == membership.node);
+        if entry.is_some_and(|entry| entry.disk == membership.disk && entry.address == own) {
+            return Ok(MemberList::of_frame(&said));
         }
-        wire.send(standing.frame(Purpose::Replacement(own)))?;
+        wire.send(membership.frame(Purpose::Replacement(own)))?;
     }
     Err("it refused the order; fix: try again".to_owned())
 }
@@ -82,10 +84,10 @@ pub fn order(
 /// Carries out an operator's order on a member.
 pub(super) fn carry_out(node: &Node, order: &Replacement) -> Result<(), String> {
     let (config, members, id) = (&node.config, &node.members, NodeId(order.node));
-    let known = members.standing().membership.clone();
+    let known = members.membership().list.clone();
     check_number(node, order.cluster)?;
     // A replaced disk may be the only one that still has a list.
-    let is_sound = (id != config.node.id || order.disk == members.standing().disk)
+    let is_sound = (id != config.node.id || order.disk == members.membership().disk)
         && order.disk != 0
         && !order.address.is_empty()
         && is_address(&order.address);
@@ -115,8 +117,8 @@ pub(super) fn carry_out(node: &Node, order: &Replacement) -> Result<(), String> 
 
 /// Refuses an order that is meant for another cluster number.
 pub(super) fn check_number(node: &Node, number: u64) -> Result<(), String> {
-    let standing = node.members.standing();
-    if standing.membership.cluster != number || standing.is_shut_out {
+    let membership = node.members.membership();
+    if membership.list.cluster != number || membership.is_shut_out {
         return Err(
             "another recovery has changed the cluster; fix: let it end, and see `millrace status`"
                 .to_owned(),

@@ -4,7 +4,7 @@ use super::driver::Core;
 use crate::config::Kind;
 use millrace_engine::shard::Event;
 use millrace_engine::star::NodeView;
-use millrace_wire::node_facts::TrimLimits;
+use millrace_wire::membership::facts::TrimLimits;
 use std::cell::{Cell, RefCell};
 
 /// What the logs were told last.

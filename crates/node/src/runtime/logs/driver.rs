@@ -69,7 +69,13 @@ pub(crate) struct Core {
 }
 
 impl Core {
-    pub(crate) fn new(net: Net, inboxes: Inboxes, disk: Disk, logs: Logs, hint_budget: HintBudget) -> Core {
+    pub(crate) fn new(
+        net: Net,
+        inboxes: Inboxes,
+        disk: Disk,
+        logs: Logs,
+        hint_budget: HintBudget,
+    ) -> Core {
         let node = net.node.clone();
         let nodes = node.members.nodes(&node.config).len();
         let core = Core {

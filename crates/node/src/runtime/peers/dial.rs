@@ -41,8 +41,8 @@ use std::time::{Duration, Instant};
 const FIRST_BACKOFF: Duration = Duration::from_millis(limits::FIRST_RETRY_MS);
 /// Grace period after this node's start. A peer that was never reached is not reported until then.
 const FIRST_START: Duration = Duration::from_secs(10);
-/// How often a resized cluster dials a member whose port is closed. The member may come back blank,
-/// and must hear of the cluster before it founds another (`meeting.rs`).
+/// How often a cluster with a layout dials a member whose port is closed. The member may come back
+/// blank, and must hear of the cluster before it founds another (`meeting.rs`).
 const ABSENT_RETRY: Duration = Duration::from_millis(100);
 /// Redirections from core to core that are followed.
 const REDIRECTIONS: usize = 2;
@@ -234,22 +234,22 @@ async fn compare_lists(core: Rc<Core>, node: NodeId) {
     let (config, members) = (&core.node.config, &core.node.members);
     let longest = 2 * Duration::from_millis(config.link.retry_backoff_ms);
     // A node that a recovery has left out must learn of it before it elects a leader.
-    let mut pause = if members.standing().is_new {
+    let mut pause = if members.membership().is_new {
         longest
     } else {
         ABSENT_RETRY
     };
     while !members.has_removed(node) && !config.cluster.is_fixed {
         sleep(std::mem::replace(&mut pause, longest)).await;
-        let is_resized = members.standing().membership.is_resized();
+        let has_layout = members.membership().list.has_layout();
         if members.is_connected(node) {
-            if is_resized {
+            if has_layout {
                 pause = 2 * ABSENT_RETRY;
             }
             continue;
         }
         match dial_for_list(&core, node).await {
-            Err(DialError::Io(_) | DialError::Here((Code::PortUnreachable, _))) if is_resized => {
+            Err(DialError::Io(_) | DialError::Here((Code::PortUnreachable, _))) if has_layout => {
                 pause = ABSENT_RETRY
             }
             Err(_) => {}
@@ -257,7 +257,7 @@ async fn compare_lists(core: Rc<Core>, node: NodeId) {
                 let (connection, reader) = (&dialed.connection, &mut dialed.reader);
                 let met = super::meeting::agree(&core, connection, reader, node, true).await;
                 lifecycle::end(&core, connection, reader, Ok(())).await;
-                if met.is_ok() && is_resized {
+                if met.is_ok() && has_layout {
                     pause = 2 * ABSENT_RETRY;
                 }
             }
@@ -281,8 +281,8 @@ pub(super) async fn disk_of(core: &Rc<Core>, node: NodeId) -> Option<u64> {
     }
     let mut dialed = dial_for_list(core, node).await.ok()?;
     let (connection, reader) = (&dialed.connection, &mut dialed.reader);
-    let standing = core.node.members.standing();
-    let said = super::meeting::exchange(core, connection, reader, &standing).await;
+    let membership = core.node.members.membership();
+    let said = super::meeting::exchange(core, connection, reader, &membership).await;
     lifecycle::end(core, connection, reader, Ok(())).await;
     said.ok().map(|it| it.disk)
 }

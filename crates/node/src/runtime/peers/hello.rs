@@ -61,7 +61,7 @@ pub(super) async fn greet(
         }
         return Err(HandshakeError::Here(refused));
     }
-    // A node of a resized cluster sends the other fingerprint, and is heard at once.
+    // A node of a cluster with a layout sends the other fingerprint, and is heard at once.
     if hello.fingerprint == core.node.config.fingerprint() {
         meeting::listen_before_founding(core).await;
     }
@@ -128,7 +128,7 @@ fn check_member(core: &Core, hello: &Hello) -> Result<(), (Code, [u64; 2])> {
         core.node.address(hello.node).is_some() || core.node.members.has_removed(hello.node);
     let leaves_ids = !config.cluster.is_fixed && hello.fingerprint == config.star_fingerprint();
     let members = &core.node.members;
-    let hears_all = || hears_unknown_peers(&members.standing()) || members.may_miss_nodes(config);
+    let hears_all = || hears_unknown_peers(&members.membership()) || members.may_miss_nodes(config);
     let is_heard = known || leaves_ids && hears_all();
     if !is_heard && hello.target == config.node.id && !config.cluster.is_fixed {
         return Err((Code::NotJoined, [0; 2]));

@@ -1,8 +1,8 @@
 //! Compares the disk ids and member lists of two nodes, on each new connection.
 //!
 //! Nodes accept one disk for each node id, because a replaced disk that came back could complete a
-//! second majority. `wire/src/disks.rs` has the rules. Both sides exchange their lists until the
-//! lists are equal. A node saves each update to disk before it sends its list again. Read
+//! second majority. `wire/src/membership/list.rs` has the rules. Both sides exchange their lists
+//! until the lists are equal. A node saves each update to disk before it sends its list again. Read
 //! `hello.rs` for the whole handshake.
 
 use super::trust::{self, HandshakeError};
@@ -19,7 +19,9 @@ use millrace_engine::membership;
 use millrace_wire::body::{Body, Disks};
 use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
-use millrace_wire::disks::{ListedDisk, Membership, NEW_MEMBER, Outcome, Proof, Purpose, Standing};
+use millrace_wire::membership::list::{
+    ListedDisk, MemberList, Membership, NEW_MEMBER, Outcome, Proof, Purpose,
+};
 use millrace_wire::types::NodeId;
 use std::io;
 use std::rc::Rc;
@@ -43,30 +45,30 @@ pub(super) async fn agree(
     let members = &core.node.members;
     for _ in 0..ROUNDS {
         let changes = members.changes();
-        let standing = members.standing();
-        let said = exchange(core, connection, reader, &standing).await?;
-        if standing.is_lost() {
+        let membership = members.membership();
+        let said = exchange(core, connection, reader, &membership).await?;
+        if membership.is_lost() {
             write(core, move |it| it.members.recall(&it.config, peer, &said)).await?;
-            if members.standing().is_lost() {
+            if members.membership().is_lost() {
                 return Err(Code::DisksUnknown.into());
             }
             continue;
         }
-        if matches!(said.purpose(), Purpose::Replacement(_)) && standing.membership.is_none() {
+        if matches!(said.purpose(), Purpose::Replacement(_)) && membership.list.is_none() {
             create_first_list(core, Some((peer, &said))).await?;
-            if members.standing().membership.is_none() {
+            if members.membership().list.is_none() {
                 return Err(Code::DisksUnknown.into());
             }
             continue;
         }
-        let known = standing.membership.clone();
+        let known = membership.list.clone();
         let nodes = NodeList::new(&core.node.config, &known);
-        let mut outcome = standing.meet(peer, &said, nodes.ids(), false);
+        let mut outcome = membership.meet(peer, &said, nodes.ids(), false);
         if matches!(outcome, Outcome::Refuse(Code::NotReplaced, _))
             && (said.is_new == NEW_MEMBER || runs_without(&core.node, peer, nodes.ids()))
             && (dialed || is_at_home(core, connection, peer, said.disk).await)
         {
-            outcome = standing.meet(peer, &said, nodes.ids(), true);
+            outcome = membership.meet(peer, &said, nodes.ids(), true);
         }
         match outcome {
             // Two nodes without a list agree, but they must know each other.
@@ -75,7 +77,7 @@ pub(super) async fn agree(
             }
             Outcome::Agree => {
                 let facts = members.note(&core.node.config, peer, &said);
-                if standing.proof == Proof::Unchecked {
+                if membership.proof == Proof::Unchecked {
                     let confirm = move |it: &Node| it.members.confirm(&it.config, &known);
                     // A full disk must not part the nodes. The next connection tries again.
                     let _ = write(core, confirm).await;
@@ -87,7 +89,8 @@ pub(super) async fn agree(
                 write(core, move |it| it.members.learn(&it.config, &known, list)).await?;
             }
             Outcome::Store(after) => {
-                let unless_changed = move |now: &Standing| (*now == *standing).then_some(*after);
+                let unless_changed =
+                    move |now: &Membership| (*now == *membership).then_some(*after);
                 write(core, move |it| {
                     it.members.recover(&it.config, unless_changed)
                 })
@@ -105,8 +108,8 @@ pub(super) async fn agree(
 /// Delays a blank node's Hello, or its answer to one. A delay within the handshake would let the
 /// peer give the connection up, and the old connection would then displace its successor here.
 pub(super) async fn listen_before_founding(core: &Core) {
-    let standing = core.node.members.standing();
-    if standing.is_new && standing.membership.is_none() && !core.node.config.cluster.is_fixed {
+    let membership = core.node.members.membership();
+    if membership.is_new && membership.list.is_none() && !core.node.config.cluster.is_fixed {
         sleep(LISTEN_FIRST.saturating_sub(core.net.started.elapsed())).await;
     }
 }
@@ -116,23 +119,23 @@ pub(super) async fn exchange(
     core: &Core,
     connection: &Connection,
     reader: &mut Reader,
-    standing: &Standing,
+    membership: &Membership,
 ) -> Result<Disks, HandshakeError> {
-    let mut own = standing.says();
-    if standing.is_new && core.node.options.new_member {
+    let mut own = membership.says();
+    if membership.is_new && core.node.options.new_member {
         own.is_new = NEW_MEMBER;
     }
-    own.resized.finalized = core.node.members.finalized().bits();
-    own.resized.facts = Some(core.node.members.own_facts(&core.node.config).into());
+    own.extras.finalized = core.node.members.finalized().bits();
+    own.extras.facts = Some(core.node.members.own_facts(&core.node.config).into());
     connection.send_body(own, 0, core.node.no_log());
     let Body::Disks(said) = trust::next(reader).await? else {
         return Err(Code::WrongDirection.into());
     };
-    let is_resized = standing.membership.is_resized() || said.resized.shape.is_some();
+    let has_layout = membership.list.has_layout() || said.extras.layout.is_some();
     let cluster = &core.node.config.cluster;
     // The nodes of a new cluster meet before any of them has a list.
     let may_found = !cluster.join && said.cluster == 0;
-    if cluster.needs_list() && !is_resized && !may_found {
+    if cluster.needs_list() && !has_layout && !may_found {
         return Err(Code::NotJoined.into());
     }
     if core.node.members.would_found_again(&said) {
@@ -159,11 +162,11 @@ fn runs_without(node: &Node, peer: NodeId, nodes: &[NodeId]) -> bool {
     let (own, cluster) = (node.config.node.id, &node.config.cluster);
     let is_up = |it: &NodeId| *it == own || node.members.is_connected(*it);
     let up = Vec::from_iter(nodes.iter().copied().filter(is_up));
-    let standing = node.members.standing();
+    let membership = node.members.membership();
     let published = Vec::from_iter(node.published.iter().map(Slot::read));
     let logs = published.iter().flat_map(|it| it.iter());
     let running = logs.filter(|log| {
-        membership::runs_without(peer, &standing, nodes, &up, !cluster.is_fixed, log)
+        membership::runs_without(peer, &membership, nodes, &up, !cluster.is_fixed, log)
     });
     cluster.kind == Kind::Mesh || running.count() == usize::from(cluster.log_count())
 }
@@ -185,7 +188,7 @@ async fn is_at_home(core: &Rc<Core>, connection: &Connection, peer: NodeId, disk
     match super::dial::disk_of(core, peer).await {
         Some(answering) => answering == disk,
         // Hand-written clusters may have nodes that take no such connection.
-        None => !core.node.members.standing().membership.is_resized(),
+        None => !core.node.members.membership().list.has_layout(),
     }
 }
 
@@ -211,10 +214,10 @@ pub(super) async fn create_first_list(
             if let Some(common) = node.members.common_to_blank_nodes(&node.config) {
                 node.members.adopt(&node.config, common)?;
             }
-            let mut list = Membership::found(identity::random()?, entries);
-            list.shape = node.config.first_shape();
+            let mut list = MemberList::found(identity::random()?, entries);
+            list.layout = node.config.first_layout();
             node.members
-                .learn(&node.config, &Membership::default(), list)
+                .learn(&node.config, &MemberList::default(), list)
         });
         found.await.map_err(ReadError::Io)?;
     }

@@ -22,9 +22,9 @@ use crate::runtime::net::throttle::{self, Stage};
 use millrace_engine::shard::Event;
 use millrace_wire::body::{Body, Channel, Error, Hello};
 use millrace_wire::code::Code;
-use millrace_wire::disks::starts_history;
 use millrace_wire::frame::FrameHeader;
 use millrace_wire::limits;
+use millrace_wire::membership::list::starts_history;
 use millrace_wire::types::{BufferId, LogId, NodeId};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
@@ -205,7 +205,7 @@ pub(super) async fn read_frames(
     reader: &mut Reader,
     dialed: bool,
 ) -> Result<(), ReadError> {
-    let mut is_blank = connection.member().is_some() && core.node.members.standing().is_new;
+    let mut is_blank = connection.member().is_some() && core.node.members.membership().is_new;
     loop {
         yield_if_needed().await;
         if !dialed && !reader.wait_while(Connection::is_send_queue_full).await {

@@ -20,7 +20,7 @@ use millrace_engine::star::change::{Order, Plan};
 use millrace_engine::star::{Neighbour, NodeView, Peer};
 use millrace_wire::body::{Channel, Hello};
 use millrace_wire::code::Code;
-use millrace_wire::roster::Step;
+use millrace_wire::membership::roster::Step;
 use millrace_wire::topology::{Node, Version};
 use millrace_wire::types::{LogId, ShardId};
 use std::rc::Rc;
@@ -134,10 +134,10 @@ pub(crate) fn share_view(core: &Core) {
 }
 
 fn neighbours(core: &Core) -> Vec<Neighbour> {
-    let standing = core.node.members.standing();
+    let membership = core.node.members.membership();
     let neighbour = |id| {
         let address = core.node.address(id).unwrap_or_default();
-        let entry = standing.membership.of(id);
+        let entry = membership.list.of(id);
         Neighbour {
             is_announced: entry.is_some_and(|it| it.address == address),
             node: Node { id, address },

@@ -63,10 +63,10 @@ pub fn needs_flag(config: &Config) -> bool {
 
 /// Whether the directory has never been part of a cluster.
 fn is_unused(config: &Config) -> bool {
-    let standing = identity::standing(config);
-    let has_list = standing.as_ref().is_ok_and(|it| !it.membership.is_none());
-    match standing {
-        Ok(standing) if !config.cluster.is_alone() => standing.is_new && !has_list,
+    let membership = identity::membership(config);
+    let has_list = membership.as_ref().is_ok_and(|it| !it.list.is_none());
+    match membership {
+        Ok(membership) if !config.cluster.is_alone() => membership.is_new && !has_list,
         _ => !has_list && !identity::has_logs(config),
     }
 }

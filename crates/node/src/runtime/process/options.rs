@@ -10,7 +10,7 @@ pub struct ServeOptions {
     pub new_cluster: bool,
     /// This node's disk is blank because it is new, not because it was lost.
     pub new_member: bool,
-    /// In a resized cluster, that holds only for these shards.
+    /// In a cluster with a layout, that holds only for these shards.
     pub new_shards: Vec<u16>,
 }
 
@@ -19,7 +19,7 @@ impl ServeOptions {
         let shards = &self.new_shards;
         let (rule, fix) = match (
             self.new_member,
-            identity::is_resized(config),
+            identity::follows_list(config),
             shards.is_empty(),
         ) {
             (true, true, true) => (

@@ -15,7 +15,7 @@ use crate::status_json::{Security, Status};
 use millrace_engine::shard::status::CauseKind;
 use millrace_engine::star::MirrorState;
 use millrace_engine::trouble::MirrorCause;
-use millrace_wire::roster::Roster;
+use millrace_wire::membership::roster::Roster;
 use millrace_wire::types::NodeId;
 use std::time::{Duration, Instant};
 

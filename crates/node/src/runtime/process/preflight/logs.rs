@@ -29,7 +29,7 @@ pub fn stored_members(config: &Config) -> Result<(), ConfigError> {
     pool_is_whole(config)?;
     let list = identity::node_list(config);
     admits_peers(config, &list)?;
-    if identity::is_resized(config) {
+    if identity::follows_list(config) {
         return Ok(());
     }
     // Recovery reports checkpoints that cannot be read.
@@ -164,14 +164,12 @@ fn usable(path: &Path, test: fn(&Path) -> io::Result<()>) -> Result<(), ConfigEr
     }
 }
 
-/// Refuses settings that do not fit whether the cluster is resized.
+/// Refuses settings that do not fit whether the list has a layout.
 fn check_settings(config: &Config) -> Result<(), ConfigError> {
     let directory = config.node.data_dir.display();
-    let standing = identity::standing(config).ok();
-    let is_resized = standing
-        .as_ref()
-        .is_some_and(|it| it.membership.is_resized());
-    if is_resized && config.cluster.is_fixed {
+    let membership = identity::membership(config).ok();
+    let has_layout = membership.as_ref().is_some_and(|it| it.list.has_layout());
+    if has_layout && config.cluster.is_fixed {
         let rule = format!(
             "{directory} belongs to a cluster that can move its shards, and so needs elections"
         );
@@ -182,20 +180,18 @@ fn check_settings(config: &Config) -> Result<(), ConfigError> {
             "remove it",
         ));
     }
-    let shape = standing
-        .as_ref()
-        .and_then(|it| it.membership.shape.as_ref());
-    let first = config.first_shape();
-    if let (Some(bucket), Some(shape)) = (&config.bucket, shape.or(first.as_ref()))
-        && usize::from(shape.copies) < shape.places.len()
+    let layout = membership.as_ref().and_then(|it| it.list.layout.as_ref());
+    let first = config.first_layout();
+    if let (Some(bucket), Some(layout)) = (&config.bucket, layout.or(first.as_ref()))
+        && usize::from(layout.copies) < layout.places.len()
         && !config.node.data_dir.join(&bucket.name).exists()
     {
         let rule = "a bucket reads every shard on its own node, and this cluster spreads them";
         let fix = "remove it, or keep a copy of each shard on every node";
         return Err(ConfigError::new("bucket.name", &bucket.name, rule, fix));
     }
-    let has_list = standing.as_ref().is_some_and(|it| !it.membership.is_none());
-    let is_used = standing.is_some_and(|it| !it.is_new && !it.is_lost());
+    let has_list = membership.as_ref().is_some_and(|it| !it.list.is_none());
+    let is_used = membership.is_some_and(|it| !it.is_new && !it.is_lost());
     let mut checkpoints = config
         .cluster
         .logs()
@@ -203,7 +199,7 @@ fn check_settings(config: &Config) -> Result<(), ConfigError> {
     let has_fixed_log = checkpoints.any(|it| it.roster.is_none() && !it.members.is_empty());
     let rule = format!("{directory} belongs to a cluster whose nodes are configured by hand");
     match config.cluster.first_copies() {
-        _ if is_resized => Ok(()),
+        _ if has_layout => Ok(()),
         Some(copies) if is_used && has_fixed_log || has_list => {
             let fix = "remove cluster.copies; `millrace resize` changes the copies of a cluster";
             Err(ConfigError::new("cluster.copies", copies, rule, fix))

@@ -32,12 +32,12 @@ pub fn space(config: &Config) -> Result<Option<String>, ConfigError> {
         .map_err(|error| refused_file(directory, &error, "its free space must be known"))?;
     let spare_bytes: u64 = segment_sizes(&data.join("spare")).iter().sum();
     let room = free.saturating_sub(SPACE_RESERVE) + spare_bytes;
-    let is_resized = identity::is_resized(config);
+    let follows_list = identity::follows_list(config);
     let logs = config.cluster.default_logs();
     // `millrace resize` checks the space for the logs that it moves here.
     let logs: Vec<Vec<u64>> = logs
         .map(|log| segment_sizes(&data.join(log.to_string())))
-        .filter(|files| !is_resized || !files.is_empty())
+        .filter(|files| !follows_list || !files.is_empty())
         .collect();
     let of_streams = files_of_streams(config);
     let needed: u64 = logs

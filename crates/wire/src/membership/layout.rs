@@ -1,19 +1,19 @@
-//! What the member list (`disks.rs`) of a resized cluster has beside the disks: addresses, racks,
-//! the number of copies, and the removed ids.
+//! What the member list (`list.rs`) of a cluster with a layout has beside the disks: addresses,
+//! racks, the number of copies, and the removed ids.
 //!
 //! Two lists merge by union. A removal wins, and otherwise the higher version. So every node ends
 //! with the same list, in whichever order it meets the others.
 
-use super::body::BodyError;
-use super::disks::{ListedDisk, Membership, Standing, is_address};
-use super::field::Field;
-use super::node_facts::NodeFacts;
-use super::recoveries::Recoveries;
+use crate::body::BodyError;
+use crate::field::Field;
 use crate::limits::{MAX_NODES, REMOVED_NODES};
+use crate::membership::facts::NodeFacts;
+use crate::membership::list::{ListedDisk, MemberList, Membership, is_address};
+use crate::membership::recoveries::Recoveries;
 use crate::types::{NodeId, is_rack};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// The format of [`Resized`] in a frame.
+/// The format of [`Extras`] in a frame.
 const FORMAT: u8 = 2;
 /// Marks the sender's facts, which come before that.
 const FACTS: u8 = 3;
@@ -33,9 +33,9 @@ pub struct Place {
     pub rack: String,
 }
 
-/// The places, the number of copies and the removed ids of a resized cluster.
+/// The places, the number of copies and the removed ids of a cluster with a layout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Shape {
+pub struct Layout {
     /// How often the list was changed, and by which node last.
     pub version: ListVersion,
     /// Copies of each shard.
@@ -46,11 +46,11 @@ pub struct Shape {
     pub removed: BTreeSet<NodeId>,
 }
 
-/// The end of a `Disks` frame. It has no bytes without facts and without a shape.
+/// The end of a `Disks` frame. It has no bytes without facts and without a layout.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Resized {
+pub struct Extras {
     /// The rest of the sender's list.
-    pub shape: Option<Shape>,
+    pub layout: Option<Layout>,
     /// The capabilities that the sender is finalized with. A new node adopts them.
     pub finalized: u64,
     /// What the sender says about itself. It is boxed to keep every `Body` small.
@@ -73,9 +73,9 @@ pub struct Change {
     pub base: Option<ListVersion>,
 }
 
-impl Shape {
-    pub(super) fn merged(&self, other: &Shape) -> Shape {
-        let rank = |it: &Shape| (it.version, it.copies);
+impl Layout {
+    pub(crate) fn merged(&self, other: &Layout) -> Layout {
+        let rank = |it: &Layout| (it.version, it.copies);
         let (mut newer, mut older) = (self, other);
         if rank(other) > rank(self) {
             (newer, older) = (other, self);
@@ -94,7 +94,7 @@ impl Shape {
     }
 
     /// Whether it describes exactly these members, within the limits.
-    pub(super) fn fits(&self, members: &[ListedDisk]) -> bool {
+    pub(crate) fn fits(&self, members: &[ListedDisk]) -> bool {
         let ids = members.iter().map(|member| &member.node);
         let is_sound = |(node, place): (&NodeId, &Place)| {
             let is_live = node.0 > 0 && !self.removed.contains(node);
@@ -110,20 +110,20 @@ impl Shape {
 impl Change {
     /// A node's list after this change, or why it is refused. A node without a list founds one
     /// with the random number `cluster`.
-    pub fn apply(&self, standing: &Standing, cluster: u64) -> Result<Membership, String> {
+    pub fn apply(&self, membership: &Membership, cluster: u64) -> Result<MemberList, String> {
         let entry = |node, disk| ListedDisk {
             node,
             generation: 0,
             disk,
             address: String::new(),
         };
-        let mut list = standing.membership.clone();
+        let mut list = membership.list.clone();
         if list.is_none() {
-            list = Membership::found(cluster, [entry(standing.node, standing.disk)]);
+            list = MemberList::found(cluster, [entry(membership.node, membership.disk)]);
         }
-        let mut shape = list.shape.clone().unwrap_or_default();
+        let mut layout = list.layout.clone().unwrap_or_default();
         for (node, place, disk) in &self.nodes {
-            if shape.removed.contains(node) {
+            if layout.removed.contains(node) {
                 return Err(format!(
                     "node {node} was removed, and an id is never used again; fix: give it a new id"
                 ));
@@ -132,33 +132,34 @@ impl Change {
                 let unknown = || format!("the disk of node {node} is not known; fix: start it");
                 list.members.push(entry(*node, disk.ok_or_else(unknown)?));
             }
-            shape.places.insert(*node, place.clone());
+            layout.places.insert(*node, place.clone());
         }
         let removed = self.remove.iter().filter(|it| list.of(**it).is_some());
-        shape.removed.extend(removed);
-        list.members.retain(|it| !shape.removed.contains(&it.node));
+        layout.removed.extend(removed);
+        list.members.retain(|it| !layout.removed.contains(&it.node));
         list.members.sort();
-        shape.places.retain(|it, _| !shape.removed.contains(it));
+        layout.places.retain(|it, _| !layout.removed.contains(it));
         for member in &list.members {
-            shape.places.entry(member.node).or_default();
+            layout.places.entry(member.node).or_default();
         }
-        shape.copies = self.copies;
-        if self.base.is_some() || list.shape.as_ref() != Some(&shape) {
-            shape.version = (shape.version.0.saturating_add(1), standing.node);
+        layout.copies = self.copies;
+        if self.base.is_some() || list.layout.as_ref() != Some(&layout) {
+            layout.version = (layout.version.0.saturating_add(1), membership.node);
         }
-        if shape.removed.len() > REMOVED_NODES {
+        if layout.removed.len() > REMOVED_NODES {
             return Err(format!(
                 "a cluster can remove {REMOVED_NODES} node ids in its life; fix: give the new \
                  machine the id of the old one, with `millrace node replace`"
             ));
         }
-        if !shape.fits(&list.members) || !(1..=list.members.len()).contains(&shape.copies.into()) {
+        if !layout.fits(&list.members) || !(1..=list.members.len()).contains(&layout.copies.into())
+        {
             return Err(format!(
                 "a list has 1 to {MAX_NODES} nodes, including those that leave, at most as many \
                  copies, and {REMOVED_NODES} removed ids; fix: remove nodes before you add others"
             ));
         }
-        list.shape = Some(shape);
+        list.layout = Some(layout);
         Ok(list)
     }
 }
@@ -184,7 +185,7 @@ fn marked<T: Field>(mark: u8, from: &mut &[u8]) -> Result<Option<Box<T>>, BodyEr
     Ok(Some(Box::new(T::take(from)?)))
 }
 
-impl Field for Resized {
+impl Field for Extras {
     fn put(&self, out: &mut Vec<u8>) {
         if let Some(recoveries) = &self.recoveries {
             RECOVERIES.put(out);
@@ -194,22 +195,22 @@ impl Field for Resized {
             FACTS.put(out);
             facts.put(out);
         }
-        let Some(shape) = &self.shape else { return };
+        let Some(layout) = &self.layout else { return };
         FORMAT.put(out);
-        shape.version.0.put(out);
-        shape.version.1.put(out);
-        shape.copies.put(out);
-        Vec::from_iter(shape.places.clone()).put(out);
-        Vec::from_iter(shape.removed.clone()).put(out);
+        layout.version.0.put(out);
+        layout.version.1.put(out);
+        layout.copies.put(out);
+        Vec::from_iter(layout.places.clone()).put(out);
+        Vec::from_iter(layout.removed.clone()).put(out);
         self.finalized.put(out);
     }
-    fn take(from: &mut &[u8]) -> Result<Resized, BodyError> {
+    fn take(from: &mut &[u8]) -> Result<Extras, BodyError> {
         let (recoveries, facts) = (marked(RECOVERIES, from)?, marked(FACTS, from)?);
         if from.is_empty() {
-            return Ok(Resized {
+            return Ok(Extras {
                 facts,
                 recoveries,
-                ..Resized::default()
+                ..Extras::default()
             });
         }
         let format = u8::take(from)?;
@@ -221,15 +222,15 @@ impl Field for Resized {
         if format != FORMAT || !is_sorted {
             return Err(BodyError);
         }
-        let shape = Some(Shape {
+        let layout = Some(Layout {
             version,
             copies,
             places: places.into_iter().collect(),
             removed: removed.into_iter().collect(),
         });
         let finalized = Field::take(from)?;
-        Ok(Resized {
-            shape,
+        Ok(Extras {
+            layout,
             finalized,
             facts,
             recoveries,
@@ -243,25 +244,25 @@ mod tests {
 
     use super::*;
     use crate::code::Code;
-    use crate::disks::{Outcome, Proof};
+    use crate::membership::list::{Outcome, Proof};
     use proptest::prelude::*;
 
     const FIRST: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
     /// A node of the cluster 1, 2, 3, or a blank one.
-    fn node(id: u32) -> Standing {
+    fn node(id: u32) -> Membership {
         let member = |node: NodeId| ListedDisk {
             node,
             generation: 0,
             disk: 100 + u64::from(node.0),
             address: String::new(),
         };
-        let list = (id <= 3).then(|| Membership::found(7, FIRST.map(member)));
-        Standing {
+        let list = (id <= 3).then(|| MemberList::found(7, FIRST.map(member)));
+        Membership {
             node: NodeId(id),
             disk: 100 + u64::from(id),
             is_new: id > 3,
-            membership: list.unwrap_or_default(),
+            list: list.unwrap_or_default(),
             proof: Proof::Checked,
             recoveries: Default::default(),
             is_shut_out: false,
@@ -284,12 +285,12 @@ mod tests {
         }
     }
 
-    fn apply(at: &mut Standing, add: &[u32], remove: &[u32]) {
-        at.membership = change(add, remove).apply(at, 9).unwrap();
+    fn apply(at: &mut Membership, add: &[u32], remove: &[u32]) {
+        at.list = change(add, remove).apply(at, 9).unwrap();
     }
 
     /// Lets two nodes compare lists until they agree, or one refuses.
-    fn meet(one: &mut Standing, two: &mut Standing) -> Result<(), Code> {
+    fn meet(one: &mut Membership, two: &mut Membership) -> Result<(), Code> {
         for _ in 0..8 {
             let first = one.meet(two.node, &two.says(), &FIRST, true);
             let second = two.meet(one.node, &one.says(), &FIRST, true);
@@ -297,7 +298,7 @@ mod tests {
                 (first == Outcome::Agree && second == Outcome::Agree).then_some(Ok(()));
             for (at, outcome) in [(&mut *one, first), (&mut *two, second)] {
                 match outcome {
-                    Outcome::Learn(list) => at.membership = list,
+                    Outcome::Learn(list) => at.list = list,
                     Outcome::Refuse(code, _) => result = Some(Err(code)),
                     Outcome::Agree | Outcome::Again | Outcome::Store(_) => {}
                 }
@@ -314,10 +315,10 @@ mod tests {
         let (mut one, mut new) = (node(1), node(4));
         apply(&mut one, &[], &[]);
         assert_eq!(meet(&mut one, &mut new), Err(Code::NotJoined));
-        assert!(new.membership.is_none());
+        assert!(new.list.is_none());
         apply(&mut one, &[4], &[]);
         assert_eq!(meet(&mut one, &mut new), Ok(()));
-        assert_eq!(new.membership.of(NodeId(4)).unwrap().generation, 0);
+        assert_eq!(new.list.of(NodeId(4)).unwrap().generation, 0);
     }
 
     #[test]
@@ -326,7 +327,7 @@ mod tests {
         apply(&mut one, &[], &[3]);
         apply(&mut three, &[5], &[]);
         assert_eq!(meet(&mut one, &mut three), Err(Code::Removed));
-        assert!(three.membership.has_removed(NodeId(3)) && one.membership.of(NodeId(5)).is_none());
+        assert!(three.list.has_removed(NodeId(3)) && one.list.of(NodeId(5)).is_none());
         assert!(
             change(&[3], &[])
                 .apply(&one, 9)
@@ -340,10 +341,7 @@ mod tests {
         let mut one = node(1);
         let all = Vec::from_iter(1..=17);
         apply(&mut one, &all[..16], &[]);
-        assert_eq!(
-            change(&all[..16], &[]).apply(&one, 9),
-            Ok(one.membership.clone())
-        );
+        assert_eq!(change(&all[..16], &[]).apply(&one, 9), Ok(one.list.clone()));
         assert!(change(&all, &[]).apply(&one, 9).is_err());
     }
 
@@ -352,36 +350,36 @@ mod tests {
         let mut alone = node(4);
         apply(&mut alone, &[4, 5], &[]);
         apply(&mut alone, &[], &[5]);
-        let resized = Resized {
+        let extras = Extras {
             recoveries: None,
             finalized: 0x80,
-            ..alone.says().resized
+            ..alone.says().extras
         };
         let golden =
             b"\x02\x02\0\0\0\x04\0\0\0\x01\x01\0\x04\0\0\0\x04\0h4:1\x01\0r\x01\0\x05\0\0\0\
                        \x80\0\0\0\0\0\0\0";
         let mut bytes = Vec::new();
-        resized.put(&mut bytes);
+        extras.put(&mut bytes);
         assert_eq!(bytes, golden);
-        assert_eq!(Resized::take(&mut &golden[..]), Ok(resized));
-        assert!((1..golden.len()).all(|len| Resized::take(&mut &golden[..len]).is_err()));
+        assert_eq!(Extras::take(&mut &golden[..]), Ok(extras));
+        assert!((1..golden.len()).all(|len| Extras::take(&mut &golden[..len]).is_err()));
     }
 
     #[test]
     fn the_facts_have_these_golden_bytes() {
         let golden = b"\x03\x80\0\0\0\0\0\0\0\x01\0\x01\x3c\0\0\0\0\0\0\0";
-        let facts = Resized::take(&mut &golden[..]).unwrap().facts.unwrap();
+        let facts = Extras::take(&mut &golden[..]).unwrap().facts.unwrap();
         assert_eq!((facts.finalized, facts.started_blank), (0x80, true));
         assert_eq!((facts.trims.bytes, facts.trims.age_s), (None, Some(60)));
-        assert!((1..golden.len()).all(|len| Resized::take(&mut &golden[..len]).is_err()));
+        assert!((1..golden.len()).all(|len| Extras::take(&mut &golden[..len]).is_err()));
     }
 
     proptest! {
         #[test]
         fn accepted_facts_encode_to_the_same_bytes(rest in prop::collection::vec(0..2_u8, 0..30)) {
             let (bytes, mut again) = ([&[FACTS], &rest[..]].concat(), Vec::new());
-            if let Ok(resized) = Resized::take(&mut &bytes[..]) {
-                resized.put(&mut again);
+            if let Ok(extras) = Extras::take(&mut &bytes[..]) {
+                extras.put(&mut again);
                 prop_assert_eq!(again, bytes);
             }
         }
@@ -391,12 +389,12 @@ mod tests {
             steps in prop::collection::vec((0..3_usize, 0..3_u8, 4..9_u32), 0..20),
         ) {
             let (mut nodes, mut removed) = ([1, 2, 3].map(node), BTreeSet::new());
-            let pair = |nodes: &mut [Standing; 3], at: usize| {
+            let pair = |nodes: &mut [Membership; 3], at: usize| {
                 let [one, two] = nodes.get_disjoint_mut([at, (at + 1) % 3]).unwrap();
                 assert_eq!(meet(one, two), Ok(()));
             };
             for (at, kind, id) in steps {
-                let list = &nodes[at].membership;
+                let list = &nodes[at].list;
                 match kind {
                     0 if !list.has_removed(NodeId(id)) => apply(&mut nodes[at], &[id], &[]),
                     1 if list.of(NodeId(id)).is_some() => {
@@ -407,8 +405,8 @@ mod tests {
                 }
             }
             (0..3).for_each(|at| pair(&mut nodes, at));
-            prop_assert!(nodes.iter().all(|it| it.membership == nodes[0].membership));
-            prop_assert!(removed.iter().all(|id| nodes[0].membership.of(*id).is_none()));
+            prop_assert!(nodes.iter().all(|it| it.list == nodes[0].list));
+            prop_assert!(removed.iter().all(|id| nodes[0].list.of(*id).is_none()));
         }
     }
 }

@@ -6,7 +6,7 @@
 //! come back, and one node id could count in two different majorities.
 //!
 //! A list without [`Proof`] never overrules another one, or one wrong digit on one node could shut
-//! out a sound node. `datadir/members.rs` stores the list. `node_list.rs` has what resizing adds.
+//! out a sound node. `datadir/members.rs` stores the list. `layout.rs` has what resizing adds.
 //!
 //! 1. **Founding.** The node with the lowest id creates the list once all other nodes have reported
 //!    their disks and have no list. If some nodes lack the capability `disk_numbers`, that happens
@@ -34,9 +34,9 @@
 //! 6. **Damage.** A node whose list is damaged accepts no peer until half of the cluster's nodes,
 //!    rounded up, have sent their lists. One of them belongs to every majority that has stored a
 //!    replacement.
-//! 7. **Resizing.** The list of a resized cluster also has addresses, racks, the number of copies
-//!    and the removed ids, under a version: a count and the node that wrote it. Lists merge by
-//!    union; a removal wins, then the higher version. A node adopts the capabilities that such a
+//! 7. **Resizing.** The list of a cluster with a layout also has addresses, racks, the number of
+//!    copies and the removed ids, under a version: a count and the node that wrote it. Lists merge
+//!    by union; a removal wins, then the higher version. A node adopts the capabilities that such a
 //!    peer has finalized. A removed node gets the list, stores it, erases its records and exits. A
 //!    plan names the version that it was made from, and raises it.
 //! 8. **Recovering.** `millrace recover` gives the answering disks a new cluster number. `Disks`
@@ -49,10 +49,10 @@
 //! has stored the new entry. So the old disk cannot form a second majority. This holds for an odd
 //! number of nodes. With an even number, replace one node at a time while all others run.
 
-use super::body::{Body, Disks};
-use super::code::Code;
-use super::node_list::{ListVersion, Resized, Shape};
-use super::recoveries::Recoveries;
+use crate::body::{Body, Disks};
+use crate::code::Code;
+use crate::membership::layout::{Extras, Layout, ListVersion};
+use crate::membership::recoveries::Recoveries;
 use crate::types::NodeId;
 use std::collections::BTreeSet;
 
@@ -133,13 +133,13 @@ impl ListedDisk {
 
 /// The members of a cluster, as all nodes know them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Membership {
+pub struct MemberList {
     /// Random number of the cluster; 0 if there is no list yet.
     pub cluster: u64,
     /// One entry for each node, by ascending id.
     pub members: Vec<ListedDisk>,
-    /// The rest of the list, once the cluster is resized.
-    pub shape: Option<Shape>,
+    /// The rest of the list, once it has a layout.
+    pub layout: Option<Layout>,
 }
 
 /// How far a node can trust its own member list.
@@ -149,13 +149,13 @@ pub enum Proof {
     Checked,
     /// A release without checksums stored the list, and no peer has confirmed it yet.
     Unchecked,
-    /// The stored list was damaged. These peers have sent theirs since; see [`Standing::recall`].
+    /// The stored list was damaged. These peers have sent theirs since; see [`Membership::recall`].
     Lost(BTreeSet<NodeId>),
 }
 
 /// What a node knows of its own disk and of the others'.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Standing {
+pub struct Membership {
     /// The id that the disk belongs to.
     pub node: NodeId,
     /// Number of its disk.
@@ -163,7 +163,7 @@ pub struct Standing {
     /// The disk is blank: it has received no frame that [`starts_history`].
     pub is_new: bool,
     /// The members of its cluster.
-    pub membership: Membership,
+    pub list: MemberList,
     /// How far that list can be trusted.
     pub proof: Proof,
     /// The recoveries that this disk took part in.
@@ -178,33 +178,33 @@ pub enum Outcome {
     /// Both lists are equal and name both disks: frames may flow.
     Agree,
     /// Write this list to the disk, then compare again.
-    Learn(Membership),
+    Learn(MemberList),
     /// The cluster was recovered. Write this to the disk, then compare again.
-    Store(Box<Standing>),
+    Store(Box<Membership>),
     /// The peer must update its list: compare again.
     Again,
     /// Refuse the peer, with this error code and its details.
     Refuse(Code, [u64; 2]),
 }
 
-impl Membership {
+impl MemberList {
     /// Creates a cluster's first member list. `cluster` is a random number, not 0.
-    pub fn found(cluster: u64, disks: impl IntoIterator<Item = ListedDisk>) -> Membership {
+    pub fn found(cluster: u64, disks: impl IntoIterator<Item = ListedDisk>) -> MemberList {
         let mut members: Vec<ListedDisk> = disks.into_iter().collect();
         members.sort();
-        Membership {
+        MemberList {
             cluster,
             members,
-            shape: None,
+            layout: None,
         }
     }
 
     /// The list in a `Disks` frame.
-    pub fn of_frame(said: &Disks) -> Membership {
-        Membership {
+    pub fn of_frame(said: &Disks) -> MemberList {
+        MemberList {
             cluster: said.cluster,
             members: said.members.clone(),
-            shape: said.resized.shape.clone(),
+            layout: said.extras.layout.clone(),
         }
     }
 
@@ -214,18 +214,21 @@ impl Membership {
     }
 
     /// Whether the list, and no longer the configuration, says which nodes the cluster has.
-    pub fn is_resized(&self) -> bool {
-        self.shape.is_some()
+    pub fn has_layout(&self) -> bool {
+        self.layout.is_some()
     }
 
     /// The version of the list.
     pub fn version(&self) -> ListVersion {
-        self.shape.as_ref().map(|it| it.version).unwrap_or_default()
+        self.layout
+            .as_ref()
+            .map(|it| it.version)
+            .unwrap_or_default()
     }
 
-    /// The nodes that a peer's list must have: the configured ones, until the cluster is resized.
+    /// The nodes that a peer's list must have: the configured ones, until the list has a layout.
     fn fixed_nodes<'a>(&self, configured: &'a [NodeId]) -> Option<&'a [NodeId]> {
-        if self.is_resized() {
+        if self.has_layout() {
             None
         } else {
             Some(configured)
@@ -234,7 +237,7 @@ impl Membership {
 
     /// Whether this id was removed from the cluster.
     pub fn has_removed(&self, node: NodeId) -> bool {
-        self.shape
+        self.layout
             .as_ref()
             .is_some_and(|it| it.removed.contains(&node))
     }
@@ -245,26 +248,26 @@ impl Membership {
     }
 
     /// This list with the replacements that only `other` knows. It keeps every disputed entry.
-    fn updated(&self, other: &Membership) -> Membership {
+    fn updated(&self, other: &MemberList) -> MemberList {
         self.merged(other, |own, other| other > own && !own.contradicts(other))
     }
 
     /// This list with those entries of `other` that `wins` prefers to the own one.
-    fn merged(&self, other: &Membership, wins: fn(&ListedDisk, &ListedDisk) -> bool) -> Membership {
+    fn merged(&self, other: &MemberList, wins: fn(&ListedDisk, &ListedDisk) -> bool) -> MemberList {
         let entry = |own: &ListedDisk| {
             let winner = other.of(own.node).filter(|other| wins(own, other));
             winner.unwrap_or(own).clone()
         };
-        let mut list = Membership::found(self.cluster, self.members.iter().map(entry));
-        list.shape = match (&self.shape, &other.shape) {
+        let mut list = MemberList::found(self.cluster, self.members.iter().map(entry));
+        list.layout = match (&self.layout, &other.layout) {
             (Some(own), Some(other)) => Some(own.merged(other)),
             (own, other) => own.clone().or(other.clone()),
         };
-        if let Some(shape) = &list.shape {
+        if let Some(layout) = &list.layout {
             let added = other.members.iter().filter(|it| self.of(it.node).is_none());
             list.members.extend(added.cloned());
             list.members
-                .retain(|it| shape.places.contains_key(&it.node));
+                .retain(|it| layout.places.contains_key(&it.node));
             list.members.sort();
         }
         list
@@ -281,22 +284,22 @@ impl Membership {
         }
     }
 
-    /// Whether the list is plausible, or does not exist yet. Unless it is resized, it must have
+    /// Whether the list is plausible, or does not exist yet. Without a layout, it must have
     /// exactly `nodes`, if those are given.
     fn fits(&self, nodes: Option<&[NodeId]>) -> bool {
         if self.is_none() {
-            return self.members.is_empty() && !self.is_resized();
+            return self.members.is_empty() && !self.has_layout();
         }
         let ids = self.members.iter().map(|member| &member.node);
-        let has_ids = match &self.shape {
-            Some(shape) => shape.fits(&self.members),
+        let has_ids = match &self.layout {
+            Some(layout) => layout.fits(&self.members),
             None => nodes.is_none_or(|nodes| ids.eq(nodes)),
         };
         has_ids && self.members.iter().all(|one| is_address(&one.address))
     }
 }
 
-impl Standing {
+impl Membership {
     /// Whether the list was damaged and is not complete again. The node then accepts no peer.
     pub fn is_lost(&self) -> bool {
         matches!(self.proof, Proof::Lost(_))
@@ -304,9 +307,9 @@ impl Standing {
 
     /// Rebuilds a lost list from `peer`'s. It is complete once half of the nodes, rounded up, have
     /// sent theirs: one of them belongs to every majority that has stored a replacement.
-    pub fn recall(&self, peer: NodeId, said: &Disks, nodes: &[NodeId]) -> Standing {
+    pub fn recall(&self, peer: NodeId, said: &Disks, nodes: &[NodeId]) -> Membership {
         let mut after = self.clone();
-        let (mine, theirs) = (&self.membership, Membership::of_frame(said));
+        let (mine, theirs) = (&self.list, MemberList::of_frame(said));
         let Proof::Lost(heard) = &mut after.proof else {
             return after;
         };
@@ -315,19 +318,19 @@ impl Standing {
         {
             return after;
         }
-        let is_own = |list: &Membership| list.of(self.node).is_some_and(|it| it.disk == self.disk);
+        let is_own = |list: &MemberList| list.of(self.node).is_some_and(|it| it.disk == self.disk);
         if mine.cluster == theirs.cluster {
-            after.membership = if said.purpose() == Purpose::CheckedList {
+            after.list = if said.purpose() == Purpose::CheckedList {
                 theirs.updated(mine)
             } else {
                 mine.updated(&theirs)
             };
         } else if mine.is_none() || is_own(&theirs) {
-            after.membership = theirs;
+            after.list = theirs;
         }
         heard.insert(peer);
-        let list = &after.membership;
-        let nodes = if list.is_resized() {
+        let list = &after.list;
+        let nodes = if list.has_layout() {
             list.members.len()
         } else {
             nodes.len()
@@ -354,9 +357,9 @@ impl Standing {
             Purpose::Replacement(address) => (1, address),
         };
         let list = if self.is_lost() {
-            Membership::default()
+            MemberList::default()
         } else {
-            self.membership.clone()
+            self.list.clone()
         };
         Disks {
             disk: self.disk,
@@ -365,20 +368,20 @@ impl Standing {
             address: address.to_owned(),
             cluster: list.cluster,
             members: list.members,
-            resized: Resized {
-                shape: list.shape,
+            extras: Extras {
+                layout: list.layout,
                 recoveries: (!self.recoveries.formers.is_empty())
                     .then(|| self.recoveries.clone().into()),
-                ..Resized::default()
+                ..Extras::default()
             },
         }
     }
 
     /// Combines this node's list with a peer's list of the same cluster. Fails with an entry on
     /// which the lists contradict each other, if nothing shows which list is right.
-    fn reconcile(&self, theirs: &Membership, is_checked: bool) -> Result<Membership, &ListedDisk> {
-        let mine = &self.membership;
-        let is_fixed = !mine.is_resized() && !theirs.is_resized();
+    fn reconcile(&self, theirs: &MemberList, is_checked: bool) -> Result<MemberList, &ListedDisk> {
+        let mine = &self.list;
+        let is_fixed = !mine.has_layout() && !theirs.has_layout();
         let is_disputed =
             |it: &&ListedDisk| theirs.of(it.node).map_or(is_fixed, |to| it.contradicts(to));
         let mut disputed = mine.members.iter().filter(is_disputed);
@@ -395,11 +398,11 @@ impl Standing {
         }
     }
 
-    /// Decides how to act on `peer`'s answer to [`Standing::says`]. `nodes`: all configured ids,
+    /// Decides how to act on `peer`'s answer to [`Membership::says`]. `nodes`: all configured ids,
     /// ascending. `at_home`: the peer is at its known address, and no log needs its old disk.
     pub fn meet(&self, peer: NodeId, said: &Disks, nodes: &[NodeId], at_home: bool) -> Outcome {
-        let mine = &self.membership;
-        let theirs = Membership::of_frame(said);
+        let mine = &self.list;
+        let theirs = MemberList::of_frame(said);
         if !theirs.fits(mine.fixed_nodes(nodes)) || !is_address(&said.address) {
             return Outcome::Refuse(Code::BadFrame, [0, 0]);
         }
@@ -428,16 +431,16 @@ impl Standing {
                 Err(entry) => return Outcome::Refuse(Code::DisksUnknown, [entry.node.0.into(), 0]),
             },
         };
-        if merged.is_resized() && !merged.fits(None) {
+        if merged.has_layout() && !merged.fits(None) {
             return Outcome::Refuse(Code::DisksUnknown, [0, 0]);
         }
         if merged.has_removed(self.node) {
             return Outcome::Learn(merged);
         }
-        if merged.is_resized() && merged.of(peer).is_none() {
+        if merged.has_layout() && merged.of(peer).is_none() {
             return Outcome::Refuse(Code::NotJoined, [0, 0]);
         }
-        let known = |list: &Membership, node| list.of(node).map_or(0, |member| member.disk);
+        let known = |list: &MemberList, node| list.of(node).map_or(0, |member| member.disk);
         if mine.is_none() && known(&merged, self.node) != self.disk {
             // The peer must first add this node's disk to its list, or refuse the disk.
             return Outcome::Again;
@@ -479,12 +482,12 @@ mod tests {
 
     const NODES: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
 
-    fn blank(node: u32, disk: u64) -> Standing {
-        Standing {
+    fn blank(node: u32, disk: u64) -> Membership {
+        Membership {
             node: NodeId(node),
             disk,
             is_new: true,
-            membership: Membership::default(),
+            list: MemberList::default(),
             proof: Proof::Checked,
             recoveries: Default::default(),
             is_shut_out: false,
@@ -501,19 +504,19 @@ mod tests {
     }
 
     /// Three nodes with disks 11, 12 and 13 of one cluster.
-    fn cluster(number: u64) -> [Standing; 3] {
+    fn cluster(number: u64) -> [Membership; 3] {
         let entries = [1, 2, 3].map(|node| member(node, 0, 10 + u64::from(node)));
-        let membership = Membership::found(number, entries);
-        [1, 2, 3].map(|node| Standing {
+        let list = MemberList::found(number, entries);
+        [1, 2, 3].map(|node| Membership {
             is_new: false,
-            membership: membership.clone(),
+            list: list.clone(),
             ..blank(node, 10 + u64::from(node))
         })
     }
 
     /// Runs the exchange of `runtime/peers/meeting.rs` between two nodes. Returns the refusal, if
     /// any.
-    fn meet(one: &mut Standing, two: &mut Standing, at_home: bool) -> Result<(), Code> {
+    fn meet(one: &mut Membership, two: &mut Membership, at_home: bool) -> Result<(), Code> {
         for _ in 0..8 {
             let (first, second) = (one.says(), two.says());
             let outcomes = [
@@ -524,9 +527,9 @@ mod tests {
                 return Ok(());
             }
             let mut refused = None;
-            for (standing, outcome) in [&mut *one, &mut *two].into_iter().zip(outcomes) {
+            for (membership, outcome) in [&mut *one, &mut *two].into_iter().zip(outcomes) {
                 match outcome {
-                    Outcome::Learn(list) => standing.membership = list,
+                    Outcome::Learn(list) => membership.list = list,
                     Outcome::Refuse(code, _) => refused = Some(code),
                     Outcome::Agree => panic!("one node agrees alone"),
                     Outcome::Again | Outcome::Store(_) => {}
@@ -545,15 +548,15 @@ mod tests {
         assert_eq!(meet(&mut one, &mut two, false), Ok(()));
         let (mut three, mut four) = (blank(1, 1), blank(2, 2));
         assert_eq!(meet(&mut three, &mut four, false), Ok(()), "no list yet");
-        assert!(three.membership.is_none());
+        assert!(three.list.is_none());
     }
 
     #[test]
     fn a_node_without_the_list_gets_it_from_any_member() {
         let [mut one, mut two, _] = cluster(7);
-        two.membership = Membership::default();
+        two.list = MemberList::default();
         assert_eq!(meet(&mut two, &mut one, false), Ok(()));
-        assert_eq!(one.membership, two.membership);
+        assert_eq!(one.list, two.list);
     }
 
     #[test]
@@ -562,7 +565,7 @@ mod tests {
         let [_, _, mut foreign] = cluster(8);
         assert_eq!(meet(&mut one, &mut foreign, true), Err(Code::ForeignDisk));
         // A directory of the first release has records, and no list yet.
-        foreign.membership = Membership::default();
+        foreign.list = MemberList::default();
         foreign.disk = 99;
         assert_eq!(meet(&mut one, &mut foreign, true), Err(Code::WrongDisk));
         assert_eq!(one, cluster(7)[0]);
@@ -574,11 +577,11 @@ mod tests {
         let mut new = blank(3, 23);
         assert_eq!(meet(&mut one, &mut new, false), Err(Code::NotReplaced));
         assert_eq!(meet(&mut one, &mut new, true), Ok(()));
-        assert_eq!(new.membership.of(NodeId(3)), Some(&member(3, 1, 23)));
+        assert_eq!(new.list.of(NodeId(3)), Some(&member(3, 1, 23)));
         // The old disk comes back before node 2 has heard of the new one.
         assert_eq!(meet(&mut one, &mut old, true), Err(Code::WrongDisk));
         assert_eq!(meet(&mut old, &mut two, true), Err(Code::WrongDisk));
-        assert_eq!(two.membership, one.membership, "it tells of its end itself");
+        assert_eq!(two.list, one.list, "it tells of its end itself");
     }
 
     #[test]
@@ -593,7 +596,7 @@ mod tests {
         };
         let entry = list.of(NodeId(3)).expect("it is a member").clone();
         assert_eq!((entry.disk, entry.address.as_str()), (23, "n4:7100"));
-        one.membership = list;
+        one.list = list;
         let again = one.meet(NodeId(3), &said, &NODES, false);
         assert_eq!(again, Outcome::Again, "the same order changes nothing");
         assert_eq!(meet(&mut one, &mut new, false), Ok(()));
@@ -611,7 +614,7 @@ mod tests {
         assert_eq!(meet(&mut one, &mut new, true), Ok(()));
         assert_eq!(meet(&mut two, &mut newer, true), Ok(()));
         assert_eq!(meet(&mut one, &mut two, true), Ok(()));
-        assert_eq!(one.membership, two.membership);
+        assert_eq!(one.list, two.list);
         assert_eq!(meet(&mut one, &mut newer, true), Ok(()));
         assert_eq!(meet(&mut two, &mut new, true), Err(Code::WrongDisk));
     }
@@ -619,17 +622,17 @@ mod tests {
     #[test]
     fn lists_of_other_nodes_are_refused() {
         let [one, mut two, _] = cluster(7);
-        two.membership.members.pop();
+        two.list.members.pop();
         let outcome = one.meet(NodeId(2), &two.says(), &NODES, true);
         assert_eq!(outcome, Outcome::Refuse(Code::BadFrame, [0, 0]));
-        two.membership = cluster(7)[1].membership.clone();
-        two.membership.members[0].address = "a".repeat(ADDRESS_MAX + 1);
+        two.list = cluster(7)[1].list.clone();
+        two.list.members[0].address = "a".repeat(ADDRESS_MAX + 1);
         let outcome = one.meet(NodeId(2), &two.says(), &NODES, true);
         assert_eq!(outcome, Outcome::Refuse(Code::BadFrame, [0, 0]));
     }
 
     /// Node 3 with a list from a release without checksums, once for each number that can be wrong.
-    fn with_one_wrong_number(sound: &Standing) -> Vec<Standing> {
+    fn with_one_wrong_number(sound: &Membership) -> Vec<Membership> {
         let changes: [fn(&mut ListedDisk); 5] = [
             |it| it.disk += 8,
             |it| it.disk -= 8,
@@ -638,10 +641,10 @@ mod tests {
             |it| it.address.push('1'),
         ];
         let wrong = |at: usize, change: fn(&mut ListedDisk)| {
-            let mut standing = sound.clone();
-            standing.proof = Proof::Unchecked;
-            change(&mut standing.membership.members[at]);
-            standing
+            let mut membership = sound.clone();
+            membership.proof = Proof::Unchecked;
+            change(&mut membership.list.members[at]);
+            membership
         };
         (0..3)
             .flat_map(|at| changes.map(|it| wrong(at, it)))
@@ -652,18 +655,18 @@ mod tests {
     fn a_wrong_number_in_an_unchecked_list_never_spreads() {
         for generation in [0, 1] {
             let mut nodes = cluster(7);
-            let entries = nodes.iter_mut().flat_map(|it| &mut it.membership.members);
+            let entries = nodes.iter_mut().flat_map(|it| &mut it.list.members);
             entries.for_each(|entry| entry.generation = generation);
             let [sound, _, three] = nodes;
             for mut wrong in with_one_wrong_number(&three) {
                 let (mut one, before) = (sound.clone(), wrong.clone());
                 one.proof = Proof::Unchecked;
                 assert_eq!(meet(&mut one, &mut wrong, true), Err(Code::DisksUnknown));
-                assert_eq!((&one.membership, &wrong), (&sound.membership, &before));
+                assert_eq!((&one.list, &wrong), (&sound.list, &before));
                 // Node 2 has confirmed the list of node 1.
                 one.proof = Proof::Checked;
                 assert_eq!(meet(&mut one, &mut wrong, true), Ok(()), "{before:?}");
-                assert_eq!((&one, &wrong.membership), (&sound, &sound.membership));
+                assert_eq!((&one, &wrong.list), (&sound, &sound.list));
             }
         }
     }
@@ -671,7 +674,7 @@ mod tests {
     #[test]
     fn checked_lists_with_different_first_disks_are_not_merged() {
         let [mut one, _, mut three] = cluster(7);
-        three.membership.members[0].disk += 1;
+        three.list.members[0].disk += 1;
         assert_eq!(meet(&mut one, &mut three, true), Err(Code::DisksUnknown));
         assert_eq!(one, cluster(7)[0]);
     }
@@ -680,16 +683,13 @@ mod tests {
     fn a_lost_list_needs_every_peer_that_may_know_of_a_replacement() {
         let [mut one, mut two, old] = cluster(7);
         assert_eq!(meet(&mut two, &mut blank(3, 23), true), Ok(()));
-        (one.membership, one.proof) = (Membership::default(), Proof::Lost(BTreeSet::new()));
+        (one.list, one.proof) = (MemberList::default(), Proof::Lost(BTreeSet::new()));
         for _ in 0..2 {
             one = one.recall(old.node, &old.says(), &NODES);
             assert!(one.is_lost(), "it would accept the replaced disk");
             assert_eq!(one.says().cluster, 0, "it passes nothing on");
         }
         one = one.recall(two.node, &two.says(), &NODES);
-        assert_eq!(
-            (one.proof, one.membership),
-            (Proof::Checked, two.membership)
-        );
+        assert_eq!((one.proof, one.list), (Proof::Checked, two.list));
     }
 }

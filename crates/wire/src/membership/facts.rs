@@ -1,10 +1,10 @@
 //! What a node tells a peer about itself when they meet.
 //!
-//! The facts travel at the end of a `Disks` frame (`node_list.rs`), and only to a peer with the
-//! capability `SharedFacts`. `engine/src/membership.rs` decides what follows from them.
+//! The facts travel at the end of a `Disks` frame (`layout.rs`). `engine/src/membership.rs`
+//! decides what follows from them.
 
-use super::body::BodyError;
-use super::field::{Field, struct_fields};
+use crate::body::BodyError;
+use crate::field::{Field, struct_fields};
 
 /// The limits above which a node trims its logs. `None` is no limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -3,14 +3,14 @@
 //! Each node keeps the newest roster that it has seen in the log's checkpoint. A *move* to other
 //! nodes is a sequence of rosters; see [`Step`]. `replica/roster.rs` has the rules for changing it.
 
-use super::body::BodyError;
-use super::field::Field;
+use crate::body::BodyError;
+use crate::field::Field;
 use crate::limits::MAX_NODES;
 use crate::types::{Epoch, NodeId, ShardId};
 use core::fmt;
 
 /// Bytes of a roster in a checkpoint, without the list of its holders.
-pub(super) const PACKED: usize = 15;
+pub(crate) const PACKED: usize = 15;
 
 /// Orders the rosters of a log. The first roster has the stamp (0, 0).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -238,7 +238,7 @@ impl Roster {
     }
 
     /// The bytes for a checkpoint. Masks and leaders refer to places in [`Roster::holders`].
-    pub(super) fn pack(&self) -> Vec<u8> {
+    pub(crate) fn pack(&self) -> Vec<u8> {
         let holders = self.holders();
         let place = |node| holders.partition_point(|it| *it < node);
         let mask = |group: &Group| group.nodes.iter().map(|it| 1u16 << place(*it)).sum::<u16>();
@@ -253,7 +253,7 @@ impl Roster {
     }
 
     /// The reverse of [`Roster::pack`]. None unless `pack` would give these very bytes.
-    pub(super) fn unpack(bytes: &[u8], holders: &[NodeId]) -> Option<Roster> {
+    pub(crate) fn unpack(bytes: &[u8], holders: &[NodeId]) -> Option<Roster> {
         let from = &mut &*bytes;
         let stamp = RosterStamp::take(from).ok()?;
         let masks = [u16::take(from).ok()?, u16::take(from).ok()?];

@@ -1,13 +1,13 @@
 //! What a disk remembers of `millrace recover`, which gives a cluster a new random number.
 //!
-//! The nodes that took no part keep the old number, so the others refuse them (`disks.rs`). Such a
+//! The nodes that took no part keep the old number, so the others refuse them (`list.rs`). Such a
 //! node is *shut out* once a disk of its own list tells it so. `engine/src/recover.rs` has the
 //! steps of the command.
 
-use super::body::{BodyError, Disks};
-use super::disks::Standing;
-use super::field::{Field, struct_fields};
+use crate::body::{BodyError, Disks};
 use crate::faults::{Fault, active};
+use crate::field::{Field, struct_fields};
+use crate::membership::list::Membership;
 use crate::types::NodeId;
 
 /// The recoveries that a disk took part in.
@@ -28,28 +28,28 @@ impl Recoveries {
     }
 }
 
-impl Standing {
+impl Membership {
     /// This disk under the cluster's new number. None if it takes no part in that recovery.
-    pub fn renumbered(&self, number: u64, recoveries: &Recoveries) -> Option<Standing> {
-        let takes_part = recoveries.includes(self.membership.cluster, self.disk);
-        if !takes_part || self.is_lost() || number == 0 || self.membership.is_none() {
+    pub fn renumbered(&self, number: u64, recoveries: &Recoveries) -> Option<Membership> {
+        let takes_part = recoveries.includes(self.list.cluster, self.disk);
+        if !takes_part || self.is_lost() || number == 0 || self.list.is_none() {
             return None;
         }
         let mut after = self.clone();
-        after.membership.cluster = number;
+        after.list.cluster = number;
         after.recoveries = recoveries.clone();
         after.is_shut_out = false;
         Some(after)
     }
 
     /// What this disk must store because `peer` knows of a later recovery.
-    pub(super) fn after_recovery(&self, peer: NodeId, said: &Disks) -> Option<Standing> {
-        let (list, theirs) = (&self.membership, said.resized.recoveries.as_ref()?);
+    pub(crate) fn after_recovery(&self, peer: NodeId, said: &Disks) -> Option<Membership> {
+        let (list, theirs) = (&self.list, said.extras.recoveries.as_ref()?);
         let is_later = said.cluster != list.cluster && theirs.formers.contains(&list.cluster);
         if !is_later || list.of(peer)?.disk != said.disk {
             return None;
         }
-        let shut_out = Standing {
+        let shut_out = Membership {
             is_shut_out: !active(Fault::IgnoreRecovery),
             ..self.clone()
         };
