@@ -15,7 +15,7 @@ use std::path::Path;
 fn mesh(nodes: usize) -> (Cluster, Vec<Relay>) {
     let mut mesh = Cluster::by_hand(nodes).shards(1).with(
         "cluster.kind = 'mesh'
-         log = { segment_bytes = 2097152, max_block_bytes = 65536 }
+         log = { segment_bytes = 1048576, max_block_bytes = 65536 }
          link.retry_backoff_ms = 200",
     );
     let mut ways = Vec::new();
