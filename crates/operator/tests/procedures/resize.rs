@@ -136,6 +136,7 @@ fn a_new_node_that_does_not_fit_is_refused() {
         ("node 4 needs .. make room", |it| {
             it.set(14, "resources.disk_free_bytes", 0)
                 .set(14, "counters.segments_ready", 0)
+                .set(14, "shards.*.damage.bytes", 0)
         }),
         ("new node 4: WrongSecret", |it| it.on_order(refuse_greeting)),
     ];
