@@ -192,15 +192,10 @@ fn check_settings(config: &Config) -> Result<(), ConfigError> {
     }
     let has_list = membership.as_ref().is_some_and(|it| !it.list.is_none());
     let is_used = membership.is_some_and(|it| !it.is_new && !it.is_lost());
-    let mut checkpoints = config
-        .cluster
-        .logs()
-        .flat_map(|log| identity::checkpoints(config, log));
-    let has_fixed_log = checkpoints.any(|it| it.roster.is_none() && !it.members.is_empty());
     let rule = format!("{directory} belongs to a cluster whose nodes are configured by hand");
     match config.cluster.first_copies() {
         _ if has_layout => Ok(()),
-        Some(copies) if is_used && has_fixed_log || has_list => {
+        Some(copies) if has_list => {
             let fix = "remove cluster.copies; `millrace resize` changes the copies of a cluster";
             Err(ConfigError::new("cluster.copies", copies, rule, fix))
         }
