@@ -7,9 +7,10 @@
 //!
 //! The backups in `tests/data/9ee2d54` and `tests/data/e89a3a5` have the formats 3 and 4. Each had
 //! one run with the lines 1 to 5 in the stream `gone`. A second run followed its delete, the lines
-//! 1 to 300 in `default`, and 1 to 20 in `orders`, which has a limit. `6f7f514` has such a backup,
-//! and the hand-written set that it is of, stopped cleanly. `slow/forward/released.rs` describes
-//! 7a0d4cd. Earlier releases made no backups.
+//! 1 to 300 in `default`, and 1 to 20 in `orders`, which has a limit. `6f7f514` has such a backup.
+//! Each of the three also has a hand-written set with those streams, stopped cleanly.
+//! `slow/forward/released.rs` describes 7a0d4cd. `f92b274` made no backups, and has a set with the
+//! lines 1 to 300.
 
 use crate::support::{Cluster, assert_appended, copies, feed, prints, succeeds};
 use millrace::wire::capability::Capabilities;
@@ -43,8 +44,11 @@ fn the_first_start_on_the_data_of_each_release_records_all_formats_and_reads_who
     let long = String::from_iter((288..384).map(|at| format!("{at:.<60000}\n")));
     // Each has its pool, its records, and whether it was not yet packing.
     for (commit, pool, mut lines, begins_to_pack) in [
+        ("f92b274", 0, numbers(300), true),
         ("7a0d4cd", 0, numbers(60), true),
         ("a330931", 0, long, true),
+        ("9ee2d54", 2, numbers(300), true),
+        ("e89a3a5", 2, numbers(300), false),
         ("6f7f514", 2, numbers(300), false),
     ] {
         let mut set = Cluster::by_hand(3).shards(1).pool(pool).with(FIFO);

@@ -502,6 +502,22 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn the_epoch_before_a_batch_changes_only_its_field_and_the_crc() {
+        let (golden, mut written) = (golden_batch(), golden_batch());
+        assert_eq!(epoch_before(&golden), Some(Epoch(0)));
+        let crc = write_epoch_before(&mut written, Epoch(0x0403_0201));
+        assert_eq!(written[50..54], [1, 2, 3, 4]);
+        assert_eq!(check(&written).map(|it| it.header_crc), Ok(crc));
+        assert_eq!(epoch_before(&written), Some(Epoch(0x0403_0201)));
+        assert_eq!(
+            (&written[12..50], &written[54..]),
+            (&golden[12..50], &golden[54..])
+        );
+        written[50] ^= 1;
+        assert_eq!(epoch_before(&written), None);
+    }
+
+    #[test]
     fn a_flipped_golden_bit_shows() {
         let golden = golden_batch();
         let value = (check(&golden).expect("a batch"), golden_client_half());

@@ -22,11 +22,16 @@ fn this_process_can_be_read() {
     assert!(error.to_string().contains("/proc/4294967295/"), "{error}");
 }
 
+/// The times of this many blocks, all of the smallest size.
+fn short_times(blocks: u64) -> serde_json::Value {
+    serde_json::json!({ "sum_us": blocks, "counts": [blocks] })
+}
+
 #[test]
 fn the_lag_leaves_out_free_logs_and_other_streams() {
     let text = include_str!("../../../tests/data/status/6f7f514-primary.json");
     let mut status = NodeStatus(serde_json::from_str(text).expect("a status"));
-    status.0.links[0].lag_percentiles_us.count = 1;
+    status.0.links[0].lag_times = serde_json::from_value(short_times(1)).expect("durations");
     let links = |status: &NodeStatus| ["default", "orders"].map(|it| status.lags(it, None).len());
     assert_eq!(links(&status), [1, 0]);
     status.0.shards[0].kind = Some("pool".to_owned());
@@ -70,6 +75,7 @@ fn a_status_is_read_by_key() {
     let mut status: Status = serde_json::from_str(text).expect("a status");
     let link = &mut status.links[0];
     (link.lag.records, link.sent_bytes, link.connections) = (4, 77, 2);
+    link.lag_times = serde_json::from_value(short_times(12)).expect("durations");
     let lag = &mut link.lag_percentiles_us;
     (lag.p50, lag.p95, lag.p99, lag.count) = (1, 2, 3, 12);
     let credit = &mut link.credit;

@@ -239,6 +239,8 @@ impl Inner {
         let lag = &mut status.links[0].lag_percentiles_us;
         (lag.p50, lag.p95, lag.p99) = (3, 6, 9);
         lag.count = self.seen.lock().expect("not poisoned").len() as u64;
+        let times = serde_json::json!({ "sum_us": lag.count, "counts": [lag.count] });
+        status.links[0].lag_times = serde_json::from_value(times).expect("durations");
         status.to_string().into_bytes()
     }
 

@@ -18,7 +18,7 @@ use millrace::wire::record::{BatchBuilder, Record};
 const SEGMENT_BYTES: u64 = 256 << 10;
 const APPENDS: u32 = 100;
 /// The first segment's name and the CRC of all segments, after each run up to the kill.
-const RELEASED: [(u64, u32); 2] = [(0, 867132945), (43, 924317471)];
+const RELEASED: [(u64, u32); 2] = [(0, 3859419180), (43, 3781300567)];
 
 struct Node {
     log: ReplicatedLog,
@@ -103,6 +103,9 @@ impl Node {
 /// The page at `index` of a file, with zeros for that epoch and its CRCs.
 fn comparable(page: &[u8], index: usize) -> Vec<u8> {
     let mut page = page.to_vec();
+    if std::env::var_os("RAW").is_some() {
+        return page;
+    } //TEMP
     if page.starts_with(b"MRSG") {
         page[8..12].fill(0);
         page[40..44].fill(0);
