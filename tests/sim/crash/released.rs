@@ -103,9 +103,6 @@ impl Node {
 /// The page at `index` of a file, with zeros for that epoch and its CRCs.
 fn comparable(page: &[u8], index: usize) -> Vec<u8> {
     let mut page = page.to_vec();
-    if std::env::var_os("RAW").is_some() {
-        return page;
-    } //TEMP
     if page.starts_with(b"MRSG") {
         page[8..12].fill(0);
         page[40..44].fill(0);

@@ -394,7 +394,7 @@ impl Members {
             (membership.list == *known).then(|| {
                 log_changes(membership, &list);
                 Membership {
-                    list: list,
+                    list,
                     ..membership.clone()
                 }
             })
