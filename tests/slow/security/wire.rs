@@ -2,7 +2,7 @@
 
 use crate::pki;
 use crate::security::kit::{CERTIFIED, Plan, Site, free_address, http};
-use crate::support::loadgen::loadgen;
+use crate::support::loadgen::lab;
 use crate::support::relay::{self, PIECE_BYTES, Relay};
 use crate::support::{Node, text, wait_until};
 use millrace::client::driver::blocking::{Producer, Reader};
@@ -392,7 +392,7 @@ fn a_disk_is_replaced_under_tls_and_rules() {
 
 #[test]
 fn tls_is_switched_on_and_renewed_under_load() {
-    let (site, mut command) = (Site::new(), loadgen());
+    let (site, mut command) = (Site::new(), lab());
     let programs = std::path::Path::new(env!("CARGO_BIN_EXE_millrace")).parent();
     command.current_dir(env!("CARGO_MANIFEST_DIR"));
     command.args([
