@@ -289,7 +289,7 @@ impl DiskError {
             ),
             2 => (
                 "a file of the log is gone",
-                "move the data directory back to node.data_dir",
+                "move the log's folder, or the data directory, back to its place",
             ),
             _ if self.passes() => (
                 "the kernel keeps refusing the operation, probably for lack of threads or memory",
