@@ -53,6 +53,19 @@ fn swarm_with_cursors_and_conditions() {
 }
 
 #[test]
+fn swarm_with_held_commits() {
+    const WANTED: Wanted = Wanted {
+        has_cursors: Some(true),
+        holds_commits: Some(true),
+        ..SET
+    };
+    let script = |seed, trace| seed::run(WANTED, seed, trace);
+    if let Some(sum) = swarm(script, "swarm_with_held_commits", 4, 60) {
+        assert_none(&sum.missing_among(&[crate::runs::report::HELD_COMMIT]));
+    }
+}
+
+#[test]
 fn swarm_with_streams_and_groups() {
     const WANTED: Wanted = Wanted {
         has_pool: Some(true),

@@ -19,6 +19,7 @@ mod adoption;
 mod config;
 mod election;
 mod follower;
+mod held;
 mod last_copy;
 mod leader;
 mod output;
@@ -52,10 +53,11 @@ use election::opening::Phase;
 use follower::Follower;
 use leader::Leader;
 use millrace_wire::block::BlockHeader;
-use millrace_wire::body::{Body, Channel, Error, Fetch, PauseReason, ReplicaHistory};
+use millrace_wire::body::{Body, Channel, Error, Fetch, HeldOk, PauseReason, ReplicaHistory};
 use millrace_wire::checkpoint::Checkpoint;
 use millrace_wire::code::Code;
 use millrace_wire::doubt::Doubt;
+use millrace_wire::held::{HeldEntry, HeldTable};
 use millrace_wire::membership::roster::{ClusterNodes, Group, Roster};
 use millrace_wire::message::Message;
 use millrace_wire::topology::Version;
@@ -103,6 +105,7 @@ impl Replica {
 
     /// Recovery found this checkpoint. Call it before [`Replica::started`].
     pub fn recovered_roster(&mut self, saved: &Checkpoint, log: &dyn LogView) {
+        self.state.held = held::OwnTable::new(saved.held.clone().unwrap_or_default());
         self.state.rosters_mut().start(saved);
         self.follow_roster(log);
     }
@@ -517,6 +520,44 @@ impl Replica {
     pub fn has_unsent(&mut self, connection: ConnectionId, log: &dyn LogView) -> bool {
         let link = self.leader.link_on(connection);
         link.is_some_and(|link| link.next() < log.log_end())
+    }
+}
+
+// Held changes of cursors; see `held.rs`.
+impl Replica {
+    /// The newest table, unless another reign has made it.
+    pub fn held_table(&self) -> Option<&HeldTable> {
+        let (table, terms) = (self.state.held.table(), self.state.star_terms()?);
+        (table.stamp.reign == terms.reign && table.stamp.epoch.0 > 0).then_some(table)
+    }
+
+    /// How many tables this leader has made in its epoch.
+    pub fn held_count(&self) -> u64 {
+        held::count(self.leader.epoch(), &self.state)
+    }
+
+    /// Makes this leader's next table.
+    pub fn publish_held(&mut self, entries: Vec<HeldEntry>) {
+        held::publish(self.leader.epoch(), entries, &mut self.state);
+    }
+
+    /// Whether this leader's table `count` would outlive it.
+    pub fn is_held_stored(&self, count: u64) -> bool {
+        let leader = &self.leader;
+        held::is_stored(count, leader.epoch(), leader.members(), &self.state)
+    }
+
+    /// Whether an [`Output::SaveHeld`] is under way.
+    pub fn is_saving_held(&self) -> bool {
+        self.state.held.is_saving()
+    }
+
+    /// An [`Output::SaveHeld`] is done.
+    pub fn held_saved(&mut self, saved: HeldOk) {
+        if let Some((_, connection)) = self.follower.followed() {
+            self.state.send(connection, saved.clone());
+        }
+        self.state.held.on_saved(saved);
     }
 }
 

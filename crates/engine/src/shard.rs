@@ -148,7 +148,7 @@ impl ReplicatedLog {
         self.cx.log.advance_time(now);
         self.cx.star.advance_time(now);
         if matches!(event, Event::Promote { .. } | Event::Stop) {
-            held::write_all(&mut self.cx, now, true, buffers);
+            held::write_all(&mut self.cx, now, wal::Reserve::Half, buffers);
         }
         if self.cx.users.is_empty() || self.admits(&mut event) {
             self.dispatch(now, event, buffers);
@@ -385,7 +385,7 @@ impl ReplicatedLog {
             catch_up_left_us: replica.catch_up_left_us(now),
             starved_us: replica.starved_us(now),
             granted: replica.granted(),
-            cursors: held::applied(&self.cx, log.cursors().sealed()),
+            cursors: held::applied(&self.cx, log.cursors().all()),
             tag: log.tag().copied(),
             workers: self.cx.groups.sizes(now),
             size: self.size(now),
@@ -470,6 +470,7 @@ impl ReplicatedLog {
             Event::ClusterNodes(nodes) => cx.set_cluster_nodes(nodes),
             Event::TrimLimits(limits) => self.trimming.set_limits(limits),
             Event::Pack(packs) => cx.log.set_packing(packs),
+            Event::Finalized(all) => cx.config.finalized = all,
             Event::Stalled { lasted_us } => cx.replica.stalled(now, lasted_us),
             Event::Move(target) => _ = cx.replica.move_to(target),
             Event::Adopt(adoption) => self.adopt(now, *adoption),
@@ -557,8 +558,8 @@ impl ReplicatedLog {
             self.on_replica_output(now, output, buffers);
         }
         self.appends.answer(&mut self.cx, now);
-        let has_star_worked = self.pump_star(now, buffers);
-        if confirming::advance(&mut self.cx, &mut self.reads, now, buffers) || has_star_worked {
+        let has_worked = self.pump_star(now, buffers) | held::advance_table(&mut self.cx);
+        if confirming::advance(&mut self.cx, &mut self.reads, now, buffers) || has_worked {
             return Repeat::Yes;
         }
         repeat
@@ -602,7 +603,9 @@ impl ReplicatedLog {
         if cx.star.is_absent(&View(&cx.log)) && !cx.star.has_output() {
             return cx.log.has_output() || cx.replica.has_output();
         }
-        if let Some(topology) = cx.star.topology_to_append(&cx.replica, &View(&cx.log)) {
+        if held::make_way(cx, now, buffers)
+            && let Some(topology) = cx.star.topology_to_append(&cx.replica, &View(&cx.log))
+        {
             cx.log
                 .append_topology(now, cx.replica.epoch(), topology, buffers);
         }
@@ -688,12 +691,14 @@ impl ReplicatedLog {
             } => sending::look_up(cx, connection, question),
             Output::Save { token, promise } => self.saves.save_promise(cx, token, promise),
             Output::SaveRoster(roster) => self.saves.set_roster(roster),
+            Output::SaveHeld(table) => self.saves.save_held(cx, *table),
             Output::EndDoubt => cx.log.end_doubt(),
             Output::AcceptBoot => cx.log.accept_boot(),
             Output::Delete { keeps } => self.delete(keeps),
             Output::AppendEpoch { epoch } => {
                 self.opening = Some(epoch);
-                (cx.held, cx.stamps) = Default::default();
+                cx.stamps = Default::default();
+                held::inherit(cx, epoch);
                 cx.groups = Groups::new(now);
                 self.open_epoch(now, buffers);
             }
@@ -737,6 +742,7 @@ impl ReplicatedLog {
     /// Appends the first block of a new epoch as soon as the WAL accepts it.
     fn open_epoch(&mut self, now: Time, buffers: &mut dyn Buffers) {
         if let Some(epoch) = self.opening
+            && !self.cx.replica.is_saving_held()
             && self.cx.log.append_local(now, epoch, buffers).is_ok()
         {
             self.opening = None;

@@ -46,7 +46,7 @@ pub use write::hints::HintBudget;
 
 pub use output::{
     AppendRefusal, Appended, Common, Damage, From, Health, Held, Load, Loaded, Output, ReadError,
-    Recovered, RecoveryError, RepairRefusal, SaveId, ScrubReport, State, Torn, Wanted,
+    Recovered, RecoveryError, RepairRefusal, Reserve, SaveId, ScrubReport, State, Torn, Wanted,
 };
 pub use read::recent::InMemory;
 pub use write::producers::{Sequence, least_remembered};

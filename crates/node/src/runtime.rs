@@ -103,7 +103,12 @@ pub fn serve(
     start_admin: impl FnOnce(Arc<dyn Board>) -> Result<(), ConfigError>,
     before_stop: impl FnOnce(),
 ) -> Result<ExitCode, ConfigError> {
-    preflight::io_uring()?;
+    // Profilers tell a core by its ring, so the main thread makes none.
+    let probe = std::thread::Builder::new().spawn(preflight::io_uring);
+    probe
+        .map_err(thread_refused)?
+        .join()
+        .expect("a panic ends the process")?;
     preflight::memlock(config.cores.count)?;
     kernel::warn_if_writes_may_stall();
     let (pinned, cpus) = preflight::cpus(&config)?;

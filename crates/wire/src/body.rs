@@ -48,6 +48,8 @@
 //! | 0x36 | Marked | leader -> replica, before any block | | |
 //! | 0x37 | HasBlock | former holder -> leader, control connection | HasBlockOk | |
 //! | 0x38 | HasBlockOk | leader -> former holder, control connection | | |
+//! | 0x39 | Held | leader -> replica; replica -> leader, before a Position | HeldOk, from a replica | |
+//! | 0x3A | HeldOk | replica -> leader | | |
 //! | 0x40 | Watch | dialing node -> node, star connection | Report | |
 //! | 0x41 | Report | node -> dialing node, star connection | | |
 //! | 0x42 | Reign | leader -> replica, before Where | | |
@@ -713,6 +715,18 @@ frames! {
         header_crc: u32,
         /// The leader's log has that block, or has been trimmed past it.
         is_held: bool,
+    }
+    /// Changes of cursors that no committed block holds (capability `held_commits`).
+    Held 0x39 {
+        /// The sender's newest table.
+        table: crate::held::HeldTable,
+    }
+    /// A replica has saved its leader's table.
+    HeldOk 0x3A {
+        /// Which table.
+        stamp: crate::held::HeldStamp,
+        /// False if a topology leaves no room for it in the checkpoint.
+        is_stored: bool,
     }
     /// The heartbeat of a star connection.
     Watch 0x40 {

@@ -80,6 +80,8 @@ capabilities! {
         "the node's retention counts blocks, not files: age limits end segments";
     CopyChecks "copy_checks" bit 17 since "0.4.0"
         "the node understands HasBlock: a former holder keeps a copy that its leader lacks";
+    HeldCommits "held_commits" bit 18 since "0.5.0"
+        "the node understands Held: a commit without room outlives its leader";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.
@@ -218,9 +220,10 @@ mod tests {
             (15, "grants", "0.3.0"),
             (16, "short_segments", "0.4.0"),
             (17, "copy_checks", "0.4.0"),
+            (18, "held_commits", "0.5.0"),
         ];
         assert_eq!(rows, published);
-        assert_eq!(Capabilities::HERE.bits(), 0b11_1111_1111_1111_1110);
+        assert_eq!(Capabilities::HERE.bits(), 0b111_1111_1111_1111_1110);
         let released = published[..17].iter().map(|(_, name, _)| *name);
         assert_eq!(
             Capabilities::from_names(released),
@@ -268,6 +271,7 @@ mod tests {
                 "grants",
                 "short_segments",
                 "copy_checks",
+                "held_commits",
                 "resize",
                 "cursors",
                 "star",

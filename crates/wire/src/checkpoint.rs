@@ -4,7 +4,7 @@
 //! offset size field
 //!      0    4 magic "MRCP"
 //!      4    1 version         1, or 2 with a topology; 2 more while a segment may hold leftovers;
-//!                             4 more with a roster; 8 more with a doubt
+//!                             4 more with a roster; 8 more with a doubt; 16 more with held changes
 //!      5    1 history         0 whole, 1 lost
 //!      6    1 clean           1 after a clean stop
 //!      7    1 zero
@@ -28,7 +28,7 @@
 //!    100    4 faulty_count
 //!    104   64 members         16 node ids; with a roster, its holders
 //!    168 1024 faulty          64 ranges of blocks: from, end
-//!   1192 2904 topology        even versions (`topology.rs`); zeros follow
+//!   1192 2904 topology        even versions (`topology.rs`); held changes (`held.rs`) and zeros follow
 //! ```
 //!
 //! A roster takes the 16 bytes of the last range: epoch u32, count u32, a u16 mask over `members`
@@ -45,6 +45,8 @@ use super::bytes::{
     all_zero, crc_with_zeroed, epoch_fits, position_fits, put, u16_at, u32_at, u64_at,
 };
 use super::doubt::{self, Doubt};
+use super::field::Field;
+use super::held::HeldTable;
 use super::topology::Topology;
 use crate::limits::{CHECKPOINT_COPY, MAX_NODES};
 use crate::membership::roster::{PACKED, Roster};
@@ -62,6 +64,8 @@ const WITH_ROSTER: u8 = 4;
 /// Added to the version of a checkpoint with a doubt. Releases that would vote in spite of the
 /// doubt refuse it.
 const WITH_DOUBT: u8 = 8;
+/// Added to the version of a checkpoint with held changes of cursors.
+const WITH_HELD: u8 = 16;
 /// Bytes of a range of damaged blocks.
 const RANGE: usize = 16;
 /// The ranges whose place a doubt takes.
@@ -148,9 +152,20 @@ pub struct Checkpoint {
     pub doubt: Option<Doubt>,
     /// The newest topology that is committed or comes from a forced promotion; none without a star.
     pub topology: Option<Topology>,
+    /// The newest table of held changes. It is left out of a copy that has no room for it.
+    pub held: Option<HeldTable>,
 }
 
 impl Checkpoint {
+    /// Whether a copy has room for this table beside the topology.
+    pub fn has_room_for(&self, table: &HeldTable) -> bool {
+        self.held_position() + table.encode().len() <= CHECKPOINT_COPY
+    }
+
+    fn held_position(&self) -> usize {
+        TOPOLOGY + self.topology.as_ref().map_or(0, |it| it.encode().len())
+    }
+
     /// The roster that it states or implies.
     pub fn roster(&self) -> Option<Roster> {
         self.roster.clone().or_else(|| self.implied_roster())
@@ -239,6 +254,12 @@ pub fn write(bytes: &mut [u8], checkpoint: &Checkpoint) {
             &doubt.pack(),
         );
     }
+    if let Some(table) = &checkpoint.held
+        && checkpoint.has_room_for(table)
+    {
+        bytes[4] += WITH_HELD;
+        put(bytes, checkpoint.held_position(), &table.encode());
+    }
     bytes[5] = u8::from(checkpoint.history == History::Lost);
     bytes[6] = u8::from(checkpoint.clean);
     put(bytes, 12, &checkpoint.log.origin.0.to_le_bytes());
@@ -287,16 +308,19 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
     if member_count > MAX_NODES || faulty_count > MAX_FAULTY || bytes[5] > 1 || bytes[6] > 1 {
         return None;
     }
-    let has_doubt = bytes[4] > WITH_DOUBT;
-    let version = bytes[4] - WITH_DOUBT * u8::from(has_doubt);
+    let has_held = bytes[4] > WITH_HELD;
+    let version = bytes[4] - WITH_HELD * u8::from(has_held);
+    let has_doubt = version > WITH_DOUBT;
+    let version = version - WITH_DOUBT * u8::from(has_doubt);
     let has_roster = version > WITH_ROSTER;
     let version = version - WITH_ROSTER * u8::from(has_roster);
     let has_leftovers = version > STAR_VERSION;
-    let (topology, rest) = match version - LEFTOVERS * u8::from(has_leftovers) {
+    let (topology, mut rest) = match version - LEFTOVERS * u8::from(has_leftovers) {
         VERSION => (None, &bytes[TOPOLOGY..]),
         STAR_VERSION => Topology::decode(&bytes[TOPOLOGY..]).map(|it| (Some(it.0), it.1))?,
         _ => return None,
     };
+    let held = has_held.then(|| Field::take(&mut rest)).transpose().ok()?;
     let ranges_end = FAULTY + RANGE * most_faulty(has_roster, has_doubt);
     let zeros = all_zero(&bytes[7..8])
         && all_zero(rest)
@@ -338,6 +362,7 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
         clean: bytes[6] == 1,
         boot_id,
         topology,
+        held,
         has_leftovers,
         volatile: bytes[VARIANT] & VOLATILE != 0,
         faulty: (0..faulty_count).map(|i| read_range(bytes, i)).collect(),
@@ -380,6 +405,7 @@ mod tests {
             roster: None,
             deleting: false,
             topology: None,
+            held: None,
             log: LogId {
                 origin: OriginId(0x6162_6364),
                 shard: ShardId(0x7172),
@@ -534,6 +560,7 @@ mod tests {
                 roster: None,
                 deleting: false,
                 topology: None,
+                held: None,
                 log: LogId { origin: OriginId(log.0), shard: ShardId(log.1) },
                 sequence: numbers.0,
                 promised: Epoch(epochs.0),

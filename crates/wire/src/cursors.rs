@@ -92,6 +92,7 @@ pub struct Entry {
     /// The random id of the reader that may commit, or of the last request to set it; 0 for none.
     pub holder: u64,
     /// When the offset last changed, by the leader's clock: microseconds since the Unix epoch.
+    /// Any other change adds 1, so that it orders a cursor's entries.
     pub moved_us: u64,
     /// If the cursor is *marked*: the age at which segments before it are trimmed.
     pub trim_after_s: Option<u32>,

@@ -98,6 +98,12 @@ pub enum Fault {
     UnboundedCommits,
     /// Hold a change in memory that moves a cursor back.
     HoldSetback,
+    /// Answer a held change of a cursor that only the leader has saved.
+    HeldAlone,
+    /// Vote without telling the candidate of the held changes.
+    HeldUntold,
+    /// As a new leader, take a held change although the log has a later one.
+    HeldOverridesLog,
     /// On a full disk, trim by an answered commit although the cursor was set back since.
     TrimPastSetback,
     /// Carry out a cursor request whatever its stamp says.

@@ -27,6 +27,7 @@ pub mod doubt;
 pub mod faults;
 pub mod frame;
 pub mod grants;
+pub mod held;
 pub mod hex;
 pub mod membership;
 pub mod message;

@@ -256,7 +256,7 @@ messages! {
         "this node no longer holds the log, and deletes its copy",
         "";
     CommitsHeld 89 Warn
-        "the leader writes commits of cursors late; if it fails, readers get some records again",
+        "commits of cursors are kept beside the log, so mirrors and backups get them late",
         "free space if a disk is full; otherwise let the readers commit less often";
     SegmentNotCopied 98 Warn
         "a segment could not be packed, or unpacked for a repair; it stays as it is for now",

@@ -34,13 +34,7 @@ rules! {
     /// Acks before a restore. The backup's own blocks must be there.
     RESTORE = "operating/backup.md":
         "Records appended after the last backup are lost, and new records reuse their offsets.";
-    /// A forward change of a cursor may be in no block, in a run whose disks can fill up.
-    HELD_COMMIT = "clients/cursors.md":
-        "Without room, the leader *holds* a commit in memory and answers it.";
-    /// Such a change may also allow a trim.
-    HELD_MARK = "clients/cursors.md":
-        "On a full disk, a held commit of a marked cursor is enough to free segments.";
-    /// So may a delete or a limit that no block holds yet.
+    /// A delete or a limit that no block holds yet may allow a trim.
     TRIM_AHEAD = "operating/operations.md":
         "They drop the stream's old segments first, and then store the change.";
     /// A commit of a cursor in a mesh needs only the origin's disk.

@@ -78,6 +78,7 @@ fn seed_with_flags(seed: u64, trace: Traced) -> Result<Report, Verdict> {
             "--disasters" => return crate::disasters::run(seed, trace),
             "--star" => wanted.shape = Some(Shape::Star),
             "--resize" => wanted.may_move = Some(true),
+            "--held" => (wanted.has_cursors, wanted.holds_commits) = (Some(true), Some(true)),
             "--old" => wanted.is_old = Some(true),
             "--streams" => wanted.has_pool = Some(true),
             "--nodes" => (wanted.shape, wanted.may_move) = (Some(Shape::Set), Some(false)),

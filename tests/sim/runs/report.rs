@@ -166,6 +166,9 @@ pub const OF_READERS: [&str; 4] = ["missed", "cancelled_call", "lost_answer", "e
 /// The same, if their handlers are drawn too.
 pub const OF_HANDLERS: [&str; 3] = ["failing_handler", "slow_handler", "ended_with_error"];
 
+/// An answer about a cursor that no committed block backs.
+pub const HELD_COMMIT: &str = "held_commit";
+
 /// The fault kind that needs a set of five.
 const OF_FIVE: &str = "two_harmed_at_once";
 
@@ -195,6 +198,7 @@ impl Report {
                 &OF_READERS,
                 &OF_HANDLERS,
                 &FEATURES,
+                &[HELD_COMMIT],
                 &["recoveries"],
                 &AFTERMATH
             ]

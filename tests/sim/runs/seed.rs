@@ -54,6 +54,8 @@ pub struct Wanted {
     pub may_move: Option<bool>,
     /// Whether clients use cursors and conditions.
     pub has_cursors: Option<bool>,
+    /// Whether they do, with so little allowance that most commits are held.
+    pub holds_commits: Option<bool>,
     /// Whether a log is in the pool, with streams and groups.
     pub has_pool: Option<bool>,
     /// See `set/old.rs`.
@@ -68,6 +70,7 @@ impl Wanted {
         members: None,
         may_move: None,
         has_cursors: None,
+        holds_commits: None,
         has_pool: None,
         is_old: None,
         least_acked: 0,
@@ -154,6 +157,9 @@ fn draw_files(options: &mut Options, wanted: Wanted, is_like_init: bool, rng: &m
     }
     if wanted.is_old.unwrap_or(rng.below(3) == 0) {
         options.grow_old(rng);
+    }
+    if options.cursors && wanted.holds_commits.unwrap_or(rng.below(4) == 0) {
+        options.bookkeeping_allowance = Some(*rng.pick(&[4 << 10, 64 << 10, 256 << 10]));
     }
 }
 

@@ -10,6 +10,7 @@ use crate::runs::{runs_exactly, scaled};
 use crate::set::client::{ClientRequest, Waiting};
 use crate::set::options::Options;
 use crate::set::world::World;
+use millrace::shard::Role;
 use millrace::types::{Epoch, Offset};
 use millrace::wire::body::{Body, Cursor};
 use millrace::wire::code::Code;
@@ -231,6 +232,66 @@ fn queue_on_full_disks(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     Ok(world.finish())
 }
 
+/// A consumer drains full disks. One follower is away meanwhile, and leads after the leader's death.
+fn drained_then_leader_lost(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut options = holding();
+    options.electing = true;
+    let mut world = world(seed, options, trace)?;
+    world.wait_for_leader()?;
+    // The mark's age keeps the disks full.
+    world.order_cursor(&marking(3600), None)?;
+    world.fill_to(20)?;
+    world.fill_disks(&[LEADER, FIRST, SECOND])?;
+    world.run_for(300_000)?;
+    let (away, other) = [(FIRST, SECOND), (SECOND, FIRST)][seed as usize % 2];
+    world.cut_off(away, true);
+    let end = world.commit_each()?;
+    world.crash_node(LEADER, false);
+    if seed % 4 >= 2 {
+        world.crash_node(other, false);
+        world.start_node(other)?;
+    }
+    world.cut_off(away, false);
+    let leads = |world: &mut World, node| world.observe(node).map(|it| it.role == Role::Leader);
+    world.wait_for("another leader", |it| {
+        Ok(leads(it, away)? || leads(it, other)?)
+    })?;
+    let leader = if leads(&mut world, away)? {
+        away
+    } else {
+        other
+    };
+    let cursor = world.observe(leader)?.cursors[0];
+    ensure(
+        (cursor.offset.0, cursor.holder) == (end, 7),
+        Name::AckedLost,
+        || format!("the cursor was at {end}, and the next leader has {cursor:?}"),
+    )?;
+    world.come_to_rest()?;
+    Ok(world.finish())
+}
+
+/// A held commit is still in the checkpoints when the cursor is set back in the log.
+fn set_back_after_a_held_commit(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut world = world(seed, holding(), trace)?;
+    world.wait_for_leader()?;
+    world.order_cursor(&marking(3600), None)?;
+    world.fill_to(20)?;
+    world.fill_disks(&[LEADER, FIRST, SECOND])?;
+    world.commit_each()?;
+    world.heal()?;
+    world.wait_for("all lags to reach 0", World::at_rest)?;
+    world.order_cursor(&request(Operation::Set, 2, 0), None)?;
+    let before = world.the_cursor()?;
+    world.restart_leader()?;
+    let after = world.the_cursor()?;
+    ensure(before == after, Name::AckedLost, || {
+        format!("a restart has turned {before:?} into {after:?}")
+    })?;
+    world.come_to_rest()?;
+    Ok(world.finish())
+}
+
 /// On a full disk, a cursor is set back before the segments that it had passed are old enough.
 fn setback_on_a_full_disk(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut world = world(seed, holding(), trace)?;
@@ -310,6 +371,16 @@ fn commits_push_no_record_out_and_their_space_is_bounded() {
 #[test]
 fn a_queue_drains_on_full_disks() {
     runs_exactly(queue_on_full_disks, "queue_on_full_disks", scaled(6, 18));
+}
+
+#[test]
+fn a_held_commit_outlives_its_leader() {
+    runs_exactly(drained_then_leader_lost, "drained", scaled(4, 16));
+}
+
+#[test]
+fn a_held_commit_undoes_no_later_change() {
+    runs_exactly(set_back_after_a_held_commit, "set_back", scaled(1, 4));
 }
 
 #[test]

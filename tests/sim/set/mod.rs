@@ -27,6 +27,7 @@ mod salvaged;
 mod world_client;
 mod world_confirmed;
 mod world_cursors;
+mod world_held;
 mod world_node;
 mod world_producer;
 mod world_star;

@@ -332,12 +332,6 @@ impl Options {
         options
     }
 
-    /// Whether a leader may lack room for a cursor's change, and hold it
-    /// (`docs/clients/cursors.md`).
-    pub fn may_hold_commits(&self) -> bool {
-        self.bookkeeping_allowance.is_some() || self.may_lack_space()
-    }
-
     pub fn may_lack_space(&self) -> bool {
         let faults = [Fault::FullDisk, Fault::NoSpace, Fault::ShortWrite];
         faults.iter().any(|it| self.faults.contains(it))

@@ -259,9 +259,6 @@ impl World {
         at.waiting.insert(correlation, (waiting, overdue_us));
         let key = (connection, correlation);
         self.open_requests.insert(key, (client, waiting));
-        if let ClientRequest::Cursor(cursor, _) = &request {
-            self.note_cursor_request(self.clients[client].shard, cursor);
-        }
         self.keep_for_repeat(client, &request, waiting);
         self.send_request(client, correlation, request);
     }

@@ -6,9 +6,11 @@
 use super::client::{ClientRequest, Waiting};
 use super::limits::Segments;
 use super::world::World;
+use super::world_held::Promised;
 use crate::checks::excuses;
 use crate::checks::facts::{BatchId, BlockFacts};
 use crate::checks::verdict::{Checked, Name, ensure};
+use crate::runs::report::HELD_COMMIT;
 use millrace::shard::{LogStatus, Retention, Role};
 use millrace::types::{Epoch, Offset};
 use millrace::wire::batch;
@@ -35,10 +37,7 @@ pub struct Model {
     past: Vec<Entry>,
     /// The furthest that marks and tags have ever allowed a trim.
     released: u64,
-    /// The furthest that clients have asked to move each cursor.
-    asked: BTreeMap<cursors::Name, u64>,
-    /// The answer that is being judged. Its change may wait in a block that no status shows.
-    answered: Vec<Entry>,
+    promised: Promised,
     tag: Option<Tag>,
     /// Each tag by its block.
     tags: BTreeMap<u64, Tag>,
@@ -67,6 +66,7 @@ impl Model {
             .is_some_and(|it| it.id() != self.tag.unwrap_or_default().id())
         {
             self.table.clear();
+            self.promised = Promised::default();
             self.released = self.released.max(block.base_offset);
         }
         self.tag = block.tag.or(self.tag);
@@ -93,7 +93,10 @@ impl Model {
         for change in &block.cursors {
             match change {
                 Change::Table(_) => {}
-                Change::Deleted(name) => _ = self.table.remove(name),
+                Change::Deleted(name) => {
+                    self.table.remove(name);
+                    self.promised.forget(*name);
+                }
                 Change::Entry(entry) => {
                     let before = self.table.insert(entry.name, *entry);
                     let is_commit = |it: &Entry| it.holder == entry.holder && it.holder != 0;
@@ -106,11 +109,19 @@ impl Model {
                 }
             }
         }
-        let marked = self.table.values().filter(|it| it.trim_after_s.is_some());
-        self.released = self
-            .released
-            .max(marked.map(|it| it.offset.0).min().unwrap_or(0));
+        self.release(&[]);
         Ok(())
+    }
+
+    /// Notes what the marked cursors allow, with the changes that a majority holds beside the log.
+    fn release(&mut self, held: &[Entry]) {
+        let marked = self.table.values().filter(|it| it.trim_after_s.is_some());
+        let offsets = marked.map(|written| {
+            let later = |it: &&Entry| it.name == written.name && it.moved_us > written.moved_us;
+            let later = held.iter().filter(later).map(|it| it.offset.0);
+            later.fold(written.offset.0, u64::max)
+        });
+        self.released = self.released.max(offsets.min().unwrap_or(0));
     }
 }
 
@@ -177,34 +188,9 @@ impl World {
         }
     }
 
-    /// Notes how far a client's request may move its cursor.
-    pub fn note_cursor_request(&mut self, shard: usize, request: &Cursor) {
-        let offset = match request.position {
-            Position::End => u64::MAX,
-            _ => request.offset.0,
-        };
-        if let Some(name) = request.name {
-            let model = self.cursors.entry((shard, 0)).or_default();
-            let asked = model.asked.entry(name).or_default();
-            *asked = offset.max(*asked);
-        }
-    }
-
     /// Compares a node's log start with the committed marks. Call it after its high watermark.
     pub fn check_cursors(&mut self, node: usize, status: &LogStatus) -> Checked {
         let shard = self.nodes[node].shard;
-        let may_hold = self.options.may_hold_commits() && status.role == Role::Leader;
-        if excuses::HELD_MARK.covers(may_hold) {
-            let marked = status.cursors.iter().filter(|it| it.trim_after_s.is_some());
-            let model = self.cursors.entry((shard, 0)).or_default();
-            let asked = |it: &Entry| model.asked.get(&it.name).copied().unwrap_or(0);
-            let answered = |it| model.answered.iter().find(|new| new.name == it);
-            let held = marked
-                .map(|it| answered(it.name).unwrap_or(it).offset.0.min(asked(it)))
-                .min()
-                .unwrap_or(0);
-            model.released = model.released.max(held);
-        }
         let image = &self.nodes[node].image;
         if image.start() == image.end()
             && self.options.is_in_pool(shard)
@@ -230,6 +216,18 @@ impl World {
             }
         }
         self.apply_limits(node, status);
+        if status.role == Role::Leader && !status.cursors.is_empty() {
+            let is_ahead = status.log_start_offset.0 > self.cursors_of(node).released;
+            let held = is_ahead.then(|| self.held_by_majority(node, status));
+            let may_lose = self.options.mesh && self.nodes[node].harm.is_harmed();
+            let branch = self.nodes[node].branch;
+            let model = self.cursors_of(node);
+            model.release(&held.unwrap_or_default());
+            let kept = model.promised.check((node, branch), status, &model.past);
+            if !excuses::CURSOR_IN_MESH.covers(may_lose && kept.is_err()) {
+                kept?;
+            }
+        }
         let models = self.cursors.range((shard, 0)..(shard + 1, 0));
         let released = models.map(|(_, it)| it.released).max().unwrap_or(0);
         let start = status.log_start_offset.0;
@@ -291,19 +289,14 @@ impl World {
     }
 
     /// The cursors in the committed blocks of a node. Call it after `observe`.
-    fn cursors_of(&mut self, node: usize) -> &Model {
+    fn cursors_of(&mut self, node: usize) -> &mut Model {
         let key = (self.nodes[node].shard, self.branch_held(node));
         self.cursors.entry(key).or_default()
     }
 
     /// A node answers a request about cursors.
     pub fn cursor_answered(&mut self, node: usize, body: &Body) -> Checked {
-        let key = (self.nodes[node].shard, 0);
-        if let Body::CursorOk(ok) = body {
-            self.cursors.entry(key).or_default().answered = ok.entries.clone();
-        }
-        self.observe(node)?;
-        self.cursors.entry(key).or_default().answered.clear();
+        let status = self.observe(node)?;
         self.last_cursor_answer = Some(body.clone());
         let Body::CursorOk(ok) = body else {
             return ensure(matches!(body, Body::Error(_)), Name::Stuck, || {
@@ -314,11 +307,6 @@ impl World {
         self.report.count("cursors", 1);
         let has_mark = ok.entries.iter().any(|it| it.trim_after_s.is_some());
         self.report.count("marks", has_mark.into());
-        let may_hold = excuses::HELD_COMMIT.covers(self.options.may_hold_commits());
-        let is_known = |it: &Entry, past: &Entry| {
-            let is_same = (it.name, it.trim_after_s) == (past.name, past.trim_after_s);
-            it == past || may_hold && is_same && it.offset >= past.offset
-        };
         let mut durable = Vec::new();
         if excuses::CURSOR_IN_MESH.covers(self.options.mesh) {
             // The default level of a mesh is `leader`.
@@ -329,28 +317,53 @@ impl World {
                 }));
             }
         }
-        let past = self.cursors_of(node).past.iter().chain(&durable).rev();
-        let mut entries = ok.entries.iter();
-        let unknown = entries.find(|it| !past.clone().any(|past| is_known(it, past)));
-        ensure(unknown.is_none(), Name::AckedBeforeDurable, || {
-            format!("node {node} acknowledges {unknown:?}, which is not committed")
-        })
+        let is_written =
+            |model: &Model, it: &Entry| model.past.contains(it) || durable.contains(it);
+        let model = self.cursors_of(node);
+        let unwritten = ok.entries.iter().filter(|it| !is_written(model, it));
+        let unwritten: Vec<Entry> = unwritten.copied().collect();
+        if unwritten.is_empty() {
+            return Ok(());
+        }
+        self.report.count(HELD_COMMIT, 1);
+        let held = self.held_by_majority(node, &status);
+        let branch = self.nodes[node].branch;
+        let model = self.cursors_of(node);
+        model.release(&held);
+        for entry in unwritten {
+            // A later change may have replaced it, in a table or in the log.
+            let mut stored = held.iter().chain(&model.past).chain(&durable);
+            let is_stored = stored.any(|it| it.name == entry.name && it.moved_us >= entry.moved_us);
+            let is_deleted = !model.table.contains_key(&entry.name)
+                && model.past.iter().any(|it| it.name == entry.name);
+            ensure(is_stored || is_deleted, Name::AckedBeforeDurable, || {
+                format!("node {node} acknowledges {entry:?}, which no majority has stored")
+            })?;
+            if model.table.contains_key(&entry.name) {
+                model.promised.note(entry, (branch, status.epoch));
+            }
+        }
+        Ok(())
     }
 
     /// Checks that every node's table and tag are those of the committed log.
     pub fn check_cursor_tables(&mut self) -> Checked {
         for node in self.holding() {
-            let LogStatus {
-                cursors: table,
-                tag,
-                ..
-            } = self.observe(node)?;
+            let status = self.observe(node)?;
+            let (table, tag) = (&status.cursors, status.tag);
             let model = self.cursors_of(node);
+            // What a leader holds may stay beside the log for good. `Promised` judges it.
+            let is_same = |(it, written): (&Entry, &Entry)| {
+                let is_held = status.role == Role::Leader && it.name == written.name;
+                it == written
+                    || is_held && it.is_forward_from(written) && it.moved_us > written.moved_us
+            };
             ensure(tag == model.tag, Name::AckedLost, || {
                 format!("node {node} has {tag:?}, not {:?}", model.tag)
             })?;
             ensure(
-                table.iter().eq(model.table.values()),
+                table.len() == model.table.len()
+                    && table.iter().zip(model.table.values()).all(is_same),
                 Name::AckedLost,
                 || {
                     format!(

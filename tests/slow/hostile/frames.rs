@@ -216,6 +216,8 @@ fn owed_for_frame(body: &Body, first: bool) -> Owed {
         | Body::Roster(_)
         | Body::Doubt(_)
         | Body::Marked(_)
+        | Body::Held(_)
+        | Body::HeldOk(_)
         | Body::HasBlock(_)
         | Body::HasBlockOk(_)
         | Body::CursorOk(_)

@@ -19,6 +19,7 @@ use super::{Config, Following, LogView, State, Verdict, repair, roster};
 use crate::faults::{Fault, active};
 use crate::link::credit::{Account, NOTHING, Receiver};
 use crate::link::{Cause, LinkStatus, Pace, Pulses, Refused};
+use crate::replica::held;
 use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{
     Body, CreditLimits, Fetch, Limits, Nack, Pause, PauseReason, Ping, Pong, ReplicaHistory,
@@ -433,6 +434,12 @@ impl Follower {
             Body::Marked(marked) if self.follows(connection) => {
                 state.mark(marked.epoch.min(self.epoch))
             }
+            Body::Held(body) => {
+                let epoch = body.table.stamp.epoch;
+                if self.check_sender(connection, peer, epoch, state).is_ok() {
+                    held::take_from_leader(connection, &body.table, state);
+                }
+            }
             Body::Stopped(stopped) if may_lead => self.stopped = Some(stopped.clone()),
             Body::Rest(rest) if rest.epoch == self.epoch => self.on_rest(connection, state),
             Body::Ping(_)
@@ -484,6 +491,9 @@ impl Follower {
             if is_witness {
                 state.send(request.connection, Request::empty_position(state, log));
                 continue;
+            }
+            if request.body.epoch.0 > 0 && request.body.won == 0 {
+                held::tell_candidate(request.connection, state);
             }
             if let Some(frame) = state.tail().frame() {
                 state.send(request.connection, frame);

@@ -20,7 +20,7 @@ use super::admit::{self, Hints, Run};
 use super::election::doubts::TailReport;
 use super::election::opening::{Opening, Phase};
 use super::election::turn;
-use super::{Config, LogView, Output, State, Verdict, repair};
+use super::{Config, LogView, Output, State, Verdict, held, repair};
 use crate::faults::{Fault, active};
 use crate::link::{Cause, Link, Mode, NackAction, Pulses};
 use crate::trouble::EpochWait;
@@ -138,12 +138,21 @@ impl Leader {
     /// Takes the next step towards a started link: dial, handshake, start.
     fn connect(&mut self, index: usize, state: &mut State, log: &dyn LogView) {
         self.opening.ask(&mut self.members, index, state, log);
-        let is_open = self.is_open();
+        let (is_open, epoch) = (self.is_open(), self.epoch());
         let member = &mut self.members[index];
         if member.link_mut().dial(state.now()) {
             state.push(Output::Dial { peer: member.id() });
         }
-        if is_open && member.stage() == Stage::Promised && member.link().mode() == Mode::Idle {
+        if !is_open || member.stage() != Stage::Promised {
+            return;
+        }
+        if let count @ 1.. = held::count(epoch, state)
+            && let Some(connection) = member.link().connection()
+            && !member.held.advance(count, connection, state)
+        {
+            return;
+        }
+        if member.link().mode() == Mode::Idle {
             member.start_link(state, log);
             self.commit(state, log);
         }
@@ -197,6 +206,11 @@ impl Leader {
             Body::Pause(pause) => member.link_mut().set_peer_pause(Some(pause.reason)),
             Body::Resume(resume) => on_resume(member.link_mut(), resume.next, state, log),
             Body::Doubt(frame) => member.on_tail(TailReport::of_frame(frame)),
+            Body::Held(body) if self.opening.phase() == Phase::Voting => {
+                held::take_from_voter(&body.table, state)
+            }
+            Body::Held(_) => {}
+            Body::HeldOk(answer) => member.held.on_answer(answer, epoch),
             Body::Position(at) if !is_plausible(at) => member.fail(Code::BadFrame, state),
             Body::Position(position) => {
                 member.on_position(state.now(), position, epoch);
@@ -493,7 +507,7 @@ impl Leader {
         self.members.sort_by_key(Member::id);
         // After a majority has lost its votes, a roster of this epoch may be another leader's.
         if self.is_open() && may_lead && state.rosters().stamp().epoch == self.epoch() {
-            self.moves.adopted(log);
+            self.moves.adopted(state, log);
             (self.heartbeat_at, self.tell_idle_at) = (state.now(), state.now());
             self.commit(state, log);
         } else if self.phase() == Phase::Idle {

@@ -9,6 +9,7 @@ use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{Body, FetchOk, HasBlock, ReplicaHistory, Replicate};
 use millrace_wire::checkpoint::LogStart;
 use millrace_wire::code::Code;
+use millrace_wire::held::HeldTable;
 use millrace_wire::membership::roster::Roster;
 use millrace_wire::message::Message;
 use millrace_wire::types::{BlockNo, ConnectionId, Epoch, NodeId};
@@ -59,6 +60,8 @@ pub enum Output {
     },
     /// Put this roster into the checkpoint, together with the [`Output::Save`] that follows.
     SaveRoster(Box<Roster>),
+    /// Put this table into the checkpoint, then call `held_saved`.
+    SaveHeld(Box<HeldTable>),
     /// Remove the doubt from the checkpoint.
     EndDoubt,
     /// Save that the wait after a reboot is over. Nothing waits for the save.

@@ -5,6 +5,7 @@
 
 use super::election::doubts::TailReport;
 use super::election::{Election, Heard};
+use super::held::OwnTable;
 use super::roster::Rosters;
 use super::{Config, Output, Promise, SaveToken, StarTerms};
 use crate::faults::{Fault, active};
@@ -37,6 +38,7 @@ pub struct State {
     star_terms: Option<StarTerms>,
     /// See `Replica::set_missed_reign`.
     pub missed_reign: Option<Version>,
+    pub held: OwnTable,
     election: Election,
     outputs: VecDeque<Output>,
 }
@@ -62,6 +64,7 @@ impl State {
             started: false,
             failed: false,
             missed_reign: None,
+            held: OwnTable::new(Default::default()),
             star_terms: Some(StarTerms::default()),
             outputs: VecDeque::new(),
         }

@@ -402,10 +402,11 @@ impl Net {
         let it = self.nodes.get_mut(&id).expect("a node");
         match output {
             Output::SaveRoster(_)
+            | Output::SaveHeld(_)
             | Output::Delete { .. }
             | Output::LookUp { .. }
             | Output::EndDoubt
-            | Output::AcceptBoot => unreachable!("the simulator has rosters and doubts"),
+            | Output::AcceptBoot => unreachable!("the simulator has rosters, doubts and cursors"),
             Output::Send { connection, body } => self.send(id, connection, body, Vec::new()),
             Output::SendRun(run) => {
                 let mut taken: Vec<BlockHeader> = Vec::new();

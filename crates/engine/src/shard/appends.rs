@@ -8,7 +8,7 @@
 use super::Refusal;
 use super::cursors::{self, Outcome};
 use super::groups::Groups;
-use super::held::{self, Release};
+use super::held::{self, Hold};
 use super::timing::Timing;
 use super::{
     Attempt, Context, CursorOrder, Event, Request, Role, View, confirming, retention, users,
@@ -99,9 +99,10 @@ enum Answer {
     /// The cursor request has written an entry.
     Cursors(Vec<Entry>),
     /// The entry is not committed (`held.rs`), so the answer also waits for `confirming.rs`.
-    Held(Vec<Entry>, Option<Release>),
-    /// The request has written nothing, so its answer also waits for `confirming.rs`.
-    Unchanged(Result<Vec<Entry>, Refusal>),
+    Held(Vec<Entry>, Hold),
+    /// The request has written nothing, so its answer also waits for `confirming.rs`, and for this
+    /// table of held changes.
+    Unchanged(Result<Vec<Entry>, Refusal>, u64),
 }
 
 impl Asked {
@@ -433,7 +434,7 @@ impl Appends {
                 cx.refuse(request, refusal)
             }
             _ if is_new && let Some(refusal) = unmet(cx, batch) => {
-                self.await_log(cx, asked, Answer::Unchanged(Err(refusal)));
+                self.await_log(cx, asked, Answer::Unchanged(Err(refusal), 0));
             }
             Sequence::Next => match cx
                 .log
@@ -488,17 +489,19 @@ impl Appends {
                 cx.refuse(asked.request, refusal);
                 return true;
             }
-            Outcome::Written(entries) => Answer::Cursors(entries),
-            Outcome::Held(entries) => Answer::Held(entries, held::release(cx)),
+            Outcome::Written(entries) if !held::is_blocked(cx) => Answer::Cursors(entries),
+            Outcome::Written(entries) | Outcome::Held(entries) => {
+                Answer::Held(entries, Hold::new(cx))
+            }
             // The retry of a held commit must free space too.
             Outcome::Unchanged(Ok(entries)) if held::is_short_of_space(cx) => {
-                Answer::Held(entries, held::release(cx))
+                Answer::Held(entries, Hold::new(cx))
             }
             Outcome::Unchanged(result) => {
                 if faults::active(Fault::AnswerCommitAtOnce) {
                     asked.level = Level::Local;
                 }
-                Answer::Unchanged(result)
+                Answer::Unchanged(result, held::table_for_answer(cx))
             }
         };
         if held::is_blocked(cx) {
@@ -542,7 +545,8 @@ impl Appends {
         match cx.log.append_tag(now, epoch, make, buffers) {
             Ok(tag) => {
                 if tag.id() != before.id() {
-                    (cx.held, cx.groups) = (Default::default(), Groups::default());
+                    cx.held.end_stream();
+                    cx.groups = Groups::default();
                 }
                 if faults::active(Fault::AnswerWithoutCommit) {
                     asked.level = Level::Local;
@@ -669,20 +673,20 @@ impl Appends {
                 (Ok(()), Answer::Cursors(entries)) => {
                     cx.reply(accepted.request, cursors_ok(cx, entries), None);
                 }
-                (Ok(()), Answer::Held(entries, release)) => {
+                (Ok(()), Answer::Held(entries, hold)) => {
                     let body = cursors_ok(cx, entries);
-                    confirming::reply_held(cx, accepted.request, body, release, accepted.deadline);
+                    confirming::reply_held(cx, accepted.request, body, hold, accepted.deadline);
                 }
-                (Ok(()), Answer::Unchanged(result)) => {
+                (Ok(()), Answer::Unchanged(result, table)) => {
                     let start = cx.users.start_of(accepted.request.connection);
                     let body = result.map_or_else(
                         |refusal| refusal.to_frame(start).into(),
                         |entries| cursors_ok(cx, entries),
                     );
-                    confirming::reply(cx, accepted.request, body, accepted.deadline);
+                    confirming::reply(cx, accepted.request, body, table, accepted.deadline);
                 }
                 // The outcome of a refusal is known: nothing was written.
-                (Err(_), Answer::Unchanged(Err(_))) => {
+                (Err(_), Answer::Unchanged(Err(_), _)) => {
                     cx.refuse(accepted.request, Refusal::Plain(Code::NotReady));
                 }
                 (Err(code), _) => cx.refuse(accepted.request, Refusal::Plain(code)),

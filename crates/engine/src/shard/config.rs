@@ -6,6 +6,7 @@ use crate::replica;
 use crate::star;
 use crate::wal::config::Config as WalConfig;
 use millrace_wire::body::CreditLimits;
+use millrace_wire::capability::Capabilities;
 use millrace_wire::limits;
 use millrace_wire::membership::roster::ClusterNodes;
 use millrace_wire::types::{LogId, NodeId};
@@ -33,6 +34,8 @@ pub struct LogSettings {
     pub new_member: bool,
     /// The nodes of the member list. Without them, `leader` and the members are a fixed roster.
     pub cluster_nodes: Option<ClusterNodes>,
+    /// The formats that the cluster has switched on.
+    pub finalized: Capabilities,
     /// How the log finds the other clusters of a star.
     pub star: star::Config,
 }
@@ -107,6 +110,7 @@ impl LogSettings {
             link: LinkConfig::default(),
             new_member: false,
             cluster_nodes: None,
+            finalized: Capabilities::HERE,
             star: star::Config {
                 cluster: log.origin,
                 ..star::Config::default()

@@ -3,9 +3,11 @@
 //! A write needs none of this: its commit proves the leadership. A confirmed read writes nothing,
 //! nor does a refused condition or a cursor request that changes nothing. A deposed leader would
 //! answer those from a stale log. `replica/leader/confirming.rs` asks the majority.
+//!
+//! An answer that shows a held change also waits until a majority has saved it (`held.rs`).
 
 use super::Refusal;
-use super::held::Release;
+use super::held::Hold;
 use super::reads::{Read, Reads};
 use super::{Context, Request, Role, View};
 use crate::buffers::Buffers;
@@ -25,6 +27,8 @@ struct Held {
     request: Request,
     what: What,
     deadline: Time,
+    /// The table of held changes that must be saved first; 0 for none.
+    table: u64,
     /// None until the end of the round of events in which the request came.
     ticket: Option<Ticket>,
 }
@@ -36,13 +40,7 @@ enum What {
     /// An answer that is already decided.
     Answer(Box<Body>),
     /// The same for a change of a cursor that is not committed, with the trim that it allows.
-    Change(Box<Change>),
-}
-
-#[derive(Debug)]
-struct Change {
-    body: Body,
-    release: Option<Release>,
+    Change(Box<(Body, Hold)>),
 }
 
 impl Unconfirmed {
@@ -63,46 +61,33 @@ impl Unconfirmed {
 /// Holds a confirmed read. It looks at the log only after the confirmation.
 pub(super) fn read(cx: &mut Context, now: Time, read: Read, wait_ms: u32) {
     let deadline = now.plus_us(cx.config.link.rpc_timeout_us);
-    hold(cx, read.request, What::Read(read, wait_ms), deadline);
+    hold(cx, read.request, What::Read(read, wait_ms), 0, deadline);
 }
 
 /// Sends an answer that rests on this leader's log, once that log is known to be current. The
 /// request must have changed nothing: it is refused if no majority answers by `deadline`.
-pub(super) fn reply(cx: &mut Context, request: Request, body: Body, deadline: Time) {
-    // Without elections no other node can lead, and such a log stays available in a partition.
-    if !cx.replica.config().electing || faults::active(Fault::AnswerUnconfirmed) {
+pub(super) fn reply(cx: &mut Context, request: Request, body: Body, table: u64, deadline: Time) {
+    if table == 0 && !may_be_deposed(cx) || faults::active(Fault::AnswerUnconfirmed) {
         return cx.reply(request, body, None);
     }
-    hold(cx, request, What::Answer(Box::new(body)), deadline);
+    hold(cx, request, What::Answer(Box::new(body)), table, deadline);
 }
 
 /// As [`reply`], for a change that this leader only holds (`held.rs`). It has taken effect here, so
 /// without a majority its outcome is unknown.
-pub(super) fn reply_held(
-    cx: &mut Context,
-    request: Request,
-    body: Body,
-    release: Option<Release>,
-    deadline: Time,
-) {
-    if cx.replica.config().electing {
-        hold(
-            cx,
-            request,
-            What::Change(Box::new(Change { body, release })),
-            deadline,
-        );
-    } else {
-        // No other node can depose a sole candidate.
-        send_change(cx, request, body, release);
-    }
+pub(super) fn reply_held(cx: &mut Context, request: Request, body: Body, it: Hold, deadline: Time) {
+    hold(
+        cx,
+        request,
+        What::Change(Box::new((body, it))),
+        it.table,
+        deadline,
+    );
 }
 
-fn send_change(cx: &mut Context, request: Request, body: Body, release: Option<Release>) {
-    if let Some(release) = release {
-        cx.held.on_answer(release);
-    }
-    cx.reply(request, body, None);
+/// Without elections no other node can lead, and such a log stays available in a partition.
+fn may_be_deposed(cx: &Context) -> bool {
+    cx.replica.config().electing
 }
 
 fn refuse(cx: &mut Context, request: Request, what: &What, refusal: Refusal) {
@@ -112,7 +97,7 @@ fn refuse(cx: &mut Context, request: Request, what: &What, refusal: Refusal) {
     }
 }
 
-fn hold(cx: &mut Context, request: Request, what: What, deadline: Time) {
+fn hold(cx: &mut Context, request: Request, what: What, table: u64, deadline: Time) {
     if cx.unconfirmed.0.len() >= WAITING_READS {
         return refuse(
             cx,
@@ -125,6 +110,7 @@ fn hold(cx: &mut Context, request: Request, what: What, deadline: Time) {
         request,
         what,
         deadline,
+        table,
         ticket: None,
     });
 }
@@ -140,26 +126,38 @@ pub(super) fn advance(
     if cx.unconfirmed.0.is_empty() {
         return false;
     }
-    let refusal = refusal(cx);
+    let (refusal, is_mesh) = (refusal(cx), cx.replica.config().mesh);
     // Until a new leader commits, acknowledged records may lie above its high watermark.
     let knows_end =
         !cx.replica.awaits_first_commit() || faults::active(Fault::ConfirmBeforeFirstCommit);
     let mut has_new_ticket = false;
     for mut held in std::mem::take(&mut cx.unconfirmed.0) {
-        if let Some(refusal) = refusal {
+        let is_read = matches!(held.what, What::Read(..));
+        let cannot = (is_read && is_mesh).then_some(Refusal::Plain(Code::CannotConfirm));
+        if let Some(refusal) = cannot.or(refusal) {
             refuse(cx, held.request, &held.what, refusal);
             continue;
         }
-        has_new_ticket |= held.ticket.is_none();
-        let ticket = *held.ticket.get_or_insert_with(|| cx.replica.ticket());
+        let needs_ticket = is_read || may_be_deposed(cx);
+        has_new_ticket |= held.ticket.is_none() && needs_ticket;
+        let confirmation = match needs_ticket {
+            true => {
+                let ticket = *held.ticket.get_or_insert_with(|| cx.replica.ticket());
+                cx.replica.confirmation(ticket)
+            }
+            false => Confirmation::Confirmed,
+        };
         // A first block may wait for the very space that a change is to free.
-        let may_answer = knows_end || matches!(held.what, What::Change(_));
-        let code = match cx.replica.confirmation(ticket) {
-            Confirmation::Confirmed if may_answer => {
+        let may_answer = knows_end || !needs_ticket || matches!(held.what, What::Change(_));
+        let code = match confirmation {
+            Confirmation::Confirmed if may_answer && cx.replica.is_held_stored(held.table) => {
                 match held.what {
                     What::Read(read, wait_ms) => reads.begin(cx, now, read, wait_ms, buffers),
                     What::Answer(body) => cx.reply(held.request, *body, None),
-                    What::Change(it) => send_change(cx, held.request, it.body, it.release),
+                    What::Change(it) => {
+                        cx.held.on_answer(it.1);
+                        cx.reply(held.request, it.0, None);
+                    }
                 }
                 continue;
             }
@@ -181,7 +179,6 @@ fn refusal(cx: &Context) -> Option<Refusal> {
     let not_ready = Refusal::Plain(Code::NotReady);
     let of_star = cx.star.refuses_appends(&View(&cx.log)).map(Refusal::from);
     match cx.role() {
-        _ if cx.replica.config().mesh => Some(Refusal::Plain(Code::CannotConfirm)),
         Role::Failed => Some(Refusal::Plain(Code::LogFailed)),
         Role::Mirror => of_star.or(Some(not_ready)),
         Role::Idle if cx.star.is_mirror() => of_star.or(Some(not_ready)),

@@ -28,7 +28,7 @@ pub(super) enum Outcome {
     Unchanged(Result<Vec<Entry>, Refusal>),
     /// The change is in the log. The entry is missing after a deletion.
     Written(Vec<Entry>),
-    /// The change is only in this leader's memory.
+    /// The change is in no block (`held.rs`).
     Held(Vec<Entry>),
 }
 
@@ -90,7 +90,12 @@ pub(super) fn carry_out(
     {
         return Outcome::Refused(refused);
     }
-    let after = decide(cx, now, order, name);
+    let mut after = decide(cx, now, order, name);
+    if let Ok(Some(entry)) = &mut after
+        && Some(*entry) != before
+    {
+        entry.moved_us = entry.moved_us.max(cx.held.next_us(before));
+    }
     let change = after.ok().filter(|after| *after != before);
     match change.map(|after| held::store(cx, now, name, after, buffers)) {
         None | Some(Ok(())) => {}

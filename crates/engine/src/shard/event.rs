@@ -238,6 +238,8 @@ pub enum Event {
     TrimLimits(TrimLimits),
     /// Whether the log packs its sealed segments from now on.
     Pack(bool),
+    /// The cluster has switched on these formats.
+    Finalized(millrace_wire::capability::Capabilities),
     /// The core has not run for a while, until now.
     Stalled {
         /// For how long.

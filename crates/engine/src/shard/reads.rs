@@ -123,7 +123,7 @@ impl Reads {
             }
             let frame = refusal.to_frame(cx.users.start_of(request.connection));
             let deadline = now.plus_us(cx.config.link.rpc_timeout_us);
-            return confirming::reply(cx, request, frame.into(), deadline);
+            return confirming::reply(cx, request, frame.into(), 0, deadline);
         }
         cx.log.note_reader(now);
         // A read that need not wait is served even if the queue is full.

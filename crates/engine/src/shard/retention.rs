@@ -13,8 +13,8 @@
 //! log keeps everything, unless disks are full ([`point_ahead_of`]). So does a restored log, until
 //! an operator deletes its hold (`restored.rs`).
 //!
-//! A cursor counts once its entry is committed. While disks are too full for that, the leader's
-//! answer to the reader is enough (`held.rs`): a trim needs no space.
+//! A cursor counts once its entry is committed. While disks are too full for that, it is enough
+//! that a majority has saved it beside the log (`held.rs`): a trim needs no space.
 //!
 //! No other removal rests only on a clock, or on one node's belief that it leads, either:
 //!

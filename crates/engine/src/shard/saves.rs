@@ -7,8 +7,9 @@
 use super::{Context, View};
 use crate::replica::{Promise, SaveToken};
 use crate::wal::{SaveId, State};
-use millrace_wire::body::ReplicaHistory;
+use millrace_wire::body::{HeldOk, ReplicaHistory};
 use millrace_wire::checkpoint::History;
+use millrace_wire::held::HeldTable;
 use millrace_wire::membership::roster::Roster;
 use millrace_wire::topology::{Topology, Version};
 use millrace_wire::types::Time;
@@ -21,6 +22,8 @@ pub(super) struct Saves {
     promises: VecDeque<(SaveId, SaveToken)>,
     /// The roster for the replica's next save.
     roster: Option<Box<Roster>>,
+    /// The saves of held changes, each with what the replica learns of it.
+    tables: VecDeque<(SaveId, HeldOk)>,
     /// The star's saves.
     topologies: VecDeque<SaveId>,
 }
@@ -55,6 +58,16 @@ impl Saves {
         self.promises.push_back((id, token));
     }
 
+    /// Writes a table of held changes.
+    pub fn save_held(&mut self, cx: &mut Context, table: HeldTable) {
+        let saved = HeldOk {
+            stamp: table.stamp,
+            is_stored: cx.log.checkpoint().has_room_for(&table),
+        };
+        let id = cx.log.save(|checkpoint| checkpoint.held = Some(table));
+        self.tables.push_back((id, saved));
+    }
+
     /// Writes the star's topology, and the last reign that this log has `joined` as a member.
     pub fn save_topology(&mut self, cx: &mut Context, topology: Topology, joined: Version) {
         if cx.log.state() != State::Open {
@@ -74,6 +87,9 @@ impl Saves {
     pub fn on_saved(&mut self, cx: &mut Context, now: Time, id: SaveId) {
         while let Some((_, token)) = self.promises.pop_front_if(|(saved, _)| *saved <= id) {
             cx.replica.saved(now, token, &View(&cx.log));
+        }
+        while let Some((_, saved)) = self.tables.pop_front_if(|(saved, _)| *saved <= id) {
+            cx.replica.held_saved(saved);
         }
         while self.topologies.pop_front_if(|saved| *saved <= id).is_some() {
             cx.star.saved();

@@ -15,7 +15,7 @@ use super::job::{Job, Progress};
 use super::op::{DiskError, DiskOp, DiskResult, FileEntry};
 use super::output::{
     AppendRefusal, Appended, Common, From, Health, Held, Load, Loaded, Output, RepairRefusal,
-    SaveId, ScrubReport, State, Wanted,
+    Reserve, SaveId, ScrubReport, State, Wanted,
 };
 use super::packing::Packer;
 use super::read::loads::Loads;
@@ -684,19 +684,19 @@ impl Log {
     }
 
     /// As leader: puts a cursor's new entry, or its deletion, into the open block. On a full disk
-    /// it gets a block of its own in the newest segment. An urgent change may then take half of the
-    /// room that is reserved there.
+    /// it gets a block of its own in the newest segment. It leaves `reserve` there.
     pub fn append_cursor(
         &mut self,
         now: Time,
         epoch: Epoch,
         name: Name,
         entry: Option<Entry>,
-        is_urgent: bool,
+        reserve: Reserve,
         buffers: &mut dyn Buffers,
     ) -> Result<(), AppendRefusal> {
-        if self.is_full() {
-            let kept = self.files.segments.reserved_bytes() / if is_urgent { 2 } else { 1 };
+        if self.is_full() && reserve != Reserve::None {
+            let kept =
+                self.files.segments.reserved_bytes() / if reserve == Reserve::Half { 2 } else { 1 };
             if self.waits_for_space() || !self.files.segments.fits(DISK_ALIGNMENT + kept) {
                 return Err(AppendRefusal::NoSpace);
             }

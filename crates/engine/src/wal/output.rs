@@ -190,6 +190,17 @@ pub struct Appended {
     pub tick: Tick,
 }
 
+/// How much of the room that the newest segment keeps for a full disk a change must leave.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reserve {
+    /// All of it.
+    Whole,
+    /// Half of it.
+    Half,
+    /// Nothing. Without room, the change waits for space like any other block.
+    None,
+}
+
 /// Why an append was not taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AppendRefusal {

@@ -191,6 +191,7 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
         ..WalConfig::with_defaults(log, config.cluster.first_voters())
     };
     LogSettings {
+        finalized: node.members.finalized(),
         node: config.node.id,
         leader: config.cluster.leader(log),
         electing: !config.cluster.is_fixed,

@@ -149,6 +149,15 @@ fn later_peer_bodies() -> Vec<Body> {
             is_held: true,
         }
         .into(),
+        Held {
+            table: crate::held::tests::example(),
+        }
+        .into(),
+        HeldOk {
+            stamp: crate::held::tests::example().stamp,
+            is_stored: true,
+        }
+        .into(),
     ]
 }
 

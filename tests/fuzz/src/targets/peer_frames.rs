@@ -8,6 +8,8 @@ use millrace::shard::LogStatus;
 use millrace::types::{BlockNo, Epoch, Offset, padded};
 use millrace::wire::block::{self, BlockHeader};
 use millrace::wire::body::*;
+use millrace::wire::cursors::{Entry, Name};
+use millrace::wire::held::{HeldEntry, HeldStamp, HeldTable};
 
 /// Bytes of a run of blocks at most.
 const RUN_BYTES: usize = 256 << 10;
@@ -18,12 +20,13 @@ pub fn may_come(data: bool, dialed: bool, body: &Body) -> bool {
         Body::Ping(_) | Body::Pong(_) | Body::Sealed(_) | Body::Stopped(_) => true,
         Body::Roster(_) => true,
         Body::Rest(_) | Body::HasBlock(_) | Body::HasBlockOk(_) => !data,
-        Body::Fetch(_) | Body::FetchOk(_) | Body::Nack(_) => data,
+        Body::Fetch(_) | Body::FetchOk(_) | Body::Nack(_) | Body::Held(_) => data,
         Body::Where(_) | Body::Replicate(_) | Body::TakeOver(_) | Body::Marked(_) => {
             data && !dialed
         }
         Body::Position(_)
         | Body::Doubt(_)
+        | Body::HeldOk(_)
         | Body::ReplicateOk(_)
         | Body::Limits(_)
         | Body::Pause(_)
@@ -284,6 +287,29 @@ fn rare_frame(input: &mut Input<'_>, status: &LogStatus) -> Body {
             crashed: why % 2,
         }
         .into(),
+        3 if why >= 128 => {
+            let stamp = HeldStamp {
+                epoch,
+                count: bytes % 4,
+                ..HeldStamp::default()
+            };
+            let entry = Entry {
+                name: Name::new("a").expect("a name"),
+                offset: Offset(block.0),
+                epoch: epoch_near(input, epoch),
+                holder: bytes,
+                moved_us: bytes,
+                trim_after_s: None,
+            };
+            let decided_in = epoch_near(input, epoch);
+            let entries = vec![HeldEntry { entry, decided_in }; usize::from(why % 2)];
+            let (table, is_stored) = (HeldTable { stamp, entries }, why % 2 == 0);
+            if why >= 192 {
+                Held { table }.into()
+            } else {
+                HeldOk { stamp, is_stored }.into()
+            }
+        }
         _ => Sealed { epoch, bytes }.into(),
     }
 }

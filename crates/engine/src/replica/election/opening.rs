@@ -255,6 +255,9 @@ impl Opening {
         if self.phase == Phase::Voting {
             self.count_votes(members, state, log);
         }
+        if state.held.is_saving() {
+            return;
+        }
         if self.phase == Phase::Copying {
             self.copy(members, state, log);
         }

@@ -91,7 +91,8 @@ impl Handover {
             return self.cancel(attempt.to, "did not take over in time", state);
         }
         let end = log.log_end();
-        if attempt.invited || !log.is_sealed() || state.high_watermark() != end {
+        if attempt.invited || state.is_saving() || !log.is_sealed() || state.high_watermark() != end
+        {
             return;
         }
         let ready = |m: &&Member| m.link().matched() == end && could_lead(m, self.epoch, state);

@@ -8,6 +8,7 @@ use crate::faults::{Fault, active};
 use crate::link::{Cause, Link, LinkView, Mode, Pulses};
 use crate::replica::admit::{self, Hints};
 use crate::replica::election::doubts::TailReport;
+use crate::replica::held::Handed;
 use crate::replica::{LogView, State, roster};
 use millrace_wire::body::{
     Marked, Ping, Pong, Position, Reign, ReplicaHistory, Rest, Sealed, Stopped, Where,
@@ -74,6 +75,7 @@ pub struct Member {
     stopped_repeats: u8,
     /// Pulses arrive on `control`.
     has_pulse: bool,
+    pub held: Handed,
 }
 
 impl Member {
@@ -313,6 +315,7 @@ impl Member {
             Stage::Asking => (self.stage, self.known_at) = (Stage::Known, now),
             Stage::Promising if position.promised == epoch => {
                 (self.stage, self.promised) = (Stage::Promised, epoch);
+                self.held = Handed::default();
             }
             Stage::Promising => self.stage = Stage::Known,
             _ => {}

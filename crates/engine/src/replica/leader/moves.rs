@@ -19,7 +19,7 @@
 use super::handover::{Handover, is_near_end};
 use super::member::{Member, Stage};
 use crate::faults::{Fault, active};
-use crate::replica::{LogView, State};
+use crate::replica::{LogView, State, held};
 use millrace_wire::body::ReplicaHistory;
 use millrace_wire::membership::roster::{Group, Roster, RosterStamp, Step};
 use millrace_wire::message::Message;
@@ -48,6 +48,8 @@ pub struct Moves {
     epoch: Epoch,
     /// The log's end when this leader adopted the roster.
     mark: BlockNo,
+    /// How many tables of held changes it had made by then.
+    held_mark: u64,
     wanted: Option<Group>,
     obstacle: Option<Obstacle>,
     /// The roster is fixed, or stable and settled.
@@ -90,8 +92,8 @@ impl Moves {
     }
 
     /// This leader's latest roster is on disk.
-    pub fn adopted(&mut self, log: &dyn LogView) {
-        self.mark = log.log_end();
+    pub fn adopted(&mut self, state: &State, log: &dyn LogView) {
+        (self.mark, self.held_mark) = (log.log_end(), held::count(self.epoch, state));
     }
 
     /// Takes the next step, if it is due.
@@ -109,7 +111,8 @@ impl Moves {
         if self.is_done || state.is_saving() || rosters.is_busy() {
             return;
         }
-        let Some(roster) = rosters.current() else {
+        // A new roster would end the successor's election, and appends would wait for it in vain.
+        let Some(roster) = rosters.current().filter(|_| handover.successor().is_none()) else {
             return;
         };
         let scene = Scene {
@@ -203,8 +206,10 @@ impl Moves {
             }) || active(Fault::SettleWithoutSave)
         };
         let config = scene.state.config();
+        let has_all =
+            |it: &Member| holds(it.link().matched()) && it.held.stored() >= self.held_mark;
         config.has_majority(|node| match scene.member(node) {
-            Some(it) => it.counts(self.epoch) && holds(it.link().matched()) && has_saved(it),
+            Some(it) => it.counts(self.epoch) && has_all(it) && has_saved(it),
             None => node == config.node && holds(scene.log.durable_end()),
         })
     }

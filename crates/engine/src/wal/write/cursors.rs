@@ -55,6 +55,8 @@ pub struct Cursors {
     taken_ends: BTreeMap<Name, BlockNo>,
     /// The same for all other names, and for deletions.
     others_taken_end: BlockNo,
+    /// Every change of a cursor lies below its block here, or else below `setbacks_end`.
+    changed_ends: BTreeMap<Name, BlockNo>,
 }
 
 impl Cursors {
@@ -87,6 +89,13 @@ impl Cursors {
     /// Every open, set and deletion of this name in a sealed block lies below the returned block.
     pub fn taken_end(&self, name: Name) -> BlockNo {
         *self.taken_ends.get(&name).unwrap_or(&self.others_taken_end)
+    }
+
+    /// Whether every change of this name, and every change that is not forward, lies below `end`.
+    pub fn is_settled(&self, name: Name, end: BlockNo) -> bool {
+        self.setbacks_end() <= end
+            && !self.open.contains_key(&name)
+            && self.changed_ends.get(&name).is_none_or(|it| *it <= end)
     }
 
     /// Every change that is not forward lies below the returned block, the open one included.
@@ -129,6 +138,7 @@ impl Cursors {
         if core::mem::replace(&mut self.end, block.next()) != block {
             (self.setbacks_end, self.others_taken_end) = (block, block);
             self.taken_ends.clear();
+            self.changed_ends.clear();
         }
         if changes.is_empty() {
             return;
@@ -148,6 +158,8 @@ impl Cursors {
         }
         let sealed = &self.sealed;
         self.taken_ends.retain(|name, _| sealed.contains_key(name));
+        self.changed_ends
+            .retain(|name, _| sealed.contains_key(name));
         self.mark = Mark::of(self.sealed(), block).map(|mark| {
             let before = self.mark;
             let before = before.filter(|it| it.offset <= mark.offset && it.age_us >= mark.age_us);
@@ -162,6 +174,7 @@ impl Cursors {
         if !self.is_forward(entry.name, Some(entry)) {
             self.setbacks_end = self.end;
         }
+        self.changed_ends.insert(entry.name, self.end);
         let before = self.sealed.insert(entry.name, entry);
         let is_commit = before.is_some_and(|it| it.holder == entry.holder && it.holder != 0);
         if !is_commit {

@@ -1,9 +1,10 @@
-//! Tells a core's logs of a changed node list, and of the retention on which the nodes agree.
+//! Tells a core's logs of a changed node list, and of the settings on which the nodes agree.
 
 use super::driver::Core;
 use crate::config::Kind;
 use millrace_engine::shard::Event;
 use millrace_engine::star::NodeView;
+use millrace_wire::capability::Capabilities;
 use millrace_wire::membership::facts::TrimLimits;
 use std::cell::{Cell, RefCell};
 
@@ -14,6 +15,7 @@ pub(crate) struct Told {
     changes: Cell<Option<u64>>,
     trims: Cell<Option<TrimLimits>>,
     packs: Cell<Option<bool>>,
+    finalized: Cell<Capabilities>,
     pub(crate) view: RefCell<NodeView>,
 }
 
@@ -22,6 +24,10 @@ pub(crate) fn tell(core: &Core) -> bool {
     let (config, members) = (&core.node.config, &core.node.members);
     tell_segments(core);
     tell_retention(core);
+    let finalized = members.finalized();
+    if core.told.finalized.replace(finalized) != finalized {
+        core.deliver_to_all(|| Event::Finalized(finalized));
+    }
     let changes = Some(members.changes());
     if core.told.changes.replace(changes) == changes {
         return false;

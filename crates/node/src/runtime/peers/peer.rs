@@ -521,6 +521,7 @@ fn may_send(connection: &Connection, body: &Body) -> bool {
         (_, Body::Roster(_)) => true,
         (Channel::Control, Body::Pulse(_) | Body::Rest(_)) => true,
         (Channel::Control, Body::HasBlock(_) | Body::HasBlockOk(_)) => true,
+        (Channel::Data, Body::Held(_)) => true,
         // Either side may ask the other one for blocks that are damaged in its own log.
         (Channel::Data, Body::Fetch(_) | Body::FetchOk(_) | Body::Nack(_)) => true,
         (
@@ -535,6 +536,7 @@ fn may_send(connection: &Connection, body: &Body) -> bool {
             Channel::Data,
             Body::Position(_)
             | Body::Doubt(_)
+            | Body::HeldOk(_)
             | Body::ReplicateOk(_)
             | Body::Limits(_)
             | Body::Pause(_)
