@@ -270,16 +270,15 @@ impl Replica {
     /// The next thing to do.
     pub fn poll(&mut self, now: Time, log: &dyn LogView) -> Option<Output> {
         self.state.set_time(now);
-        let output = self.state.pop().or_else(|| {
+        if !self.state.has_output() {
             self.act_on_outdated();
             self.advance_roster(log);
             self.leader.advance(&mut self.state, log);
-            self.state.pop()
-        });
-        if let Some(Output::Truncate { from }) = output {
-            self.follower.forget_from(from);
         }
-        output
+        if let Output::Truncate { from } = self.state.next_output()? {
+            self.follower.forget_from(*from);
+        }
+        self.state.pop()
     }
 
     /// Whether an output is queued.

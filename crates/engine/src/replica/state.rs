@@ -391,6 +391,10 @@ impl State {
         !self.outputs.is_empty()
     }
 
+    pub fn next_output(&self) -> Option<&Output> {
+        self.outputs.front()
+    }
+
     pub fn pop(&mut self) -> Option<Output> {
         self.outputs.pop_front()
     }
