@@ -19,7 +19,8 @@ use millrace::limits::MAX_SHARDS;
 use millrace::operator;
 use millrace::types::whole;
 use millrace::wire::membership::facts::TrimLimits;
-use millrace::wire::streams::{DEFAULT, NAME_RULE, stream_name};
+use millrace::wire::names::StreamName;
+use millrace::wire::streams::DEFAULT;
 use millrace::{Error, Retention, StreamInfo, StreamsConfig};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -90,7 +91,7 @@ struct Limits {
 
 #[derive(Args, Debug)]
 struct Create {
-    /// Its name: letters, digits, _ and -.
+    /// Its name: up to 249 letters, digits, dots, _ and -.
     #[arg(value_parser = name)]
     name: String,
     #[command(flatten)]
@@ -124,7 +125,9 @@ struct Change {
 
 /// A stream's name as a flag gives it.
 pub(super) fn name(text: &str) -> Result<String, &'static str> {
-    stream_name(text).map(|it| it.to_string()).ok_or(NAME_RULE)
+    StreamName::new(text)
+        .map(|it| it.to_string())
+        .ok_or(StreamName::RULE)
 }
 
 fn size_limit(text: &str) -> Result<Limit<u64>, &'static str> {
@@ -366,6 +369,9 @@ fn shards(stream: &StreamInfo) -> String {
 fn keeps(stream: &StreamInfo) -> String {
     if !stream.has_own_retention {
         return "what the nodes' files say".to_owned();
+    }
+    if stream.is_compacted {
+        return "everything (compacted)".to_owned();
     }
     limits_text(TrimLimits {
         bytes: stream.retention_bytes,

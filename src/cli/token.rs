@@ -16,12 +16,12 @@ use millrace::limits::MAX_SHARDS;
 use millrace::local::CA;
 use millrace::operator::tokens::change::{self, Revocation, SHOWN_DIGITS, shown};
 use millrace::security::grants::{fix_of_full_table, now_s};
-use millrace::security::rules::{HASH_PREFIX, hash, hex};
+use millrace::security::rules::{HASH_PREFIX, STREAM_PREFIX, hash, hex};
 use millrace::transport::pem::{self, Unusable};
 use millrace::transport::{TOKEN_PREFIX, token_ca};
 use millrace::types::whole;
 use millrace::wire::grants::{Grant, Grants};
-use millrace::wire::streams::stream_name;
+use millrace::wire::names::{StreamName, is_number};
 use std::fs::{self, File};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
@@ -73,7 +73,7 @@ struct New {
     read: Option<Vec<Value>>,
     /// May open, commit, set and delete cursors on shards that it may read: all, or those named.
     #[arg(long, value_name = "NAMES", num_args = 0..=1, value_delimiter = ',')]
-    #[arg(value_parser = super::cursor::name)]
+    #[arg(value_parser = clap::builder::NonEmptyStringValueParser::new())]
     cursors: Option<Vec<String>>,
     /// May see the status and the metrics.
     #[arg(long)]
@@ -124,13 +124,16 @@ fn start_of_hash(text: &str) -> Result<String, &'static str> {
 
 /// The name of a stream, or a shard of `default`, as the access file has it.
 fn shard_or_stream(text: &str) -> Result<Value, String> {
-    if stream_name(text).is_some() {
+    let name = text
+        .strip_prefix(STREAM_PREFIX)
+        .or(Some(text).filter(|it| !is_number(it)));
+    if name.and_then(StreamName::new).is_some() {
         return Ok(text.into());
     }
     let shard = whole(0, MAX_SHARDS as u16 - 1)(text);
     shard
         .map(|it| i64::from(it).into())
-        .map_err(|rule| format!("{rule}, or a stream's name"))
+        .map_err(|rule| format!("{rule}, or a stream's name, such as orders or {STREAM_PREFIX}12"))
 }
 
 pub(super) fn run(arguments: &Arguments, ca_file: Option<&Path>) -> Result<ExitCode, Failure> {

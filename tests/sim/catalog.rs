@@ -194,7 +194,7 @@ impl Cluster {
     /// After a repair, a choice that has survived in one shard binds all shards of its stream.
     fn spread_choices(&mut self) {
         let all = Vec::from_iter(self.logs.iter().filter_map(|it| it.last().cloned()));
-        let stream = |log: &Log| log.tag.label.map(|it| (it.id, it.name));
+        let stream = |log: &Log| log.tag.label.map(|it| (it.id, it.name.stored()));
         for log in self.logs.iter_mut().filter_map(|it| it.last_mut()) {
             let own = stream(log);
             for other in all.iter().filter(|it| stream(it) == own) {
@@ -280,7 +280,7 @@ impl Cluster {
                     .tag(log)
                     .label
                     .map(|it| (it.name, it.shard, it.retention));
-                let wanted = (entry.key.name, shard, entry.retention);
+                let wanted = (entry.name, shard, entry.retention);
                 self.ensure(found == Some(wanted) && !entry.is_deleting, "tags_differ");
             }
         }
@@ -398,8 +398,13 @@ async fn command(cluster: &RefCell<Cluster>, verb: Verb, name: &str, typed: Type
     };
     match verb {
         Verb::Create(shards) => {
-            let made =
-                streams::create(logs, name, shards, applied(typed, TrimLimits::default())).await;
+            let plan = streams::Plan {
+                name: name.into(),
+                shards,
+                retention: applied(typed, TrimLimits::default()),
+                settings: Default::default(),
+            };
+            let made = streams::create(logs, &plan).await;
             if let Ok(made) = made
                 && cluster.borrow().cuts == cuts
                 && !made.logs.contains(&None)

@@ -133,7 +133,7 @@ pub(super) struct Hub {
     /// The node that answered first.
     pub(super) first_node: Option<NodeId>,
     /// The opt-in capabilities in the latest metadata of the session's cluster.
-    switched_on: Capabilities,
+    pub(super) switched_on: Capabilities,
     seeds: Vec<String>,
     /// After the session moved to another cluster: that cluster's addresses, from the topology.
     entrances: Vec<String>,

@@ -13,6 +13,7 @@ use super::hub::scouts::Moves;
 use super::hub::{Answer, Hub, News};
 use bytes::Bytes;
 use millrace_wire::body::{AppendIf, Body, Claim, Cursor, CursorIf, MetadataOk, Tag};
+use millrace_wire::capability::Capabilities;
 use millrace_wire::code::{Code, Retry};
 use millrace_wire::cursors::{Marking, Name, Operation, Position, Stamp};
 use millrace_wire::types::{Epoch, NodeId, Offset, OriginId, ShardId, Time};
@@ -118,6 +119,11 @@ impl<T> Requests<T> {
     /// How many shards the stream `default` has, whatever the scope.
     pub fn default_shards(&self) -> usize {
         self.hub.default_shards
+    }
+
+    /// The formats that the cluster lets clients use.
+    pub fn finalized(&self) -> Capabilities {
+        self.hub.switched_on
     }
 
     /// Queues a request. Call it only when the cluster is known.

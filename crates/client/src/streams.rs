@@ -16,11 +16,14 @@ pub use repair::{Raised, repair};
 
 use crate::Failure;
 use millrace_wire::body::TagOk;
-use millrace_wire::catalog::{Entry, Table};
+use millrace_wire::catalog::{
+    Entry, FIRST_DETAILED, Former, RETENTION_BYTES, RETENTION_MS, Settings, Table,
+};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::Name;
 use millrace_wire::faults::{Fault, active};
 use millrace_wire::membership::facts::TrimLimits;
+use millrace_wire::names::StreamName;
 use millrace_wire::streams::{DEFAULT, DEFAULT_ID, Label, StreamKey, TagChange, TagOrder};
 use millrace_wire::types::{Epoch, NodeId, Offset};
 use std::collections::{BTreeMap, BTreeSet};
@@ -53,22 +56,39 @@ fn refused<T>(code: Code, details: [u64; 2]) -> Result<T, Failure> {
     Err(Failure::Refused { code, details })
 }
 
+/// How many deleted and refused streams the table remembers.
+const FORMERS: usize = 256;
+
+/// A stream that is to be created.
+#[derive(Clone, Debug)]
+#[allow(missing_docs)]
+pub struct Plan {
+    pub name: StreamName,
+    pub shards: u16,
+    pub retention: TrimLimits,
+    pub settings: Settings,
+}
+
+/// Fails as [`create`] would for lack of free logs.
+pub async fn check_pool(logs: &impl Logs, shards: u16) -> Result<(), Failure> {
+    let mirrored = logs.mirrored().await?;
+    choose_logs(logs, &logs.table().await?.0, shards, mirrored).map(drop)
+}
+
 /// Creates a stream, or finishes an earlier create with the same settings.
-pub async fn create(
-    logs: &impl Logs,
-    name: Name,
-    shards: u16,
-    retention: TrimLimits,
-) -> Result<Entry, Failure> {
+pub async fn create(logs: &impl Logs, plan: &Plan) -> Result<Entry, Failure> {
+    let (name, shards, retention) = (plan.name.stored(), plan.shards, plan.retention);
+    let is_same = |it: &Entry| {
+        (it.logs.len(), it.retention) == (shards.into(), retention)
+            && [&it.settings, &Settings::default()].contains(&&plan.settings)
+    };
     let mut own_id = None;
     let mut mirrored = None;
     loop {
         let (table, at) = logs.table().await?;
         let entry = match table.get(name) {
             Some(it) if it.is_deleting || Some(it.key.id) == own_id => Some(it.clone()),
-            Some(it) if (it.logs.len(), it.retention) == (shards.into(), retention) => {
-                Some(it.clone())
-            }
+            Some(it) if is_same(it) => Some(it.clone()),
             Some(it) => return refused(Code::StreamExists, [it.logs.len() as u64, 0]),
             None => {
                 let Some(mirrored) = mirrored else {
@@ -79,6 +99,8 @@ pub async fn create(
                 let (id, stamp) = (*own_id.insert(logs.random_id()), table.stamp);
                 let entry = Entry {
                     key: StreamKey { name, id, stamp },
+                    name: plan.name,
+                    settings: plan.settings.clone(),
                     retention,
                     logs: choose_logs(logs, &table, shards, mirrored)?,
                     is_deleting: false,
@@ -111,12 +133,70 @@ pub async fn set(
             None if name.as_str() == DEFAULT => default_entry(logs.catalog()),
             _ => return refused(Code::NoSuchStream, [0; 2]),
         };
-        entry.retention = changed(logs, &entry, &change).await?;
+        let (old, new) = (entry.retention, changed(logs, &entry, &change).await?);
+        entry.retention = new;
+        let stale = [
+            (RETENTION_BYTES, old.bytes != new.bytes),
+            (RETENTION_MS, old.age_s != new.age_s),
+        ];
+        for (key, _) in stale.into_iter().filter(|it| it.1) {
+            entry.settings.set(key, None);
+        }
         if let Some(entry) = put(logs, &table, at, entry).await?
             && carry_out(logs, &table, &entry).await?
         {
             return Ok(entry);
         }
+    }
+}
+
+/// Replaces a stream's retention and settings. False if its entry no longer has this `key`.
+pub async fn configure(
+    logs: &impl Logs,
+    key: StreamKey,
+    retention: TrimLimits,
+    settings: Settings,
+) -> Result<bool, Failure> {
+    let (table, at) = logs.table().await?;
+    let usual = default_entry(logs.catalog());
+    let found = table.get(key.name).unwrap_or(&usual);
+    if found.key != key || found.is_deleting {
+        return Ok(false);
+    }
+    let entry = Entry {
+        retention,
+        settings,
+        ..found.clone()
+    };
+    match put(logs, &table, at, entry).await? {
+        Some(entry) => carry_out(logs, &table, &entry).await,
+        None => Ok(false),
+    }
+}
+
+/// Tags the logs of a stream whose creation was cut short.
+pub async fn finish(logs: &impl Logs, key: StreamKey) -> Result<(), Failure> {
+    let (table, _) = logs.table().await?;
+    if let Some(entry) = table.get(key.name).filter(|it| it.key == key) {
+        tag_logs(logs, &table, entry).await?;
+    }
+    Ok(())
+}
+
+/// Notes that the creation of this stream was refused, unless it exists.
+pub async fn note_refused(logs: &impl Logs, name: Name) -> Result<(), Failure> {
+    let (shards, retention) = (0, TrimLimits::default());
+    let former = Former {
+        name,
+        shards,
+        retention,
+    };
+    loop {
+        let (table, at) = logs.table().await?;
+        if table.get(name).is_some() || table.formers.contains(&former) {
+            return Ok(());
+        }
+        replace(logs, &table, &ending(&table, former), at).await?;
     }
 }
 
@@ -204,6 +284,8 @@ pub fn default_entry(shards: u16) -> Entry {
             id: DEFAULT_ID,
             stamp: 0,
         },
+        name: name.into(),
+        settings: Settings::default(),
         retention: TrimLimits::default(),
         logs: (0..shards).map(Some).collect(),
         is_deleting: false,
@@ -267,8 +349,18 @@ fn choose_logs(
 /// The next table, without the entry of this name.
 fn without(table: &Table, name: Name) -> Table {
     let mut next = table.clone();
-    next.stamp += 1;
+    next.stamp = FIRST_DETAILED.max(table.stamp + 1);
     next.entries.retain(|it| it.key.name != name);
+    next.formers.retain(|it| it.name != name);
+    next
+}
+
+/// The next table, in which this stream is a former one.
+fn ending(table: &Table, former: Former) -> Table {
+    let mut next = without(table, former.name);
+    next.formers.push(former);
+    next.formers
+        .drain(..next.formers.len().saturating_sub(FORMERS));
     next
 }
 
@@ -323,7 +415,7 @@ async fn carry_out(logs: &impl Logs, table: &Table, entry: &Entry) -> Result<boo
 
 /// Tags an entry's logs, or frees them and then removes the entry. False if a log refuses.
 async fn tag_logs(logs: &impl Logs, table: &Table, entry: &Entry) -> Result<bool, Failure> {
-    let StreamKey { name, id, stamp } = entry.key;
+    let (StreamKey { id, stamp, .. }, name) = (entry.key, entry.name);
     let (shards, retention) = (entry.logs.len() as u16, entry.retention);
     let order = |(shard, log): (u16, &Option<u16>)| {
         let change = if entry.is_deleting {
@@ -351,16 +443,22 @@ async fn tag_logs(logs: &impl Logs, table: &Table, entry: &Entry) -> Result<bool
     let answers = logs.tag(orders).await?;
     let is_accepted = answers.iter().all(|it| it.is_accepted);
     if is_accepted && entry.is_deleting {
-        remove(logs, entry.key, epoch_floor(&answers)).await?;
+        remove(logs, entry, epoch_floor(&answers)).await?;
     }
     Ok(is_accepted)
 }
 
 /// Removes the entry of a stream whose logs are free, unless another command has changed it.
-async fn remove(logs: &impl Logs, key: StreamKey, epoch_floor: Epoch) -> Result<(), Failure> {
+async fn remove(logs: &impl Logs, entry: &Entry, epoch_floor: Epoch) -> Result<(), Failure> {
+    let (key, is_plain) = (entry.key, entry.settings == Settings::default());
+    let former = Former {
+        name: key.name,
+        shards: if is_plain { entry.logs.len() as u16 } else { 0 },
+        retention: entry.retention,
+    };
     loop {
         let (table, at) = logs.table().await?;
-        let mut next = without(&table, key.name);
+        let mut next = ending(&table, former);
         next.epoch_floor = next.epoch_floor.max(epoch_floor);
         // After a forced promotion, another command may have given the entry the same stamp.
         let is_marked =

@@ -113,7 +113,7 @@ pub(super) async fn run(
     let limits = BatchLimits::of(clients);
     let records = Records::new(&body.bytes, format, &order.template, limits.bytes);
     let stream = match &gateway.scope {
-        Scope::Stream(entry) => entry.key.name.as_str(),
+        Scope::Stream(entry) => entry.name.as_str(),
         _ => DEFAULT,
     };
     let records = records.bound_for(stream, order.by_key.then(|| clients.shards.count()));

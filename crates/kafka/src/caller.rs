@@ -12,9 +12,19 @@ use kafka_protocol::protocol::StrBytes;
 use millrace_node::security::{Need, Pass};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::Name;
+use millrace_wire::names::{StreamName, cursor_of_group};
 use millrace_wire::streams::DEFAULT;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
+use std::time::Instant;
+
+/// With these errors, a client names another cause or none, or waits in silence. So `status` tells.
+const MISLEADING: [Error; 4] = [
+    Error::TransactionalIdAuthorizationFailed,
+    Error::UnsupportedVersion,
+    Error::InvalidConfig,
+    Error::UnknownTopicOrPartition,
+];
 
 pub struct Caller {
     pub worker: Arc<Worker>,
@@ -104,6 +114,10 @@ impl Asked {
             let client = String::from_iter(client.chars().take(100));
             let (error, why) = (refusal.error, &refusal.why);
             tracing::warn!(%address, ?client, ?error, "refused a Kafka client: {why}");
+            if MISLEADING.contains(&error) {
+                let said = format!("{client:?} at {}: {why}", address.ip());
+                *lock(&self.shared().board.kafka().trouble) = Some((Instant::now(), said));
+            }
         }
         refusal
     }
@@ -148,6 +162,7 @@ impl Asked {
             Right::Read => self.need(Need::ReadFrom(stream), Error::TopicAuthorizationFailed),
             // Producers and consumers both begin with such a request.
             Right::See => self.caller.check(Need::ReadFrom(stream)).map_err(|why| {
+                let stream = StreamName::from(stream);
                 let why = format!("{why}; a producer's token needs --append={stream} instead");
                 self.refuse(Refusal::new(Error::TopicAuthorizationFailed, why))
             }),
@@ -162,18 +177,21 @@ impl Asked {
         right: Right,
     ) -> Result<Arc<Topic>, Refusal> {
         let stream = stream_of(name).map_err(|_| Error::UnknownTopicOrPartition)?;
-        self.allows(right, stream, None)?;
-        Ok(finder.find(stream).await?)
+        self.allows(right, stream.stored(), None)?;
+        let found = Some(finder.find(stream.stored()).await?).filter(|it| it.name == name);
+        Ok(found.ok_or(Error::UnknownTopicOrPartition)?)
     }
 
-    /// A group is a cursor to the rules. Only the right on all cursors covers a name that no cursor
-    /// could have.
+    /// A group is a cursor to the rules.
     pub fn allows_group(&self, group: &str) -> Result<(), Error> {
-        let name = Name::new(group);
-        if self.caller.has(Need::Cursor(name)) || self.caller.check(Need::Cursor(name)).is_ok() {
+        let cursor = cursor_of_group(group);
+        let need = Need::Cursor(Some(cursor));
+        if self.caller.has(need) || self.caller.check(need).is_ok() {
             return Ok(());
         }
-        let flag = name.map_or("--cursors".to_owned(), |it| format!("--cursors={it}"));
+        // Any other name would need quotes in a shell.
+        let typed = StreamName::exactly(group).map_or(cursor.to_string(), |it| it.to_string());
+        let flag = format!("--cursors={typed}");
         let why =
             format!("it may not use the group {group:.100}; fix: give it a token made with {flag}");
         Err(self

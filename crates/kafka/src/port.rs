@@ -7,7 +7,7 @@
 use crate::cluster::leaders::{self, Leaders};
 use crate::cluster::lines::Lines;
 use crate::cluster::tails::Tails;
-use crate::cluster::topics::Catalog;
+use crate::cluster::topics::{self, Catalog};
 use crate::coordinator::{self, Coordinator};
 use crate::limits::SHORT_ANSWER_BYTES;
 use crate::records::Translator;
@@ -95,6 +95,7 @@ impl Shared {
         Promises {
             copies: self.leaders().copies(),
             batch_bytes: self.config.log.max_batch_bytes,
+            segment_bytes: self.config.log.segment_bytes,
             usual_age_s: self.kafka.retention_age_s,
         }
     }
@@ -156,9 +157,10 @@ pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<(), ConfigError> 
     let workers = (0..shared.kafka.threads).map(|index| start_thread(&shared, &index.to_string()));
     let workers = Arc::new(workers.collect::<io::Result<Vec<_>>>().map_err(refused)?);
     let (main, worker) = start_thread(&shared, "main").map_err(refused)?;
-    let [one, two] = [shared.clone(), shared.clone()];
+    let [one, two, three] = [shared.clone(), shared.clone(), shared.clone()];
     main.spawn(keep(move || leaders::watch(one.clone())));
     main.spawn(keep(move || leaders::follow_catalog(two.clone())));
+    main.spawn(keep(move || topics::finish_creations(three.clone())));
     main.spawn(keep(move || {
         coordinator::run(worker.clone(), requests.clone())
     }));

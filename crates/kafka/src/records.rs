@@ -29,7 +29,7 @@ mod outward;
 #[cfg(test)]
 mod tests;
 
-pub use inward::{Target, Translator};
+pub use inward::{Rules, Target, Translator, sender_of};
 pub use outward::{Damaged, Native, batches};
 
 const HEADER: usize = 61;
@@ -38,6 +38,8 @@ const MAGIC: u8 = 2;
 const AFTER_LENGTH: usize = 12;
 /// Where the bytes that the CRC covers begin.
 const AFTER_CRC: usize = 21;
+/// The attribute of a batch whose time is that of its append.
+const HAS_APPEND_TIME: i16 = 1 << 3;
 /// The time of a record that has none.
 const NO_TIME: i64 = -1;
 

@@ -1,14 +1,25 @@
 //! Decides whether a gap in a producer's sequence is real.
 //!
 //! A batch that does not continue its producer's sequence may just have overtaken a failed one.
-//! Clients retry in order. So a gap is real only if the lowest failed sequence meets it again.
+//! Clients retry in order. So a gap is real only if the lowest failed sequence meets it again. A
+//! producer that the log has forgotten goes on at once, unless a lower sequence has failed.
 
 use crate::limits::{FAILED_SEQUENCE_MS, FAILED_SEQUENCES};
 use millrace_wire::producers::distance;
 use std::collections::BTreeMap;
 
-/// A producer's id and epoch, and a log.
-pub type Sender = (u64, u16, u16);
+/// A producer's id and epoch, and a hash of the topic and partition.
+pub type Sender = (u64, u16, u64);
+
+/// How a failed sequence relates to the sender's other failures.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rank {
+    /// A lower one may have failed before.
+    Later,
+    Lowest,
+    /// It was the lowest one already.
+    Again,
+}
 
 /// The lowest failed sequence of each sender, and when it last failed.
 #[derive(Debug, Default)]
@@ -18,8 +29,8 @@ pub struct FailedSequences {
 }
 
 impl FailedSequences {
-    /// Notes a failure. Returns whether this sequence was the lowest failed one already.
-    pub fn note_failure(&mut self, sender: Sender, sequence: u32, now_ms: u64) -> bool {
+    /// Notes a failure.
+    pub fn note_failure(&mut self, sender: Sender, sequence: u32, now_ms: u64) -> Rank {
         let is_fresh = |at_ms: u64| now_ms.saturating_sub(at_ms) < FAILED_SEQUENCE_MS;
         if !is_fresh(self.swept_ms) {
             self.lowest.retain(|_, (_, at_ms)| is_fresh(*at_ms));
@@ -28,10 +39,15 @@ impl FailedSequences {
         let known = self.lowest.get(&sender).filter(|it| is_fresh(it.1));
         let known = known.map(|it| it.0);
         let is_lowest = known.is_none_or(|it| distance(sequence, it) < 1 << 30);
-        if is_lowest && (known.is_some() || self.lowest.len() < FAILED_SEQUENCES) {
-            self.lowest.insert(sender, (sequence, now_ms));
+        if !is_lowest || known.is_none() && self.lowest.len() >= FAILED_SEQUENCES {
+            return Rank::Later;
         }
-        known == Some(sequence)
+        self.lowest.insert(sender, (sequence, now_ms));
+        if known == Some(sequence) {
+            Rank::Again
+        } else {
+            Rank::Lowest
+        }
     }
 
     pub fn note_success(&mut self, sender: Sender) {
@@ -41,6 +57,7 @@ impl FailedSequences {
 
 #[cfg(test)]
 mod tests {
+    use super::Rank::{Again, Later, Lowest};
     use super::*;
 
     const SENDER: Sender = (7, 0, 13);
@@ -52,7 +69,7 @@ mod tests {
             let mut failed = FailedSequences::default();
             let mut fail = |sequence| failed.note_failure(SENDER, sequence, 0);
             let again = [high, low, high, high, low].map(&mut fail);
-            assert_eq!(again, [false, false, false, false, true]);
+            assert_eq!(again, [Lowest, Lowest, Later, Later, Again]);
         }
     }
 
@@ -61,9 +78,9 @@ mod tests {
         let mut failed = FailedSequences::default();
         failed.note_failure(SENDER, 10, 0);
         failed.note_success(SENDER);
-        assert!(!failed.note_failure(SENDER, 10, 1));
-        assert!(!failed.note_failure(SENDER, 10, 1 + FAILED_SEQUENCE_MS));
-        assert!(failed.note_failure(SENDER, 10, 2 + FAILED_SEQUENCE_MS));
+        assert_eq!(failed.note_failure(SENDER, 10, 1), Lowest);
+        assert_eq!(failed.note_failure(SENDER, 10, 1 + FAILED_SEQUENCE_MS), Lowest);
+        assert_eq!(failed.note_failure(SENDER, 10, 2 + FAILED_SEQUENCE_MS), Again);
     }
 
     #[test]
@@ -74,6 +91,6 @@ mod tests {
         }
         let mut fail = |now_ms| failed.note_failure(SENDER, 1, now_ms);
         let again = [1, 2, FAILED_SEQUENCE_MS, FAILED_SEQUENCE_MS + 1].map(&mut fail);
-        assert_eq!(again, [false, false, false, true]);
+        assert_eq!(again, [Later, Later, Lowest, Again]);
     }
 }

@@ -169,7 +169,7 @@ impl Copies {
     fn name(&self, table: &Table, log: u16) -> String {
         let listed = table.entries.iter().find_map(|entry| {
             let shard = entry.logs.iter().position(|it| *it == Some(log))?;
-            Some(format!("{}/{shard}", entry.key.name))
+            Some(format!("{}/{shard}", entry.name))
         });
         listed.unwrap_or_else(|| {
             let copy = &self.0[&log];

@@ -82,6 +82,8 @@ capabilities! {
         "the node understands HasBlock: a former holder keeps a copy that its leader lacks";
     HeldCommits "held_commits" bit 18 since "0.5.0"
         "the node understands Held: a commit without room outlives its leader";
+    LongNames "long_names" bit 19 since "0.5.0"
+        "the node reads tags with any name of a stream: clients may create such streams";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.
@@ -111,7 +113,8 @@ impl Capabilities {
 
     /// The capabilities that nodes announce to clients once they are finalized. A client uses such
     /// a format only after that announcement.
-    pub const OPT_IN: Capabilities = Capabilities(1 << Capability::CompactRecords.bit());
+    pub const OPT_IN: Capabilities =
+        Capabilities(1 << Capability::CompactRecords.bit() | 1 << Capability::LongNames.bit());
 
     /// Reads the payload of a `MetadataOk`. Ignores bytes that a later version may add.
     pub fn from_payload(payload: &[u8]) -> Capabilities {
@@ -221,9 +224,10 @@ mod tests {
             (16, "short_segments", "0.4.0"),
             (17, "copy_checks", "0.4.0"),
             (18, "held_commits", "0.5.0"),
+            (19, "long_names", "0.5.0"),
         ];
         assert_eq!(rows, published);
-        assert_eq!(Capabilities::HERE.bits(), 0b111_1111_1111_1111_1110);
+        assert_eq!(Capabilities::HERE.bits(), 0b1111_1111_1111_1111_1110);
         let released = published[..17].iter().map(|(_, name, _)| *name);
         assert_eq!(
             Capabilities::from_names(released),
@@ -272,6 +276,7 @@ mod tests {
                 "short_segments",
                 "copy_checks",
                 "held_commits",
+                "long_names",
                 "resize",
                 "cursors",
                 "star",
@@ -287,7 +292,7 @@ mod tests {
         let usual = Capabilities::HERE.without(Capabilities::OPT_IN);
         assert!(usual.to_payload().is_empty());
         let payload = usual.with(Capabilities::OPT_IN).to_payload();
-        assert_eq!(payload, [0x40, 0, 0, 0, 0, 0, 0, 0]);
+        assert_eq!(payload, [0x40, 0, 8, 0, 0, 0, 0, 0]);
         assert_eq!(Capabilities::from_payload(&payload), Capabilities::OPT_IN);
         let longer = [&payload[..], b"more"].concat();
         assert_eq!(Capabilities::from_payload(&longer), Capabilities::OPT_IN);

@@ -4,20 +4,39 @@
 //! entry    name string, id u64, stamp u64, retention, logs list(option(u16)), is_deleting u8
 //!
 //! "MRST" version u8, stamp u64, epoch_floor u32, list(entry)
+//!
+//! detail   id u64, name string, list(key string, value string)
+//! former   name string, shards u16, retention
+//!
+//! "MRSD" version u8, list(detail), list(former)
 //! ```
 //!
-//! The last line is the value of a record in the *catalog*, the log after the configured shards.
-//! The newest record counts. Only clients read and write it (`client/src/streams.rs`).
+//! The table and its *details* are the two records of a batch in the *catalog*, the log after the
+//! configured shards. The newest batch counts. Only clients read and write it
+//! (`client/src/streams.rs`). Clients of 0.4 write only the table, and the details before it stay
+//! in force.
 
 use super::body::BodyError;
 use super::cursors::Name;
 use super::field::{Field, struct_fields, versioned, with_version};
+use super::names::StreamName;
 use super::streams::StreamKey;
 use crate::limits::{MAX_SHARDS, POSITION_MAX};
 use crate::membership::facts::TrimLimits;
 use crate::types::{Epoch, LogId, NodeId, OriginId, ShardId};
 
 const MAGIC: [u8; 4] = *b"MRST";
+const DETAILS: [u8; 4] = *b"MRSD";
+
+/// The first stamp of a table with details. Below it, nobody need look for them.
+pub const FIRST_DETAILED: u64 = 1 << 32;
+
+/// The setting that says whether a stream is compacted.
+pub const POLICY: &str = "cleanup.policy";
+/// The setting from which a stream's limit in bytes was made.
+pub const RETENTION_BYTES: &str = "retention.bytes";
+/// The same for its age.
+pub const RETENTION_MS: &str = "retention.ms";
 
 /// No log has a shard with this bit.
 const ROOM_QUESTION: u16 = 0x8000;
@@ -37,11 +56,82 @@ pub fn shards_in_question(log: LogId) -> Option<u16> {
     (log.origin.0 == 0 && usize::from(shards) <= MAX_SHARDS).then_some(shards)
 }
 
+/// The settings that Kafka's clients have given a stream. `kafka/src/settings.rs` judges them.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Settings {
+    /// Ascending by key.
+    all: Vec<Setting>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct Setting {
+    key: String,
+    value: String,
+}
+
+impl Settings {
+    /// The value of a setting, if it was given.
+    pub fn get(&self, key: &str) -> Option<&str> {
+        Some(&self.all.iter().find(|it| it.key == key)?.value)
+    }
+
+    /// Gives or removes a setting.
+    pub fn set(&mut self, key: &str, value: Option<String>) {
+        self.all.retain(|it| it.key != key);
+        let key = key.to_owned();
+        self.all.extend(value.map(|value| Setting { key, value }));
+        self.all.sort_by(|one, next| one.key.cmp(&next.key));
+    }
+
+    /// The keys that were given.
+    pub fn keys(&self) -> impl Iterator<Item = &str> {
+        self.all.iter().map(|it| &*it.key)
+    }
+
+    /// Whether [`POLICY`] has this word.
+    pub fn has_policy(&self, word: &str) -> bool {
+        let policy = self.get(POLICY).unwrap_or("delete");
+        policy.split(',').any(|it| it == word)
+    }
+
+    /// Whether the stream must keep the newest record of each key for ever.
+    pub fn is_compacted(&self) -> bool {
+        !self.has_policy("delete")
+    }
+}
+
+/// A stream that was deleted, or whose creation was refused. Its first use by a Kafka client must
+/// not make another kind of stream under its name.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Former {
+    /// Its stored name.
+    pub name: Name,
+    /// How many shards it had. 0 if it was refused, or had settings.
+    pub shards: u16,
+    /// What it kept.
+    pub retention: TrimLimits,
+}
+
+struct Detail {
+    id: u64,
+    name: StreamName,
+    settings: Settings,
+}
+
+struct Details {
+    entries: Vec<Detail>,
+    formers: Vec<Former>,
+}
+
 /// One stream in the table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// Its name and id, and the table's stamp when this entry was last changed.
     pub key: StreamKey,
+    /// Its name as users see it.
+    pub name: StreamName,
+    /// See [`Settings`].
+    pub settings: Settings,
     /// What each shard keeps.
     pub retention: TrimLimits,
     /// The log of each shard. None if a repair found no free log for a shard that was lost.
@@ -60,6 +150,8 @@ pub struct Table {
     pub epoch_floor: Epoch,
     /// Ascending by name. `default` is among them once it has a retention of its own.
     pub entries: Vec<Entry>,
+    /// The newest one is last. None has the name of an entry.
+    pub formers: Vec<Former>,
 }
 
 impl Table {
@@ -80,6 +172,35 @@ impl Table {
     /// The value of its record.
     pub fn encode(&self) -> Vec<u8> {
         with_version(MAGIC, self)
+    }
+
+    /// The value of the record after it.
+    pub fn encode_details(&self) -> Vec<u8> {
+        let has_details = |it: &&Entry| !it.name.is_short() || it.settings != Settings::default();
+        let entries = self.entries.iter().filter(has_details).map(|it| Detail {
+            id: it.key.id,
+            name: it.name,
+            settings: it.settings.clone(),
+        });
+        let (entries, formers) = (entries.collect(), self.formers.clone());
+        with_version(DETAILS, &Details { entries, formers })
+    }
+
+    /// This table with the details in `value`, which may belong to an earlier table. None if the
+    /// value holds something else.
+    pub fn with_details(mut self, value: &[u8]) -> Option<Table> {
+        let Details {
+            entries,
+            mut formers,
+        } = versioned(DETAILS, value)?;
+        for Detail { id, name, settings } in entries {
+            let is_meant = |it: &&mut Entry| (it.key.id, it.key.name) == (id, name.stored());
+            if let Some(entry) = self.entries.iter_mut().find(is_meant) {
+                (entry.name, entry.settings) = (name, settings);
+            }
+        }
+        formers.retain(|it| self.get(it.name).is_none());
+        Some(Table { formers, ..self })
     }
 
     /// None if the value is no table of this version.
@@ -125,9 +246,50 @@ impl PoolLeaders {
 }
 
 struct_fields! {
-    Entry { key, retention, logs, is_deleting }
-    Table { stamp, epoch_floor, entries }
+    Setting { key, value }
+    Settings { all }
+    Former { name, shards, retention }
+    Detail { id, name, settings }
+    Details { entries, formers }
     PoolLeaders { leaders, epochs }
+}
+
+impl Field for Entry {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.key.put(out);
+        self.retention.put(out);
+        self.logs.put(out);
+        self.is_deleting.put(out);
+    }
+
+    fn take(from: &mut &[u8]) -> Result<Entry, BodyError> {
+        let key = StreamKey::take(from)?;
+        Ok(Entry {
+            key,
+            name: key.name.into(),
+            settings: Settings::default(),
+            retention: Field::take(from)?,
+            logs: Field::take(from)?,
+            is_deleting: Field::take(from)?,
+        })
+    }
+}
+
+impl Field for Table {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.stamp.put(out);
+        self.epoch_floor.put(out);
+        self.entries.put(out);
+    }
+
+    fn take(from: &mut &[u8]) -> Result<Table, BodyError> {
+        Ok(Table {
+            stamp: Field::take(from)?,
+            epoch_floor: Field::take(from)?,
+            entries: Field::take(from)?,
+            formers: Vec::new(),
+        })
+    }
 }
 
 #[cfg(test)]
@@ -142,6 +304,8 @@ mod tests {
                 id: 9,
                 stamp: 2,
             },
+            name: StreamName::new("ab").unwrap(),
+            settings: Settings::default(),
             retention: TrimLimits::default(),
             logs: vec![Some(5), None],
             is_deleting: true,
@@ -150,6 +314,7 @@ mod tests {
             stamp: 3,
             epoch_floor: Epoch(4),
             entries: vec![entry],
+            formers: Vec::new(),
         };
         let [two, three, nine] = [2, 3, 9].map(u64::to_le_bytes);
         let head = [
@@ -161,7 +326,22 @@ mod tests {
         ];
         let bytes = [head.concat(), vec![0, 0, 2, 0, 1, 5, 0, 0, 1]].concat();
         assert_eq!(table.encode(), bytes);
-        assert_eq!(Table::decode(&bytes), Some(table));
+        assert_eq!(Table::decode(&bytes).as_ref(), Some(&table));
         assert!((0..bytes.len()).all(|len| Table::decode(&bytes[..len]).is_none()));
+
+        let mut detailed = table.clone();
+        detailed.entries[0].settings.set("k", Some("v".to_owned()));
+        let (name, shards, retention) = (Name::new("c").unwrap(), 3, TrimLimits::default());
+        detailed.formers.push(Former {
+            name,
+            shards,
+            retention,
+        });
+        let rest = b"\x02\0ab\x01\0\x01\0k\x01\0v\x01\0\x01\0c\x03\0\0\0";
+        let bytes = [&b"MRSD\x01\x01\0"[..], &nine, rest].concat();
+        assert_eq!(detailed.encode_details(), bytes);
+        let read = |len| table.clone().with_details(&bytes[..len]);
+        assert_eq!(read(bytes.len()), Some(detailed));
+        assert!((0..bytes.len()).all(|len| read(len).is_none()));
     }
 }

@@ -31,6 +31,7 @@ pub mod held;
 pub mod hex;
 pub mod membership;
 pub mod message;
+pub mod names;
 pub mod packed;
 pub mod producers;
 pub mod record;

@@ -16,6 +16,7 @@ use super::body::BodyError;
 use super::cursors::Name;
 use super::faults::{Fault, active};
 use super::field::{Field, struct_fields, versioned, with_version};
+use super::names::StreamName;
 use crate::limits::{CURSOR_NAME_BYTES, EPOCH_MAX};
 use crate::membership::facts::TrimLimits;
 use crate::types::{BlockNo, Epoch, Offset};
@@ -28,21 +29,6 @@ pub const DEFAULT: &str = "default";
 pub const DEFAULT_ID: u64 = 0;
 /// The stream in which the Kafka port keeps its groups and their offsets.
 pub const KAFKA_GROUPS: &str = "__kafka_groups";
-/// Maximum bytes of a tag.
-pub const TAG_BYTES: usize = 78 + CURSOR_NAME_BYTES;
-
-/// The rule for a stream's name, as the end of a sentence.
-pub const NAME_RULE: &str = "must have 1 to 64 letters, digits, _ and -, and not be a number; a \
-                             dot counts as `_-`";
-
-/// How a dot in a stream's name is stored. Released clients cannot read a table with a real one.
-pub const DOT: &str = "_-";
-
-/// None if the text breaks [`NAME_RULE`]. In a list of rights, a number is a shard.
-pub fn stream_name(text: &str) -> Option<Name> {
-    let is_number = text.bytes().all(|it| it.is_ascii_digit() || it == b'-');
-    Name::new(&text.replace('.', DOT)).filter(|_| !is_number)
-}
 
 /// What a log of a cluster is for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -77,7 +63,7 @@ pub fn log_count(shards: u16, stream_shards: u16) -> u16 {
 /// The stream that a client means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamKey {
-    /// Rights are checked against the name.
+    /// Its stored name (`names.rs`), against which rights are checked.
     pub name: Name,
     /// Tells the stream from earlier and later ones of that name.
     pub id: u64,
@@ -91,7 +77,7 @@ pub struct Label {
     /// The stream's random id.
     pub id: u64,
     /// The stream's name.
-    pub name: Name,
+    pub name: StreamName,
     /// The log's number in the stream.
     pub shard: u16,
     /// How many shards the stream has.
@@ -183,7 +169,15 @@ pub struct TagOrder {
 impl Tag {
     /// The id of the log's stream; `DEFAULT_ID` also for a free log.
     pub fn id(&self) -> u64 {
-        self.label.map_or(DEFAULT_ID, |it| it.id)
+        self.label.as_ref().map_or(DEFAULT_ID, |it| it.id)
+    }
+
+    /// The bytes that a block must keep for this tag.
+    pub fn room(&self) -> usize {
+        let long = self.label.as_ref().filter(|it| !it.name.is_short());
+        78 + long
+            .map_or(0, |it| 1 + it.name.as_str().len())
+            .max(CURSOR_NAME_BYTES)
     }
 
     /// The tag after an order, to be written into `block` at `offset` in `epoch`. None if the log
@@ -311,7 +305,7 @@ mod tests {
             bytes: Some(5),
             age_s: Some(6),
         };
-        let name = Name::new(name).unwrap();
+        let name = StreamName::new(name).unwrap();
         TagChange::Label(Label {
             id,
             name,
@@ -352,8 +346,10 @@ mod tests {
 
     #[test]
     fn the_longest_tag_has_the_stated_size() {
-        let tag = after(Tag::default(), label(9, &"n".repeat(CURSOR_NAME_BYTES)));
-        assert_eq!(tag.encode().len(), TAG_BYTES);
+        for len in [CURSOR_NAME_BYTES, crate::names::STREAM_NAME_BYTES] {
+            let tag = after(Tag::default(), label(9, &"n".repeat(len)));
+            assert_eq!(tag.encode().len(), tag.room());
+        }
     }
 
     #[test]

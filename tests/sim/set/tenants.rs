@@ -76,7 +76,7 @@ pub fn label(id: u64, bytes: Option<u64>) -> TagChange {
 pub fn limited(id: u64, retention: TrimLimits) -> TagChange {
     TagChange::Label(Label {
         id,
-        name: key(id).name,
+        name: key(id).name.into(),
         shard: 0,
         shards: 1,
         retention,

@@ -69,7 +69,8 @@ def forgotten() -> None:
     assert send(1, 0, value=b"coffee") == (45, -1), "other records are no retry"
     for producer in range(2, 1200):
         assert send(producer, 0) == (0, producer - 1)
-    assert send(1, 1) == (0, 1199)
+    body = produce_body("t", batch([(1, None, b"tea", [])], (1, 0, 1)))
+    assert partition_of(to.ask("Produce", 9, **body))["BaseOffset"] == 1199, "at once"
     assert send(1, 1) == (0, 1199)
     assert send(1, 2) == (0, 1200)
 

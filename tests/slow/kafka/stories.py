@@ -110,6 +110,7 @@ def topics(it: Trial) -> None:
     make("too many copies", ReplicationFactor=2)
     make("no copies", ReplicationFactor=0)
     make("bad name", Name="a/b")
+    make("long name", Name="a" * 250)
     make("unknown setting", Configs=[{"Name": "tea", "Value": "1"}])
     make("bad value", Configs=[{"Name": "retention.ms", "Value": "soon"}])
     make("compacted", only=True, Configs=[{"Name": "cleanup.policy", "Value": "compact"}])
@@ -118,6 +119,7 @@ def topics(it: Trial) -> None:
     remove("delete unknown")
     make("new", Configs=[{"Name": "retention.ms", "Value": "86400000"}])
     make("again")
+    make("again, badly", Configs=[{"Name": "retention.ms", "Value": "soon"}])
     make("trial again", only=True)
     settings(it)
     remove("delete")
@@ -152,6 +154,43 @@ def settings(it: Trial) -> None:
     whole = {**topic, "Configs": [{"Name": "retention.ms", "Value": "7000"}]}
     it.ask("replace", "AlterConfigs", it.version % 3, Resources=[whole])
     describe("as replaced", "retention.ms", "7000")
+
+
+# The defaults of Kafka 4.4 that differ from ours. The story takes the others from the server.
+USUAL = {"max.message.bytes": "1048588", "message.timestamp.after.max.ms": "3600000"}
+
+
+def all_settings(it: Trial) -> None:
+    def describe(name: str) -> Message:
+        wanted = [{"ResourceType": 2, "ResourceName": name, "ConfigurationKeys": None}]
+        return succeeding(lambda: it.to.ask("DescribeConfigs", it.version, Resources=wanted))
+
+    create(it.to, it.name)
+    usual = it.keep("usual", describe(it.name))["Results"][0]["Configs"]
+    configs = [{"Name": one["Name"], "Value": USUAL.get(one["Name"], one["Value"])} for one in usual]
+    one = {"Name": it.name + "all", "NumPartitions": 1, "ReplicationFactor": 1, "Configs": configs}
+    it.ask("spelled out", "CreateTopics", 7, Topics=[one], timeoutMs=30_000)
+    it.keep("described", describe(it.name + "all"))
+
+
+def enforced_settings(it: Trial) -> None:
+    def send(step: str, key: str, value: str, record: Record) -> None:
+        name = f"{it.name}.{len(it.answers)}" + "x" * 200
+        configs = [{"Name": key, "Value": value}]
+        one = {"Name": name, "NumPartitions": 1, "ReplicationFactor": 1, "Configs": configs}
+        assert not error_codes(it.to.ask("CreateTopics", 7, Topics=[one], timeoutMs=30_000))
+        succeeding(lambda: it.to.ask("Fetch", 12, **fetch_body(name, 0)))
+        answer = it.to.ask("Produce", it.version, **produce_body(name, batch([record])))
+        one = answer["Responses"][0]["PartitionResponses"][0]
+        is_dated = one["LogAppendTimeMs"] > START_MS
+        it.keep(step, {"ErrorCode": one["ErrorCode"], "IsDated": is_dated})
+
+    send("key", "cleanup.policy", "compact", (START_MS, b"", None, []))
+    send("no key", "cleanup.policy", "compact,delete", (START_MS, None, b"tea", []))
+    send("large", "max.message.bytes", "1000", (START_MS, None, bytes(1000), []))
+    send("dated", "message.timestamp.type", "LogAppendTime", (1, None, b"tea", []))
+    send("early", "message.timestamp.before.max.ms", "1000", (START_MS, None, b"", []))
+    send("late", "message.timestamp.after.max.ms", "1000", (2 * START_MS, None, b"", []))
 
 
 def records(it: Trial) -> None:
@@ -459,6 +498,8 @@ STORIES: list[tuple[Callable[[Trial], None], list[int]]] = [
     (versions, list(range(4))),
     (metadata, list(range(13))),
     (topics, list(range(1, 8))),
+    (all_settings, [1, 4]),
+    (enforced_settings, [3, 9]),
     (records, list(range(3, 13))),
     (limits, [4, 12]),
     (bad_batches, [3, 9]),

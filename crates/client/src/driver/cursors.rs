@@ -14,6 +14,7 @@ use crate::requests::cursor_request as request;
 use crate::{Failure, Replied, Requests, Scope, Start};
 use bytes::Bytes;
 use millrace_wire::body::{self, Body, Claim, CursorOk, MetadataOk};
+use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::cursors::{ClaimKind, Marking, Name, Operation, Position};
 use millrace_wire::types::{Epoch, Offset, OriginId, ShardId};
@@ -218,6 +219,10 @@ impl Cursors {
 
     pub(super) fn default_shards(&self) -> u16 {
         self.0.0.lock().session.default_shards() as u16
+    }
+
+    pub(super) fn finalized(&self) -> Capabilities {
+        self.0.0.lock().session.finalized()
     }
 
     pub(super) async fn start(

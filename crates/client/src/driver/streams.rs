@@ -8,18 +8,20 @@ use super::error::{Error, ErrorKind};
 use super::pools::{self, Pool};
 use super::setup::{random_id, wall_clock_us};
 use super::{Credentials, ReaderConfig};
-use crate::streams::{self as commands, Logs, Position, Raised};
+use crate::streams::{self as commands, Logs, Plan, Position, Raised};
 use crate::{Failure, Requests, Scope};
 use bytes::Bytes;
 use millrace_wire::batch;
 use millrace_wire::body::{AppendIf, Body, Star, Tag, TagOk};
-use millrace_wire::catalog::{Entry, Table};
+use millrace_wire::capability::Capability;
+use millrace_wire::catalog::{Entry, FIRST_DETAILED, Settings, Table};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::Name;
 use millrace_wire::limits::{MAX_SHARDS, STREAM_COMMAND_TIMEOUTS};
 use millrace_wire::membership::facts::TrimLimits;
+use millrace_wire::names::StreamName;
 use millrace_wire::record::{self, BatchBuilder, Record};
-use millrace_wire::streams::{DEFAULT, DEFAULT_ID, KAFKA_GROUPS, NAME_RULE, TagOrder, stream_name};
+use millrace_wire::streams::{DEFAULT, DEFAULT_ID, KAFKA_GROUPS, StreamKey, TagOrder};
 use millrace_wire::types::{Level, NodeId, Offset};
 use std::io;
 use std::ops::Range;
@@ -64,9 +66,17 @@ impl Retention {
         }
     }
 
-    /// Refuses to drop a limit of the nodes' files in silence.
+    /// Refuses to limit a compacted stream, and to drop a limit of the nodes' files in silence.
     #[doc(hidden)]
     pub fn check_for(self, stream: &StreamInfo) -> Result<(), Error> {
+        if stream.is_compacted && self.bytes.flatten().or(self.age_s.flatten()).is_some() {
+            let rule = "a limit would delete the newest records of a compacted stream's keys";
+            return Err(Error::Setting(
+                "retention",
+                rule,
+                "set none, or delete the stream",
+            ));
+        }
         if stream.has_own_retention || self.bytes.and(self.age_s).is_some() {
             return Ok(());
         }
@@ -112,6 +122,8 @@ pub struct StreamInfo {
     pub retention_age: Option<Duration>,
     /// False for `default` until it is set: the nodes' configuration decides then.
     pub has_own_retention: bool,
+    /// A Kafka client has set `cleanup.policy=compact`. The stream keeps everything.
+    pub is_compacted: bool,
     /// A delete has begun and was not finished. Repeat it.
     pub is_deleting: bool,
     /// The number of each shard's log in `millrace status`. None if a repair found no free log.
@@ -121,12 +133,13 @@ pub struct StreamInfo {
 impl From<Entry> for StreamInfo {
     fn from(entry: Entry) -> StreamInfo {
         StreamInfo {
-            name: entry.key.name.to_string(),
+            name: entry.name.to_string(),
             id: entry.key.id,
             shards: entry.logs.len() as u16,
             retention_bytes: entry.retention.bytes,
             retention_age: entry.retention.age_s.map(Duration::from_secs),
             has_own_retention: entry.key.stamp > 0,
+            is_compacted: entry.settings.is_compacted(),
             is_deleting: entry.is_deleting,
             logs: entry.logs,
         }
@@ -263,7 +276,9 @@ impl Streams {
     /// One stream. If there is none of this name, the error's kind is `NotFound`.
     pub async fn get(&self, name: &str) -> Result<StreamInfo, Error> {
         let (stored, all) = (checked_name(name)?, self.list().await?);
-        let found = all.into_iter().find(|it| it.name == stored.as_str());
+        let found = all
+            .into_iter()
+            .find(|it| checked_name(&it.name).ok() == Some(stored));
         found.ok_or_else(|| refused(Code::NoSuchStream).in_stream(name))
     }
 
@@ -275,22 +290,63 @@ impl Streams {
         shards: u16,
         retention: Retention,
     ) -> Result<StreamInfo, Error> {
-        if name == DEFAULT || name.starts_with("found-") {
-            let rule = "`default` and names that begin with `found-` are reserved";
+        retention.check(name)?;
+        let plan = Plan {
+            name: typed_name(name)?,
+            shards,
+            retention: retention.applied_to(TrimLimits::default()),
+            settings: Settings::default(),
+        };
+        self.create_as(&plan).await
+    }
+
+    /// Fails as [`Streams::create_as`] would for a new stream, and changes nothing.
+    #[doc(hidden)]
+    pub async fn try_out(&self, plan: &Plan) -> Result<(), Error> {
+        let catalog = self.begin();
+        self.check_plan(&catalog, plan).await?;
+        named(
+            plan.name.as_str(),
+            commands::check_pool(&catalog, plan.shards).await,
+        )
+    }
+
+    async fn check_plan(&self, catalog: &Catalog<'_>, plan: &Plan) -> Result<(), Error> {
+        let name = plan.name.as_str();
+        if name == DEFAULT
+            || name
+                .strip_prefix("found-")
+                .is_some_and(|it| it.parse::<u16>().is_ok())
+        {
+            let rule = "`default`, and `found-` with a number, are reserved";
             return Err(Error::Setting("stream", rule, "choose another name"));
         }
-        if !(1..=MAX_SHARDS).contains(&shards.into()) {
+        if !(1..=MAX_SHARDS).contains(&plan.shards.into()) {
             let fix = "name as many as workers may share the stream";
             return Err(Error::Setting("shards", "must be from 1 to 1024", fix));
         }
-        retention.check(name)?;
-        let limits = retention.applied_to(TrimLimits::default());
-        let catalog = self.begin();
+        if !plan.name.is_short() && !self.logs.finalized().has(Capability::LongNames) {
+            let rule = "a long name, or a number, needs the capability `long_names`";
+            let fix = "upgrade all nodes, then run `millrace finalize --yes` once";
+            return Err(Error::Setting("stream", rule, fix));
+        }
         let (cluster, credentials) = (self.logs.cluster(), self.credentials.clone());
-        let room =
-            super::stream_room::check(&catalog, cluster, credentials, checked_name(name)?, shards);
-        named(name, room.await)?;
-        let created = commands::create(&catalog, checked_name(name)?, shards, limits).await;
+        let room = super::stream_room::check(
+            catalog,
+            cluster,
+            credentials,
+            plan.name.stored(),
+            plan.shards,
+        );
+        named(name, room.await)
+    }
+
+    /// As [`Streams::create`], with the settings of Kafka's clients.
+    #[doc(hidden)]
+    pub async fn create_as(&self, plan: &Plan) -> Result<StreamInfo, Error> {
+        let (catalog, name) = (self.begin(), plan.name.as_str());
+        self.check_plan(&catalog, plan).await?;
+        let created = commands::create(&catalog, plan).await;
         if let Err(full @ Failure::Refused { code, .. }) = &created
             && *code == Some(Code::PoolFull)
             && let Some(Pool {
@@ -321,7 +377,7 @@ impl Streams {
             ));
         }
         retention.check(name)?;
-        if name == DEFAULT && self.pool_size() > 0 {
+        if self.pool_size() > 0 {
             retention.check_for(&self.get(name).await?)?;
         }
         let change = move |old| retention.applied_to(old);
@@ -362,6 +418,35 @@ impl Streams {
         commands::repair(&self.begin()).await.map_err(explained)
     }
 
+    /// See [`commands::configure`].
+    #[doc(hidden)]
+    pub async fn configure(
+        &self,
+        key: StreamKey,
+        limits: TrimLimits,
+        settings: Settings,
+    ) -> Result<bool, Error> {
+        commands::configure(&self.begin(), key, limits, settings)
+            .await
+            .map_err(explained)
+    }
+
+    /// See [`commands::finish`].
+    #[doc(hidden)]
+    pub async fn finish(&self, key: StreamKey) -> Result<(), Error> {
+        commands::finish(&self.begin(), key)
+            .await
+            .map_err(explained)
+    }
+
+    /// See [`commands::note_refused`].
+    #[doc(hidden)]
+    pub async fn note_refused(&self, name: Name) -> Result<(), Error> {
+        commands::note_refused(&self.begin(), name)
+            .await
+            .map_err(explained)
+    }
+
     /// The logs of a stream.
     #[doc(hidden)]
     pub async fn scope(&self, name: &str) -> Result<Scope, Error> {
@@ -376,8 +461,16 @@ impl Streams {
     }
 }
 
+fn typed_name(name: &str) -> Result<StreamName, Error> {
+    StreamName::new(name).ok_or(Error::Setting(
+        "stream",
+        StreamName::RULE,
+        "choose another name",
+    ))
+}
+
 fn checked_name(name: &str) -> Result<Name, Error> {
-    stream_name(name).ok_or(Error::Setting("stream", NAME_RULE, "choose another name"))
+    Ok(typed_name(name)?.stored())
 }
 
 fn named<T>(name: &str, result: Result<T, Failure>) -> Result<T, Error> {
@@ -425,7 +518,7 @@ impl Wanted {
         let name = match self {
             Wanted::Found(scope) => return Ok(scope.clone()),
             Wanted::Named(name) if name == DEFAULT => return Ok(Scope::Default),
-            Wanted::Named(name) => checked_name(name)?,
+            Wanted::Named(name) => typed_name(name)?,
         };
         let config = StreamsConfig::new()
             .timeout(timeout)
@@ -466,7 +559,15 @@ impl Catalog<'_> {
             }
             match self.logs.batch_of(self.catalog(), Offset(last)).await {
                 Ok(Some((epoch, bytes))) => {
-                    let table = table_in(&bytes).ok_or(unreadable(last))?;
+                    let (table, details) = records_in(&bytes).ok_or(unreadable(last))?;
+                    let details = match details {
+                        None => self.earlier_details(&table, start..last).await?,
+                        found => found,
+                    };
+                    let table = match details {
+                        Some(details) => table.with_details(&details).ok_or(unreadable(last))?,
+                        None => table,
+                    };
                     return Ok((table, (Offset(last + 1), epoch)));
                 }
                 Err(error) if error.kind() != ErrorKind::OutOfRange => return Err(error),
@@ -477,6 +578,30 @@ impl Catalog<'_> {
                 _ => {}
             }
         }
+    }
+}
+
+impl Catalog<'_> {
+    /// The newest details at these offsets, for a table that has none.
+    async fn earlier_details(
+        &self,
+        table: &Table,
+        offsets: Range<u64>,
+    ) -> Result<Option<Vec<u8>>, Error> {
+        let mut stamp = table.stamp;
+        for offset in offsets.rev() {
+            if stamp < FIRST_DETAILED {
+                break;
+            }
+            let batch = self.logs.batch_of(self.catalog(), Offset(offset)).await?;
+            let (_, bytes) =
+                batch.ok_or_else(|| timed_out("no node serves the list of streams"))?;
+            match records_in(&bytes).ok_or(unreadable(offset))? {
+                (earlier, None) => stamp = earlier.stamp,
+                (_, details) => return Ok(details),
+            }
+        }
+        Ok(None)
     }
 }
 
@@ -573,20 +698,20 @@ fn unreadable(offset: u64) -> Failure {
     Failure::Damaged { offset, what }
 }
 
-/// A batch whose only record is the table. It needs no producer: its condition stops a retry.
+/// A batch with the table and its details. It needs no producer: its condition stops a retry.
 fn batch_with(table: &Table) -> Bytes {
     let mut batch = BatchBuilder::new();
     batch.push(&Record::new(wall_clock_us(), &table.encode()));
+    batch.push(&Record::new(wall_clock_us(), &table.encode_details()));
     batch.finish().into()
 }
 
-fn table_in(bytes: &[u8]) -> Option<Table> {
+/// The table in a batch, and the value of its details.
+fn records_in(bytes: &[u8]) -> Option<(Table, Option<Vec<u8>>)> {
     let prefix = batch::check(bytes).ok()?;
     let body = bytes.get(usize::from(prefix.header_len)..prefix.total_len())?;
-    Table::decode(
-        record::read_body(&batch::client_half(bytes), body)
-            .next()?
-            .ok()?
-            .value,
-    )
+    let mut records = record::read_body(&batch::client_half(bytes), body);
+    let table = Table::decode(records.next()?.ok()?.value)?;
+    let details = records.next().transpose().ok()?;
+    Some((table, details.map(|it| it.value.to_vec())))
 }

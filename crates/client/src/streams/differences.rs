@@ -4,9 +4,9 @@
 //! after a command that failed, and after a restore. `status` and `stream list` report that.
 
 use millrace_wire::catalog::Table;
-use millrace_wire::cursors::Name;
 use millrace_wire::faults::{Fault, active};
 use millrace_wire::membership::facts::TrimLimits;
+use millrace_wire::names::StreamName;
 use std::collections::BTreeMap;
 
 /// The stream id and the retention of each log whose tag is known. None if it has no label.
@@ -19,7 +19,7 @@ pub struct Difference {
     /// The log's number.
     pub log: u16,
     /// The stream and the retention that the table has for it; none if the table calls it free.
-    pub listed: Option<(Name, TrimLimits)>,
+    pub listed: Option<(StreamName, TrimLimits)>,
     /// What the log keeps; none if it does not belong to the listed stream.
     pub kept: Option<TrimLimits>,
 }
@@ -35,7 +35,7 @@ pub fn differences(table: &Table, tags: &InForce) -> Vec<Difference> {
             Some(entry) if entry.is_deleting => own == tag,
             Some(entry) => kept == Some(entry.retention) || active(Fault::ListTrustsTable),
         };
-        let listed = entry.map(|it| (it.key.name, it.retention));
+        let listed = entry.map(|it| (it.name, it.retention));
         (!agrees).then_some(Difference { log, listed, kept })
     };
     tags.iter().filter_map(compare).collect()

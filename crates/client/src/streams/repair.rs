@@ -9,10 +9,11 @@
 use super::{Logs, default_entry, epoch_floor, probe, replace, tag_logs};
 use crate::Failure;
 use millrace_wire::body::TagOk;
-use millrace_wire::catalog::{Entry, Table};
+use millrace_wire::catalog::{Entry, Settings, Table};
 use millrace_wire::cursors::Name;
 use millrace_wire::faults::{Fault, active};
 use millrace_wire::membership::facts::TrimLimits;
+use millrace_wire::names::StreamName;
 use millrace_wire::streams::{Label, StreamKey};
 use millrace_wire::types::{Epoch, Offset};
 use std::collections::{BTreeMap, BTreeSet};
@@ -22,7 +23,7 @@ use std::collections::{BTreeMap, BTreeSet};
 #[non_exhaustive]
 pub struct Raised {
     /// The stream's name.
-    pub name: Name,
+    pub name: StreamName,
     /// The retention that was replaced.
     pub from: TrimLimits,
     /// What all its shards keep now.
@@ -59,7 +60,10 @@ pub async fn repair(logs: &impl Logs) -> Result<Vec<Raised>, Failure> {
         }
         if agrees && is_current(logs, epoch).await? {
             // Another command may have overtaken an earlier round.
-            raised.retain(|it| next.get(it.name).is_some_and(|now| now.retention == it.to));
+            raised.retain(|it| {
+                next.get(it.name.stored())
+                    .is_some_and(|now| now.retention == it.to)
+            });
             return Ok(raised);
         }
     }
@@ -83,7 +87,7 @@ fn widen(entry: &mut Entry, answers: &[TagOk], raised: &mut Vec<Raised>) {
     }
     let logs = entry.logs.iter().flatten();
     let in_force = logs.filter_map(|log| Some(answers[usize::from(*log)].tag.label?.retention));
-    let name = entry.key.name;
+    let name = entry.name;
     let to = in_force.clone().fold(entry.retention, TrimLimits::widest);
     for from in in_force.chain([entry.retention]) {
         assert_eq!(to.widest(from), to, "a repair never lowers a limit");
@@ -110,7 +114,7 @@ fn rebuilt(table: &Table, answers: &[TagOk], catalog: u16) -> Table {
     }) = (0..catalog).find_map(label)
     {
         entries.insert(
-            name,
+            name.stored(),
             Entry {
                 retention,
                 ..default_entry(catalog)
@@ -142,7 +146,12 @@ fn rebuilt(table: &Table, answers: &[TagOk], catalog: u16) -> Table {
                 .for_each(|it| *it = it.or_else(|| free.next()));
         }
     }
+    let formers = table
+        .formers
+        .iter()
+        .filter(|it| !entries.contains_key(&it.name));
     Table {
+        formers: formers.copied().collect(),
         stamp,
         epoch_floor: table.epoch_floor.max(epoch_floor(answers)),
         entries: entries.into_values().collect(),
@@ -151,9 +160,11 @@ fn rebuilt(table: &Table, answers: &[TagOk], catalog: u16) -> Table {
 
 /// Lists a log under the name in its tag. If that place is taken, it becomes `found-LOG`.
 fn adopt(entries: &mut BTreeMap<Name, Entry>, log: u16, label: Label) {
-    let new = |name, logs| Entry {
+    let new = |name: StreamName, logs| Entry {
+        name,
+        settings: Settings::default(),
         key: StreamKey {
-            name,
+            name: name.stored(),
             id: label.id,
             stamp: 0,
         },
@@ -161,13 +172,13 @@ fn adopt(entries: &mut BTreeMap<Name, Entry>, log: u16, label: Label) {
         logs,
         is_deleting: active(Fault::RepairFreesUnlisted),
     };
-    let named = entries.entry(label.name);
+    let named = entries.entry(label.name.stored());
     let named = named.or_insert_with(|| new(label.name, vec![None; label.shards.into()]));
     match named.logs.get_mut(usize::from(label.shard)) {
         Some(place @ None) if named.key.id == label.id => *place = Some(log),
         _ => {
             let name = Name::new(&format!("found-{log}")).expect("it is a name");
-            entries.insert(name, new(name, vec![Some(log)]));
+            entries.insert(name, new(name.into(), vec![Some(log)]));
         }
     }
 }

@@ -98,7 +98,8 @@ pub(super) fn refusal(cx: &Context, connection: ConnectionId) -> Option<Refusal>
             let (key, committed) = (&user.key, cx.replica.high_watermark());
             let is_named = tag
                 .label
-                .is_some_and(|it| it.id == key.id && it.name == key.name);
+                .as_ref()
+                .is_some_and(|it| it.id == key.id && it.name.stored() == key.name);
             let is_same = is_named && user.start.is_none_or(|it| it == tag.start);
             if is_same && tag.start.block < committed {
                 return None;

@@ -12,8 +12,9 @@ use super::text::without_mark;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_PAD_INDIFFERENT};
 use millrace_client::{NewRecord, shard_of_key, time};
+use millrace_wire::names::StreamName;
 use millrace_wire::record::Record;
-use millrace_wire::streams::{DEFAULT, stream_name};
+use millrace_wire::streams::DEFAULT;
 use millrace_wire::types::ShardId;
 use serde::de::{self, Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
@@ -165,7 +166,10 @@ pub fn parse_with_stream(line: &[u8]) -> Result<Option<(NewRecord, Option<String
     match parsed.and_then(|()| parser.end()) {
         Ok(()) => {
             let stream = fields.stream.take();
-            if stream.as_ref().is_some_and(|it| stream_name(it).is_none()) {
+            if stream
+                .as_ref()
+                .is_some_and(|it| StreamName::new(it).is_none())
+            {
                 return Err(bad(
                     "`stream` is no name of a stream",
                     "correct it, or leave it out",

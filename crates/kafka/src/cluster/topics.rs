@@ -1,21 +1,25 @@
 //! The topics of the cluster: its streams, as the catalog lists them.
 //!
-//! The list may lag, so a topic is unknown only after a confirmed read of the catalog. A stream's
-//! name has `_-` for each dot of its topic. The stream of the groups is no topic.
+//! The list may lag, so a topic is unknown only after a confirmed read of the catalog. The stream
+//! of the groups is no topic.
 
 use crate::errors::{Error, Refusal};
 use crate::groups::Place;
 use crate::limits::ELECTION_WAIT;
+use crate::port::Shared;
+use crate::records::Rules;
+use crate::settings::Setup;
 use millrace_client::Failure;
 use millrace_client::driver::{
     ClientError, Credentials, ErrorKind, Retention, Streams, StreamsConfig,
 };
-use millrace_client::streams::default_entry;
-use millrace_wire::catalog::Entry;
+use millrace_client::streams::{Plan, default_entry};
+use millrace_node::status::Role;
+use millrace_wire::catalog::{Entry, Former};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::Name;
-use millrace_wire::membership::facts::TrimLimits;
-use millrace_wire::streams::{DEFAULT, DEFAULT_ID, DOT, KAFKA_GROUPS, StreamKey, stream_name};
+use millrace_wire::names::StreamName;
+use millrace_wire::streams::{DEFAULT, DEFAULT_ID, KAFKA_GROUPS, StreamKey};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -24,16 +28,24 @@ use uuid::Uuid;
 
 /// How long each step of a change is tried. Most clients wait for 30 s.
 const CHANGE_TIME: Duration = Duration::from_secs(10);
+/// A creation that has left a log untagged for this long was cut short.
+const UNTAGGED_TIME: Duration = Duration::from_secs(2);
+/// Kafka's own topics. A tool that found one would misread it.
+const INTERNAL: [&str; 3] = [
+    "__consumer_offsets",
+    "__transaction_state",
+    "__share_group_state",
+];
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Topic {
-    /// With dots.
     pub name: String,
     /// Some clients fail every record once it changes, so only other logs may change it.
     pub id: Uuid,
     pub key: StreamKey,
     pub logs: Vec<Option<u16>>,
-    pub retention: TrimLimits,
+    pub setup: Setup,
+    pub rules: Rules,
 }
 
 impl Topic {
@@ -45,13 +57,21 @@ impl Topic {
         // FNV-1a. Its result is never one of the small ids that Kafka reserves.
         let step = |hash: u64, log: u64| (hash ^ log).wrapping_mul(0x100_0000_01b3);
         let hash = numbers.fold(0xcbf2_9ce4_8422_2325, step) | 1 << 63;
+        let (limits, settings) = (entry.retention, entry.settings);
+        let setup = Setup { limits, settings };
         Topic {
-            name: entry.key.name.as_str().replace(DOT, "."),
+            name: entry.name.to_string(),
             id: Uuid::from_u64_pair(entry.key.id, hash),
             key: entry.key,
             logs: entry.logs,
-            retention: entry.retention,
+            rules: setup.rules(),
+            setup,
         }
+    }
+
+    /// Whether it must keep the newest record of each key for ever.
+    pub fn is_compacted(&self) -> bool {
+        self.setup.settings.is_compacted()
     }
 
     pub fn is_default(&self) -> bool {
@@ -78,13 +98,19 @@ impl Topic {
 }
 
 /// The stream that a topic is.
-pub fn stream_of(topic: &str) -> Result<Name, Refusal> {
-    let is_reserved = topic.contains(DOT) || [".", "..", KAFKA_GROUPS].contains(&topic);
-    stream_name(topic).filter(|_| !is_reserved).ok_or_else(|| {
-        let why = "a topic has up to 64 letters, digits, dots, _ and -, and a dot counts twice. It \
-                   is no number and has no `_-`; fix: choose another name";
-        Refusal::new(Error::InvalidTopicException, why)
-    })
+pub fn stream_of(topic: &str) -> Result<StreamName, Refusal> {
+    let why = match StreamName::exactly(topic) {
+        _ if topic == KAFKA_GROUPS || INTERNAL.contains(&topic) => format!(
+            "{topic} is no topic here, and Kafka's groups live in a stream of their own; fix: see \
+             their offsets with `millrace status` or kafka-consumer-groups"
+        ),
+        Some(name) => return Ok(name),
+        None => format!(
+            "a topic's name {}; fix: choose another name",
+            StreamName::RULE
+        ),
+    };
+    Err(Refusal::new(Error::InvalidTopicException, why))
 }
 
 /// One version of the list.
@@ -92,9 +118,28 @@ pub fn stream_of(topic: &str) -> Result<Name, Refusal> {
 pub struct Topics {
     pub by_stream: BTreeMap<Name, Arc<Topic>>,
     pub groups: Option<Arc<Topic>>,
+    formers: Vec<Former>,
 }
 
 impl Topics {
+    /// Refuses a first use that would make another kind of topic than the name had, or was to have.
+    pub fn check_first_use(&self, plan: &Plan) -> Result<(), Refusal> {
+        let is_other = |it: &Former| {
+            it.name == plan.name.stored()
+                && (it.shards, it.retention) != (plan.shards, plan.retention)
+        };
+        if self.formers.iter().any(is_other) {
+            let why = format!(
+                "the topic {0} was deleted, or its creation was refused, and its first use would \
+                 give it other partitions or settings; fix: create it, as with `millrace stream \
+                 create {0}`",
+                plan.name
+            );
+            return Err(Refusal::new(Error::UnknownTopicOrPartition, why));
+        }
+        Ok(())
+    }
+
     pub fn by_stream_id(&self) -> BTreeMap<u64, &Arc<Topic>> {
         self.by_stream.values().map(|it| (it.key.id, it)).collect()
     }
@@ -166,13 +211,16 @@ impl Catalog {
                     .await?
             }
         };
-        let entries = streams.table().await?.entries;
+        let table = streams.table().await?;
         *kept = Some(streams);
-        let mut topics = Topics::default();
+        let mut topics = Topics {
+            formers: table.formers,
+            ..Topics::default()
+        };
         // A later entry for `default` replaces the first.
         let all = [default_entry(self.default_shards)]
             .into_iter()
-            .chain(entries);
+            .chain(table.entries);
         for topic in all
             .filter(|it| !it.is_deleting)
             .map(Topic::of)
@@ -212,8 +260,8 @@ impl Catalog {
     }
 
     async fn carry_out(&self, change: Change, before: &Topics) -> Result<(), Refusal> {
-        if let Change::Create(name, ..) = &change {
-            check_is_new(*name, before)?;
+        if let Change::Create(plan) | Change::TryOut(plan) = &change {
+            check_is_new(&plan.name, before)?;
         }
         let streams = self
             .connect(StreamsConfig::new(), CHANGE_TIME)
@@ -228,35 +276,82 @@ impl Catalog {
         }
         let done = match change {
             Change::CreateGroups => Ok(()),
-            Change::Create(name, shards, limits) => streams
-                .create(name.as_str(), shards, limits)
+            Change::Create(plan) => streams.create_as(&plan).await.map(drop),
+            Change::TryOut(mut plan) => {
+                plan.shards += u16::from(before.groups.is_none());
+                streams.try_out(&plan).await
+            }
+            Change::NoteRefused(name) => streams.note_refused(name).await,
+            Change::Finish(key) => streams.finish(key).await,
+            Change::Configure(key, it) => streams
+                .configure(key, it.limits, it.settings)
                 .await
                 .map(drop),
-            Change::Set(name, limits) => streams.set(name.as_str(), limits).await.map(drop),
-            Change::Delete(name) => streams.delete(name.as_str()).await,
+            Change::Delete(name) => streams.delete(&name).await,
         };
         done.map_err(refusal_of)
     }
 }
 
-/// Creating a stream may be repeated, but creating a topic may not.
-pub fn check_is_new(name: Name, topics: &Topics) -> Result<(), Refusal> {
-    if topics.by_stream.contains_key(&name) || name.as_str() == DEFAULT {
-        let why = format!(
-            "Topic '{}' already exists.",
-            name.as_str().replace(DOT, ".")
-        );
-        return Err(Refusal::new(Error::TopicAlreadyExists, why));
+/// Finishes each creation that was cut short before it reached a log that this node leads. Kafka's
+/// clients take such a topic for done. It never ends.
+pub async fn finish_creations(shared: Arc<Shared>) {
+    let mut before = Vec::new();
+    loop {
+        tokio::time::sleep(UNTAGGED_TIME).await;
+        let (glance, topics) = (shared.board.glance(), shared.catalog.known());
+        let logs = glance.logs.iter().flat_map(|it| it.iter());
+        let free =
+            logs.filter(|it| it.role == Role::Leader && it.tag.is_none_or(|it| it.label.is_none()));
+        let stamps =
+            BTreeMap::from_iter(free.map(|it| (it.log.shard.0, it.tag.unwrap_or_default().stamp)));
+        let lacks_tag = |topic: &&Arc<Topic>| {
+            let mut own = topic
+                .logs
+                .iter()
+                .flatten()
+                .filter_map(|log| stamps.get(log));
+            !topic.is_default() && own.any(|stamp| *stamp < topic.key.stamp)
+        };
+        let all = topics.by_stream.values().chain(&topics.groups);
+        let untagged = Vec::from_iter(all.filter(lacks_tag).map(|it| it.key));
+        for key in untagged.iter().filter(|it| before.contains(*it)) {
+            let _ = shared.catalog.change(Change::Finish(*key)).await;
+        }
+        before = untagged;
     }
-    Ok(())
 }
 
-#[derive(Clone, Copy, Debug)]
+/// Creating a stream may be repeated, but creating a topic may not.
+pub fn check_is_new(name: &StreamName, topics: &Topics) -> Result<(), Refusal> {
+    let (error, why) = match topics.by_stream.get(&name.stored()) {
+        Some(other) if other.name != name.as_str() => (
+            Error::InvalidTopicException,
+            format!(
+                "Topic '{name}' collides with '{}'; fix: choose another name",
+                other.name
+            ),
+        ),
+        None if name.as_str() != DEFAULT => return Ok(()),
+        _ => (
+            Error::TopicAlreadyExists,
+            format!("Topic '{name}' already exists."),
+        ),
+    };
+    Err(Refusal::new(error, why))
+}
+
+#[derive(Clone, Debug)]
 pub enum Change {
     CreateGroups,
-    Create(Name, u16, Retention),
-    Set(Name, Retention),
-    Delete(Name),
+    Create(Box<Plan>),
+    /// Fails as `Create` would.
+    TryOut(Box<Plan>),
+    NoteRefused(Name),
+    Finish(StreamKey),
+    /// Does nothing if the topic has changed since it had this key.
+    Configure(StreamKey, Setup),
+    Delete(String),
 }
 
 fn refusal_of(error: ClientError) -> Refusal {
@@ -300,21 +395,5 @@ impl Finder<'_> {
             false => Error::NotLeaderOrFollower,
         };
         topics.by_stream.get(&stream).cloned().ok_or(lacking)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_topic_has_one_stream_and_a_stream_one_topic() {
-        for topic in ["orders.v1", "a_.b", "a.-b", "_..-", "1.5"] {
-            assert_eq!(stream_of(topic).unwrap().as_str().replace(DOT, "."), topic);
-        }
-        let long = "a.".repeat(22);
-        for topic in ["", "a_-b", "12", "a b", "é", "..", KAFKA_GROUPS, &long] {
-            assert!(stream_of(topic).is_err(), "{topic}");
-        }
     }
 }

@@ -1,7 +1,10 @@
 //! Keeps what a Kafka record can say and ours cannot, in a last label named `kafka-form`.
 //!
-//! Its value has words between commas: `empty-key`, `null-value`, `no-time`, and the index of each
-//! header with a null value. A record gets the label only if it needs a word. It gets an empty one
+//! Its value has words between commas: `empty-key`, `null-value`, `no-time`, `append-time` in
+//! the first record of a batch that the port has dated, and the index of each header with a null
+//! value.
+//!
+//! A record gets the label only if it needs a word. It gets an empty one
 //! if its own last header has that name, so that this header comes back.
 
 pub const NAME: &[u8] = b"kafka-form";
@@ -12,13 +15,14 @@ pub struct Form {
     pub has_empty_key: bool,
     pub has_null_value: bool,
     pub has_no_time: bool,
+    pub has_append_time: bool,
     /// Ascending.
     pub null_headers: Vec<usize>,
 }
 
 impl Form {
     pub fn is_plain(&self) -> bool {
-        !(self.has_empty_key || self.has_null_value || self.has_no_time)
+        !(self.has_empty_key || self.has_null_value || self.has_no_time || self.has_append_time)
             && self.null_headers.is_empty()
     }
 
@@ -27,6 +31,7 @@ impl Form {
             (self.has_empty_key, "empty-key"),
             (self.has_null_value, "null-value"),
             (self.has_no_time, "no-time"),
+            (self.has_append_time, "append-time"),
         ];
         let named = named.iter().filter(|it| it.0).map(|it| it.1.to_owned());
         let indexes = self.null_headers.iter().map(usize::to_string);
@@ -41,6 +46,7 @@ impl Form {
                 "empty-key" => form.has_empty_key = true,
                 "null-value" => form.has_null_value = true,
                 "no-time" => form.has_no_time = true,
+                "append-time" => form.has_append_time = true,
                 index => form.null_headers.push(index.parse().ok()?),
             }
         }

@@ -27,6 +27,48 @@ pub struct Target {
     pub is_compact: bool,
     /// Its largest batch.
     pub batch_bytes: usize,
+    /// What the topic asks for.
+    pub rules: Rules,
+    /// The node's clock.
+    pub now_ms: u64,
+}
+
+impl Target {
+    /// A topic without settings, which takes any batch.
+    pub const PLAIN: Target = Target {
+        is_compact: false,
+        batch_bytes: UNPACKED_BYTES,
+        rules: Rules {
+            needs_keys: false,
+            has_append_time: false,
+            batch_bytes: None,
+            earlier_ms: None,
+            later_ms: None,
+        },
+        now_ms: 0,
+    };
+}
+
+/// What a topic's settings ask of its batches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rules {
+    /// It is compacted.
+    pub needs_keys: bool,
+    /// The node's clock replaces the records' times.
+    pub has_append_time: bool,
+    /// The largest batch, as Kafka's clients send it.
+    pub batch_bytes: Option<u64>,
+    /// How far a record's time may lie before the node's clock.
+    pub earlier_ms: Option<u64>,
+    /// How far it may lie after that clock.
+    pub later_ms: Option<u64>,
+}
+
+/// The producer, its epoch and the first sequence of a Kafka batch, if it names them.
+pub fn sender_of(batch: &[u8]) -> Option<(u64, u16, u32)> {
+    let (.., header) = read_header(&mut Reader(batch))?;
+    let id = u64::try_from(header.producer).ok()?;
+    Some((id, header.epoch as u16, header.sequence as u32))
 }
 
 /// The buffers of one thread.
@@ -66,6 +108,16 @@ impl Translator {
         target: Target,
     ) -> Result<Vec<u8>, Refusal> {
         let header = checked_header(batch)?;
+        if let Some(most) = target
+            .rules
+            .batch_bytes
+            .filter(|it| batch.len() as u64 > *it)
+        {
+            let why = format!(
+                "the topic has max.message.bytes={most}; fix: lower batch.size, or raise that setting"
+            );
+            return Err(Refusal::new(Error::MessageTooLarge, why));
+        }
         let (codec, mut body) = (header.attributes & CODEC_BITS, &batch[HEADER..]);
         if codec == codecs::ZSTD && version < ZSTD_VERSION {
             return Err(Error::UnsupportedCompressionType.into());
@@ -74,7 +126,7 @@ impl Translator {
             codecs::unpack(codec, body, &mut self.unpacked)?;
             body = &self.unpacked;
         }
-        let mut ours = build(&header, body, target.is_compact)?.finish();
+        let mut ours = build(&header, body, target)?.finish();
         if codec != 0 || ours.len() > target.batch_bytes {
             ours = self.packer.pack(ours, ShardId(0));
             ours.shrink_to_fit();
@@ -139,7 +191,18 @@ fn read_header(from: &mut Reader<'_>) -> Option<(i32, u8, i32, Header)> {
     Some((len, magic, sum, header))
 }
 
-fn build(header: &Header, body: &[u8], is_compact: bool) -> Result<BatchBuilder, Refusal> {
+fn build(header: &Header, body: &[u8], target: Target) -> Result<BatchBuilder, Refusal> {
+    let Target {
+        is_compact,
+        rules,
+        now_ms,
+        ..
+    } = target;
+    let earliest = rules.earlier_ms.map_or(0, |it| now_ms.saturating_sub(it));
+    let allowed = earliest
+        ..=rules
+            .later_ms
+            .map_or(u64::MAX, |it| now_ms.saturating_add(it));
     let heads = (header.count as usize).min(body.len()) * record::HEADER * usize::from(!is_compact);
     let room = (BATCH_HEADER + body.len() + heads).min(UNPACKED_BYTES);
     let mut builder = BatchBuilder::with_capacity(room);
@@ -155,9 +218,19 @@ fn build(header: &Header, body: &[u8], is_compact: bool) -> Result<BatchBuilder,
         let mut form = Form::default();
         let read = read_record(&mut from, index, &mut labels, &mut form);
         let (step, key, value) = read.ok_or_else(|| invalid("a record is malformed"))?;
+        if rules.needs_keys && key.is_empty() && !form.has_empty_key {
+            return Err(invalid(
+                "a compacted topic takes no record without a key; fix: give it one",
+            ));
+        }
         let time = header.base_time.checked_add(step).ok_or_else(bad_time)?;
-        form.has_no_time = time == NO_TIME;
-        let time_ms = u64::try_from(time + i64::from(form.has_no_time)).ok();
+        let time_ms = match time {
+            _ if rules.has_append_time => Some(now_ms),
+            NO_TIME => Some(0),
+            _ => u64::try_from(time).ok().filter(|it| allowed.contains(it)),
+        };
+        form.has_append_time = rules.has_append_time && index == 0;
+        form.has_no_time = !rules.has_append_time && time == NO_TIME;
         let time_us = time_ms.and_then(|it| it.checked_mul(1000));
         let record = Record::new(time_us.ok_or_else(bad_time)?, value).with_key(key);
         if form.is_plain() && labels.last().is_none_or(|it| it.0 != form::NAME) {
@@ -214,7 +287,8 @@ fn invalid(why: &'static str) -> Refusal {
 }
 
 fn bad_time() -> Refusal {
-    let why = "a record's time is out of range; fix: send milliseconds since 1970, or -1";
+    let why = "a record's time is out of range; fix: send -1, or milliseconds since 1970 within the \
+               topic's message.timestamp.before.max.ms and message.timestamp.after.max.ms";
     Refusal::new(Error::InvalidTimestamp, why)
 }
 

@@ -3,7 +3,7 @@
 //! They leave uncompressed, because some clients unpack only gzip. They name no producer.
 
 use super::form::{self, Form};
-use super::{HEADER, MAGIC, NO_TIME, seal};
+use super::{HAS_APPEND_TIME, HEADER, MAGIC, NO_TIME, seal};
 use crate::fields::{field_len, put_field, put_signed, signed_len};
 use millrace_client::codec;
 use millrace_wire::batch::{self, ClientHalf};
@@ -60,6 +60,7 @@ pub fn batches(
 /// A record as Kafka's clients get it.
 struct Shown<'a> {
     time: i64,
+    has_append_time: bool,
     key: Option<&'a [u8]>,
     value: Option<&'a [u8]>,
 }
@@ -115,12 +116,19 @@ impl<'a> Native<'a> {
         out.reserve(HEADER + self.body.len() + 8 * self.half.record_count.min(1 << 20) as usize);
         out.resize(start + HEADER, 0);
         let (mut base_time, mut largest_time, mut headers) = (None, NO_TIME, Vec::new());
+        // The attribute gives all records one time, so they must have it.
+        let mut append_time = None;
         for found in self.records() {
             let (offset, record) = found.inspect_err(|_| out.truncate(start))?;
-            if offset < first {
+            if (self.offset + 1..first).contains(&offset) {
                 continue;
             }
             let shown = show(&record, &mut headers);
+            let is_dated = offset == self.offset && shown.has_append_time;
+            append_time = (is_dated || append_time == Some(shown.time)).then_some(shown.time);
+            if offset < first {
+                continue;
+            }
             if self.half.flags & batch::FLAG_UPDATE != 0 {
                 headers.push((UPDATE.into(), Some(&[])));
             }
@@ -135,6 +143,10 @@ impl<'a> Native<'a> {
 
         put(12, &i32::try_from(self.epoch.0).unwrap_or(-1).to_be_bytes());
         put(16, &[MAGIC]);
+        put(
+            21,
+            &append_time.map_or(0, |_| HAS_APPEND_TIME).to_be_bytes(),
+        );
         put(23, &(count - 1).to_be_bytes());
         put(27, &base_time.unwrap_or(NO_TIME).to_be_bytes());
         put(35, &largest_time.to_be_bytes());
@@ -150,6 +162,7 @@ impl<'a> Native<'a> {
 fn show<'a>(record: &Record<'a>, headers: &mut Headers<'a>) -> Shown<'a> {
     let mut shown = Shown {
         time: (record.timestamp / 1000) as i64,
+        has_append_time: false,
         key: Some(record.key).filter(|it| !it.is_empty()),
         value: Some(record.value),
     };
@@ -168,6 +181,7 @@ fn show<'a>(record: &Record<'a>, headers: &mut Headers<'a>) -> Shown<'a> {
     {
         form.null_headers.iter().for_each(|at| others[*at].1 = None);
         headers.pop();
+        shown.has_append_time = form.has_append_time;
         shown.key = shown.key.or(form.has_empty_key.then_some(&[]));
         shown.value = shown.value.filter(|_| !form.has_null_value);
         shown.time = if form.has_no_time {

@@ -16,6 +16,7 @@ type Sent = (i64, Field, Field, Vec<(String, Field)>);
 const TARGET: Target = Target {
     is_compact: true,
     batch_bytes: (1 << 20) - 128,
+    ..Target::PLAIN
 };
 
 fn body_of(records: &[Sent]) -> Vec<u8> {

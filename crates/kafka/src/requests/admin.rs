@@ -7,7 +7,7 @@ use super::{Close, check_items, text, told, topic_name};
 use crate::caller::{Asked, Right};
 use crate::cluster::topics::{Change, Finder, Topic, Topics, check_is_new, stream_of};
 use crate::errors::{Error, Refusal};
-use crate::settings;
+use crate::settings::Setup;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::create_topics_response::{
     CreatableTopicConfigs, CreatableTopicResult,
@@ -17,8 +17,10 @@ use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{
     CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
 };
+use millrace_client::streams::Plan;
 use millrace_node::security::Need;
 use millrace_wire::limits::MAX_SHARDS;
+use millrace_wire::names::StreamName;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use uuid::Uuid;
@@ -71,18 +73,18 @@ pub async fn create(
         };
         let mut one = CreatableTopicResult::default().with_name(wanted.name.clone());
         (one.error_code, one.error_message) = told(&created);
-        if let Ok((shards, topic)) = created {
+        if let Ok((shards, setup, id)) = created {
             let promises = asked.shared().promises();
             (one.num_partitions, one.replication_factor) = (shards.into(), promises.copies as i16);
-            one.topic_id = topic.as_ref().map(|it| it.id).unwrap_or_default();
-            let described = topic.filter(|_| asked.version >= WITH_SETTINGS);
-            let all = described
+            one.topic_id = id;
+            let all = setup
+                .described(promises)
                 .into_iter()
-                .flat_map(|it| settings::of_topic(it.retention, promises));
+                .filter(|_| asked.version >= WITH_SETTINGS);
             let all = all.map(|it| {
                 let config = CreatableTopicConfigs::default().with_name(text(it.key));
                 config
-                    .with_config_source(super::configs::source(&it))
+                    .with_config_source(it.source())
                     .with_value(Some(text(it.value)))
             });
             one.configs = Some(all.collect());
@@ -92,20 +94,58 @@ pub async fn create(
     Ok(answer)
 }
 
-/// The number of its shards, and the topic unless this is only a trial.
+/// The number of its shards, its setup, and its id unless this is only a trial.
 async fn create_one(
     asked: &Asked,
     wanted: &CreatableTopic,
     is_trial: bool,
-) -> Result<(u16, Option<Arc<Topic>>), Refusal> {
-    let (shared, stream) = (
+) -> Result<(u16, Setup, Uuid), Refusal> {
+    let (shared, name) = (
         asked.shared(),
         stream_of(&wanted.name).map_err(|it| asked.refuse(it))?,
     );
-    let (usual, promises) = (shared.kafka.auto_create_shards, shared.promises());
-    if usual == 0 || !asked.has(Right::Append, stream, None) {
+    if shared.kafka.auto_create_shards == 0 || !asked.has(Right::Append, name.stored(), None) {
         needs_control(asked)?;
     }
+    let topics = shared.catalog.confirmed().await;
+    check_is_new(&name, &*topics.ok_or(Error::RequestTimedOut)?)?;
+    let created = async {
+        let (shards, setup) = judged(asked, wanted)?;
+        let plan = plan(name, shards, setup.clone());
+        let topics = match is_trial {
+            true => shared.catalog.change(Change::TryOut(plan)).await?,
+            false => change(asked, Change::Create(plan)).await?,
+        };
+        let made = topics.by_stream.get(&name.stored());
+        Ok((shards, setup, made.map(|it| it.id).unwrap_or_default()))
+    };
+    let created: Result<_, Refusal> = created.await;
+    // Its producers may already be running.
+    if !is_trial && created.as_ref().is_err_and(|it| !it.error.is_retriable()) {
+        let _ = shared
+            .catalog
+            .change(Change::NoteRefused(name.stored()))
+            .await;
+    }
+    created
+}
+
+pub fn plan(name: StreamName, shards: u16, setup: Setup) -> Box<Plan> {
+    let (retention, settings) = (setup.limits, setup.settings);
+    Box::new(Plan {
+        name,
+        shards,
+        retention,
+        settings,
+    })
+}
+
+/// The shards and the setup that a client asks for, unless they are refused.
+fn judged(asked: &Asked, wanted: &CreatableTopic) -> Result<(u16, Setup), Refusal> {
+    let (usual, promises) = (
+        asked.shared().kafka.auto_create_shards,
+        asked.shared().promises(),
+    );
     let refused = |error, why: String| asked.refuse(Refusal::new(error, why));
     if !wanted.assignments.is_empty() {
         let why = "millrace places partitions itself; fix: name only their number";
@@ -124,23 +164,12 @@ async fn create_one(
         let why = format!("the replication factor is {copies} here; fix: ask for that, or less");
         return Err(refused(Error::InvalidReplicationFactor, why));
     }
-    let limits = wanted
+    let changes = wanted
         .configs
         .iter()
-        .try_fold(promises.usual_limits(), |limits, it| {
-            settings::apply(limits, &it.name, it.value.as_deref(), promises)
-        });
-    let limits = limits.map_err(|it| asked.refuse(it))?;
-    if is_trial {
-        let topics = shared
-            .catalog
-            .confirmed()
-            .await
-            .ok_or(Error::RequestTimedOut)?;
-        return check_is_new(stream, &topics).map(|()| (shards, None));
-    }
-    let topics = change(asked, Change::Create(stream, shards, limits)).await?;
-    Ok((shards, topics.by_stream.get(&stream).cloned()))
+        .map(|it| (&*it.name, it.value.as_deref()));
+    let setup = Setup::usual(promises).changed(changes, promises);
+    Ok((shards, setup.map_err(|it| asked.refuse(it))?))
 }
 
 pub async fn delete(
@@ -181,6 +210,6 @@ async fn delete_one(
         Some(name) => asked.topic(finder, name, Right::See).await?,
         None => by_id(finder, wanted.topic_id).await?,
     };
-    change(asked, Change::Delete(topic.key.name)).await?;
+    change(asked, Change::Delete(topic.name.clone())).await?;
     Ok(topic)
 }

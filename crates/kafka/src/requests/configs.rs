@@ -1,12 +1,13 @@
 //! DescribeConfigs, AlterConfigs and IncrementalAlterConfigs. `settings.rs` judges each setting.
 //!
-//! Both kinds of change leave an omitted limit as it is, because a lower one deletes records.
+//! AlterConfigs resets the settings that it omits, except the limits and the policy: a reset of
+//! those could delete records.
 
 use super::{Close, admin, check_items, text, told};
 use crate::caller::{Asked, Right};
-use crate::cluster::topics::{Change, Finder};
+use crate::cluster::topics::{Change, Finder, Topic};
 use crate::errors::{Error, Refusal};
-use crate::settings::{self, Described};
+use crate::settings::{self, Described, Setup};
 use kafka_protocol::messages::describe_configs_request::DescribeConfigsResource;
 use kafka_protocol::messages::describe_configs_response::{
     DescribeConfigsResourceResult, DescribeConfigsResult,
@@ -16,33 +17,14 @@ use kafka_protocol::messages::{
     IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse, alter_configs_response,
     incremental_alter_configs_response,
 };
-use millrace_client::driver::Retention;
+use millrace_wire::catalog::{POLICY, RETENTION_BYTES, RETENTION_MS};
 
 const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 const SET: i8 = 0;
 const DELETE: i8 = 1;
-
-/// Kafka's number for where a value comes from: its default, or the topic's own setting.
-pub fn source(setting: &Described) -> i8 {
-    if setting.is_default { 5 } else { 1 }
-}
-
-/// Kafka's number for the type of a value.
-fn kind(setting: &Described) -> i8 {
-    const BOOLEAN: i8 = 1;
-    const STRING: i8 = 2;
-    const INT: i8 = 3;
-    const LONG: i8 = 5;
-    const LIST: i8 = 7;
-    match setting.key {
-        "cleanup.policy" => LIST,
-        key if key.contains("retention") => LONG,
-        key if key.ends_with(".enable") => BOOLEAN,
-        _ if setting.value.parse::<i32>().is_ok() => INT,
-        _ => STRING,
-    }
-}
+/// How often a change is tried while other changes overtake it.
+const ATTEMPTS: usize = 8;
 
 pub async fn describe(
     asked: &Asked,
@@ -66,8 +48,8 @@ pub async fn describe(
                 let result = DescribeConfigsResourceResult::default()
                     .with_name(text(setting.key))
                     .with_read_only(wanted.resource_type != TOPIC)
-                    .with_config_source(source(&setting))
-                    .with_config_type(kind(&setting))
+                    .with_config_source(setting.source())
+                    .with_config_type(setting.kind)
                     .with_documentation(None);
                 one.configs
                     .push(result.with_value(Some(text(setting.value))));
@@ -92,14 +74,7 @@ async fn settings_of(
             let topic = asked
                 .topic(finder, &wanted.resource_name, Right::See)
                 .await?;
-            // The nodes' files decide for `default`, until it gets limits of its own.
-            let is_configured = topic.is_default() && topic.key.stamp == 0;
-            let limits = if is_configured {
-                shared.config.trim_limits()
-            } else {
-                topic.retention
-            };
-            Ok(settings::of_topic(limits, shared.promises()))
+            Ok(setup_of(asked, &topic).described(shared.promises()))
         }
         // The empty name stands for the changed settings of all brokers.
         BROKER if wanted.resource_name.is_empty() => Ok(Vec::new()),
@@ -119,38 +94,104 @@ fn only_topics(asked: &Asked) -> Refusal {
 /// A key, what to do with it, and the value.
 type Setting<'a> = (&'a str, i8, Option<&'a str>);
 
+#[derive(Clone, Copy, PartialEq)]
+enum Omitted {
+    Kept,
+    Reset,
+}
+
+/// The nodes' files decide for `default`, until it gets limits of its own.
+fn is_configured(topic: &Topic) -> bool {
+    topic.is_default() && topic.key.stamp == 0
+}
+
+fn setup_of(asked: &Asked, topic: &Topic) -> Setup {
+    let mut setup = topic.setup.clone();
+    if is_configured(topic) {
+        setup.limits = asked.shared().config.trim_limits();
+    }
+    setup
+}
+
+/// A topic's setup after these changes.
+fn judged(
+    asked: &Asked,
+    topic: &Topic,
+    changes: &[Setting<'_>],
+    omitted: Omitted,
+) -> Result<Setup, Refusal> {
+    let invalid = |why| Err(Refusal::new(Error::InvalidConfig, why));
+    if changes.iter().any(|it| ![SET, DELETE].contains(&it.1)) {
+        return invalid("a list is changed only as a whole; fix: set it");
+    }
+    let names = |key| changes.iter().any(|it| it.0 == key);
+    if is_configured(topic) && !(names(RETENTION_BYTES) && names(RETENTION_MS)) {
+        return invalid(
+            "the first change of `default` replaces all retention of the nodes' files; fix: name \
+             both retention.bytes and retention.ms",
+        );
+    }
+    let before = setup_of(asked, topic);
+    let is_reset = |key: &&str| {
+        omitted == Omitted::Reset && ![POLICY, RETENTION_BYTES, RETENTION_MS].contains(key)
+    };
+    let resets = before
+        .settings
+        .keys()
+        .filter(is_reset)
+        .map(|key| (key, None));
+    let changes = changes
+        .iter()
+        .map(|(key, action, value)| (*key, value.filter(|_| *action == SET)));
+    let after = before.changed(resets.chain(changes), asked.shared().promises())?;
+    let leaders = asked.shared().leaders();
+    let mut seats = topic
+        .logs
+        .iter()
+        .flatten()
+        .filter_map(|log| leaders.seat(*log));
+    let may_lack_keys = topic.is_default() || seats.any(|it| it.first_offset > 0);
+    if after.settings.is_compacted() && !topic.is_compacted() && may_lack_keys {
+        return invalid(
+            "neither `default` nor a topic that has lost records to a limit can become compacted; \
+             fix: create another topic",
+        );
+    }
+    Ok(after)
+}
+
 async fn change(
     asked: &Asked,
     (kind, name): (i8, &str),
     changes: Vec<Setting<'_>>,
+    omitted: Omitted,
     is_trial: bool,
 ) -> Result<(), Refusal> {
     admin::needs_control(asked)?;
     if kind != TOPIC {
         return Err(only_topics(asked));
     }
-    let topic = asked
-        .topic(&mut asked.shared().catalog.finder(), name, Right::See)
-        .await?;
-    let promises = asked.shared().promises();
-    let limits =
-        changes.into_iter().try_fold(
-            Retention::new(),
-            |limits, (key, action, value)| match action {
-                SET | DELETE => {
-                    settings::apply(limits, key, value.filter(|_| action == SET), promises)
-                }
-                _ => Err(Refusal::new(
-                    Error::InvalidConfig,
-                    "no setting is a list; fix: set it",
-                )),
-            },
-        );
-    let limits = limits.map_err(|it| asked.refuse(it))?;
-    if !is_trial && limits != Retention::new() {
-        admin::change(asked, Change::Set(topic.key.name, limits)).await?;
+    for _ in 0..ATTEMPTS {
+        let mut finder = asked.shared().catalog.finder();
+        if !finder.confirm().await.1 {
+            break;
+        }
+        let topic = asked.topic(&mut finder, name, Right::See).await?;
+        let wanted = judged(asked, &topic, &changes, omitted).map_err(|it| asked.refuse(it))?;
+        // Tools set the same values again and again. Only limits must also reach the logs.
+        let has_limit = changes
+            .iter()
+            .any(|it| [POLICY, RETENTION_BYTES, RETENTION_MS].contains(&it.0));
+        if is_trial || wanted == topic.setup && !has_limit {
+            return Ok(());
+        }
+        let topics = admin::change(asked, Change::Configure(topic.key, wanted.clone())).await?;
+        let after = topics.by_stream.get(&topic.key.name);
+        if after.is_some_and(|it| it.setup == wanted) {
+            return Ok(());
+        }
     }
-    Ok(())
+    Err(Error::RequestTimedOut.into())
 }
 
 pub async fn alter(
@@ -167,8 +208,16 @@ pub async fn alter(
             .collect();
         let resource = (wanted.resource_type, &*wanted.resource_name);
         let mut one = alter_configs_response::AlterConfigsResourceResponse::default();
-        (one.error_code, one.error_message) =
-            told(&change(asked, resource, changes, request.validate_only).await);
+        (one.error_code, one.error_message) = told(
+            &change(
+                asked,
+                resource,
+                changes,
+                Omitted::Reset,
+                request.validate_only,
+            )
+            .await,
+        );
         let one = one.with_resource_type(wanted.resource_type);
         answer
             .responses
@@ -190,8 +239,16 @@ pub async fn alter_some(
             .collect();
         let resource = (wanted.resource_type, &*wanted.resource_name);
         let mut one = incremental_alter_configs_response::AlterConfigsResourceResponse::default();
-        (one.error_code, one.error_message) =
-            told(&change(asked, resource, changes, request.validate_only).await);
+        (one.error_code, one.error_message) = told(
+            &change(
+                asked,
+                resource,
+                changes,
+                Omitted::Kept,
+                request.validate_only,
+            )
+            .await,
+        );
         let one = one.with_resource_type(wanted.resource_type);
         answer
             .responses

@@ -8,6 +8,7 @@ use crate::caller::{Asked, Right};
 use crate::cluster::leaders::{Broker, Leaders};
 use crate::cluster::topics::{Change, Finder, Topic, stream_of};
 use crate::errors::{Error, Refusal};
+use crate::settings::Setup;
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
 use kafka_protocol::messages::metadata_response::{
@@ -101,25 +102,25 @@ async fn find(
     };
     let stream = stream_of(name).map_err(|it| asked.refuse(it).error)?;
     let shards = asked.shared().kafka.auto_create_shards;
-    let creates = may_create && shards > 0 && asked.has(Right::Append, stream, None);
+    let creates = may_create && shards > 0 && asked.has(Right::Append, stream.stored(), None);
     match asked
         .topic(finder, name, Right::See)
         .await
         .map_err(|it| it.error)
     {
         Err(Error::UnknownTopicOrPartition) if creates => {
-            let limits = asked.shared().promises().usual_limits();
-            let created = admin::change(asked, Change::Create(stream, shards, limits)).await;
-            let topic = asked
-                .shared()
-                .catalog
-                .known()
-                .by_stream
-                .get(&stream)
-                .cloned();
+            let catalog = &asked.shared().catalog;
+            let plan = admin::plan(stream, shards, Setup::usual(asked.shared().promises()));
+            let checked = catalog.known().check_first_use(&plan);
+            checked.map_err(|it| asked.refuse(it).error)?;
+            let created = admin::change(asked, Change::Create(plan)).await;
+            let topic = catalog.known().by_stream.get(&stream.stored()).cloned();
+            let topic = topic.filter(|it| it.name == stream.as_str());
             topic.ok_or(match created.err().map(|it| it.error) {
                 Some(Error::PolicyViolation) => Error::PolicyViolation,
-                Some(Error::InvalidRequest) => Error::InvalidTopicException,
+                Some(Error::InvalidRequest | Error::InvalidTopicException) => {
+                    Error::InvalidTopicException
+                }
                 _ => Error::LeaderNotAvailable,
             })
         }

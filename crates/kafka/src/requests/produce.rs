@@ -10,17 +10,18 @@ use crate::cluster::shards::{Met, Shard};
 use crate::cluster::topics::Topic;
 use crate::errors::{Error, Failed, Refusal};
 use crate::produce_request::{self, ProduceRequest};
-use crate::records::{Native, Target};
+use crate::records::{Native, Target, sender_of};
+use crate::sequences::{Rank, Sender};
 use crate::{lock, random};
 use bytes::Bytes;
 use kafka_protocol::messages::produce_response::{PartitionProduceResponse, TopicProduceResponse};
 use kafka_protocol::messages::{InitProducerIdRequest, InitProducerIdResponse, ProduceResponse};
-use millrace_wire::batch;
 use millrace_wire::body::{Append, Body, RESUMING};
 use millrace_wire::code::Code;
 use millrace_wire::types::Level;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 use tokio::sync::OwnedSemaphorePermit;
 
 /// Kafka ignores the timeout of a request that does not wait for all copies.
@@ -34,6 +35,10 @@ struct Sent {
     batch: Bytes,
     timeout_ms: u32,
     reserved: Reserved,
+    /// With the batch's sequence; none without a producer.
+    sender: Option<(Sender, u32)>,
+    /// The time that its records got here.
+    dated_ms: Option<u64>,
 }
 
 type Outcome = Result<(Sent, Reply), Refusal>;
@@ -60,8 +65,13 @@ pub async fn begin(
         };
         let mut outcomes = Vec::with_capacity(partitions.len());
         for &(partition, batch) in partitions {
+            let sender = sender_of(batch).map(|(id, epoch, sequence)| {
+                let place = BuildHasherDefault::<DefaultHasher>::new().hash_one((name, partition));
+                ((id, epoch, place), sequence)
+            });
             let sent = topic.clone().and_then(|topic| {
-                let (shard, batch) = translate(&asked, &topic, partition, batch)?;
+                let now_ms = wall_clock_ms();
+                let (shard, batch) = translate(&asked, &topic, partition, batch, now_ms)?;
                 let timeout_ms = u32::try_from(request.timeout_ms).ok();
                 let timeout_ms = timeout_ms.filter(|it| *it > 0 && request.acks < 0);
                 let timeout_ms = timeout_ms.unwrap_or(USUAL_TIMEOUT_MS);
@@ -70,10 +80,18 @@ pub async fn begin(
                     batch,
                     timeout_ms,
                     reserved: Some(reserved.clone()),
+                    sender,
+                    dated_ms: topic.rules.has_append_time.then_some(now_ms),
                 };
                 let reply = sent.append(0);
                 Ok((sent, reply))
             });
+            // The next batch must not overtake this one while its client retries.
+            if let (Err(refusal), Some((sender, sequence))) = (&sent, sender)
+                && refusal.error.is_retriable()
+            {
+                lock(&shared.failed).note_failure(sender, sequence, shared.now_ms());
+            }
             outcomes.push((partition, sent));
             if turn.elapsed() >= TURN {
                 tokio::task::yield_now().await;
@@ -87,6 +105,10 @@ pub async fn begin(
         asked,
         topics,
     })
+}
+
+fn wall_clock_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
 fn check(asked: &Asked, request: &ProduceRequest<'_>) -> Result<(), Refusal> {
@@ -104,12 +126,15 @@ fn translate(
     topic: &Arc<Topic>,
     partition: i32,
     batch: &[u8],
+    now_ms: u64,
 ) -> Result<(Shard, Bytes), Refusal> {
     let shard = Shard::new(asked.worker(), topic, partition)?;
     asked.allows(Right::Append, topic.key.name, Some(partition))?;
     let target = Target {
         is_compact: asked.shared().leaders().is_compact,
         batch_bytes: asked.shared().config.log.max_batch_bytes,
+        rules: topic.rules,
+        now_ms,
     };
     let ours = lock(&asked.worker().translator).translate(batch, asked.version, target);
     Ok((shard, ours.map_err(|it| asked.refuse(it))?.into()))
@@ -127,7 +152,10 @@ impl Begun {
                         let leaders = self.asked.shared().leaders();
                         let first = leaders.seat(sent.shard.log).map_or(0, |it| it.first_offset);
                         one.log_start_offset = first as i64;
-                        sent.settle(reply).await
+                        let offset = sent.settle(reply).await;
+                        let dated_ms = sent.dated_ms.filter(|_| offset.is_ok());
+                        one.log_append_time_ms = dated_ms.map_or(-1, u64::cast_signed);
+                        offset
                     }
                     Err(refusal) => Err(refusal),
                 };
@@ -167,25 +195,24 @@ impl Sent {
 
     /// The batch's offset.
     async fn settle(&self, reply: Reply) -> Result<u64, Refusal> {
-        let (half, shared) = (batch::client_half(&self.batch), &self.shard.worker.shared);
-        let sender = (half.producer_id, half.producer_epoch, self.shard.log);
-        let outcome = match offset_in(reply).await {
+        let (shared, appended) = (&self.shard.worker.shared, offset_in(reply).await);
+        let Some((sender, sequence)) = self.sender else {
+            return appended.map_err(Failed::of_append);
+        };
+        let outcome = match appended {
             Ok(offset) => Ok(offset),
-            Err(failed) if half.producer_id == 0 => Err(failed.of_append()),
             Err(failed) => {
-                let (sequence, now_ms) = (half.base_sequence, shared.now_ms());
-                let is_again = lock(&shared.failed).note_failure(sender, sequence, now_ms);
-                self.look_into(failed, is_again).await
+                let rank = lock(&shared.failed).note_failure(sender, sequence, shared.now_ms());
+                self.look_into(failed, rank).await
             }
         };
-        if outcome.is_ok() && half.producer_id != 0 {
+        if outcome.is_ok() {
             lock(&shared.failed).note_success(sender);
         }
         outcome
     }
 
-    /// `is_again` if the producer's lowest failed sequence has failed once more.
-    async fn look_into(&self, failed: Failed, is_again: bool) -> Result<u64, Refusal> {
+    async fn look_into(&self, failed: Failed, rank: Rank) -> Result<u64, Refusal> {
         let is_gap = |it: &Failed| it.is(Code::SequenceGap) || it.is(Code::UnknownProducer);
         let retry_in_order = Err(Error::NotLeaderOrFollower.into());
         if failed.is(Code::SequenceReused) {
@@ -194,8 +221,10 @@ impl Sent {
         if !is_gap(&failed) {
             return Err(failed.of_append());
         }
+        let is_real =
+            rank == Rank::Again || rank == Rank::Lowest && failed.is(Code::UnknownProducer);
         // A deposed leader may lack the producer's last batches.
-        if !is_again || self.shard.offsets().await.is_err() {
+        if !is_real || self.shard.offsets().await.is_err() {
             return retry_in_order;
         }
         if failed.is(Code::SequenceGap) {

@@ -9,6 +9,7 @@ use super::rules::{ANONYMOUS, Identity, Need, Rule, Rules, UNKNOWN, hash};
 use super::visitors::{Lack, Visit};
 use super::{Security, Session, Source};
 use millrace_wire::code::Code;
+use millrace_wire::names::StreamName;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
@@ -271,6 +272,7 @@ impl fmt::Display for Denial {
                 write!(f, "{name} lacks the right `{right}` on all shards")?;
             }
             (_, Need::AppendTo(stream) | Need::ReadFrom(stream)) => {
+                let stream = StreamName::from(stream);
                 return write!(
                     f,
                     "{name} lacks the right `{right}` on all shards of {stream}; fix: make a token \

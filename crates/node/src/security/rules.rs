@@ -17,7 +17,8 @@ use millrace_wire::cursors::Name;
 use millrace_wire::grants::Grant;
 pub use millrace_wire::hex::encode as hex;
 use millrace_wire::limits::{MAX_SHARDS, NAME_BYTES};
-use millrace_wire::streams::{DEFAULT, stream_name};
+use millrace_wire::names::{StreamName, cursor_of_group, is_number};
+use millrace_wire::streams::DEFAULT;
 use sha2::{Digest, Sha256};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -29,6 +30,8 @@ pub const ANONYMOUS: &str = "anonymous";
 pub(super) const UNKNOWN: &str = "unknown";
 /// How the hash of a token begins.
 pub const HASH_PREFIX: &str = "sha256:";
+/// In a list of rights, this tells the stream `12` from the shard.
+pub const STREAM_PREFIX: &str = "stream:";
 
 /// What a request needs. `None` stands for all shards, or all cursors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,6 +104,8 @@ pub struct Rule {
     identities: Vec<Identity>,
     /// With `None` for all shards. `Any` is implied, and so is `Status` by `Control`.
     rights: BTreeSet<Need>,
+    /// The names in those rights, as users see them.
+    typed: BTreeMap<Need, String>,
 }
 
 impl Rule {
@@ -110,8 +115,8 @@ impl Rule {
         let more = anonymous.into_iter().flat_map(Rule::rights);
         Rule {
             name: ANONYMOUS.to_owned(),
-            identities: Vec::new(),
             rights: uses.into_iter().chain([Need::Status]).chain(more).collect(),
+            ..Rule::default()
         }
     }
 
@@ -136,9 +141,11 @@ impl Rule {
         for right in self.rights() {
             let one = match right {
                 Need::Append(Some(shard)) | Need::Read(Some(shard)) => shard.to_string(),
-                Need::Cursor(Some(name)) | Need::AppendTo(name) | Need::ReadFrom(name) => {
-                    name.to_string()
-                }
+                Need::Cursor(Some(name)) | Need::AppendTo(name) | Need::ReadFrom(name) => self
+                    .typed
+                    .get(&right)
+                    .cloned()
+                    .unwrap_or_else(|| name.to_string()),
                 _ => {
                     rights.push(right.name().to_owned());
                     continue;
@@ -194,6 +201,11 @@ impl Rule {
         has(need) || has(wider) || by_name().is_some_and(has)
     }
 
+    fn add(&mut self, right: Need, typed: String) {
+        self.rights.insert(right);
+        self.typed.insert(right, typed);
+    }
+
     /// Takes in one key of the name's table. An error says what the key must be.
     fn take(&mut self, key: &str, value: &Value) -> Result<(), &'static str> {
         let mut add = |rule, one: fn(&Value) -> Option<Identity>| {
@@ -205,23 +217,38 @@ impl Rule {
             "certificates" => return add("must be a list of DNS names", certificate),
             "clusters" => return add("must be a list of cluster ids", cluster),
             "append" | "read" if value.is_array() => {
-                let right = if key == "append" {
-                    append_right
-                } else {
-                    read_right
-                };
                 let rule = "must list shards from 0 to 1023, and names of streams";
-                self.rights.extend(list(value, right).ok_or(rule)?);
+                let is_append = key == "append";
+                for one in list(value, shard_or_stream).ok_or(rule)? {
+                    match one {
+                        Target::Shard(shard) if is_append => {
+                            _ = self.rights.insert(Need::Append(Some(shard)))
+                        }
+                        Target::Shard(shard) => _ = self.rights.insert(Need::Read(Some(shard))),
+                        Target::Stream(name) if is_append => {
+                            self.add(Need::AppendTo(name.stored()), in_list(&name))
+                        }
+                        Target::Stream(name) => {
+                            self.add(Need::ReadFrom(name.stored()), in_list(&name))
+                        }
+                    }
+                }
                 return Ok(());
             }
             "append" | "read" if !value.is_bool() => {
                 return Err("must be true, false or a list of shards and streams");
             }
             "cursors" if !value.is_bool() => {
-                let names = list(value, |name| Name::new(name.as_str()?));
-                let names = names.ok_or("must be true, false or a list of cursor names")?;
-                let rights = names.into_iter().map(Some).map(Need::Cursor);
-                self.rights.extend(rights);
+                let names = list(value, |it| {
+                    Some(it.as_str()?.to_owned()).filter(|it| !it.is_empty())
+                });
+                for name in names.ok_or("must be true, false or a list of cursors and groups")? {
+                    let cursor = cursor_of_group(&name);
+                    // Spaces and commas separate rights, and no name may steer a terminal.
+                    let is_plain = name.bytes().all(|it| it.is_ascii_graphic() && it != b',');
+                    let shown = if is_plain { name } else { cursor.to_string() };
+                    self.add(Need::Cursor(Some(cursor)), shown);
+                }
                 return Ok(());
             }
             "cursors" => Need::Cursor(None),
@@ -266,18 +293,30 @@ fn cluster(value: &Value) -> Option<Identity> {
     (id > 0).then_some(Identity::Cluster(id))
 }
 
-fn append_right(value: &Value) -> Option<Need> {
-    let of_shard = shard(value).map(Some).map(Need::Append);
-    of_shard.or_else(|| stream(value).map(Need::AppendTo))
+/// What a right to append or read covers.
+enum Target {
+    Shard(u16),
+    Stream(Box<StreamName>),
 }
 
-fn read_right(value: &Value) -> Option<Need> {
-    let of_shard = shard(value).map(Some).map(Need::Read);
-    of_shard.or_else(|| stream(value).map(Need::ReadFrom))
+fn shard_or_stream(value: &Value) -> Option<Target> {
+    let Some(text) = value.as_str() else {
+        return shard(value).map(Target::Shard);
+    };
+    let name = text
+        .strip_prefix(STREAM_PREFIX)
+        .or(Some(text).filter(|it| !is_number(it)));
+    Some(Target::Stream(StreamName::new(name?)?.into()))
 }
 
-fn stream(value: &Value) -> Option<Name> {
-    stream_name(value.as_str()?)
+/// A stream's name as a list of rights has it.
+pub fn in_list(name: &StreamName) -> String {
+    let prefix = if is_number(name.as_str()) {
+        STREAM_PREFIX
+    } else {
+        ""
+    };
+    format!("{prefix}{name}")
 }
 
 fn shard(value: &Value) -> Option<u16> {

@@ -46,6 +46,10 @@ pub fn play(bytes: &[u8]) {
     assert!(Change::decode(bytes).is_none_or(|change| change.encode() == bytes));
     assert!(Tag::decode(bytes).is_none_or(|tag| tag.encode() == bytes));
     assert!(Table::decode(bytes).is_none_or(|table| table.encode() == bytes));
+    let detailed = Table::default().with_details(bytes);
+    assert!(
+        detailed.is_none_or(|it| it.entries.is_empty() && it.encode_details().len() <= bytes.len())
+    );
     assert!(PoolLeaders::from_payload(bytes).leaders.len() <= bytes.len() / 4);
     streams::settings(bytes).map_or_else(names_a_fix, drop);
     Token::in_body(bytes).map_or_else(names_a_fix, drop);

@@ -28,6 +28,7 @@ fn round_trip(translator: &mut Translator, batch: &[u8]) {
                 Target {
                     is_compact,
                     batch_bytes,
+                    ..Target::PLAIN
                 },
             )
             .ok()?;

@@ -15,7 +15,7 @@ use millrace_wire::limits::{
     BATCH_HEADER, BLOCK_HEADER, PRODUCER_BATCHES, PRODUCERS, TOPOLOGY_BYTES, cursors_of,
 };
 use millrace_wire::producers::{self, KnownBatch, Producer, distance};
-use millrace_wire::streams::{TAG_BYTES, Tag};
+use millrace_wire::streams::Tag;
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{BlockNo, Offset, Tick};
 use std::collections::{BTreeMap, VecDeque};
@@ -60,6 +60,8 @@ pub(crate) struct Producers {
     pub(crate) evicted: Option<Tick>,
     topology: Option<Topology>,
     tag: Option<Tag>,
+    /// What the tag takes of a segment's first block.
+    tag_room: usize,
     pub(crate) cursors: Cursors,
 }
 
@@ -87,7 +89,7 @@ impl Producers {
 
     fn most_beside(&self, has_topology: bool, has_cursors: bool) -> usize {
         let reserved = usize::from(has_topology) * (BATCH_HEADER + TOPOLOGY_BYTES)
-            + usize::from(self.tag.is_some()) * (BATCH_HEADER + TAG_BYTES)
+            + self.tag_room
             + usize::from(has_cursors) * (BATCH_HEADER + cursors::max_len(self.most_cursors()));
         (self.room.saturating_sub(reserved) / producers::max_len(1)).clamp(1, PRODUCERS)
     }
@@ -117,6 +119,7 @@ impl Producers {
 
     /// Sets the tag. Returns whether the log changes its stream, which ends producers and cursors.
     pub(crate) fn set_tag(&mut self, tag: Tag) -> bool {
+        self.tag_room = BATCH_HEADER + tag.room();
         let is_new = self.tag.replace(tag).unwrap_or_default().id() != tag.id();
         self.shrink_to(if is_new { 0 } else { self.most() });
         is_new
@@ -219,7 +222,7 @@ impl Producers {
                 }
                 changes.extend(Change::decode(body()));
                 if let Some(tag) = Tag::decode(body()) {
-                    self.tag = Some(tag);
+                    (self.tag, self.tag_room) = (Some(tag), BATCH_HEADER + tag.room());
                 }
                 continue;
             }
