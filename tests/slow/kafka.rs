@@ -5,7 +5,7 @@
 //! | module | uses |
 //! |---|---|
 //! | `records`, `rights`, `sites` | `kcat`, which is librdkafka |
-//! | `names`, `raw` | the Python files here, which send any bytes |
+//! | `names`, `raw`, `topics` | the Python files here, which send any bytes |
 //! | `java` | `Orders.java`, and Kafka's tools |
 //! | `other_clients` | the programs in `clients/` |
 
@@ -16,6 +16,7 @@ mod raw;
 mod records;
 mod rights;
 mod sites;
+mod topics;
 
 use crate::support::{Cluster, die_with_us, feed, ports, succeeds, text, wait_until};
 use std::path::{Path, PathBuf};

@@ -12,7 +12,7 @@ use crate::support::load;
 use crate::support::machine::Machine;
 use crate::support::wait_until;
 use crate::support::{
-    Cluster, PATIENCE, assert_appended, fails, feed, millrace, refuses, succeeds,
+    Cluster, PATIENCE, assert_appended, fails, feed, finish, millrace, refuses, succeeds, text,
 };
 use lab::local::process::Process;
 use millrace::ReaderConfig;
@@ -320,6 +320,16 @@ fn a_rolling_restart_switches_the_kafka_port_on() {
         ))
     };
     assert_eq!(["orders", "a_-b"].map(read), ["old\nnew\n", "tea\n"]);
+
+    let long = "n".repeat(100);
+    let create = || machines[0].command(&format!("stream create {long}"));
+    assert!(text(&finish(create()).stderr).contains("millrace finalize --yes"));
+    succeeds(machines[0].command("finalize --yes"));
+    succeeds(machines[0].command("stream delete a.b --yes"));
+    succeeds(create());
+    // The release writes the list without its details.
+    succeeds(as_released(machines[0].command("stream create other")));
+    assert!(succeeds(machines[0].command("stream list")).contains(&long));
 }
 
 #[test]

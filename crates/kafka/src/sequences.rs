@@ -50,7 +50,8 @@ impl FailedSequences {
         }
     }
 
-    pub fn note_success(&mut self, sender: Sender) {
+    /// The sender will not retry its batch.
+    pub fn forget(&mut self, sender: Sender) {
         self.lowest.remove(&sender);
     }
 }
@@ -77,10 +78,16 @@ mod tests {
     fn a_success_and_time_make_it_forget() {
         let mut failed = FailedSequences::default();
         failed.note_failure(SENDER, 10, 0);
-        failed.note_success(SENDER);
+        failed.forget(SENDER);
         assert_eq!(failed.note_failure(SENDER, 10, 1), Lowest);
-        assert_eq!(failed.note_failure(SENDER, 10, 1 + FAILED_SEQUENCE_MS), Lowest);
-        assert_eq!(failed.note_failure(SENDER, 10, 2 + FAILED_SEQUENCE_MS), Again);
+        assert_eq!(
+            failed.note_failure(SENDER, 10, 1 + FAILED_SEQUENCE_MS),
+            Lowest
+        );
+        assert_eq!(
+            failed.note_failure(SENDER, 10, 2 + FAILED_SEQUENCE_MS),
+            Again
+        );
     }
 
     #[test]

@@ -183,8 +183,8 @@ mod counted {
             "keeps its number of partitions",
         );
         says(
-            "TopicCommand --topic c --create --config cleanup.policy=compact",
-            "no compaction",
+            "TopicCommand --topic c --create --config remote.storage.enable=true",
+            "has only remote.storage.enable=false",
         );
         says(
             "ConfigCommand --topic a.b --alter --add-config retention.ms=3600000",

@@ -35,7 +35,7 @@ fn both_kinds_of_clients_read_each_others_records() {
     wait_until("status shows the group's lag", || {
         let said = succeeds(cluster.command("status"));
         let mut rows = said.lines().map(|it| Vec::from_iter(it.split_whitespace()));
-        rows.any(|it| it == ["orders_-v1", "billing", "0", "7"])
+        rows.any(|it| it == ["orders.v1", "billing", "0", "7"])
     });
     the_manual_lists_exactly_the_metrics(&cluster);
     succeeds(cluster.command("read --stream orders.v1 --group billing"));
@@ -137,7 +137,12 @@ fn what_is_lacking_is_refused_by_name() {
         "no transactions",
         "no transactions; fix",
     );
-    refused("-P -t a_-b", "Invalid topic", "choose another name");
+    cluster.wait_until_status_says("no transactions");
+    refused(
+        "-P -t __consumer_offsets",
+        "Invalid topic",
+        "is no topic here",
+    );
     refused(
         "-P -t more -X message.timeout.ms=3000",
         "Delivery failed",

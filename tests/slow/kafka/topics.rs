@@ -2,7 +2,15 @@
 
 use super::{consume, here, kcat, produce, set_of, tools};
 use crate::support::http::get;
+use crate::support::wire::Wire;
 use crate::support::{Cluster, assert_appended, feed, finish, succeeds, text};
+use millrace::client::streams::default_entry;
+use millrace::types::{Epoch, Level, LogId, Offset, OriginId, ShardId};
+use millrace::wire::body::{AppendIf, Body, Use};
+use millrace::wire::catalog::{Entry, Table};
+use millrace::wire::names::StreamName;
+use millrace::wire::record::{BatchBuilder, Record};
+use millrace::wire::streams::StreamKey;
 use std::process::Command;
 
 /// Runs a case of `topics.py`.
@@ -36,25 +44,36 @@ fn every_name_of_kafka_shows_as_typed() {
     let backup = backup.to_str().unwrap();
     succeeds(cluster.command(&format!("backup --to {backup}")));
     let listed = names.join(",").replace(",12,", ",stream:12,");
-    succeeds(cluster.command(&format!("token new shop --read={listed} --cursors=a.b")));
+    succeeds(cluster.command_on(1, &format!("token new shop --read={listed} --cursors=a.b")));
+    let mut dump = cluster.operator();
+    dump.args(["dump", backup]);
     let pages = [
         succeeds(cluster.command("stream list")),
         succeeds(cluster.command("status --detail")),
-        succeeds(cluster.command("token list")),
-        succeeds(cluster.command(&format!("dump {backup}"))),
+        succeeds(cluster.command_on(1, "token list")),
+        succeeds(dump),
         succeeds(kcat(&cluster.brokers(), "-L")),
         get(&cluster, 1, "/metrics").1,
     ];
     for name in names {
         let value = format!("{name}\n");
         assert_eq!(consume(&cluster.brokers(), name), value);
-        assert_eq!(succeeds(cluster.command(&format!("read --stream {name}"))), value);
+        assert_eq!(
+            succeeds(cluster.command(&format!("read --stream {name}"))),
+            value
+        );
         for page in &pages {
-            assert!(page.contains(name) && !page.contains("_-"), "{name}: {page}");
+            assert!(
+                page.contains(name) && !page.contains("_-"),
+                "{name}: {page}"
+            );
         }
     }
     assert!(pages[2].contains("stream:12") && pages[2].contains("cursors=a.b"));
-    assert_appended(&feed(cluster.command("append --stream orders_-v1"), "tea\n"));
+    assert_appended(&feed(
+        cluster.command("append --stream orders_-v1"),
+        "tea\n",
+    ));
     assert_eq!(consume(&cluster.brokers(), "orders.v1"), "orders.v1\ntea\n");
     asks(&cluster, "spellings");
 }
@@ -88,8 +107,44 @@ fn no_wrong_topic_appears_by_its_first_use() {
 
 #[test]
 fn a_creation_that_was_cut_short_is_finished() {
-    let cluster = set_of(1).started();
-    cluster.list_without_tagging("orders");
+    let cluster = controlled(set_of(1));
+    succeeds(cluster.command("status --wait 60"));
+    // The first step of a create: the list names the stream, and no log knows it.
+    let name = StreamName::new("orders").unwrap();
+    let entry = Entry {
+        key: StreamKey {
+            name: name.stored(),
+            id: 7,
+            stamp: 1,
+        },
+        name,
+        logs: vec![Some(2)],
+        ..default_entry(1)
+    };
+    let table = Table {
+        stamp: 1,
+        entries: vec![entry],
+        ..Table::default()
+    };
+    let mut batch = BatchBuilder::new();
+    batch.push(&Record::new(1, &table.encode()));
+    let (batch, mut wire) = (batch.finish(), Wire::open(&cluster.address(1)));
+    let origin = OriginId(cluster.status(1)["shards"][0]["origin"].as_u64().unwrap() as u32);
+    let catalog = LogId {
+        origin,
+        shard: ShardId(1),
+    };
+    let append = AppendIf {
+        level: Level::Quorum.number(),
+        timeout_ms: 10_000,
+        offset: Offset(0),
+        epoch: Epoch(0),
+    };
+    wire.send_body(Use { stream: None }, 0, catalog);
+    wire.send(&Body::from(append).encode(1, catalog, batch.len()));
+    wire.send(&batch);
+    assert_eq!(wire.next().unwrap().name(), "AppendOk");
+
     produce(&cluster.brokers(), "orders", "tea\n");
     assert_eq!(consume(&cluster.brokers(), "orders"), "tea\n");
 }

@@ -69,7 +69,7 @@ fn rows(worker: &Worker, table: &Table) -> Vec<Row> {
             };
             let mut group = KafkaGroup::default();
             (group.name, group.members) = (name.to_owned(), members as u64);
-            group.stream = topic.key.name.to_string();
+            group.stream = topic.name.clone();
             rows.push(Row {
                 group,
                 topic: topic.clone(),

@@ -206,8 +206,8 @@ impl Sent {
                 self.look_into(failed, rank).await
             }
         };
-        if outcome.is_ok() {
-            lock(&shared.failed).note_success(sender);
+        if !outcome.as_ref().is_err_and(|it| it.error.is_retriable()) {
+            lock(&shared.failed).forget(sender);
         }
         outcome
     }
