@@ -15,6 +15,7 @@ use clap::{Args, Subcommand};
 use in_force::Copies;
 use millrace::blocking::Streams;
 use millrace::client::streams::Raised;
+use millrace::config::size;
 use millrace::limits::MAX_SHARDS;
 use millrace::operator;
 use millrace::types::whole;
@@ -25,17 +26,6 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 /// Each unit with its size, the largest first.
-const BYTES: &[(&str, u64)] = &[
-    ("TiB", 1 << 40),
-    ("TB", 1_000_000_000_000),
-    ("GiB", 1 << 30),
-    ("GB", 1_000_000_000),
-    ("MiB", 1 << 20),
-    ("MB", 1_000_000),
-    ("KiB", 1 << 10),
-    ("kB", 1_000),
-    ("B", 1),
-];
 const SECONDS: &[(&str, u64)] = &[("d", 86_400), ("h", 3_600), ("m", 60), ("s", 1)];
 
 /// Arguments of `stream`.
@@ -131,12 +121,7 @@ fn size_limit(text: &str) -> Result<Limit<u64>, &'static str> {
     if text.eq_ignore_ascii_case("none") {
         return Ok(Limit(None));
     }
-    let (number, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
-    let unit = if unit.is_empty() { "B" } else { unit.trim() };
-    let found = BYTES
-        .iter()
-        .find(|(name, _)| name.eq_ignore_ascii_case(unit));
-    let bytes = found.and_then(|(_, size)| size.checked_mul(number.parse().ok()?));
+    let bytes = size::parse(text).ok();
     let rule = "must be a whole number above 0, as in 1000000, 500MB or 10GiB, or `none`";
     bytes.filter(|it| *it > 0).map(Some).map(Limit).ok_or(rule)
 }
@@ -374,7 +359,7 @@ fn keeps(stream: &StreamInfo) -> String {
 }
 
 fn limits_text(limits: TrimLimits) -> String {
-    let bytes = limits.bytes.map(|it| in_units(it, BYTES));
+    let bytes = limits.bytes.map(|it| in_units(it, size::UNITS));
     match (limits.age_s.map(|it| in_units(it, SECONDS)), bytes) {
         (None, None) => "everything".to_owned(),
         (Some(age), None) => age,

@@ -22,6 +22,7 @@ pub mod presets;
 mod resize;
 mod security;
 mod shared;
+pub mod size;
 mod source;
 mod star;
 
