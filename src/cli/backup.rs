@@ -7,9 +7,10 @@ use bytes::Bytes;
 use clap::Args;
 use millrace::Error;
 use millrace::client::driver::blocking::Client;
+use millrace::config::size;
 use millrace::operator::backup::{self, Request, Source};
 use millrace::security::grants::now_s;
-use millrace::types::{BlockNo, LogId, whole};
+use millrace::types::{BlockNo, LogId};
 use millrace::wire::body::{BlocksOk, MetadataOk};
 use millrace::wire::topology::Topology;
 use std::path::PathBuf;
@@ -39,7 +40,7 @@ pub(super) struct Arguments {
     keep: Option<Duration>,
     /// Maximum bytes per second to copy; 0 for no limit. Default: 64 MiB/s, or more to stay ahead
     /// of the appends.
-    #[arg(long, value_name = "BYTES", value_parser = whole(0, u64::MAX))]
+    #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     bytes_per_s: Option<u64>,
     /// Read a backup from end to end, and compare it with its checksums and with its last complete
     /// run. Asks no node.

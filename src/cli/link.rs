@@ -4,6 +4,7 @@ use super::Failure;
 use super::nodes::Nodes;
 use super::sockets::Sockets;
 use clap::{Args, Subcommand};
+use millrace::config::size;
 use millrace::operator::{Order, link};
 use millrace::types::whole;
 use std::process::ExitCode;
@@ -25,11 +26,18 @@ enum Action {
     CatchUp(Pace),
 }
 
+fn rate(text: &str) -> Result<u64, &'static str> {
+    match size::parse(text)? {
+        bytes if bytes > 1 << 40 => Err("must be from 0 to 1TiB"),
+        bytes => Ok(bytes),
+    }
+}
+
 #[derive(Args, Debug)]
 struct Pace {
     /// Bytes per second on top of new appends, shared by the node's logs that lag; 0 for no limit
     /// (link.catch_up_bytes_per_s).
-    #[arg(value_parser = whole(0, 1_u64 << 40))]
+    #[arg(value_parser = rate)]
     bytes_per_s: u64,
     #[command(flatten)]
     nodes: Nodes,
