@@ -32,6 +32,8 @@ use std::sync::Arc;
 const PACKAGED: &str = include_str!("../../scripts/package.d/node.toml");
 /// The file of the nodes' secret.
 const SECRET: &str = "secret";
+/// The key with a further host for the certificate.
+const ADVERTISE: &str = "kafka.advertise";
 /// Keys that `--set` must not change, and what to do instead.
 const RESERVED: [(&str, &str); 5] = [
     ("node.id", "use --node-id"),
@@ -115,6 +117,10 @@ pub(super) fn run(arguments: &Arguments, flags: Flags) -> Result<ExitCode, Failu
         settings.listen_for_kafka();
     }
     let chosen = arguments.chosen_settings()?;
+    // The certificate is made before the other keys are set.
+    for (key, value) in chosen.iter().filter(|(key, _)| key == ADVERTISE) {
+        settings.set(key, value)?;
+    }
     let backup = open_backup(arguments)?;
     let path = absolute(&arguments.config)?;
     let mut files = begin(arguments, &path, &mut settings)?;
@@ -342,7 +348,7 @@ fn unpack(
     files: &mut Files,
     settings: &mut Settings,
 ) -> Result<Credentials, Failure> {
-    let (certificate, key) = token.certify(&[settings.host()])?;
+    let (certificate, key) = token.certify(&settings.hosts()?)?;
     let secret = secret.unwrap_or_else(|| token.secret());
     let operator = operator.unwrap_or_else(|| token.operator_token());
     // `millrace secrets replace` has the node write both.

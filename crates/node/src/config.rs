@@ -8,6 +8,7 @@
 //! `config/check.rs` for the rules between values, `config/forward.rs` for the tasks that forward
 //! records, `config/node_list.rs` for the cluster's nodes.
 
+mod address;
 mod bucket;
 mod check;
 mod file;
@@ -31,6 +32,7 @@ use millrace_wire::types::{LogId, NodeId, OriginId, ShardId};
 use std::fmt;
 use std::path::PathBuf;
 
+pub(crate) use address::split_address;
 pub use bucket::Bucket;
 pub use forward::{Forward, Mode};
 pub use kafka::{IDS_PER_SITE, Kafka};

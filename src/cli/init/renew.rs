@@ -2,7 +2,7 @@
 //!
 //! Each file is replaced in one step, the configuration last. An interrupted run can be repeated.
 
-use super::{Arguments, JOIN_TOKEN, join_token, loaded};
+use super::{ADVERTISE, Arguments, JOIN_TOKEN, join_token, loaded};
 use crate::cli::token::file::replace;
 use crate::cli::{Failure, say};
 use millrace::config::Config;
@@ -37,9 +37,9 @@ pub(super) fn run(arguments: &Arguments, flags: &Flags) -> Result<(), Failure> {
         .address
         .as_ref()
         .unwrap_or(&config.node.public_address);
-    let settings = Settings::new(address)?;
+    let mut settings = Settings::new(address)?;
     let has_moved = *address != config.node.public_address;
-    let mut text = None;
+    let mut text = fs::read_to_string(path)?;
     if has_moved {
         if identity::is_in_use(&config.node.data_dir) {
             return Err(refuse("the node is running; fix: stop it first"));
@@ -47,12 +47,16 @@ pub(super) fn run(arguments: &Arguments, flags: &Flags) -> Result<(), Failure> {
         if !identity::node_list(&config).has_peers() {
             eprintln!("millrace: in a star, give the new address to `millrace star apply`");
         }
-        let edited = moved(&fs::read_to_string(path)?, &config, address, &settings);
+        let edited = moved(&text, &config, address, &settings);
         let by_hand = "`init` did not write this configuration; fix: edit its addresses, \
         and leave --address out";
-        text = Some(edited.ok_or_else(|| refuse(by_hand))?);
+        text = edited.ok_or_else(|| refuse(by_hand))?;
     }
-    let (certificate, key) = token.certify(&[settings.host()])?;
+    if let Some(advertise) = written(&text, "kafka", "advertise") {
+        settings.set(ADVERTISE, &advertise)?;
+    }
+    let hosts = settings.hosts()?;
+    let (certificate, key) = token.certify(&hosts)?;
     for (file, pem) in [(key_file, key), (cert_file, certificate)] {
         // A lost file has no owner that its replacement could keep.
         let was_lost = !file.exists();
@@ -61,11 +65,13 @@ pub(super) fn run(arguments: &Arguments, flags: &Flags) -> Result<(), Failure> {
             owner.take(file)?;
         }
     }
-    text.map_or(Ok(()), |it| replace(path, &it, false))?;
+    if has_moved {
+        replace(path, &text, false)?;
+    }
     say(format_args!(
         "{} names {} now",
         cert_file.display(),
-        settings.host()
+        hosts.join(" and ")
     ))?;
     if has_moved && identity::node_list(&config).has_peers() {
         say(format_args!(
@@ -76,21 +82,34 @@ pub(super) fn run(arguments: &Arguments, flags: &Flags) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The configuration with another address. The HTTP port keeps its distance from the base port.
+/// The text of a key, if the file sets it.
+fn written(text: &str, section: &str, key: &str) -> Option<String> {
+    let document: DocumentMut = text.parse().ok()?;
+    Some(document.get(section)?.get(key)?.as_str()?.to_owned())
+}
+
+/// The configuration with another address. The other ports of the old host move with it, and keep
+/// their distance from the base port.
 fn moved(text: &str, config: &Config, address: &str, settings: &Settings) -> Option<String> {
     let split = |it: &str| {
         it.rsplit_once(':')
             .and_then(|(host, port)| Some((host.to_owned(), port.parse::<i32>().ok()?)))
     };
     let mut document: DocumentMut = text.parse().ok()?;
-    let ((old_host, old_port), (host, port)) =
-        (split(&config.node.address)?, split(settings.listens())?);
     document["node"]["address"] = value(settings.listens());
-    if let Some((admin_host, admin_port)) = config.node.admin.as_deref().and_then(split)
-        && admin_host == old_host
-    {
-        let admin_port = u16::try_from(admin_port - old_port + port).ok()?;
-        document["node"]["admin"] = value(format!("{host}:{admin_port}"));
+    let listens = (split(&config.node.address)?, split(settings.listens())?);
+    let public = (split(&config.node.public_address)?, split(address)?);
+    for (section, key, ((old_host, old_port), (host, port))) in [
+        ("node", "admin", &listens),
+        ("kafka", "listen", &listens),
+        ("kafka", "advertise", &public),
+    ] {
+        if let Some((own_host, own_port)) = written(text, section, key).as_deref().and_then(split)
+            && own_host == *old_host
+        {
+            let own_port = u16::try_from(own_port - old_port + port).ok()?;
+            document[section][key] = value(format!("{host}:{own_port}"));
+        }
     }
     let id = i64::from(config.node.id.0);
     let mut nodes = document["cluster"]["nodes"]

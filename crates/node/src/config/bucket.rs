@@ -4,7 +4,8 @@
 //! clash with another name in the data directory. Its listen address must be free on this node.
 //! Read `forward.rs` next, for the tasks that forward the bucket's records.
 
-use super::check::{Checked, no_home, split_address};
+use super::address::split_address;
+use super::check::{Checked, no_home};
 use super::{ConfigError, Node, file};
 use millrace_wire::limits;
 use std::net::{IpAddr, Ipv4Addr};

@@ -4,6 +4,7 @@
 //! a contradiction), the value, the rule and the fix. Nothing is rounded or clamped. The rules of
 //! `[bucket]` and `[[forward]]` are in `bucket.rs` and `forward.rs`.
 
+use super::address::split_address;
 use super::file::{self, Document, Paths, Whole};
 use super::{
     Cluster, Config, ConfigError, Cores, Kind, Link, Log, LogFormat, Node, NodeEntry, Retention,
@@ -250,17 +251,6 @@ fn nodes(list: &[file::NodeEntry]) -> Checked<Vec<NodeEntry>> {
         rack: entry.rack.clone().unwrap_or_default(),
     };
     Ok(found.into_iter().map(checked).collect())
-}
-
-/// Host and port of `host:port`.
-pub(super) fn split_address<'a>(key: &str, address: &'a str) -> Checked<(&'a str, u16)> {
-    let parts = address.rsplit_once(':');
-    let parts = parts.and_then(|(host, port)| Some((host, port.parse::<u16>().ok()?)));
-    let parts = parts.filter(|(host, port)| !host.is_empty() && *port > 0);
-    parts.ok_or_else(|| {
-        let rule = "must be host:port with a port from 1 to 65535";
-        ConfigError::new(key, address, rule, "write for example 10.0.0.1:7000")
-    })
 }
 
 fn node(file: &file::Node, cluster: &Cluster) -> Checked<Node> {

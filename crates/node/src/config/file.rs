@@ -58,6 +58,27 @@ impl<'de> Deserialize<'de> for Whole {
     }
 }
 
+/// A number of bytes, which may be written with a unit.
+pub(super) struct Size(pub(super) Whole);
+
+impl<'de> Deserialize<'de> for Size {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Size, D::Error> {
+        let text = match toml::Value::deserialize(from)? {
+            toml::Value::Integer(bytes) => return Ok(Size(Whole::Held(bytes))),
+            toml::Value::String(text) if is_beyond(&text) => return Ok(Size(Whole::Beyond(text))),
+            toml::Value::String(text) => text,
+            other => other.to_string(),
+        };
+        let bytes = super::size::parse(&text).map_err(D::Error::custom)?;
+        let whole = i64::try_from(bytes).map_or(Whole::Beyond(text), Whole::Held);
+        Ok(Size(whole))
+    }
+}
+
+fn size<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Whole>, D::Error> {
+    Ok(Some(Size::deserialize(from)?.0))
+}
+
 /// One path, or a list of them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Paths(pub(super) Vec<String>);
@@ -113,6 +134,7 @@ pub(super) struct Node {
     pub(super) admin: Option<String>,
     pub(super) admin_control: Option<bool>,
     pub(super) log: Option<String>,
+    #[serde(deserialize_with = "size")]
     pub(super) memory_bytes: Option<Whole>,
     pub(super) max_clients: Option<Whole>,
 }
@@ -152,7 +174,9 @@ pub(super) struct Cores {
 #[derive(Clone, Debug, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Log {
+    #[serde(deserialize_with = "size")]
     pub(super) segment_bytes: Option<Whole>,
+    #[serde(deserialize_with = "size")]
     pub(super) max_block_bytes: Option<Whole>,
     pub(super) max_block_records: Option<Whole>,
     pub(super) write_depth: Option<Whole>,
@@ -160,8 +184,10 @@ pub(super) struct Log {
     pub(super) checkpoint_interval_ms: Option<Whole>,
     pub(super) sync: Option<String>,
     pub(super) retention: Option<String>,
+    #[serde(deserialize_with = "size")]
     pub(super) retention_bytes: Option<Whole>,
     pub(super) retention_age_s: Option<Whole>,
+    #[serde(deserialize_with = "size")]
     pub(super) scrub_bytes_per_s: Option<Whole>,
     pub(super) scrub_interval_s: Option<Whole>,
     pub(super) pack: Option<bool>,
@@ -172,9 +198,12 @@ pub(super) struct Log {
 pub(super) struct Link {
     pub(super) preset: Option<String>,
     pub(super) initial_credit: Option<Whole>,
+    #[serde(deserialize_with = "size")]
     pub(super) initial_credit_bytes: Option<Whole>,
     pub(super) max_batch_size: Option<Whole>,
+    #[serde(deserialize_with = "size")]
     pub(super) max_batch_bytes: Option<Whole>,
+    #[serde(deserialize_with = "size")]
     pub(super) catch_up_bytes_per_s: Option<Whole>,
     pub(super) rpc_timeout_ms: Option<Whole>,
     pub(super) retry_backoff_ms: Option<Whole>,
@@ -222,6 +251,7 @@ pub(super) struct Kafka {
     pub(super) listen: Option<String>,
     pub(super) advertise: Option<String>,
     pub(super) threads: Option<Whole>,
+    #[serde(deserialize_with = "size")]
     pub(super) memory_bytes: Option<Whole>,
     pub(super) auto_create_shards: Option<Whole>,
     pub(super) retention_age_s: Option<Whole>,

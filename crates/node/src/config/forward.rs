@@ -4,9 +4,10 @@
 //! contents of `entries` and `when`. Tasks can be configured only in the file. Read `source.rs`
 //! next, which finds their line numbers.
 
+use super::address::is_host_name;
 use super::bucket::{ip, is_name, no_bucket, path};
 use super::check::{Checked, missing, or};
-use super::file::Whole;
+use super::file::{Size, Whole};
 use super::keys::FORWARD;
 use super::{ConfigError, Source};
 use millrace_wire::limits;
@@ -166,12 +167,7 @@ impl Reader<'_> {
             prefix: self.prefix()?,
             capacity: capacity as u32,
             mode: self.mode()?,
-            max_bytes_per_s: self.number(
-                "max_bytes_per_s",
-                0,
-                0,
-                limits::FORWARD_BYTES_PER_S_MAX,
-            )?,
+            max_bytes_per_s: self.size("max_bytes_per_s", limits::FORWARD_BYTES_PER_S_MAX)?,
             ca_file: self.ca_file(&url)?,
             insecure_http: self.get("insecure_http")?.unwrap_or(false),
             url,
@@ -217,6 +213,12 @@ impl Reader<'_> {
     fn number(&self, key: &str, default: u64, least: u64, most: u64) -> Checked<u64> {
         let value: Option<Whole> = self.get(key)?;
         or(&full_name(self.index, key), &value, default, least, most)
+    }
+
+    /// Bytes; 0 if the key is not set.
+    fn size(&self, key: &str, most: u64) -> Checked<u64> {
+        let value = self.get::<Size>(key)?.map(|it| it.0);
+        or(&full_name(self.index, key), &value, 0, 0, most)
     }
 
     fn path(&self, key: &str) -> Checked<Option<PathBuf>> {
@@ -341,10 +343,9 @@ fn is_host(text: &str) -> bool {
     let inner = host
         .strip_prefix('[')
         .and_then(|host| host.strip_suffix(']'));
-    let known = |byte: u8| byte.is_ascii_alphanumeric() || b"-._".contains(&byte);
     let is_host = match inner {
         Some(ip) => ip.parse::<Ipv6Addr>().is_ok(),
-        None => !host.is_empty() && host.bytes().all(known),
+        None => is_host_name(host),
     };
     is_port && is_host
 }

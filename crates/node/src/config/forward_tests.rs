@@ -231,6 +231,7 @@ fn a_wrong_value_of_a_task_is_refused_by_its_key() {
         "prefix = \"robots/robot-7\"",
         "capacity = 100_000_000",
         "max_bytes_per_s = 1099511627776",
+        "max_bytes_per_s = '1TiB'",
         "mode = \"paused\"",
         "entries = [\"camera-*\", \"!camera-9\"]",
     ] {

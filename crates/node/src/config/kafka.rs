@@ -3,7 +3,8 @@
 //! Topics are streams, and the port creates them itself. So it needs a set with a pool, whose nodes
 //! take orders.
 
-use super::check::{Checked, number, or, split_address};
+use super::address::split_address;
+use super::check::{Checked, number, or};
 use super::{Cluster, ConfigError, Kind, Node, bucket, file};
 use millrace_wire::limits::MAX_SHARDS;
 use std::net::IpAddr;

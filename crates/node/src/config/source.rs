@@ -6,7 +6,7 @@
 use super::file::is_beyond;
 use super::forward::{self, Task};
 use super::keys::{FORWARD, KEYS, NODES, nearest, shown};
-use super::{ConfigError, Source};
+use super::{ConfigError, Source, size};
 use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -109,8 +109,11 @@ impl Text {
         // The parser reports a second `[forward]` as a duplicate key. The user meant `[[forward]]`.
         let text = self.text.lines().nth(line.saturating_sub(1));
         let is_single = text.is_some_and(|text| text.trim_start().starts_with("[forward]"));
+        let value = text.and_then(|text| text.split('#').next()?.split_once('='));
         let fix = if is_single {
             "write [[forward]] above the keys of each task"
+        } else if value.is_some_and(|(_, value)| size::parse(value).is_ok()) {
+            "put a size with a unit in quotes, as in \"256MiB\""
         } else {
             "correct that line"
         };

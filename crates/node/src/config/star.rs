@@ -2,7 +2,8 @@
 //!
 //! A star is a primary cluster and the secondary clusters that mirror its logs.
 
-use super::check::{Checked, missing, or, split_address};
+use super::address::split_address;
+use super::check::{Checked, missing, or};
 use super::{Cluster, ConfigError, Kind, file};
 use millrace_wire::limits;
 use millrace_wire::types::OriginId;

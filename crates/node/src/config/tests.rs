@@ -536,3 +536,71 @@ fn the_reference_gives_the_real_defaults() {
         }
     }
 }
+
+const KAFKA: [&str; 4] = [
+    "cluster.stream_shards=2",
+    "node.admin=b:7900",
+    "node.admin_control=true",
+    "kafka.listen=b:9092",
+];
+
+#[test]
+fn an_address_in_another_form_is_refused_with_the_right_one() {
+    for key in ["kafka.advertise", "kafka.listen", "node.address"] {
+        let set = |value| with(&[&KAFKA[..], &[&format!("{key}={value}")]].concat());
+        for (value, words) in [
+            ("PLAINTEXT://h:9092", "write \"h:9092\""),
+            ("h:9092,i:9092", "write \"h:9092\""),
+            ("SSL://h:9093,PLAINTEXT://h:9092", "write \"h:9093\""),
+            (" h:9092", "write \"h:9092\""),
+            ("PLAINTEXT://:9092", "without a protocol"),
+            ("${HOSTNAME}:9092", "or set MILLRACE_"),
+            ("${HOSTNAME}", "or set MILLRACE_"),
+            ("two words:9092", "must be host:port"),
+        ] {
+            let error = set(value).expect_err(value);
+            assert_eq!(error.key, key);
+            assert!(error.to_string().contains(words), "{error}");
+        }
+        for value in [
+            "h-1.a_b.:9",
+            "10.0.0.1:9",
+            "[::1]:9",
+            "::1:9",
+            "[fe80::1%eth0]:9",
+        ] {
+            set(value).expect(value);
+        }
+    }
+}
+
+#[test]
+fn every_size_takes_the_units_of_the_flags() {
+    let sizes = KEYS.iter().filter(|key| key.name.contains("bytes"));
+    for key in sizes.map(|key| key.name) {
+        let set = |value: &str| {
+            let limited = ["log.retention=fifo", "log.retention_age_s=9"];
+            let loaded = with(&[&KAFKA[..], &limited, &[&format!("{key}={value}")]].concat());
+            loaded.map(|it| format!("{:?}", (it.node, it.log, it.link, it.kafka)))
+        };
+        let (with_unit, bytes) = match key {
+            "log.max_block_bytes" | "link.max_batch_bytes" => ("2MiB", "2097152"),
+            _ => ("256 mib", "268435456"),
+        };
+        assert_eq!(set(with_unit).expect(key), set(bytes).expect(key));
+        for value in [
+            "256M",
+            "1.5GiB",
+            "1.5",
+            "-1MB",
+            "99999999TiB",
+            "MiB",
+            "true",
+        ] {
+            let error = set(value).expect_err(value);
+            assert_eq!(error.key, key);
+            assert!(error.to_string().contains("500MB or 10GiB"), "{error}");
+        }
+    }
+    assert_eq!(refused(&["node.max_clients=1kB"]).key, "node.max_clients");
+}

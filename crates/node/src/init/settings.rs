@@ -1,6 +1,6 @@
 //! The configuration that `millrace init` writes, sized for this machine.
 
-use crate::config::{ConfigError, known_key, scalar};
+use crate::config::{ConfigError, known_key, scalar, size, split_address};
 use crate::machine::cpus::Cpus;
 use crate::reactor::names;
 use crate::runtime::preflight::usually_lockable_cores;
@@ -68,9 +68,14 @@ impl Settings {
         Ok(Settings { host, values })
     }
 
-    /// The host that the node's certificate must name.
-    pub fn host(&self) -> &str {
-        &self.host
+    /// The hosts that the node's certificate must name: its own, and that of `kafka.advertise`.
+    pub fn hosts(&self) -> Result<Vec<&str>, ConfigError> {
+        let (mut hosts, key) = (vec![&self.host[..]], "kafka.advertise");
+        if let Some(advertise) = self.values.get(key).and_then(Value::as_str) {
+            hosts.push(split_address(key, advertise)?.0.trim_matches(['[', ']']));
+        }
+        hosts.dedup();
+        Ok(hosts)
     }
 
     /// The address on which the node listens.
@@ -131,12 +136,10 @@ impl Settings {
 
     /// The file of node `id`. `nodes` has the addresses, its own among them.
     pub fn into_file(mut self, id: u32, nodes: &BTreeMap<u32, String>) -> String {
-        let block = self
-            .values
-            .get("log.max_block_bytes")
-            .and_then(Value::as_integer);
+        let block = self.values.get("log.max_block_bytes");
+        let block = block.and_then(|it| size::parse(it.to_string().trim_matches('"')).ok());
         // A node that joins has the cluster's pool, even if that is none.
-        if nodes.len() == 1 && block.is_none_or(|it| it >= POOL_BLOCK_BYTES as i64) {
+        if nodes.len() == 1 && block.is_none_or(|it| it >= POOL_BLOCK_BYTES as u64) {
             let shards = self.values["cluster.shards"].as_integer().unwrap_or(1);
             let room = (MAX_SHARDS as i64 - 1).saturating_sub(shards);
             let most = if self.has("kafka.listen") {
