@@ -42,6 +42,8 @@ pub struct Keys {
     pub dialing: Arc<ClientConfig>,
     /// Whether the certificate names the node's host in `[[cluster.nodes]]`.
     names_host: bool,
+    /// Whether it names that host, but not the one that Kafka's clients dial.
+    lacks_kafka_host: bool,
     /// Why every client would refuse the certificate, whatever its clock and its CAs are.
     flaw: Option<Unusable>,
     /// Whether clients or other nodes check the certificate.
@@ -75,6 +77,10 @@ impl Keys {
         let own = files.parse(KEY, |bytes| pem::key(bytes, chain))?;
         let own = Arc::new(own.map_or_else(make_certificate, Ok)?);
         let names_host = verify_own_host(config, &own.cert[0]).is_ok();
+        let lacks =
+            |address| host_of(address).is_ok_and(|it| verify_host(&own.cert[0], &it).is_err());
+        let lacks_kafka_host =
+            names_host && config.kafka.as_ref().is_some_and(|it| lacks(&it.advertise));
         let chain = certificates_of(&facts, CERT);
         let flaw = flaw_of(&own.cert, chain);
         let node_ca = files.parse(NODE_CA, pem::authorities)?;
@@ -105,6 +111,7 @@ impl Keys {
             accepting: accepting.into(),
             dialing: dialing.into(),
             names_host,
+            lacks_kafka_host,
             flaw,
             is_verified: node_ca.is_some() || config.tls.clients != TlsMode::Off,
             node_ca,
@@ -152,14 +159,22 @@ impl Keys {
         }
     }
 
-    /// A line for each file that has no problem yet, but a certificate that expires soon.
+    /// A line for each file that has no problem yet, but a certificate that expires soon. Also one
+    /// if Kafka's clients refuse the certificate.
     pub(super) fn warnings(&self, now_s: i64) -> impl Iterator<Item = String> {
-        self.facts.iter().filter_map(move |(key, all)| {
+        let of_kafka = (self.is_verified && self.lacks_kafka_host).then(|| {
+            format!(
+                "{CERT} does not name the host of kafka.advertise, so Kafka's clients with TLS \
+                 refuse it; fix: run `millrace init --renew`, or have your own CA add that host"
+            )
+        });
+        let expiring = self.facts.iter().filter_map(move |(key, all)| {
             let matters = *key != CERT || self.is_verified;
             let warning = lifetime::warning(all, now_s)?;
             let is_new = matters && self.problem(key, now_s).is_none();
             is_new.then(|| format!("in {key}, {warning}"))
-        })
+        });
+        expiring.chain(of_kafka)
     }
 
     /// The name of the CA that the node's certificates lead to.
