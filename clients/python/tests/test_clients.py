@@ -240,7 +240,7 @@ BAD_INPUT = [
     ("producer.send(b'', shard=-1)", millrace.InvalidInput, "0 to 65535"),
     ("producer.send(b'', shard='0')", TypeError, "shard: got str"),
     ("producer.send(b'', shard=999)", millrace.NotFound, "shard 999"),
-    ("producer.send(bytes(2**21))", millrace.TooLarge, "make it smaller"),
+    ("producer.send(bytes(2**24))", millrace.TooLarge, "make it smaller"),
     ("producer.transaction(1).commit(if_epoch=1)", millrace.InvalidInput, "needs if_offset"),
     ("Reader(nodes, 1, offset=1, time_us=1)", millrace.InvalidInput, "only one"),
     ("Reader(nodes, 1, epoch=1)", millrace.InvalidInput, "needs offset"),

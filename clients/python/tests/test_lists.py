@@ -56,7 +56,7 @@ def test_any_buffer_is_a_value_and_a_bad_list_sends_nothing(nodes: str, shard: i
         ({"key": "value"}, {}, TypeError),
         (["a", 7], {}, TypeError),
         (["a", (ctypes.py_object * 1)(ctypes.py_object("address"))], {}, TypeError),
-        (["a", bytes(2**21)], {}, millrace.TooLarge),
+        (["a", bytes(2**24)], {}, millrace.TooLarge),
         (["a", "b"], {"keys": "kk"}, TypeError),
         (["a", "b"], {"keys": ["k"]}, millrace.InvalidInput),
         (["a"], {"keys": ["k", "k"]}, millrace.InvalidInput),

@@ -15,7 +15,7 @@ use millrace_wire::types::ShardId;
 /// How a batch's body is compressed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Codec {
-    /// Uncompressed.
+    /// Uncompressed, except for a record that fits no batch otherwise.
     #[default]
     None,
     /// zstd.
@@ -54,6 +54,14 @@ impl std::error::Error for CodecError {}
 /// batch unchanged if compression does not shrink it. For many batches, keep a [`Packer`].
 pub fn pack(batch: Vec<u8>, codec: Codec) -> Vec<u8> {
     Packer::new(codec).pack(batch, ShardId(0))
+}
+
+/// Compresses a batch only if it has more than `most_bytes`. The result may still have more.
+pub(crate) fn pack_to_fit(batch: Vec<u8>, most_bytes: usize) -> Vec<u8> {
+    if batch.len() <= most_bytes {
+        return batch;
+    }
+    pack(batch, Codec::Zstd)
 }
 
 /// Like [`decompress`], but for `record::read_all`, which would misread a compact body. So a

@@ -102,7 +102,7 @@ pub enum Failure {
     /// Timed out without a response, or the node does not know the outcome. The record is in the
     /// log once or not at all.
     Unknown,
-    /// A record or transaction that no batch can hold.
+    /// A transaction that no batch can hold, or a record that none can hold even compressed.
     TooLarge {
         /// Bytes of the record as encoded.
         bytes: usize,

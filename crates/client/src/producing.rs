@@ -259,7 +259,7 @@ impl<T> Producing<T> {
         join: impl FnOnce(&mut Vec<T>) -> R,
     ) -> Result<R, Failure> {
         self.check_running()?;
-        let bytes = record.check(self.limits.most)?;
+        let bytes = record.check_alone(self.limits.most, self.limits.is_compact)?;
         let shard = self.limits.shard_of(record)?;
         let timestamp = record.timestamp_us;
         let timestamp = timestamp.unwrap_or_else(|| self.stamps.next(now, record.key));
@@ -474,7 +474,11 @@ impl<T> Producing<T> {
 
     fn seal(&mut self, place: usize) {
         let lane = &mut self.lanes[place];
-        self.held -= lane.seal(&mut self.packer, self.options.timeout_us);
+        self.held -= lane.seal(
+            &mut self.packer,
+            self.limits.most.bytes,
+            self.options.timeout_us,
+        );
         // It must time out even if it never gets its turn.
         if let Some(deadline) = lane.deadline() {
             self.timers.set(place, deadline);

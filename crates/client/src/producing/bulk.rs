@@ -96,7 +96,7 @@ impl Bulk {
     #[inline(always)]
     pub fn push<'a>(&mut self, record: impl Into<RecordRef<'a>>) -> Result<(), Failure> {
         let record = &record.into();
-        let bytes = record.check(self.limits.most)?;
+        let bytes = record.check_alone(self.limits.most, self.limits.is_compact)?;
         let mark = Mark {
             shard: self.limits.shard_of(record)?,
             time: match (record.timestamp_us, record.key) {
@@ -107,7 +107,8 @@ impl Bulk {
         };
         let is_keyed = mark.time == TimeSource::UniqueClock
             && record.shard.is_none()
-            && self.keyed.len() == self.records;
+            && self.keyed.len() == self.records
+            && BATCH_HEADER + bytes <= self.limits.most.bytes;
         self.records += 1;
         self.bytes += bytes;
         if is_keyed

@@ -11,7 +11,7 @@
 //! `producing.rs` decides when there is room to send.
 
 use super::batching::Open;
-use crate::codec::Packer;
+use crate::codec::{Packer, pack_to_fit};
 use crate::event::Failure;
 use crate::hub::pauses::pause_us;
 use crate::hub::routes::Refusal;
@@ -123,7 +123,12 @@ impl<T> Lane<T> {
     }
 
     /// Seals, numbers and queues the open batch. Returns the bytes saved by compression.
-    pub(crate) fn seal(&mut self, packer: &mut Packer, timeout_us: u64) -> usize {
+    pub(crate) fn seal(
+        &mut self,
+        packer: &mut Packer,
+        most_bytes: usize,
+        timeout_us: u64,
+    ) -> usize {
         let Some(mut open) = self.open.take() else {
             return 0;
         };
@@ -138,7 +143,7 @@ impl<T> Lane<T> {
             .producer(self.producer_id, self.epoch, self.next_sequence);
         self.next_sequence += records;
         self.last_bytes = raw;
-        let mut bytes = packer.pack(open.builder.finish(), self.shard);
+        let mut bytes = packer.pack(pack_to_fit(open.builder.finish(), most_bytes), self.shard);
         // Only the length counts against the producer's memory.
         if bytes.capacity() > 2 * bytes.len() {
             bytes.shrink_to_fit();

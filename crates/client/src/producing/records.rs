@@ -3,8 +3,12 @@
 //! The producer works only with the borrowed form. Read `batching.rs` next.
 
 use super::batching::Most;
+use crate::codec::pack_to_fit;
 use crate::event::Failure;
-use millrace_wire::record::{BatchBuilder, FIELD_MAX, HEADER, Record, labels_fit, labels_len};
+use millrace_wire::limits::BATCH_HEADER;
+use millrace_wire::record::{
+    BATCH_MAX, BatchBuilder, FIELD_MAX, HEADER, Record, labels_fit, labels_len,
+};
 use millrace_wire::types::ShardId;
 
 /// A record to be appended. Text and bytes convert into a record that has only a value.
@@ -178,12 +182,37 @@ impl<'a> RecordRef<'a> {
         most.check(bytes).map(|()| bytes)
     }
 
-    /// Checks that the record fits a batch of a cluster with this limit.
+    /// Like `check`, but also passes a record that fits only compressed, in a batch of its own.
+    /// Kafka's clients store such records, so every producer must be able to copy them.
+    #[inline(always)]
+    pub(crate) fn check_alone(&self, most: Most, is_compact: bool) -> Result<usize, Failure> {
+        match self.check(most) {
+            Err(Failure::TooLarge { bytes, .. }) if self.fits_alone(most, is_compact) => Ok(bytes),
+            checked => checked,
+        }
+    }
+
+    #[cold]
+    fn fits_alone(&self, most: Most, is_compact: bool) -> bool {
+        let bytes = BATCH_HEADER + self.encoded_len();
+        // The producer's own limit counts bytes before compression.
+        if most.is_own || bytes > BATCH_MAX {
+            return false;
+        }
+        let mut batch = BatchBuilder::with_capacity(bytes);
+        if is_compact {
+            batch.compact();
+        }
+        self.encode(self.timestamp_us.unwrap_or(0), &mut batch);
+        pack_to_fit(batch.finish(), most.bytes).len() <= most.bytes
+    }
+
+    /// Checks that the record fits a batch of a cluster with this limit, compressed if need be.
     #[doc(hidden)]
     #[inline]
     pub fn check_for(&self, max_batch_bytes: usize) -> Result<(), Failure> {
         let (bytes, is_own) = (max_batch_bytes, false);
-        self.check(Most { bytes, is_own }).map(drop)
+        self.check_alone(Most { bytes, is_own }, true).map(drop)
     }
 
     /// Adds the record, with this time, to a batch that has room for it.

@@ -623,7 +623,7 @@ fn what_fits_nowhere_is_refused_at_once() {
     let mut run = Run::new(2, 1, options());
     let now = run.world.now;
     let mut push = |record: NewRecord| run.session.push(now, &record, 0);
-    let large = push(NewRecord::new(vec![0; 1 << 20]));
+    let large = push(NewRecord::new(crate::codec::tests::noise(1 << 20).concat()));
     assert!(matches!(large, Err(Failure::TooLarge { .. })), "{large:?}");
     let long = push(NewRecord::new("v").key(vec![0; 1 << 16]));
     assert_eq!(long, Err(Failure::FieldTooLong));

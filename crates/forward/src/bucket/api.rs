@@ -159,7 +159,7 @@ impl Api {
                 .is_ok_and(|it| it.ip().is_loopback()),
             access: self.access,
             info: self.info,
-            writer: Writer::new(source.clone(), self.max_batch_bytes),
+            writer: Writer::new(source.clone()),
             queries: Mutex::new(Queries::new()),
             source,
         });

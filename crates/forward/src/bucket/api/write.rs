@@ -22,6 +22,7 @@ use millrace_client::NewRecord;
 use millrace_client::driver::tokio::Producer;
 use millrace_client::driver::{Ack, ProducerConfig};
 use millrace_wire::limits::{BATCH_HEADER, BUCKET_BODY_BYTES};
+use millrace_wire::record::BATCH_MAX;
 use millrace_wire::types::OriginId;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -37,10 +38,12 @@ const INDEX: Duration = Duration::from_secs(10);
 /// How often the index is polled during that wait.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
+/// No larger value fits a batch, however well it compresses. The producer judges smaller ones.
+const VALUE_MOST: u64 = (BATCH_MAX - BATCH_HEADER) as u64;
+
 /// Appends for all requests.
 pub(super) struct Writer {
     source: Arc<Source>,
-    max_batch_bytes: usize,
     /// Connected when it is first needed: the node may still be starting.
     producer: OnceCell<Producer>,
     /// Memory for incoming values.
@@ -51,11 +54,10 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn new(source: Arc<Source>, max_batch_bytes: usize) -> Writer {
+    pub(super) fn new(source: Arc<Source>) -> Writer {
         Writer {
             room: Room::new("memory for writes", source.base().board.clone()),
             source,
-            max_batch_bytes,
             producer: OnceCell::new(),
             late: Mutex::default(),
         }
@@ -104,7 +106,7 @@ impl Writer {
                 Ok(()) if unwanted > BUCKET_BODY_BYTES => {
                     let text = format!(
                         "record {} follows {unwanted} bytes of records that are too large; fix: \
-                         leave them out, or raise link.max_batch_bytes on all nodes",
+                         leave them out",
                         head.time
                     );
                     return Err(ApiError::new(413, text));
@@ -112,7 +114,7 @@ impl Writer {
                 Ok(()) => {}
                 Err(refusal) if refusal.status == 503 => return Err(refusal),
                 Err(refusal) => {
-                    if head.length > self.max_batch_bytes as u64 {
+                    if head.length > VALUE_MOST {
                         unwanted = unwanted.saturating_add(head.length);
                     }
                     refusals.insert(place, refusal);
@@ -167,6 +169,9 @@ impl Writer {
                 Ok(pending) => sent.push(((place, entry, head.time), pending)),
                 // No retry can succeed, so refuse only this record.
                 Err(refusal) if matches!(refusal.status, 413 | 422) => {
+                    if refusal.status == 413 {
+                        self.source.base().leave_out(LeftOut::Large, 1);
+                    }
                     refusals.insert(place, refusal);
                 }
                 Err(refusal) => return Err(refusal),
@@ -198,12 +203,11 @@ impl Writer {
             return Err(ApiError::new(422, text));
         }
         check_labels(head)?;
-        let most = (self.max_batch_bytes - BATCH_HEADER) as u64;
-        if head.length > most {
+        if head.length > VALUE_MOST {
             self.source.base().leave_out(LeftOut::Large, 1);
             let text = format!(
-                "the record has {} bytes, at most {most} fit a batch here; fix: make it smaller \
-                 or raise link.max_batch_bytes on all nodes",
+                "the record has {} bytes, and no batch holds more than {VALUE_MOST}; fix: make it \
+                 smaller",
                 head.length
             );
             return Err(ApiError::new(413, text));
