@@ -4,7 +4,10 @@
 //! follow the order of the lines, without gaps: after the first failed or unknown line nothing more
 //! is sent, and the remaining input counts as failed. A signal stops the reading and gives batches
 //! in flight a moment to finish. The client library does the batching and retries; `lines.rs` reads
-//! the input, and `lines/json.rs` parses it for `--format json`.
+//! the input, and `lines/json.rs` parses it for `--format json`. `progress.rs` finds where a second
+//! run goes on.
+
+mod progress;
 
 use super::credentials::credentials;
 use super::lines::{Line, Lines, Next};
@@ -15,10 +18,12 @@ use clap::{Args, ValueEnum};
 use millrace::client::driver::blocking::{Pending, Producer};
 use millrace::client::driver::{Ack, ClientError, Expect, ProducerConfig};
 use millrace::client::json;
-use millrace::client::{Codec, Failure as Refused, NewRecord, RecordRef, text};
+use millrace::client::{Codec, Failure as Refused, NewRecord, RecordRef, shard_of_key, text};
 use millrace::limits::EPOCH_MAX;
 use millrace::types::{Epoch, Level, ShardId, whole};
+use millrace::wire::record::BATCH_MAX;
 use millrace::wire::streams::DEFAULT;
+use progress::{Place, Prefix, Progress};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::flag;
 use std::collections::{BTreeMap, VecDeque};
@@ -76,6 +81,10 @@ pub(super) struct Arguments {
     /// With --if-offset: the epoch that the record before that offset must have.
     #[arg(long, value_name = "EPOCH", requires = "if_offset", value_parser = whole(0, EPOCH_MAX))]
     if_epoch: Option<u32>,
+    /// Go on after a failed or interrupted run, which prints this value. Pass the same input and
+    /// flags again: the lines that were appended are skipped.
+    #[arg(long, value_name = "PLACE", conflicts_with = "if_offset")]
+    resume: Option<Place>,
     /// When a batch is acknowledged: local, leader or quorum; default: the cluster's default.
     #[arg(long)]
     level: Option<String>,
@@ -131,7 +140,7 @@ impl Arguments {
         for (name, value) in &self.labels {
             record = record.label(name.as_bytes(), value.as_bytes());
         }
-        let unkeyed = (record.key.is_empty() && self.key.is_none()).then_some(ShardId(0));
+        let unkeyed = record.key.is_empty().then_some(ShardId(0));
         record.shard = self.shard.map(ShardId).or(record.shard).or(unkeyed);
         record
     }
@@ -161,18 +170,24 @@ impl Target {
         Ok(Target { producer, shards })
     }
 
-    /// A line that is too long for any batch can never be sent, so it need not be read in full.
-    fn max_line_bytes(&self, format: Format) -> usize {
-        let batch_bytes = self.producer.cluster().max_batch_bytes as usize;
-        match format {
-            Format::Raw => batch_bytes,
-            Format::Json => json::max_line_bytes(batch_bytes),
-        }
+    /// The shard of a record that `Arguments::completed` has returned.
+    fn shard_of(&self, record: &NewRecord) -> u16 {
+        let of_key = || shard_of_key(&record.key, self.shards);
+        record.shard.unwrap_or_else(of_key).0
     }
 }
 
-/// What the producer said to a line. A blank line of JSON is not sent.
-type Sent = Option<Result<Pending, ClientError>>;
+/// A line that waits for its outcome.
+struct Sent {
+    pending: Pending,
+    before: Prefix,
+    /// The stream that the line names.
+    stream: Option<String>,
+}
+
+/// What the producer said to a line, and the stream that the line names. A blank line of JSON is
+/// not sent, and neither is a line that an earlier run has appended.
+type Offered = Option<(Result<Pending, ClientError>, Option<String>)>;
 
 impl Router<'_> {
     fn new(arguments: &Arguments, own: Target) -> Router<'_> {
@@ -185,29 +200,40 @@ impl Router<'_> {
         }
     }
 
-    fn send(&mut self, number: u64, line: &[u8]) -> Result<Sent, String> {
+    fn send(&mut self, number: u64, line: &[u8], progress: &Progress) -> Result<Offered, String> {
         let arguments = self.arguments;
         let line = arguments.cleaned(line)?;
         if arguments.format == Format::Raw {
+            if progress.has(arguments.stream(), || self.own.shard_of(&self.template)) {
+                return Ok(None);
+            }
             let record = RecordRef::from(&self.template).value(line);
-            return Ok(Some(self.own.producer.send_ref(record)));
+            return Ok(Some((self.own.producer.send_ref(record), None)));
         }
-        let parsed = match &arguments.stream {
-            Some(stream) => json::parse_for(line, stream).map(|it| Some((it?, None))),
-            None => json::parse_with_stream(line),
-        };
-        let Some((record, stream)) = parsed.map_err(|error| error.to_string())? else {
+        let Some(parsed) = json::parse_any(line).map_err(|error| error.to_string())? else {
             return Ok(None);
         };
-        let mut record = arguments.completed(record);
+        if let Some(stream) = &arguments.stream {
+            parsed.check_stream(stream).map_err(|it| it.to_string())?;
+        }
+        let (mut record, stream) = (arguments.completed(parsed.record), parsed.stream);
         let shards = self.target(stream.as_deref())?.shards;
         if arguments.by_key {
             json::route_by_key(&mut record, shards);
         } else if arguments.shard.is_none() {
             self.check_shard(number, &record, shards)?;
         }
-        let producer = &self.target(stream.as_deref())?.producer;
-        Ok(Some(producer.send_ref(&record)))
+        let target = self.target(stream.as_deref())?;
+        let name = stream.as_deref().unwrap_or(arguments.stream());
+        if progress.has(name, || target.shard_of(&record)) {
+            return Ok(None);
+        }
+        let sent = if parsed.is_update {
+            target.producer.update(record)
+        } else {
+            target.producer.send_ref(&record)
+        };
+        Ok(Some((sent, stream)))
     }
 
     /// Notices lines that come from a stream with another number of shards.
@@ -263,6 +289,16 @@ enum Format {
     Json,
 }
 
+impl Format {
+    /// A longer line has no record for a batch of this size, so it need not be read in full.
+    fn max_line_bytes(self, batch_bytes: usize) -> usize {
+        match self {
+            Format::Raw => batch_bytes,
+            Format::Json => json::max_line_bytes(batch_bytes),
+        }
+    }
+}
+
 fn label(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
@@ -272,7 +308,7 @@ fn label(text: &str) -> Result<(String, String), String> {
 
 #[derive(Clone, Copy, Debug, ValueEnum)]
 pub(super) enum Stored {
-    /// Uncompressed.
+    /// Uncompressed, except for a record that fits no batch otherwise.
     None,
     /// Compressed.
     Zstd,
@@ -306,13 +342,19 @@ struct Counts {
     failed: u64,
     unknown: u64,
     why: Option<String>,
+    /// The stream of the flags.
+    stream: String,
+    progress: Progress,
 }
 
 impl Counts {
-    fn take(&mut self, outcome: Result<Ack, ClientError>) {
+    /// Counts the outcome of the line after `before`, which may name a stream.
+    fn take(&mut self, before: Prefix, stream: Option<&str>, outcome: Result<Ack, ClientError>) {
         match outcome {
             Ok(ack) => {
                 self.records += 1;
+                let stream = stream.unwrap_or(&self.stream);
+                self.progress.appended(before, stream, ack.shard.0);
                 if ack.offset == ack.batch {
                     self.print(&ack);
                 }
@@ -324,6 +366,7 @@ impl Counts {
                     &mut self.failed
                 };
                 *count += 1;
+                self.progress.missing(before);
                 // The earlier record's failure is more informative than "not sent".
                 let behind = matches!(error, ClientError::Failed(Refused::Stopped));
                 if !behind {
@@ -343,9 +386,18 @@ impl Counts {
         }
     }
 
-    /// Counts a line that was not sent.
-    fn refuse(&mut self, why: String) {
+    /// Counts the outcomes that have arrived, in the order of the lines.
+    fn take_arrived(&mut self, waiting: &mut VecDeque<Sent>) {
+        while let Some(outcome) = waiting.front().and_then(|it| it.pending.poll()) {
+            let sent = waiting.pop_front().expect("it has an outcome");
+            self.take(sent.before, sent.stream.as_deref(), outcome);
+        }
+    }
+
+    /// Counts the line after `before`, which was not sent.
+    fn refuse(&mut self, before: Prefix, why: String) {
         self.failed += 1;
+        self.progress.missing(before);
         self.why.get_or_insert(why);
     }
 
@@ -353,16 +405,28 @@ impl Counts {
         self.failed + self.unknown > 0 || self.why.is_some()
     }
 
-    /// A one-line summary. `rest` describes the uncounted lines.
+    /// A summary, and how to go on. `rest` describes the uncounted lines.
     fn told(&self, rest: &str) -> String {
         let Counts {
             records,
             failed,
             unknown,
             why,
+            ..
         } = self;
         let why = why.as_deref().unwrap_or("see above");
-        format!("{records} records appended, {failed} failed{rest}, {unknown} unknown: {why}")
+        let mut told =
+            format!("{records} records appended, {failed} failed{rest}, {unknown} unknown: {why}");
+        if let Some(place) = self.progress.place() {
+            told += &format!(
+                "\nTo skip the lines that are appended, pass the same input again with --resume \
+                 {place}"
+            );
+            if *unknown > 0 {
+                told += "\nThat sends the unknown records again, so they may be stored twice.";
+            }
+        }
+        told
     }
 }
 
@@ -383,14 +447,22 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         let text = format!("--shard {shard}: must be below {shards}; fix: choose another one");
         return Err(Failure::Input(text));
     }
-    let most = target.max_line_bytes(arguments.format);
-    let lines = || Lines::new(io::stdin(), most, arguments.text);
+    let format = arguments.format;
+    let lines = |bytes| Lines::new(io::stdin(), format.max_line_bytes(bytes), arguments.text);
     if let Some(offset) = arguments.if_offset {
-        return append_if(arguments, producer, &mut lines(), offset);
+        let mut lines = lines(producer.cluster().max_batch_bytes as usize);
+        return append_if(arguments, producer, &mut lines, offset);
+    }
+    // A record above the cluster's limit may fit once it is compressed.
+    let mut lines = lines(BATCH_MAX);
+    let mut counts = Counts {
+        stream: arguments.stream().to_owned(),
+        ..Counts::default()
+    };
+    if let Some(place) = &arguments.resume {
+        skip_to(place, &mut lines, &mut counts.progress)?;
     }
     catch_signals();
-    let mut lines = lines();
-    let mut counts = Counts::default();
     let mut router = Router::new(arguments, target);
     let waiting = send_lines(&mut router, &mut lines, &mut counts);
     let closing = router.close();
@@ -432,20 +504,48 @@ pub(super) fn catch_signals() {
 }
 
 /// Collects the pending outcomes. After a signal it waits only briefly.
-fn wait_for_rest(mut waiting: VecDeque<Pending>, counts: &mut Counts) {
+fn wait_for_rest(mut waiting: VecDeque<Sent>, counts: &mut Counts) {
     let mut until = None;
-    while let Some(pending) = waiting.front() {
-        if let Some(outcome) = pending.poll() {
-            waiting.pop_front();
-            counts.take(outcome);
-            continue;
-        }
-        if is_interrupted() && *until.get_or_insert(Instant::now() + GRACE) <= Instant::now() {
-            counts.unknown += waiting.len() as u64;
-            return;
+    loop {
+        counts.take_arrived(&mut waiting);
+        if waiting.is_empty()
+            || is_interrupted() && *until.get_or_insert(Instant::now() + GRACE) <= Instant::now()
+        {
+            break;
         }
         thread::sleep(POLL_INTERVAL);
     }
+    // Other shards may have gone on while the first line waited.
+    for sent in waiting {
+        if let Some(outcome) = sent.pending.poll() {
+            counts.take(sent.before, sent.stream.as_deref(), outcome);
+        } else {
+            counts.unknown += 1;
+            counts.progress.missing(sent.before);
+        }
+    }
+}
+
+/// Skips the first lines, which an earlier run has appended.
+fn skip_to(place: &Place, lines: &mut Lines, progress: &mut Progress) -> Result<(), Failure> {
+    while progress.is_before(place) {
+        match lines.next(IDLE) {
+            Next::Line(Line::Whole(line)) => progress.read(line),
+            Next::Line(Line::Failed(error)) => {
+                let text = format!("nothing was appended: standard input: {error}");
+                return Err(Failure::Failed(text));
+            }
+            Next::Line(Line::TooLong { .. }) | Next::End => break,
+            Next::Waiting => {}
+        }
+    }
+    if progress.resume(place) {
+        return Ok(());
+    }
+    Err(Failure::Input(format!(
+        "nothing was appended: the input does not begin with the lines of the run that printed \
+         --resume {place}; fix: pass all of that input again, and change only the line that failed"
+    )))
 }
 
 fn config(arguments: &Arguments) -> Result<ProducerConfig, Failure> {
@@ -508,22 +608,15 @@ fn append_if(
 }
 
 /// Sends lines until the input ends or something fails. Returns the pending appends.
-fn send_lines(
-    router: &mut Router<'_>,
-    lines: &mut Lines,
-    counts: &mut Counts,
-) -> VecDeque<Pending> {
-    let mut waiting: VecDeque<Pending> = VecDeque::new();
-    let mut number = 0_u64;
+fn send_lines(router: &mut Router<'_>, lines: &mut Lines, counts: &mut Counts) -> VecDeque<Sent> {
+    let mut waiting = VecDeque::new();
     loop {
-        // Outcomes are reported in the order of the lines.
-        while let Some(outcome) = waiting.front().and_then(Pending::poll) {
-            waiting.pop_front();
-            counts.take(outcome);
-        }
+        counts.take_arrived(&mut waiting);
         if counts.any_bad() || is_interrupted() {
             return waiting;
         }
+        let before = counts.progress.prefix();
+        let number = before.next_line();
         let line = match lines.next(if waiting.is_empty() {
             IDLE
         } else {
@@ -531,43 +624,46 @@ fn send_lines(
         }) {
             Next::Line(Line::Whole(line)) => line,
             Next::Line(Line::TooLong { most }) => {
-                counts.refuse(format!(
-                    "line {} has more than {most} bytes and does not fit into a batch; fix: make \
-                     it smaller or raise link.max_batch_bytes on all nodes",
-                    number + 1
-                ));
+                let why = format!(
+                    "line {number} has more than {most} bytes and does not fit into a batch; fix: \
+                     make it smaller"
+                );
+                counts.refuse(before, why);
                 return waiting;
             }
             Next::Line(Line::Failed(error)) => {
                 counts.why.get_or_insert(format!("standard input: {error}"));
                 return waiting;
             }
-            Next::Waiting => {
-                // The nodes may have restarted with another limit.
-                lines.set_most(router.own.max_line_bytes(router.arguments.format));
-                continue;
-            }
+            Next::Waiting => continue,
             Next::End => return waiting,
         };
-        number += 1;
-        let len = line.len();
-        let sent = match router.send(number, line) {
-            Ok(Some(sent)) => sent,
+        counts.progress.read(line);
+        let (sent, stream) = match router.send(number, line, &counts.progress) {
+            Ok(Some(offered)) => offered,
             Ok(None) => continue,
             Err(error) => {
-                counts.refuse(format!("line {number}: {error}"));
+                counts.refuse(before, format!("line {number}: {error}"));
                 return waiting;
             }
         };
         match sent {
-            Ok(pending) => waiting.push_back(pending),
+            Ok(pending) => waiting.push_back(Sent {
+                pending,
+                before,
+                stream,
+            }),
             Err(error @ ClientError::Failed(Refused::TooLarge { .. })) => {
-                counts.refuse(format!("line {number} has {len} bytes: {error}"));
+                let len = line.len();
+                counts.refuse(before, format!("line {number} has {len} bytes: {error}"));
             }
             Err(ClientError::Failed(
                 failure @ (Refused::FieldTooLong | Refused::NoSuchShard { .. }),
-            )) => counts.refuse(format!("line {number}: {failure}")),
-            Err(error) => counts.take(Err(error)),
+            )) => counts.refuse(before, format!("line {number}: {failure}")),
+            Err(error @ ClientError::Setting(..)) => {
+                counts.refuse(before, format!("line {number}: {error}"));
+            }
+            Err(error) => counts.take(before, None, Err(error)),
         }
     }
 }

@@ -72,11 +72,6 @@ impl Lines {
         }
     }
 
-    /// Changes the limit on a line's bytes.
-    pub(super) fn set_most(&mut self, most: usize) {
-        self.most = most;
-    }
-
     /// The next line. Blocks for at most `wait`.
     pub(super) fn next(&mut self, wait: Duration) -> Next<'_> {
         if self.used == self.piece.len() {

@@ -6,7 +6,7 @@
 
 mod limits;
 
-use crate::support::{Node, PATIENCE, Place, ports, wait_until};
+use crate::support::{Node, PATIENCE, Place, noise, ports, wait_until};
 use millrace::client::NewRecord;
 use millrace::client::driver::ProducerConfig;
 use millrace::client::driver::blocking::Producer;
@@ -278,7 +278,7 @@ fn a_record_can_be_read_as_soon_as_it_is_written() {
 #[test]
 fn what_a_log_cannot_do_is_refused_with_the_reason() {
     let case = Case::new("[link]\nmax_batch_bytes = 65536\n", &[]);
-    let large = vec![b'v'; 70_000];
+    let large = noise(140_000).into_bytes();
     let many: Vec<(String, &str)> = (0..120)
         .map(|time| (format!("x-reduct-time-{time}"), "0,"))
         .collect();

@@ -90,7 +90,7 @@ fn a_line_that_no_record_can_hold_fails_and_names_itself() {
     let output = case.append(line, Stdio::piped());
     let words = [
         "1 records appended, 1 failed",
-        "line 2 has more than 1048448 bytes",
+        "line 2 has more than 16777088 bytes",
     ];
     ends(&output, 1, &words);
     let output = case.command("read", &[]).output().unwrap();
@@ -101,20 +101,20 @@ fn a_line_that_no_record_can_hold_fails_and_names_itself() {
 #[test]
 fn lines_behind_a_refused_one_are_counted() {
     let case = Case::new();
-    let lines = "echo one; head -c 3000000 /dev/zero | tr '\\0' a; echo; seq 1 10000";
+    let lines = "echo one; head -c 20000000 /dev/zero | tr '\\0' a; echo; seq 1 10000";
     let output = case.append(lines, Stdio::piped());
     let words = [
         "1 records appended, 10001 failed,",
-        "line 2 has more than 1048448 bytes",
+        "line 2 has more than 16777088 bytes",
     ];
     ends(&output, 1, &words);
     // An input that does not end is not waited for.
-    let endless = "head -c 3000000 /dev/zero | tr '\\0' a; echo; echo two; exec sleep 8";
+    let endless = "head -c 20000000 /dev/zero | tr '\\0' a; echo; echo two; exec sleep 8";
     let output = case.append(endless, Stdio::piped());
     let words = ["0 records appended, 2 failed (plus any further input)"];
     ends(&output, 1, &words);
     // Nor is one that keeps coming.
-    let stream = "head -c 2000000 /dev/zero; for n in $(seq 300); do echo; sleep 0.1; done";
+    let stream = "head -c 20000000 /dev/zero; for n in $(seq 300); do echo; sleep 0.1; done";
     let output = case.append(stream, Stdio::piped());
     ends(&output, 1, &["failed (plus any further input)"]);
 }
@@ -130,9 +130,9 @@ fn a_line_that_the_nodes_take_is_appended() {
         text(&output.stdout),
         format!("{}\ntwo\n", "a".repeat(2_000_000))
     );
-    let line = "head -c 3999900 /dev/zero | tr '\\0' a";
+    let line = "head -c 4500000 /dev/urandom | base64 -w 0";
     let words = [
-        "line 1 has 3999900 bytes",
+        "line 1 has 6000000 bytes",
         "raise link.max_batch_bytes on all nodes",
     ];
     ends(&case.append(line, Stdio::piped()), 1, &words);
@@ -161,8 +161,7 @@ fn a_line_that_never_ends_costs_no_more_than_one_that_fits() {
     unsafe { command.pre_exec(bound) };
     let words = [
         "1 failed (plus any further input)",
-        "line 1 has more than 1048448 bytes",
-        "link.max_batch_bytes",
+        "line 1 has more than 16777088 bytes",
     ];
     ends(&command.output().unwrap(), 1, &words);
 }

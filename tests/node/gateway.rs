@@ -3,7 +3,7 @@
 mod callers;
 
 use crate::support::gateway::{Gateway, Http, gzip};
-use crate::support::{Cluster, PATIENCE, succeeds, text, wait_until};
+use crate::support::{Cluster, PATIENCE, noise, succeeds, text, wait_until};
 use serde_json::{Value, json};
 use std::io::{Read, Write};
 use std::net::{Shutdown, TcpStream};
@@ -167,7 +167,7 @@ fn a_bad_request_names_its_cause_and_appends_nothing() {
             process: _process,
         },
     ) = start("");
-    let too_long = format!("a\n{}\n", "x".repeat(70_000));
+    let too_long = format!("a\n{}\n", noise(140_000));
     let cases: [(&str, &[u8], u16, &str); 7] = [
         ("0", b"", 400, "no records"),
         (

@@ -101,10 +101,7 @@ fn append_stops_at_a_bad_line_and_names_it() {
     let long_key = format!(r#"{{"value":"","key":"{}"}}"#, "k".repeat(65_536));
     let lines = [
         ("text", "line 3: it is not a JSON object"),
-        (
-            r#"{"value":"","update":true}"#,
-            "line 3: it is a label update",
-        ),
+        (r#"{"value":"","update":true}"#, "line 3: update"),
         (
             r#"{"value":"","shard":1}"#,
             "line 3: shard 1 is not below 1",
@@ -123,6 +120,64 @@ fn append_stops_at_a_bad_line_and_names_it() {
     assert_eq!(values(&cluster, 0), ["before"; 4]);
 }
 
+/// The value that a failed `append` has printed for `--resume`.
+#[track_caller]
+fn place_of(output: &std::process::Output) -> String {
+    let said = text(&output.stderr);
+    let (_, rest) = said.split_once("--resume ").expect(&said);
+    rest.lines().next().unwrap().to_owned()
+}
+
+#[test]
+fn a_failed_append_goes_on_without_doubling_a_line() {
+    let cluster = Cluster::start(1);
+    let append = |flags: &str, values: [&str; 4]| {
+        let lines = values.map(|it| format!("{{\"value\":{it}}}\n")).concat();
+        feed(
+            cluster.command(&format!("append --format json{flags}")),
+            lines,
+        )
+    };
+    let resume = format!(" --resume {}", place_of(&append("", ["1", "2", "x", "x"])));
+    let other = append(&resume, ["2", "1", "3", "4"]);
+    assert_eq!(other.status.code(), Some(2));
+    assert!(text(&other.stderr).contains("does not begin with the lines"));
+    let place = place_of(&append(&resume, ["1", "2", "3", "x"]));
+    assert_appended(&append(&format!(" --resume {place}"), ["1", "2", "3", "4"]));
+    assert_eq!(values(&cluster, 0), ["1", "2", "3", "4"]);
+}
+
+/// A full shard refuses its line, after the other shard has taken later ones.
+#[test]
+fn a_resumed_append_skips_the_lines_of_a_shard_that_was_ahead() {
+    let mut cluster = Cluster::new(1).shards(2);
+    cluster.set("log.retention = 'hard'\nlog.retention_bytes = '8MiB'");
+    cluster.start_all();
+    let filler = ("x".repeat(100_000) + "\n").repeat(130);
+    let filled = feed(
+        cluster.command("append --shard 0 --timeout-ms 2000"),
+        filler,
+    );
+    assert!(!filled.status.success(), "shard 0 is full");
+    let before = values(&cluster, 0).len();
+
+    let line = |(shard, value)| format!("{{\"shard\":{shard},\"value\":{value}}}\n");
+    let lines = [(1, 1), (0, 2), (1, 3), (0, 4), (1, 5)].map(line).concat();
+    let words = "append --format json --timeout-ms 5000 --linger-ms 200";
+    let place = place_of(&feed(cluster.command(words), lines.clone()));
+    assert!(
+        place.starts_with("1-") && place.ends_with(",default:1:5"),
+        "{place}"
+    );
+    cluster.stop_all();
+    cluster.set("log.retention_bytes = '1GB'");
+    cluster.start_all();
+    let resume = cluster.command(&format!("append --format json --resume {place}"));
+    assert_appended(&feed(resume, lines));
+    assert_eq!(values(&cluster, 0)[before..], ["2", "4"]);
+    assert_eq!(values(&cluster, 1), ["1", "3", "5"]);
+}
+
 #[test]
 fn an_overlong_json_line_is_refused_before_it_ends() {
     let cluster = Cluster::start(1);
@@ -131,7 +186,7 @@ fn an_overlong_json_line_is_refused_before_it_ends() {
     let mut child = command.spawn().unwrap();
     let mut input = child.stdin.take().unwrap();
     // The write fails if the command ends first.
-    let _ = input.write_all(&vec![b' '; 9 << 20]);
+    let _ = input.write_all(&vec![b' '; 129 << 20]);
     wait_until("append ends", || child.try_wait().unwrap().is_some());
     let output = child.wait_with_output().unwrap();
     assert_eq!(output.status.code(), Some(1));

@@ -1,6 +1,6 @@
 //! The client as a new user meets it: through the names at the crate root, against real nodes.
 
-use crate::support::{Cluster, PATIENCE};
+use crate::support::{Cluster, PATIENCE, noise};
 use base64::Engine;
 use futures_lite::{StreamExt, future};
 use millrace::{
@@ -141,7 +141,7 @@ fn errors_have_a_kind() {
     let producer = blocking::Producer::connect(&node, &ProducerConfig::new()).unwrap();
     let refusal = |record| producer.send(record).unwrap_err().kind();
     assert_eq!(refusal(NewRecord::new("").shard(1)), ErrorKind::NotFound);
-    assert_eq!(refusal(vec![0; 2 << 20].into()), ErrorKind::TooLarge);
+    assert_eq!(refusal(noise(2 << 20).into()), ErrorKind::TooLarge);
     let empty = producer.transaction(0).commit().unwrap_err();
     assert_eq!(empty.kind(), ErrorKind::InvalidInput);
     producer.finish().expect("no record was accepted");

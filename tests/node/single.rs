@@ -1,6 +1,6 @@
 //! A single-node cluster as a real process: acknowledged records survive a power loss.
 
-use crate::support::{Node, Place, feed, millrace, text};
+use crate::support::{Node, Place, feed, millrace, noise, text};
 use std::fs::{self, File};
 use std::io::Write;
 use std::process::Output;
@@ -89,7 +89,7 @@ fn an_append_that_is_refused_ends_with_its_reason() {
     assert_eq!(output.status.code(), Some(2), "{}", text(&output.stderr));
     let output = append(&node, lines(0..3), &["--level", "most"]);
     assert_eq!(output.status.code(), Some(2), "{}", text(&output.stderr));
-    let mut long = vec![b'x'; 2 << 20];
+    let mut long = noise(2 << 20).into_bytes();
     long.push(b'\n');
     let output = append(&node, long, &[]);
     assert_eq!(output.status.code(), Some(1));

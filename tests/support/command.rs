@@ -183,3 +183,10 @@ pub fn lines(shard: usize, count: usize) -> Vec<u8> {
     let line = |number| format!("record {number} of shard {shard}, one line of the input\n");
     (0..count).map(line).collect::<String>().into_bytes()
 }
+
+/// A line of letters that zstd shrinks by less than half.
+pub fn noise(bytes: usize) -> String {
+    let mut random = ::loadgen::random::Random::new(1);
+    let letter = |_| char::from(b'a' + random.below(26) as u8);
+    (0..bytes).map(letter).collect()
+}

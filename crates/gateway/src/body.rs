@@ -11,7 +11,7 @@ use crate::lines::text::without_mark;
 use flate2::write::MultiGzDecoder;
 use memchr::{memchr, memchr_iter};
 use millrace_client::{NewRecord, RecordRef};
-use millrace_wire::limits::{EPOCH_MAX, GATEWAY_BODY_BYTES, GATEWAY_SMALL_BYTES};
+use millrace_wire::limits::{BATCH_HEADER, EPOCH_MAX, GATEWAY_BODY_BYTES, GATEWAY_SMALL_BYTES};
 use millrace_wire::streams::DEFAULT;
 use millrace_wire::types::Epoch;
 use serde_json::Value;
@@ -196,7 +196,10 @@ impl<'a> Records<'a> {
     pub fn skip_short_lines(&mut self) -> Option<(usize, usize)> {
         let rest = self.rest?;
         let all = RecordRef::from(self.template).value(rest);
-        if self.format != Format::Lines || all.check_for(self.max_batch_bytes).is_err() {
+        if self.format != Format::Lines
+            || BATCH_HEADER + all.encoded_len() > self.max_batch_bytes
+            || all.check_for(self.max_batch_bytes).is_err()
+        {
             return None;
         }
         let ends = memchr_iter(self.line_end, rest).count();
@@ -249,12 +252,6 @@ impl<'a> Records<'a> {
 
     /// A blank line of JSON has no record.
     fn parse(&self, line: &[u8]) -> Result<Option<NewRecord>, HttpError> {
-        // Parsed labels take many times their text.
-        if line.len() > json::max_line_bytes(self.max_batch_bytes) {
-            let place = self.place();
-            let text = format!("{place} is too long for a batch; fix: make it smaller");
-            return Err(HttpError::too_large(text));
-        }
         let bad = |error| HttpError::bad(format!("{}: {error}", self.place()));
         let Some(mut record) = json::parse_for(line, self.stream).map_err(bad)? else {
             return Ok(None);

@@ -76,7 +76,9 @@ fn each_json_document_is_a_value() {
 fn an_error_names_its_line() {
     let refusal = values(b"{\"value\":\"a\"}\n\nnot json\n", Format::Json).unwrap_err();
     assert!(refusal.message.starts_with("line 3: "), "{refusal:?}");
-    let long = [b"a\n", &[b'x'; 5000][..]].concat();
+    // These numbers do not fit even compressed.
+    let numbers = (0..5000_u64).map(|it| it.pow(5).to_string());
+    let long = format!("a\n{}", String::from_iter(numbers)).into_bytes();
     let refusal = values(&long, Format::Lines).unwrap_err();
     assert_eq!((refusal.status, &refusal.message[..7]), (413, "line 2:"));
 }

@@ -2,7 +2,7 @@
 
 use crate::support::gateway::Gateway;
 use crate::support::star::star;
-use crate::support::{Cluster, die_with_us, fails, finish, text, wait_until};
+use crate::support::{Cluster, die_with_us, fails, finish, noise, text, wait_until};
 use std::io::Write;
 use std::process::Stdio;
 
@@ -20,7 +20,7 @@ fn a_running_gateway_follows_the_batch_limit_up_and_down() {
         .started();
     let gateway = Gateway::start(&single);
     let post = |body: &str| gateway.http.post("/v1/records?format=lines", body);
-    let large = "x".repeat(20_000);
+    let large = noise(20_000);
     post(&large).refused(413, "link.max_batch_bytes");
 
     restart_with(&mut single, "link.max_batch_bytes = 65536");
@@ -46,7 +46,7 @@ fn a_running_append_follows_a_raised_batch_limit() {
     restart_with(&mut single, "link.max_batch_bytes = 300000");
     writeln!(input, "reconnected").unwrap();
     single.wait("the second line", |it| it["committed_offset"] == 2);
-    writeln!(input, "{}", "x".repeat(200_000)).unwrap();
+    writeln!(input, "{}", noise(200_000)).unwrap();
     drop(input);
     assert!(append.wait().unwrap().success());
 }

@@ -12,7 +12,7 @@ use super::text::without_mark;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_PAD_INDIFFERENT};
 use millrace_client::{NewRecord, shard_of_key, time};
-use millrace_wire::record::Record;
+use millrace_wire::record::{FIELD_MAX, Record};
 use millrace_wire::streams::{DEFAULT, stream_name};
 use millrace_wire::types::ShardId;
 use serde::de::{self, Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
@@ -126,13 +126,39 @@ pub fn parse(line: &[u8]) -> Result<Option<NewRecord>, BadLine> {
 
 /// As [`parse`], for this stream. A line that names another stream is refused.
 pub fn parse_for(line: &[u8], stream: &str) -> Result<Option<NewRecord>, BadLine> {
-    match parse_with_stream(line)? {
-        Some((_, Some(own))) if own != stream => Err(bad(
-            format!("it belongs to stream {own}, not to {stream}"),
-            "`millrace append --format json` without --stream sends each line to its own stream; \
-             to move lines to another stream, pass them through `jq -c 'del(.stream)'`",
-        )),
-        parsed => Ok(parsed.map(|(record, _)| record)),
+    let Some(parsed) = parse_any(line)? else {
+        return Ok(None);
+    };
+    if parsed.is_update {
+        let fix = "send it with `millrace append --format json`, without --if-offset";
+        return Err(bad("it is a label update, not a record", fix));
+    }
+    parsed.check_stream(stream)?;
+    Ok(Some(parsed.record))
+}
+
+/// All that a line says.
+#[derive(Clone, Debug)]
+pub struct Parsed {
+    /// The record, or the labels that change.
+    pub record: NewRecord,
+    /// The stream that the line names.
+    pub stream: Option<String>,
+    /// Whether it is a label update for an earlier record.
+    pub is_update: bool,
+}
+
+impl Parsed {
+    /// Refuses a line that names another stream than this one.
+    pub fn check_stream(&self, stream: &str) -> Result<(), BadLine> {
+        match &self.stream {
+            Some(own) if own != stream => Err(bad(
+                format!("it belongs to stream {own}, not to {stream}"),
+                "`millrace append --format json` without --stream sends each line to its own \
+                 stream; to move lines to another stream, pass them through `jq -c 'del(.stream)'`",
+            )),
+            _ => Ok(()),
+        }
     }
 }
 
@@ -153,8 +179,8 @@ pub fn route_by_key(record: &mut NewRecord, shards: usize) {
     };
 }
 
-/// As [`parse`], for any stream. Also returns the stream that the line names.
-pub fn parse_with_stream(line: &[u8]) -> Result<Option<(NewRecord, Option<String>)>, BadLine> {
+/// As [`parse`], for any stream, and also for a label update.
+pub fn parse_any(line: &[u8]) -> Result<Option<Parsed>, BadLine> {
     if is_blank(line) {
         return Ok(None);
     }
@@ -171,7 +197,11 @@ pub fn parse_with_stream(line: &[u8]) -> Result<Option<(NewRecord, Option<String
                     "correct it, or leave it out",
                 ));
             }
-            Ok(Some((fields.into_record()?, stream)))
+            Ok(Some(Parsed {
+                is_update: fields.update == Some(true),
+                record: fields.into_record()?,
+                stream,
+            }))
         }
         Err(error) => Err(match fields.problem {
             Some(problem) if error.is_data() => problem,
@@ -292,10 +322,6 @@ impl Fields {
     }
 
     fn into_record(self) -> Result<NewRecord, BadLine> {
-        if self.update == Some(true) {
-            let fix = "remove such lines with `grep -v '\"update\":true'`";
-            return Err(bad("it is a label update, not a record", fix));
-        }
         let Some(value) = exact("value", self.value, self.value_base64)? else {
             return Err(bad("`value` is missing", "add it; an empty value is \"\""));
         };
@@ -402,6 +428,15 @@ type Label = (Vec<u8>, Vec<u8>);
 /// Labels as a list of pairs or as an object, in the order of the line.
 struct Labels(Vec<(String, String)>);
 
+impl Labels {
+    /// Parsed labels take many times their text. One label too many gets the record refused.
+    fn push(&mut self, name: String, value: String) {
+        if self.0.len() <= FIELD_MAX {
+            self.0.push((name, value));
+        }
+    }
+}
+
 impl<'de> Deserialize<'de> for Labels {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Labels, D::Error> {
         from.deserialize_any(Labels(Vec::new()))
@@ -417,14 +452,14 @@ impl<'de> Visitor<'de> for Labels {
 
     fn visit_seq<S: SeqAccess<'de>>(mut self, mut pairs: S) -> Result<Labels, S::Error> {
         while let Some((name, Text::<false>(value))) = pairs.next_element()? {
-            self.0.push((name, value));
+            self.push(name, value);
         }
         Ok(self)
     }
 
     fn visit_map<M: MapAccess<'de>>(mut self, mut pairs: M) -> Result<Labels, M::Error> {
         while let Some((name, Text::<false>(value))) = pairs.next_entry()? {
-            self.0.push((name, value));
+            self.push(name, value);
         }
         Ok(self)
     }
