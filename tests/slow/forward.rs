@@ -7,11 +7,11 @@
 mod age;
 mod clients;
 mod damaged;
-mod edge;
+pub mod edge;
 mod every;
 mod exact;
 mod journal;
-mod kit;
+pub mod kit;
 mod kit_checks;
 mod others;
 mod pairs;

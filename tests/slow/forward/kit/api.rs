@@ -37,6 +37,7 @@ impl Api {
     pub fn new(url: &str, token: &str) -> Api {
         let config = Agent::config_builder()
             .http_status_as_error(false)
+            .input_buffer_size(HEADER_BYTES_MAX)
             .max_response_header_size(HEADER_BYTES_MAX)
             // A server under test may exit at any time, so do not reuse connections.
             .max_idle_connections(0)
