@@ -6,9 +6,11 @@
 //! |---|---|
 //! | `records`, `rights`, `sites` | `kcat`, which is librdkafka |
 //! | `names`, `raw` | the Python files here, which send any bytes |
+//! | `doors` | both of those |
 //! | `java` | `Orders.java`, and Kafka's tools |
 //! | `other_clients` | the programs in `clients/` |
 
+mod doors;
 mod java;
 mod names;
 mod other_clients;
