@@ -244,7 +244,9 @@ fn what_does_not_work_says_why_and_what_mends_it() {
     let producer = one.producer(&ProducerConfig::new());
     let error = producer.send(NewRecord::new("x").shard(9)).unwrap_err();
     fails(error, &["shard 9"]);
-    let error = producer.send(NewRecord::new(vec![0; 2 << 20])).unwrap_err();
+    let error = producer
+        .send(NewRecord::new(crate::support::noise(2 << 20)))
+        .unwrap_err();
     fails(error, &["2097"]);
     let mut reader = one.reader(ReaderConfig::new(0).from_offset(5));
     fails(reader.next_batch().unwrap_err(), &["offset 5", "0 to 0"]);

@@ -79,7 +79,7 @@ fn records(body: &[u8]) {
         for record in all {
             record.map_or_else(names_a_fix, |item| {
                 let record = item.record();
-                assert!(record.encoded_len() < BATCH_BYTES && !record.key.is_empty());
+                assert!(record.check_for(BATCH_BYTES).is_ok() && !record.key.is_empty());
                 assert!(format != Format::Lines || !record.value.contains(&b'\n'));
                 assert!(format != Format::Value || record.value == body);
             });
