@@ -548,7 +548,7 @@ fn a_secondary_from_now_knows_the_earlier_streams() {
     };
     // Each table takes one block.
     let placed = star.placed(None, BlockNo(cluster.tables.len() as u64), Epoch(1));
-    let first = placed.for_kind(LogKind::Catalog).clusters[0].first;
+    let first = placed.for_log(LogKind::Catalog, None).clusters[0].first;
     let mirrored = &cluster.tables[first.0 as usize..];
     cluster.ensure(!mirrored.is_empty(), "stream_unlisted");
 }

@@ -181,6 +181,12 @@ pub struct TagOrder {
 }
 
 impl Tag {
+    /// Whether the log is the one in which the Kafka port keeps its groups.
+    pub fn holds_kafka_groups(&self) -> bool {
+        self.label
+            .is_some_and(|it| it.name.as_str() == KAFKA_GROUPS)
+    }
+
     /// The id of the log's stream; `DEFAULT_ID` also for a free log.
     pub fn id(&self) -> u64 {
         self.label.map_or(DEFAULT_ID, |it| it.id)

@@ -18,7 +18,7 @@
 use super::body::BodyError;
 use super::faults::{Fault, active};
 use super::field::Field;
-use super::streams::LogKind;
+use super::streams::{LogKind, Tag};
 use crate::limits::{MAX_CLUSTERS, MAX_NODES, TOPOLOGY_BYTES};
 use crate::types::{BlockNo, Epoch, NodeId, OriginId};
 use core::fmt;
@@ -140,10 +140,11 @@ impl Topology {
         placed
     }
 
-    /// A placed topology for a log of this kind. Every cluster gets the whole catalog, because its
-    /// last record names the streams, however old it is.
-    pub fn for_kind(mut self, kind: LogKind) -> Topology {
-        if kind == LogKind::Catalog && !active(Fault::FromNowSkipsCatalog) {
+    /// A placed topology for a log of this kind, and with this tag. Every cluster gets the whole
+    /// catalog and all of Kafka's groups, because their records count however old they are.
+    pub fn for_log(mut self, kind: LogKind, tag: Option<&Tag>) -> Topology {
+        let is_catalog = kind == LogKind::Catalog && !active(Fault::FromNowSkipsCatalog);
+        if is_catalog || tag.is_some_and(Tag::holds_kafka_groups) {
             for cluster in &mut self.clusters {
                 cluster.first = BlockNo(0);
             }

@@ -90,7 +90,7 @@ impl OpenBlock {
         let mut starts_copy = false;
         if let Some(News::Topology(topology)) = news {
             let placed = topology.placed(files.producers.topology(), tail.next, epoch);
-            let placed = placed.for_kind(files.config.kind);
+            let placed = placed.for_log(files.config.kind, files.producers.tag());
             // A mirror that begins at this block needs a new segment: logs start only at segments.
             starts_copy = placed.clusters.iter().any(|it| it.first == tail.next);
             files.producers.set_topology(placed);
