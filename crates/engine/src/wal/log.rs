@@ -300,7 +300,7 @@ impl Log {
             return;
         }
         self.files.disk.retry_writes();
-        if self.files.sizes.is_full() != self.is_full() {
+        if self.files.sizes.is_full() != self.files.disk.is_full() {
             self.files.measure();
         }
         if self.state == State::Stopping {
@@ -366,7 +366,7 @@ impl Log {
 
     /// Whether the log only writes and reads blocks, and perhaps packs a segment.
     pub fn is_routine(&self) -> bool {
-        self.state == State::Open && !self.is_full() && !self.has_background_work()
+        self.state == State::Open && !self.files.disk.is_full() && !self.has_background_work()
     }
 
     /// Whether the log is routine, and all that it has begun are writes of blocks.
@@ -564,7 +564,7 @@ impl Log {
     }
 
     fn finish_stop(&mut self, buffers: &mut dyn Buffers) {
-        if self.is_full() && self.files.writer.in_flight() == 0 {
+        if self.files.disk.is_full() && self.files.writer.in_flight() == 0 {
             // Blocks that wait for space were never reported as durable, so they may be dropped.
             self.discard_open();
             self.files.writer.drop_waiting();
@@ -1161,7 +1161,8 @@ impl Log {
         needed: Option<BlockNo>,
     ) -> Option<BlockNo> {
         // A mirror that lags must not make the primary's appends fail.
-        let needed = needed.filter(|_| !self.is_full() && self.retention_refuses().is_none());
+        let needed =
+            needed.filter(|_| !self.files.disk.is_full() && self.retention_refuses().is_none());
         retention::point(now, mark, needed, &self.files)
     }
 
@@ -1320,8 +1321,17 @@ impl Log {
 /// Queries that need no disk read. Ends are exclusive.
 impl Log {
     /// Whether the last attempt to get space failed. Blocks that need a new file wait for it.
+    ///
+    /// Kafka's groups first use up the file that they have. Their members and commits are records,
+    /// and consumers need both to drain the other logs.
     pub fn is_full(&self) -> bool {
-        self.files.disk.is_full()
+        let files = &self.files;
+        let goes_on = || {
+            self.tag().is_some_and(Tag::holds_kafka_groups)
+                && !files.segments.needs_file()
+                && files.segments.takes_records(files.config.block_bytes())
+        };
+        files.disk.is_full() && !goes_on()
     }
 
     /// Whether the disk is full, and an accepted block may have to wait for the next file.
