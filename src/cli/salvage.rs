@@ -101,7 +101,9 @@ impl StoppedLog for Stopped {
     }
 
     fn give_up(&mut self, from: BlockNo, abstains: bool) -> Result<GivenUp, operator::Failure> {
-        salvage::give_up(&self.directory, self.log, from, abstains).map_err(|it| self.failed(&it))
+        let cluster = self.config.cluster.id;
+        salvage::give_up(&self.directory, cluster, self.log, from, abstains)
+            .map_err(|it| self.failed(&it))
     }
 }
 

@@ -19,16 +19,18 @@ use crate::atomic_file;
 use crate::datadir::files::{create_directory, rename_new, sync_directory};
 use crate::datadir::hard_links::open_unshared;
 use crate::datadir::unreadable::read_at;
+use millrace_engine::replica::fresh_epoch;
 use millrace_engine::shard::rejoined::checkpoint_after_cut;
 use millrace_engine::wal::{ALONE_FIX, Config};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::{self, Checkpoint, History, LogStart};
 use millrace_wire::limits::{CHECKPOINT_COPY, SEGMENT_HEADER};
-use millrace_wire::types::{BlockNo, LogId, NodeId, Offset};
+use millrace_wire::types::{BlockNo, LogId, NodeId, Offset, OriginId, Time};
 use std::fs::File;
 use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 /// Bytes copied or zeroed at once.
 const CHUNK: u64 = 1 << 20;
@@ -143,14 +145,39 @@ pub fn block_at(directory: &Path, log: LogId, offset: Offset) -> io::Result<Bloc
 }
 
 /// Truncates a log at `from` and moves the rest aside. Blocks below `from` must be sound. With
-/// `lost` the replica's history counts as lost, so it must catch up before it votes.
-pub fn give_up(directory: &Path, log: LogId, from: BlockNo, lost: bool) -> io::Result<GivenUp> {
+/// `lost` the replica's history counts as lost, so it must catch up before it votes. `cluster` is
+/// the node's own.
+pub fn give_up(
+    directory: &Path,
+    cluster: OriginId,
+    log: LogId,
+    from: BlockNo,
+    lost: bool,
+) -> io::Result<GivenUp> {
     let known = read_checkpoint(directory)?;
     let segments = segments(directory, log)?;
     let start = log_start(known.as_ref(), &segments, log)?;
     let aside = unused_aside(directory, log);
-    cut(directory, log, start, from, lost, &aside)?;
+    let is_mirror = |it: &Checkpoint| it.topology.as_ref().is_some_and(|it| it.primary != cluster);
+    let refill = match lost {
+        true => Refill::FromPeers,
+        false if known.as_ref().is_some_and(is_mirror) => Refill::FromPrimary,
+        false => Refill::WithNewRecords,
+    };
+    cut(directory, log, start, from, refill, &aside)?;
     Ok(GivenUp { aside, end: from })
+}
+
+/// How a truncated log goes on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Refill {
+    /// Its history counts as lost until it has caught up.
+    FromPeers,
+    /// It is the only replica of a mirror.
+    FromPrimary,
+    /// Other records get the same offsets. As after a restore, they begin with a fresh epoch, which
+    /// tells Kafka's groups that their offsets may lie past the cut.
+    WithNewRecords,
 }
 
 /// Does the work of [`give_up`], and checks the blocks from `start` on. With the same `aside`, it
@@ -160,9 +187,10 @@ fn cut(
     log: LogId,
     start: LogStart,
     from: BlockNo,
-    lost: bool,
+    refill: Refill,
     aside: &Path,
 ) -> io::Result<()> {
+    let lost = refill == Refill::FromPeers;
     let known = read_checkpoint(directory)?;
     let segments = segments(directory, log)?;
     let is_kept = |header: &BlockHeader| header.block < from;
@@ -201,7 +229,12 @@ fn cut(
     if let Some(cut) = cut {
         zero_from(&cut.path, stop.position, cut.len)?;
     }
-    if let Some(known) = known {
+    if let Some(mut known) = known {
+        if refill == Refill::WithNewRecords {
+            let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+            let fresh = fresh_epoch(known.promised, Time(now.as_micros() as u64));
+            (known.promised, known.vote) = (fresh, None);
+        }
         write_checkpoint(directory, &checkpoint_after_cut(known, from, lost))?;
     }
     Ok(())

@@ -7,7 +7,7 @@
 //! directory.
 
 use super::folder::read_blocks;
-use super::{cut, log_start, partial, read_checkpoint, survey, write_checkpoint};
+use super::{Refill, cut, log_start, partial, read_checkpoint, survey, write_checkpoint};
 use crate::atomic_file;
 use crate::config::Config;
 use crate::datadir::files::{create_directory, sync_directory};
@@ -241,11 +241,18 @@ impl<'a> Tails<'a> {
                 .is_some_and(|known| rejoined::keeps_vote(&known, cluster, is_whole));
             // The cut takes the vote, so that a log which is left half cut has none.
             if is_whole {
-                cut(&directory, log, start, start.block, true, &aside)?;
+                cut(
+                    &directory,
+                    log,
+                    start,
+                    start.block,
+                    Refill::FromPeers,
+                    &aside,
+                )?;
                 forget_start(&directory)?;
             } else {
                 let from = BlockNo(tail.blocks.start);
-                cut(&directory, log, start, from, true, &aside)?;
+                cut(&directory, log, start, from, Refill::FromPeers, &aside)?;
             }
             if keeps_vote {
                 restore_vote(&directory)?;
