@@ -257,6 +257,28 @@ groups:
           summary: "Retention has removed {{ $value }} records that cursor {{ $labels.name }} of shard {{ with $labels.stream }}{{ . }}/{{ $labels.stream_shard }}{{ else }}{{ or $labels.kind $labels.shard }}{{ end }} had not read"
           description: "Its reader fails until you run `millrace cursor set`. Delete the cursor if it is unused."
 
+      - alert: MillraceKafkaGroupLags
+        # As MillraceCursorLags, but for all shards of a stream together. Those of `default` have no label.
+        expr: |
+          max by (job, stream, group) (millrace_kafka_group_lag_records)
+          > on (job, stream) group_left ()
+          label_replace(sum by (job, stream) (
+            max by (job, shard, stream) (millrace_shard_committed_records{kind=""})
+              - max by (job, shard, stream) (millrace_shard_committed_records offset 15m) >= 0
+          ), "stream", "default", "stream", "")
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "Kafka group {{ $labels.group }} is more than 15 minutes behind in stream {{ $labels.stream }}"
+          description: "Its consumers are down or too slow. `millrace status` shows how many it has."
+
+      - alert: MillraceKafkaGroupMissedRecords
+        expr: millrace_kafka_group_missed_records > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Retention has removed {{ $value }} records of stream {{ $labels.stream }} that Kafka group {{ $labels.group }} had not read"
+          description: "Its consumers may skip the kept records too. `millrace status` prints the fix."
+
       - alert: MillraceCopiesAtRisk
         expr: |
           max by (job, kind) (

@@ -153,6 +153,23 @@ tests:
           - {labels: '{alertname="MillraceCursorLags", name="stuck"}', value: 1}
           - {labels: '{alertname="MillraceCursorMissedRecords", name="stuck"}', value: 1}
 
+  - name: a Kafka group alerts as a cursor does
+    interval: 1m
+    input_series:
+      - {series: 'millrace_shard_committed_records{job="millrace", instance="a", shard="0"}', values: '0+100x30'}
+      - {series: 'millrace_shard_committed_records{job="millrace", instance="a", shard="3", stream="orders"}', values: '0+100x30'}
+      - {series: 'millrace_kafka_group_lag_records{job="millrace", instance="a", stream="orders", group="steady"}', values: '50x30'}
+      - {series: 'millrace_kafka_group_lag_records{job="millrace", instance="a", stream="orders", group="stuck"}', values: '0+100x30'}
+      - {series: 'millrace_kafka_group_lag_records{job="millrace", instance="a", stream="default", group="stuck"}', values: '0+100x30'}
+      - {series: 'millrace_kafka_group_missed_records{job="millrace", instance="a", stream="orders", group="steady"}', values: '0x30'}
+      - {series: 'millrace_kafka_group_missed_records{job="millrace", instance="a", stream="orders", group="stuck"}', values: '0x9 7x20'}
+    promql_expr_test:
+      - expr: count by (alertname, group) (ALERTS{alertstate="firing", group!=""})
+        eval_time: 20m
+        exp_samples:
+          - {labels: '{alertname="MillraceKafkaGroupLags", group="stuck"}', value: 2}
+          - {labels: '{alertname="MillraceKafkaGroupMissedRecords", group="stuck"}', value: 1}
+
   - name: a problem alerts if it lasts and fails the health check
     interval: 1m
     input_series:

@@ -26,6 +26,13 @@ pub struct KafkaGroup {
     pub stream: String,
     /// How many members the group has.
     pub members: u64,
-    /// Records after its committed offsets; `None` while the end of a shard is not known.
+    /// Records after its committed offsets, including missed ones; `None` while the end of a shard
+    /// is not known.
     pub lag: Option<u64>,
+    /// Records after its committed offsets that retention has removed.
+    #[serde(default)]
+    pub missed: u64,
+    /// The shards that had those records.
+    #[serde(default)]
+    pub missed_in: Vec<u16>,
 }

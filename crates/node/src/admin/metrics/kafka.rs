@@ -23,6 +23,9 @@ pub(super) fn kafka(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     };
     let help = "Records after the offsets of a Kafka group, at its coordinator";
     page.gauge("kafka_group_lag_records", None, help, each(|it| it.lag))?;
+    let help = "Records after the offsets of a Kafka group that retention has removed";
+    let missed = each(|it| Some(it.missed));
+    page.gauge("kafka_group_missed_records", None, help, missed)?;
     let help = "Members of a Kafka group, at its coordinator";
     page.gauge(
         "kafka_group_members",

@@ -161,7 +161,24 @@ fn kafka(found: &mut Vec<Problem>, snapshot: &Snapshot, now: Instant) {
             let (group, stream) = (it.name.clone(), it.stream.clone());
             found.push(Problem::GroupNamedTwice { group, stream });
         }
+        if it.missed > 0 {
+            found.push(Problem::KafkaGroupMissed {
+                group: shell_word(&it.name),
+                stream: it.stream.clone(),
+                shards: Vec::from_iter(it.missed_in.iter().map(u16::to_string)).join(","),
+                records: it.missed,
+            });
+        }
     }
+}
+
+/// A name that any client may have chosen, as one word for bash, and without control characters.
+fn shell_word(name: &str) -> String {
+    let is_plain = |it: &u8| it.is_ascii_alphanumeric() || b"._-".contains(it);
+    if !name.is_empty() && name.as_bytes().iter().all(is_plain) {
+        return name.to_owned();
+    }
+    format!("$'{}'", name.as_bytes().escape_ascii())
 }
 
 /// A target that is away is no problem until records are about to be lost: an edge node is made
