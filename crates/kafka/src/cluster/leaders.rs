@@ -64,6 +64,8 @@ pub struct Leaders {
     /// By the number of the log.
     pub seats: Vec<Seat>,
     pub is_compact: bool,
+    /// Whether release 0.5 is finalized, so every coordinator reads records in pieces.
+    pub allows_pieces: bool,
     pub sites: usize,
     /// Whether the port should be open: the node knows a leader, or did until just now.
     pub is_of_use: bool,
@@ -258,6 +260,7 @@ impl Watcher {
                 .map_or(0, |it| it.slot),
             seats: vec![Seat::default(); config.cluster.log_count().into()],
             is_compact: glance.finalized.has(Capability::CompactRecords),
+            allows_pieces: glance.finalized.has(Capability::HeldCommits),
             sites: star.map_or(0, |it| it.clusters.len()),
             ..Leaders::default()
         };
