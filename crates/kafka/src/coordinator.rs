@@ -10,10 +10,11 @@ use crate::errors::Error;
 use crate::groups::{
     Answer, Call, End, Outcome, Position, Record, Request, Surroundings, Tenure, Ticket,
 };
-use crate::limits::READ_BYTES;
+use crate::limits::{GROUPS_PART, READ_BYTES, REWRITE_BYTES};
 use crate::port::{Shared, Worker};
 use futures_lite::future::or;
 use millrace_wire::body::{AppendIf, Body, Cursor};
+use millrace_wire::code::Code;
 use millrace_wire::cursors::{self, Marking, Name, Operation};
 use millrace_wire::record::{self, BatchBuilder};
 use millrace_wire::types::{Epoch, Level, Offset};
@@ -24,7 +25,10 @@ use std::time::{Duration, Instant};
 use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
+mod caps;
 mod report;
+
+pub use caps::cap;
 
 const TICK: Duration = Duration::from_millis(100);
 /// The pause before the next tenure.
@@ -123,8 +127,11 @@ fn surroundings(shared: &Shared, seen: &(Arc<Leaders>, Arc<Topics>), own_log: u1
             .collect(),
         own_log,
         streams: topics.by_stream_id().into_keys().collect(),
-        sites: leaders.sites,
+        is_mirrored: leaders.sites > 1,
+        allows_pieces: leaders.allows_pieces,
         batch_bytes: shared.config.log.max_batch_bytes,
+        rewrite_bytes: REWRITE_BYTES.min(shared.config.log.segment_bytes as usize / 4),
+        memory_bytes: shared.kafka.memory_bytes / GROUPS_PART,
     }
 }
 
@@ -221,7 +228,7 @@ async fn carry_out(shard: Shard, call: Call) -> Outcome {
         Call::FindStart => find_start(&shard).await.map(Outcome::Found),
         Call::FindEnd => shard.offsets().await.ok().map(|it| Outcome::Found(it.end)),
         Call::Read(from) => read(&shard, from).await,
-        Call::Append(at, records) => append(&shard, at, &records).await.map(Outcome::Appended),
+        Call::Append(at, records) => append(&shard, at, records).await,
         Call::Mark(offset) => {
             let set = Cursor {
                 operation: Operation::Set,
@@ -275,9 +282,9 @@ async fn read(shard: &Shard, from: u64) -> Option<Outcome> {
     Some(Outcome::Read(records, Position { offset, epoch }))
 }
 
-async fn append(shard: &Shard, at: Position, records: &[Record]) -> Option<Position> {
+async fn append(shard: &Shard, at: Position, records: Vec<Record>) -> Option<Outcome> {
     let (mut batch, now_us) = (BatchBuilder::new(), shard.worker.shared.now_ms() * 1000);
-    for Record { key, value } in records {
+    for Record { key, value } in &records {
         batch.push(&record::Record::new(now_us, value).with_key(key));
     }
     let append = AppendIf {
@@ -286,16 +293,21 @@ async fn append(shard: &Shard, at: Position, records: &[Record]) -> Option<Posit
         offset: Offset(at.offset),
         epoch: Epoch(at.epoch),
     };
-    let (Body::AppendOk(ok), _) = shard
+    match shard
         .append(append, batch.finish().into(), None)
         .wait()
         .await
-        .ok()?
-    else {
-        return None;
-    };
-    Some(Position {
-        offset: ok.base_offset.0 + records.len() as u64,
-        epoch: ok.epoch.0,
-    })
+    {
+        Ok((Body::AppendOk(ok), _)) => Some(Outcome::Appended(Position {
+            offset: ok.base_offset.0 + records.len() as u64,
+            epoch: ok.epoch.0,
+        })),
+        Err(failed) if failed.is(Code::NoSpace) => {
+            let why = "the disk has no room for commits, so a new coordinator would repeat records";
+            let why = format!("{why}; fix: {}", Code::NoSpace.fix());
+            shard.worker.shared.note_trouble(why);
+            Some(Outcome::NoSpace(records))
+        }
+        _ => None,
+    }
 }

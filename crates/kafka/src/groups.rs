@@ -8,7 +8,8 @@
 //! | `tenure.rs` | one coordinator's time: loading the log, and writing to it in rounds |
 //! | `table.rs` | all groups, their offsets and their memory |
 //! | `members.rs` | the members of one group, and its rebalances |
-//! | `stored.rs` | the records in the log |
+//! | `offsets.rs` | the offsets of one group |
+//! | `stored.rs`, `pieces.rs` | the records in the log, and those that exceed a batch |
 //!
 //! Times are milliseconds since the Unix epoch, and never go back.
 
@@ -19,6 +20,8 @@
 )]
 
 mod members;
+mod offsets;
+mod pieces;
 #[cfg(test)]
 mod simulation;
 mod stored;
@@ -33,6 +36,16 @@ pub use tenure::{Call, End, Outcome, Position, Tenure};
 
 use crate::errors::Error;
 use bytes::Bytes;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+/// What the allocator adds to a text or a box, at most.
+const ALLOCATION_BYTES: usize = 24;
+
+/// The most memory that a map's nodes take. A node has room for 11 entries, and holds at least 5.
+fn map_bytes<K, V>(map: &BTreeMap<K, V>) -> usize {
+    map.len().div_ceil(5) * (11 * size_of::<(K, V)>() + 2 * ALLOCATION_BYTES)
+}
 
 /// Names a request until its answer.
 pub type Ticket = u64;
@@ -80,7 +93,7 @@ pub struct Sync {
 }
 
 /// Where a group stands in one partition.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Commit {
     pub offset: i64,
     pub text: String,
@@ -99,13 +112,15 @@ pub enum Request {
     /// Offsets with their texts.
     Commit(Claim, Vec<(Place, i64, String)>),
     Offsets,
-    /// Lowers commits to where the records of their branch end, unless they have changed.
-    Cap(Vec<(Place, Commit, i64)>),
-    Describe,
-    Delete,
+    /// Lowers the commits of these epochs to these offsets, where the records of their branch end.
+    Cap(Vec<(Place, u32, i64)>),
+    /// With the partitions that the caller may read.
+    Delete(Arc<BTreeSet<Place>>),
     /// Each place comes with the name of its topic.
     DeleteOffsets(Vec<(Place, String)>),
-    /// The only request that is about all groups.
+    /// It is about these groups instead.
+    Describe(Vec<String>),
+    /// It is about all groups.
     List,
 }
 
@@ -113,7 +128,7 @@ pub enum Request {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     Sound,
-    /// A promotion, a restore or a recovery may have dropped records before it.
+    /// A promotion, a restore, a recovery or a salvage may have dropped records before it.
     Stale,
     /// The coordinator has not seen a leader of that log yet.
     Unknown,
@@ -161,9 +176,11 @@ pub enum Reply {
     /// One outcome for each item of the request.
     Each(Vec<Result<(), Error>>),
     Offsets(Vec<(Place, Commit, Standing)>),
-    Described(Description),
+    Described(Vec<Description>),
     /// The groups by name, without their members.
     Listed(Vec<(String, Description)>),
+    /// The group stays, because it has an offset there.
+    Unreadable(Place),
 }
 
 pub type Answer = Result<Reply, Error>;

@@ -51,13 +51,15 @@ pub const FAILED_SEQUENCE_MS: u64 = 10_000;
 /// How many are remembered. A further producer retries until one has expired.
 pub const FAILED_SEQUENCES: usize = 65_536;
 
-/// Memory of all groups. Beyond it, long empty groups expire, and else new ones are refused.
-pub const GROUP_STATE_BYTES: usize = 64 << 20;
+/// All groups may take this part of `kafka.memory_bytes`, and one group's members half of that.
+/// From seven eighths on, long empty groups expire, and else new ones are refused.
+pub const GROUPS_PART: usize = 4;
 /// How long a group must have been empty for that, milliseconds: Kafka's seven days.
 pub const GROUP_EXPIRY_MS: u64 = 7 * 86_400_000;
 /// The offsets of a deleted stream go after this time. Until then, a repair may list it again.
 pub const ORPHAN_MS: u64 = 86_400_000;
-/// Changes are replaced by a copy of all entries once they outgrow both that copy and this.
+/// Changes are replaced by a copy of all entries once they outgrow both that copy and this, or a
+/// quarter of a segment. So the log frees its old file before it has used up the new one.
 pub const REWRITE_BYTES: usize = 4 << 20;
 /// The text of a commit, as in Kafka. More is `OFFSET_METADATA_TOO_LARGE`.
 pub const COMMIT_TEXT_BYTES: usize = 4096;

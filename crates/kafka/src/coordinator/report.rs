@@ -2,12 +2,13 @@
 
 use crate::cluster::shards::Shard;
 use crate::cluster::topics::Topic;
-use crate::groups::{Place, Table};
+use crate::groups::{Commit, Place, Standing, Table};
 use crate::limits::REPORTED_GROUPS;
 use crate::port::Worker;
 use millrace_node::status::Role;
 use millrace_node::status_json::KafkaGroup;
-use std::collections::BTreeMap;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BinaryHeap};
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -20,6 +21,8 @@ struct Row {
     group: KafkaGroup,
     topic: Arc<Topic>,
     offsets: Vec<(Place, i64)>,
+    /// The commits that must be capped, with their epochs.
+    stale: Vec<(Place, u32)>,
 }
 
 #[derive(Default)]
@@ -43,8 +46,8 @@ impl Reporter {
         }
         if table.is_full() {
             worker.shared.note_trouble(
-                "groups and offsets fill 64 MiB, so no group can be added; fix: delete unused ones \
-                 with `kafka-consumer-groups --delete`"
+                "groups and offsets fill their quarter of kafka.memory_bytes, so no group can be \
+                 added; fix: raise it, or delete unused ones with `kafka-consumer-groups --delete`"
                     .to_owned(),
             );
         }
@@ -55,30 +58,41 @@ impl Reporter {
 
 fn rows(worker: &Worker, table: &Table) -> Vec<Row> {
     let known = worker.shared.catalog.known();
-    let (topics, mut groups, mut rows) = (
-        known.by_stream_id(),
-        Vec::from_iter(table.groups()),
-        Vec::new(),
-    );
-    groups.sort_by_cached_key(|it| std::cmp::Reverse(it.2.values().map(|it| it.at_ms).max()));
-    for (name, members, commits) in groups.into_iter().take(REPORTED_GROUPS) {
-        let commits = Vec::from_iter(commits.iter().map(|(place, it)| (*place, it.offset)));
-        for offsets in commits.chunk_by(|one, next| one.0.stream == next.0.stream) {
-            let Some(&topic) = topics.get(&offsets[0].0.stream) else {
+    let (topics, mut rows) = (known.by_stream_id(), Vec::new());
+    for (name, members, commits) in newest(table) {
+        for commits in commits.chunk_by(|one, next| one.0.stream == next.0.stream) {
+            let Some(&topic) = topics.get(&commits[0].0.stream) else {
                 continue;
             };
             let mut group = KafkaGroup::default();
             (group.name, group.members) = (name.to_owned(), members as u64);
             group.stream = topic.key.name.to_string();
+            let is_stale = |it: &&(Place, Commit)| table.standing(it.0, &it.1) == Standing::Stale;
+            let stale = commits.iter().filter(is_stale);
             rows.push(Row {
                 group,
                 topic: topic.clone(),
-                offsets: offsets.to_vec(),
+                offsets: commits.iter().map(|it| (it.0, it.1.offset)).collect(),
+                stale: stale.map(|it| (it.0, it.1.epoch)).collect(),
             });
+            if rows.len() == REPORTED_GROUPS {
+                return rows;
+            }
         }
     }
-    rows.truncate(REPORTED_GROUPS);
     rows
+}
+
+/// The groups that are reported, the one with the newest commit first.
+fn newest(table: &Table) -> impl Iterator<Item = (&str, usize, &[(Place, Commit)])> {
+    let mut newest = BinaryHeap::new();
+    for group @ (_, _, commits) in table.groups() {
+        newest.push((Reverse(commits.iter().map(|it| it.1.at_ms).max()), group));
+        if newest.len() > REPORTED_GROUPS {
+            newest.pop();
+        }
+    }
+    newest.into_sorted_vec().into_iter().map(|(_, group)| group)
 }
 
 async fn publish(worker: Arc<Worker>, rows: Vec<Row>) {
@@ -101,23 +115,31 @@ async fn publish(worker: Arc<Worker>, rows: Vec<Row>) {
         mut group,
         topic,
         offsets,
+        stale,
     } in rows
     {
         group.lag = Some(0);
-        let offsets = BTreeMap::from_iter(offsets);
+        let mut offsets = BTreeMap::from_iter(offsets);
+        for (place, end) in super::cap(&worker, &group.name, stale).await {
+            offsets.entry(place).and_modify(|it| *it = end.min(*it));
+        }
         for partition in 0..topic.logs.len() as i32 {
             let Ok(place) = topic.place(partition) else {
                 continue;
             };
-            // In a partition without a commit, all kept records count.
-            let offset = offsets.get(&place).copied().unwrap_or(0);
+            let offset = offsets.get(&place).and_then(|it| u64::try_from(*it).ok());
             let range = match kept.get(&place.log) {
                 Some(range) => range.clone(),
                 None => ask_leader(&worker, &topic, partition).await,
             };
-            let behind = range
-                .as_ref()
-                .map(|it| it.end.saturating_sub(it.start.max(offset.max(0) as u64)));
+            // In a partition without a commit, all kept records count.
+            let kept_and_next = range.as_ref().map(|it| (it, offset.unwrap_or(it.start)));
+            let behind = kept_and_next.map(|(it, next)| it.end.saturating_sub(next));
+            let missed = kept_and_next.map_or(0, |(it, next)| it.start.saturating_sub(next));
+            group.missed += missed;
+            group
+                .missed_in
+                .extend((missed > 0).then_some(partition as u16));
             group.lag = group.lag.zip(behind).map(|(sum, more)| sum + more);
             kept.insert(place.log, range);
         }

@@ -8,15 +8,19 @@
 //! The rules and the order of the checks are Kafka's. A group is stored when it gets assignments
 //! and when it loses a member. So a new coordinator needs no rebalance, and knows who is expelled.
 
+use super::{ALLOCATION_BYTES, map_bytes};
 use super::{Answers, Claim, Description, Join, Joined, Profile, Reply, Shown, Sync, Ticket};
 use crate::errors::Error;
 use crate::fields::Reader;
 use crate::limits::FIRST_JOIN_MS;
 use bytes::Bytes;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-/// What a member takes in memory besides its texts.
-const MEMBER_BYTES: usize = 256;
+/// What a member takes in memory besides its texts and its place in the map: the allocations of its
+/// id, instance, client id, host, protocols and assignment, and the texts of a UUID and a host.
+const MEMBER_BYTES: usize = 8 * ALLOCATION_BYTES + 80;
+/// The same for a protocol. Bytes that are shared have a second allocation.
+const PROTOCOL_BYTES: usize = size_of::<(String, Bytes)>() + 4 * ALLOCATION_BYTES;
 
 /// What the log keeps of a group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -71,7 +75,7 @@ pub struct Members {
 pub(super) struct Turn<'a> {
     pub now_ms: u64,
     pub answers: &'a mut Answers,
-    /// The most bytes of one group: it must fit into a batch.
+    /// The bytes to which the members may grow.
     pub room: usize,
 }
 
@@ -82,9 +86,13 @@ impl Profile {
     }
 
     fn bytes(&self) -> usize {
-        let protocols = self.protocols.iter().map(|it| 64 + it.0.len() + it.1.len());
+        let protocols = self
+            .protocols
+            .iter()
+            .map(|it| PROTOCOL_BYTES + it.0.len() + it.1.len());
         let instance = self.instance.as_ref().map_or(0, String::len);
-        MEMBER_BYTES + instance + 2 * self.client_id.len() + protocols.sum::<usize>()
+        // The id begins with one of the two names.
+        MEMBER_BYTES + 2 * (instance + self.client_id.len()) + protocols.sum::<usize>()
     }
 }
 
@@ -144,9 +152,21 @@ impl Members {
             .all
             .values()
             .map(|it| it.profile.bytes() + it.assignment.len());
-        let promised = self.promised.keys().map(|id| 64 + id.len());
-        let names = self.protocol_type.len() + self.protocol.len() + self.leader.len();
-        names + all.chain(promised).sum::<usize>()
+        let names = [&self.protocol_type, &self.protocol, &self.leader];
+        let names = names.into_iter().chain(self.promised.keys());
+        let names = names.filter(|it| it.capacity() > 0);
+        let texts = all.chain(names.map(|it| ALLOCATION_BYTES + it.capacity()));
+        map_bytes(&self.all) + map_bytes(&self.promised) + texts.sum::<usize>()
+    }
+
+    /// Frees the node that an emptied map keeps.
+    pub fn shrink(&mut self) {
+        if self.all.is_empty() {
+            self.all.clear();
+        }
+        if self.promised.is_empty() {
+            self.promised.clear();
+        }
     }
 
     pub(super) fn join(&mut self, ticket: Ticket, join: Join, turn: &mut Turn<'_>) {
@@ -166,8 +186,9 @@ impl Members {
             return Err(Error::InconsistentGroupProtocol);
         }
         let before = self.all.get(&own).map_or(0, |it| it.profile.bytes());
-        // The other half is for the assignments.
-        if self.bytes() - before + join.profile.bytes() > turn.room / 2 {
+        let growth = join.profile.bytes().saturating_sub(before);
+        // The last eighth is for the assignments.
+        if growth > 0 && self.bytes() + growth > turn.room / 8 * 7 {
             return Err(Error::GroupMaxSizeReached);
         }
         if join.member.is_empty() {
@@ -283,8 +304,9 @@ impl Members {
     fn replace(&mut self, ticket: Ticket, old: String, join: Join, turn: &mut Turn<'_>) {
         let mut member = self.all.remove(&old).expect("it holds the instance");
         member.end_wait(Error::FencedInstanceId, turn);
-        let topics = |it: &Profile| it.subscription(&self.protocol).map(|it| topics_in(it));
-        let is_same = topics(&member.profile) == topics(&join.profile);
+        let [before, after] = [&member.profile, &join.profile]
+            .map(|it| it.subscription(&self.protocol).map(|it| topics_in(it)));
+        let is_same = before == after;
         let new = Member {
             assignment: member.assignment,
             ..Member::new(join.profile, turn.now_ms)
@@ -451,7 +473,9 @@ impl Members {
         (member.waiting, member.sync_by_ms) = (Some(ticket), None);
         if phase == Phase::Syncing && sync.claim.member == self.leader {
             let mut given = BTreeMap::from_iter(sync.assignments);
-            if given.values().map(Bytes::len).sum::<usize>() > turn.room / 2 {
+            let before: usize = self.all.values().map(|it| it.assignment.len()).sum();
+            let after: usize = given.values().map(Bytes::len).sum();
+            if after > before && self.bytes() + after - before > turn.room {
                 self.all
                     .values_mut()
                     .for_each(|it| it.end_wait(Error::GroupMaxSizeReached, turn));
@@ -539,13 +563,21 @@ impl Members {
         self.complete_join(turn);
     }
 
-    /// Whether a member may read this topic. None if the members are no consumers.
-    pub fn reads(&self, topic: &str) -> Option<bool> {
-        let subscriptions = self.all.values().flat_map(|it| &it.profile.protocols);
-        let mut lists = subscriptions.map(|(_, subscription)| topics_in(subscription));
-        let has_topic = |list: Vec<Vec<u8>>| list.iter().any(|it| it == topic.as_bytes());
-        let is_of_consumers = self.all.is_empty() || self.protocol_type == "consumer";
-        is_of_consumers.then(|| lists.any(|list| list.is_none_or(has_topic)))
+    /// Those of the topics that a member may read. None if the members are no consumers.
+    pub fn read_among<'a>(&self, mut topics: BTreeSet<&'a str>) -> Option<BTreeSet<&'a str>> {
+        if !self.all.is_empty() && self.protocol_type != "consumer" {
+            return None;
+        }
+        let mut read = BTreeSet::new();
+        for (_, subscription) in self.all.values().flat_map(|it| &it.profile.protocols) {
+            let list = topics_in(subscription);
+            let is_listed = |topic: &&str| {
+                let has_topic = |list: &Vec<_>| list.binary_search(&topic.as_bytes()).is_ok();
+                list.as_ref().is_none_or(has_topic)
+            };
+            read.extend(topics.extract_if(.., is_listed));
+        }
+        Some(read)
     }
 
     pub fn describe(&self, with_members: bool) -> Description {
@@ -592,12 +624,12 @@ impl Member {
 }
 
 /// The topics of a consumer's subscription, sorted: it has a version, then a list of strings.
-fn topics_in(subscription: &[u8]) -> Option<Vec<Vec<u8>>> {
+fn topics_in(subscription: &[u8]) -> Option<Vec<&[u8]>> {
     let (mut from, mut topics) = (Reader(subscription), Vec::new());
     let _version = from.i16()?;
     for _ in 0..from.i32()? {
         let len = from.i16()?;
-        topics.push(from.nullable(len.into())??.to_vec());
+        topics.push(from.nullable(len.into())??);
     }
     topics.sort_unstable();
     Some(topics)

@@ -1,4 +1,4 @@
-//! Rival coordinators on one simulated log, with lost, late and unknown calls, and with trims.
+//! Rival coordinators on one simulated log, with lost, late and refused calls, and with trims.
 //!
 //! The checker knows only what clients were told. An offset that is fetched must be that of the
 //! last commit that was acknowledged before, or of a later one. A member that was told that it has
@@ -42,6 +42,7 @@ impl Log {
                 Outcome::Read(records, Position { offset, epoch })
             }
             Call::Append(at, _) if at.offset != end && !self.ignores_conditions => Outcome::Failed,
+            Call::Append(_, records) if random.below(12) == 0 => Outcome::NoSpace(records),
             Call::Append(_, records) => {
                 self.records.extend(records);
                 let offset = self.records.len() as u64;
@@ -108,9 +109,9 @@ impl World {
             .copied();
         match (random.below(200), some) {
             (0..3, _) | (_, None) if self.tenures.len() < 3 => {
-                let sites = 1 + random.below(2);
                 let around = Surroundings {
-                    sites,
+                    is_mirrored: random.below(2) == 0,
+                    rewrite_bytes: 8_000 << random.below(4),
                     batch_bytes: 3_000,
                     ..surroundings()
                 };

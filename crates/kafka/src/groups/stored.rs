@@ -5,6 +5,7 @@
 //!   0      a coordinator has begun; the value is empty
 //!   1      a group: name
 //!   2      an offset: the group's name, stream id, log
+//!   3      see `pieces.rs`
 //! value    empty to delete the entry, or by kind:
 //!   1      protocol (0: classic), time, epoch of this log, generation, is_stable, protocol type,
 //!          protocol, leader, members
@@ -20,7 +21,7 @@ use super::{Commit, Place, Profile};
 use crate::fields::{Reader, put_field, put_signed};
 use bytes::Bytes;
 
-const MAGIC: &[u8] = b"MRKG\x01";
+pub const MAGIC: &[u8] = b"MRKG\x01";
 const CLASSIC: i64 = 0;
 
 #[derive(Clone, Debug, PartialEq, Eq)]

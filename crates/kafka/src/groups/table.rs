@@ -3,19 +3,24 @@
 //! A request changes the table at once, and marks the entries that the log must get. An answer that
 //! rests on an entry is held until `tenure.rs` has written them.
 //!
-//! An offset must not outlive its records. A promotion, a restore or a recovery gives a log a new
-//! *branch*: the upper 16 bits of its epochs. The table then expels the members, so that they ask
-//! for their offsets again, and calls the older commits stale until they are capped.
+//! An offset must not outlive its records. A promotion, a restore, a recovery or a salvage gives a
+//! log a new *branch*: the upper 16 bits of its epochs. The table then expels the members, so that
+//! they ask for their offsets again, and calls the older commits stale until they are capped.
 
 use super::members::{Members, Turn};
+use super::offsets::Offsets;
 use super::stored::{Change, GroupEntry, Record};
+use super::{ALLOCATION_BYTES, map_bytes};
 use super::{Answer, Answers, Claim, Commit, Description, Join, Reply, Request, Standing, Ticket};
 use crate::errors::Error;
-use crate::limits::{GROUP_EXPIRY_MS, GROUP_STATE_BYTES, ORPHAN_MS, SESSION_MS};
+use crate::limits::{GROUP_EXPIRY_MS, ORPHAN_MS, SESSION_MS};
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
-/// What an entry takes in memory besides its texts.
-const ENTRY_BYTES: usize = 128;
+/// What a group's entry takes of a batch, besides its name and its members.
+const ENTRY_BYTES: usize = 256;
+/// How often a full table looks for expired groups while none is due, milliseconds.
+const EXPIRY_SEARCH_MS: u64 = 1_000;
 
 /// A partition. A topic that is created again has another stream id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,37 +38,44 @@ pub struct Surroundings {
     pub own_log: u16,
     /// The ids of all streams.
     pub streams: BTreeSet<u64>,
-    /// How many sites the star has.
-    pub sites: usize,
+    /// Whether a star has further sites.
+    pub is_mirrored: bool,
+    /// Whether a group's entry may exceed a batch (`pieces.rs`).
+    pub allows_pieces: bool,
     /// The largest batch.
     pub batch_bytes: usize,
+    /// The least bytes of changes after which all entries are written again.
+    pub rewrite_bytes: usize,
+    /// The memory of all groups.
+    pub memory_bytes: usize,
 }
 
 #[derive(Debug, Default)]
 struct Group {
     members: Members,
-    offsets: BTreeMap<Place, Commit>,
-    /// The bytes of the offsets' texts.
-    text_bytes: usize,
+    offsets: Offsets,
     used_ms: u64,
 }
 
 impl Group {
+    /// At least its size in memory, and about that in the log, where each entry has the name.
     fn bytes(&self, name: &str) -> usize {
-        let entries = (1 + self.offsets.len()) * (ENTRY_BYTES + name.len());
-        entries + self.text_bytes + self.members.bytes()
+        let own = size_of::<Group>() + 2 * ALLOCATION_BYTES;
+        let names = (1 + self.offsets.all().len()) * name.len();
+        let as_active = match self.members.is_idle() {
+            true => 0,
+            false => 3 * size_of::<String>() + ALLOCATION_BYTES + name.len(),
+        };
+        own + names + as_active + self.offsets.bytes() + self.members.bytes()
     }
 
     fn set(&mut self, place: Place, commit: Option<Commit>) {
-        let old = match commit {
-            Some(commit) => {
-                self.text_bytes += commit.text.len();
-                self.used_ms = self.used_ms.max(commit.at_ms);
-                self.offsets.insert(place, commit)
-            }
-            None => self.offsets.remove(&place),
-        };
-        self.text_bytes -= old.map_or(0, |it| it.text.len());
+        self.used_ms = self.used_ms.max(commit.as_ref().map_or(0, |it| it.at_ms));
+        self.offsets.set(place, commit);
+    }
+
+    fn places(&self) -> impl Iterator<Item = Place> {
+        self.offsets.all().iter().map(|it| it.0)
     }
 }
 
@@ -74,12 +86,15 @@ fn branch(epoch: u32) -> u32 {
 /// See the module.
 #[derive(Debug, Default)]
 pub struct Table {
-    groups: BTreeMap<String, Group>,
+    groups: BTreeMap<String, Box<Group>>,
     /// The groups in which something can expire.
     active: BTreeSet<String>,
     /// The entries that the log lacks: a group's own, or one of its offsets.
     unwritten: BTreeSet<(String, Option<Place>)>,
+    /// The memory of the groups, without the map's own.
     bytes: usize,
+    /// No group has expired before this time.
+    next_expiry_ms: u64,
     /// The last known epoch of each log.
     epochs: BTreeMap<u16, u32>,
     around: Surroundings,
@@ -87,36 +102,60 @@ pub struct Table {
     pub(super) answers: Answers,
 }
 
-impl Table {
-    /// The table that these entries of the log make.
-    pub(super) fn loaded(
-        entries: impl Iterator<Item = Change>,
-        around: Surroundings,
-        now_ms: u64,
-    ) -> Table {
+/// Builds a table from the records of the log.
+#[derive(Debug, Default)]
+pub(super) struct Loader {
+    table: Table,
+    /// The groups with members come last, because their sessions begin then.
+    entries: BTreeMap<String, GroupEntry>,
+}
+
+impl Loader {
+    pub fn apply(&mut self, change: Change) {
+        match change {
+            Change::Begin => {}
+            Change::Group(name, Some(entry)) if !entry.members.members.is_empty() => {
+                self.entries.insert(name, entry);
+            }
+            Change::Group(name, Some(entry)) => {
+                self.entries.remove(&name);
+                self.table.restore(&name, entry);
+            }
+            Change::Group(name, None) => {
+                self.entries.remove(&name);
+                self.table.remove(&name);
+            }
+            Change::Offset(name, _, None) if !self.table.groups.contains_key(&name) => {}
+            Change::Offset(name, place, commit) => {
+                self.table.change(&name, |it, _| it.set(place, commit));
+            }
+        }
+    }
+
+    pub fn finish(self, around: Surroundings, now_ms: u64) -> Table {
         let mut table = Table {
             now_ms,
-            ..Table::default()
+            ..self.table
         };
         let own_branch = around.epochs.get(&around.own_log).copied().map(branch);
-        table.around.batch_bytes = around.batch_bytes;
-        for change in entries {
-            match change {
-                Change::Group(name, Some(entry)) => table.change(&name, |group, turn| {
-                    group.used_ms = group.used_ms.max(entry.used_ms);
-                    group.members = Members::restored(entry.members, turn);
-                    if own_branch != Some(branch(entry.epoch)) {
-                        group.members.expel_all(turn);
-                    }
-                }),
-                Change::Offset(name, place, commit) => {
-                    table.change(&name, |group, _| group.set(place, commit));
-                }
-                Change::Begin | Change::Group(_, None) => {}
+        for (name, entry) in self.entries {
+            let has_branched = own_branch != Some(branch(entry.epoch));
+            table.restore(&name, entry);
+            if has_branched {
+                table.change(&name, |group, turn| group.members.expel_all(turn));
             }
         }
         table.set_surroundings(around);
         table
+    }
+}
+
+impl Table {
+    fn restore(&mut self, name: &str, entry: GroupEntry) {
+        self.change(name, |group, turn| {
+            group.used_ms = group.used_ms.max(entry.used_ms);
+            group.members = Members::restored(entry.members, turn);
+        });
     }
 
     pub(super) fn set_surroundings(&mut self, around: Surroundings) {
@@ -132,16 +171,16 @@ impl Table {
             return;
         }
         for name in self.active.clone() {
-            let is_stale = |(place, commit): (&Place, _)| {
+            let is_stale = |(place, commit): &(Place, Commit)| {
                 first_seen.contains(&place.log) && self.standing(*place, commit) == Standing::Stale
             };
-            if has_branched || self.groups[&name].offsets.iter().any(is_stale) {
+            if has_branched || self.groups[&name].offsets.all().iter().any(is_stale) {
                 self.change(&name, |group, turn| group.members.expel_all(turn));
             }
         }
     }
 
-    fn standing(&self, place: Place, commit: &Commit) -> Standing {
+    pub fn standing(&self, place: Place, commit: &Commit) -> Standing {
         match self.epochs.get(&place.log) {
             _ if commit.epoch == 0 || !self.around.streams.contains(&place.stream) => {
                 Standing::Sound
@@ -157,18 +196,26 @@ impl Table {
         if let Some(group) = self.groups.get(name) {
             self.bytes -= group.bytes(name);
         } else {
-            self.groups.insert(name.to_owned(), Group::default());
+            self.groups.insert(name.to_owned(), Box::default());
         }
+        let most_bytes = match self.around.allows_pieces {
+            true => self.around.memory_bytes / 2,
+            false => self
+                .around
+                .batch_bytes
+                .saturating_sub(ENTRY_BYTES + name.len()),
+        };
+        let left_by_others = self.around.memory_bytes.saturating_sub(self.bytes());
         let group = self.groups.get_mut(name).expect("it is there");
         let mut turn = Turn {
             now_ms: self.now_ms,
             answers: &mut self.answers,
-            room: self
-                .around
-                .batch_bytes
-                .saturating_sub(2 * ENTRY_BYTES + name.len()),
+            room: left_by_others
+                .saturating_sub(group.offsets.bytes())
+                .min(most_bytes),
         };
         let result = change(group, &mut turn);
+        group.members.shrink();
         self.bytes += group.bytes(name);
         if group.members.take_need_to_save() {
             group.used_ms = self.now_ms;
@@ -217,24 +264,33 @@ impl Table {
             Request::Offsets => Ok(self.offsets(name)),
             Request::Cap(caps) => {
                 caps.into_iter()
-                    .for_each(|(place, old, end)| self.cap(name, place, old, end));
-                Ok(self.offsets(name))
+                    .for_each(|(place, epoch, end)| self.cap(name, place, epoch, end));
+                Ok(Reply::Done)
             }
-            Request::Describe => Ok(Reply::Described(self.describe(name))),
+            Request::Describe(names) => {
+                let all = names.iter().map(|name| self.describe(name));
+                Ok(Reply::Described(all.collect()))
+            }
             Request::List => {
                 let all = self.groups.iter();
                 let all = all.map(|(name, it)| (name.clone(), it.members.describe(false)));
                 Ok(Reply::Listed(all.collect()))
             }
-            Request::Delete | Request::DeleteOffsets(_) if !is_known => Err(Error::GroupIdNotFound),
-            Request::Delete if self.groups[name].members.len() > 0 => Err(Error::NonEmptyGroup),
-            Request::Delete => {
-                self.delete(name);
-                Ok(Reply::Done)
+            Request::Delete(_) | Request::DeleteOffsets(_) if !is_known => {
+                Err(Error::GroupIdNotFound)
             }
+            Request::Delete(readable) => self.delete_if_allowed(name, &readable),
             Request::DeleteOffsets(places) => self.delete_offsets(name, &places),
         };
         self.answers.held.push((ticket, answer));
+    }
+
+    fn commits(&self, name: &str) -> &[(Place, Commit)] {
+        self.groups.get(name).map_or(&[], |it| it.offsets.all())
+    }
+
+    fn commit_at(&self, name: &str, place: Place) -> Option<&Commit> {
+        self.groups.get(name)?.offsets.get(place)
     }
 
     fn check_join(&mut self, name: &str, join: &Join) -> Result<(), Error> {
@@ -248,25 +304,31 @@ impl Table {
             if join.protocol_type.is_empty() || join.profile.protocols.is_empty() {
                 return Err(Error::InconsistentGroupProtocol);
             }
-            return self.make_room();
+            return self.make_room(name);
         }
-        // Known groups go on beyond the limit, but not without any.
-        if self.bytes > 2 * GROUP_STATE_BYTES {
-            self.make_room()
-        } else {
-            Ok(())
+        // A known group has its own limit.
+        self.expire_beside(name);
+        Ok(())
+    }
+
+    /// If the table is full, deletes the other groups that have long been empty.
+    fn expire_beside(&mut self, own: &str) {
+        if self.is_full() && self.now_ms >= self.next_expiry_ms {
+            let (mut expired, mut next_ms) = (Vec::new(), self.now_ms + EXPIRY_SEARCH_MS);
+            let others = self.groups.iter().filter(|it| it.0 != own);
+            for (name, group) in others.filter(|it| it.1.members.is_idle()) {
+                match group.used_ms + GROUP_EXPIRY_MS {
+                    at_ms if at_ms <= self.now_ms => expired.push(name.clone()),
+                    at_ms => next_ms = next_ms.min(at_ms),
+                }
+            }
+            self.next_expiry_ms = next_ms;
+            expired.iter().for_each(|name| self.delete(name));
         }
     }
 
-    fn make_room(&mut self) -> Result<(), Error> {
-        if self.is_full() {
-            let has_expired =
-                |it: &Group| it.members.is_idle() && it.used_ms + GROUP_EXPIRY_MS <= self.now_ms;
-            let expired = self.groups.iter().filter(|it| has_expired(it.1));
-            for name in Vec::from_iter(expired.map(|it| it.0.clone())) {
-                self.delete(&name);
-            }
-        }
+    fn make_room(&mut self, name: &str) -> Result<(), Error> {
+        self.expire_beside(name);
         if self.is_full() {
             Err(Error::PolicyViolation)
         } else {
@@ -274,22 +336,26 @@ impl Table {
         }
     }
 
-    /// Whether new groups need room.
+    /// Whether new groups need room. The last eighth is for known groups.
     pub fn is_full(&self) -> bool {
-        self.bytes >= GROUP_STATE_BYTES
+        self.bytes() >= self.around.memory_bytes / 8 * 7
     }
 
     fn commit(&mut self, name: &str, claim: &Claim, offsets: Vec<(Place, i64, String)>) -> Answer {
         match self.groups.get_mut(name) {
             Some(group) => group.members.check_commit(claim, self.now_ms)?,
             None if claim.generation >= 0 => return Err(Error::IllegalGeneration),
-            None => self.make_room()?,
+            None => self.make_room(name)?,
         }
-        if self.bytes > 2 * GROUP_STATE_BYTES {
-            self.make_room()?;
+        let grows = |(place, _, text): &(Place, i64, String)| {
+            let old = self.commit_at(name, *place);
+            old.is_none_or(|it| it.text.len() < text.len())
+        };
+        if self.bytes() >= self.around.memory_bytes && offsets.iter().any(grows) {
+            self.make_room(name)?;
         }
         let commits = offsets.into_iter().map(|(place, offset, text)| {
-            let old = self.groups.get(name).and_then(|it| it.offsets.get(&place));
+            let old = self.commit_at(name, place);
             let epoch = self
                 .epochs
                 .get(&place.log)
@@ -323,28 +389,22 @@ impl Table {
         });
     }
 
-    fn cap(&mut self, name: &str, place: Place, old: Commit, end: i64) {
-        let stored = self.groups.get(name).and_then(|it| it.offsets.get(&place));
-        if stored == Some(&old)
+    fn cap(&mut self, name: &str, place: Place, stale_epoch: u32, end: i64) {
+        if let Some(old) = self.commit_at(name, place)
+            && old.epoch == stale_epoch
             && let Some(&epoch) = self.epochs.get(&place.log)
         {
-            let offset = old.offset.min(end);
-            self.set(
-                name,
-                vec![(
-                    place,
-                    Some(Commit {
-                        offset,
-                        epoch,
-                        ..old
-                    }),
-                )],
-            );
+            let capped = Commit {
+                offset: old.offset.min(end),
+                epoch,
+                ..old.clone()
+            };
+            self.set(name, vec![(place, Some(capped))]);
         }
     }
 
     fn offsets(&self, name: &str) -> Reply {
-        let all = self.groups.get(name).into_iter().flat_map(|it| &it.offsets);
+        let all = self.commits(name).iter();
         let all = all.map(|(place, it)| (*place, it.clone(), self.standing(*place, it)));
         Reply::Offsets(all.collect())
     }
@@ -359,21 +419,45 @@ impl Table {
             .map_or_else(dead, |it| it.members.describe(true))
     }
 
+    /// The offsets of deleted topics need no right.
+    fn delete_if_allowed(&mut self, name: &str, readable: &BTreeSet<Place>) -> Answer {
+        let group = &self.groups[name];
+        if group.members.len() > 0 {
+            return Err(Error::NonEmptyGroup);
+        }
+        let is_live = |it: &Place| self.around.streams.contains(&it.stream);
+        let unreadable = group
+            .places()
+            .filter(is_live)
+            .find(|it| !readable.contains(it));
+        if let Some(place) = unreadable {
+            return Ok(Reply::Unreadable(place));
+        }
+        self.delete(name);
+        Ok(Reply::Done)
+    }
+
     fn delete(&mut self, name: &str) {
-        let group = self.groups.remove(name).expect("it is known");
-        self.bytes -= group.bytes(name);
-        self.active.remove(name);
-        let entries = group.offsets.into_keys().map(Some).chain([None]);
+        let group = self.remove(name).expect("it is known");
+        let entries = group.places().map(Some).chain([None]);
         self.unwritten
             .extend(entries.map(|place| (name.to_owned(), place)));
     }
 
+    fn remove(&mut self, name: &str) -> Option<Group> {
+        let group = self.groups.remove(name)?;
+        self.bytes -= group.bytes(name);
+        self.active.remove(name);
+        Some(*group)
+    }
+
     fn delete_offsets(&mut self, name: &str, places: &[(Place, String)]) -> Answer {
-        let (mut outcomes, mut gone, mut reads) = (Vec::new(), Vec::new(), BTreeMap::new());
-        let members = &self.groups[name].members;
+        let topics = places.iter().map(|it| it.1.as_str()).collect();
+        let read = self.groups[name].members.read_among(topics);
+        let read = read.ok_or(Error::NonEmptyGroup)?;
+        let (mut outcomes, mut gone) = (Vec::new(), Vec::new());
         for (place, topic) in places {
-            let is_read = *reads.entry(topic).or_insert_with(|| members.reads(topic));
-            if is_read.ok_or(Error::NonEmptyGroup)? {
+            if read.contains(topic.as_str()) {
                 outcomes.push(Err(Error::GroupSubscribedToTopic));
             } else {
                 outcomes.push(Ok(()));
@@ -392,28 +476,27 @@ impl Table {
             .collect()
     }
 
-    /// The same, and then all entries. Offsets of long deleted streams are dropped first.
-    pub(super) fn take_all(&mut self) -> Vec<Record> {
-        for name in Vec::from_iter(self.groups.keys().cloned()) {
-            let is_orphan = |(place, commit): &(&Place, &Commit)| {
-                !self.around.streams.contains(&place.stream)
-                    && commit.at_ms + ORPHAN_MS <= self.now_ms
-            };
-            let offsets = &self.groups[&name].offsets;
-            let orphans = Vec::from_iter(offsets.iter().filter(is_orphan).map(|it| (*it.0, None)));
-            let entries = offsets.keys().copied().map(Some).chain([None]);
-            self.unwritten
-                .extend(entries.map(|place| (name.clone(), place)));
-            self.set(&name, orphans);
-        }
-        self.take_changes()
+    /// The name of the group that follows `after`, and the records for all its entries. Its offsets
+    /// in long deleted streams are dropped first.
+    pub(super) fn take_group(&mut self, after: Bound<&str>) -> Option<(String, Vec<Record>)> {
+        let mut later = self.groups.range::<str, _>((after, Bound::Unbounded));
+        let name = later.next()?.0.clone();
+        let is_orphan = |(place, commit): &&(Place, Commit)| {
+            !self.around.streams.contains(&place.stream) && commit.at_ms + ORPHAN_MS <= self.now_ms
+        };
+        let orphans = self.commits(&name).iter().filter(is_orphan);
+        self.set(&name, orphans.map(|it| (it.0, None)).collect());
+        let entries = self.groups[&name].places().map(Some).chain([None]);
+        let records = entries.map(|place| self.record(name.clone(), place));
+        let records = records.collect();
+        Some((name, records))
     }
 
     fn record(&self, name: String, place: Option<Place>) -> Record {
         let group = self.groups.get(&name);
         let change = match place {
             Some(place) => {
-                let commit = group.and_then(|it| it.offsets.get(&place));
+                let commit = group.and_then(|it| it.offsets.get(place));
                 Change::Offset(name, place, commit.cloned())
             }
             None => {
@@ -428,14 +511,14 @@ impl Table {
         change.encode()
     }
 
-    /// At least the bytes of all entries in the log.
+    /// At least its memory, and about the bytes of all entries in the log.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes
+        self.bytes + map_bytes(&self.groups)
     }
 
     /// Each group with its number of members and its offsets.
-    pub fn groups(&self) -> impl Iterator<Item = (&str, usize, &BTreeMap<Place, Commit>)> {
+    pub fn groups(&self) -> impl Iterator<Item = (&str, usize, &[(Place, Commit)])> {
         let all = self.groups.iter();
-        all.map(|(name, it)| (name.as_str(), it.members.len(), &it.offsets))
+        all.map(|(name, it)| (name.as_str(), it.members.len(), it.offsets.all()))
     }
 }

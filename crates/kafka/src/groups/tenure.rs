@@ -9,15 +9,22 @@
 //!
 //! Now and then a round writes all entries. A marked cursor then moves to where that round began:
 //! loading starts there, and the log is trimmed up to it.
+//!
+//! If the log has no space, its round is *parked* until there is some. Members still join and read
+//! their offsets meanwhile. A commit counts at this coordinator, but its outcome is called unknown.
 
+use super::pieces::{self, Joiner};
 use super::stored::{Change, Record};
-use super::table::{Surroundings, Table};
-use super::{Answer, Request, Ticket};
+use super::table::{Loader, Surroundings, Table};
+use super::{Answer, Reply, Request, Ticket};
 use crate::errors::Error;
-use crate::limits::REWRITE_BYTES;
-use millrace_wire::limits::BATCH_HEADER;
+use millrace_wire::limits::{BATCH_HEADER, DISK_ALIGNMENT};
 use millrace_wire::record::HEADER;
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
+use std::ops::Bound;
+
+/// How often a parked round is tried again while no answer waits, milliseconds.
+const PARKED_MS: u64 = 1_000;
 
 /// The offset after a record, and that record's epoch; 0 for any.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -49,6 +56,8 @@ pub enum Outcome {
     Read(Vec<Record>, Position),
     Appended(Position),
     Marked,
+    /// These records were not appended, because the disk is full.
+    NoSpace(Vec<Record>),
     /// The call was refused, or its outcome is unknown.
     Failed,
 }
@@ -63,10 +72,46 @@ pub enum End {
 
 #[derive(Debug, Default)]
 struct Round {
-    batches: VecDeque<Vec<Record>>,
+    /// Each fits into a batch.
+    records: VecDeque<Record>,
     answers: Vec<(Ticket, Answer)>,
     /// Where it began, if it writes all entries.
     rewrite_from: Option<u64>,
+    /// Where the groups begin that it has yet to copy. It takes them a batch at a time.
+    uncopied: Option<Bound<String>>,
+}
+
+impl Round {
+    fn add(&mut self, records: Vec<Record>, batch_bytes: usize) -> usize {
+        let (before, most) = (self.records.len(), batch_bytes - BATCH_HEADER - HEADER);
+        let pieces = records.into_iter().flat_map(|it| pieces::split(it, most));
+        self.records.extend(pieces);
+        self.records.range(before..).map(size).sum()
+    }
+
+    /// Copies the next group, unless records are left.
+    fn refill(&mut self, table: &mut Table, batch_bytes: usize) {
+        if self.records.is_empty()
+            && let Some(after) = self.uncopied.take()
+            && let Some((name, records)) = table.take_group(after.as_ref().map(String::as_str))
+        {
+            self.uncopied = Some(Bound::Excluded(name));
+            self.add(records, batch_bytes);
+        }
+    }
+
+    fn take_batch(&mut self, table: &mut Table, batch_bytes: usize) -> Vec<Record> {
+        let (mut batch, mut room) = (Vec::new(), batch_bytes - BATCH_HEADER);
+        loop {
+            self.refill(table, batch_bytes);
+            let fits = |it: &mut Record| batch.is_empty() || size(it) <= room;
+            let Some(record) = self.records.pop_front_if(fits) else {
+                return batch;
+            };
+            room = room.saturating_sub(size(&record));
+            batch.push(record);
+        }
+    }
 }
 
 #[derive(Debug)]
@@ -77,6 +122,8 @@ enum Step {
     Begin,
     Idle,
     Round(Round),
+    /// The log has no space. These answers leave once it is confirmed that the log has not grown.
+    Confirm(Vec<(Ticket, Answer)>),
     Mark(u64),
 }
 
@@ -86,13 +133,15 @@ pub struct Tenure {
     step: Step,
     is_calling: bool,
     position: Position,
-    /// While it loads: the newest change of each key.
-    found: BTreeMap<Vec<u8>, Change>,
+    loading: (Joiner, Loader),
     table: Option<Table>,
     around: Surroundings,
-    /// The bytes of records since the last rewrite began, without that rewrite.
+    /// The bytes of blocks since the last rewrite began, without that rewrite.
     changed_bytes: usize,
     needs_rewrite: bool,
+    /// With the time at which it is tried again.
+    parked: Option<(Round, u64)>,
+    now_ms: u64,
     answers: Vec<(Ticket, Answer)>,
 }
 
@@ -106,10 +155,12 @@ impl Tenure {
             step: Step::FindStart,
             is_calling: false,
             position: Position::default(),
-            found: BTreeMap::new(),
+            loading: Default::default(),
             table: None,
-            // The star may have gained a site while no coordinator ran.
-            needs_rewrite: around.sites > 1,
+            // A site that release 0.4 has added with `--from-now` may lack earlier entries.
+            needs_rewrite: around.is_mirrored,
+            parked: None,
+            now_ms: 0,
             around,
             changed_bytes: 0,
             answers: Vec::new(),
@@ -122,8 +173,6 @@ impl Tenure {
     }
 
     pub fn set_surroundings(&mut self, around: Surroundings) {
-        // A site that mirrors only new records must get all entries too.
-        self.needs_rewrite |= around.sites > self.around.sites.max(1);
         if let Some(table) = &mut self.table {
             table.set_surroundings(around.clone());
         }
@@ -141,6 +190,7 @@ impl Tenure {
 
     /// Call it about ten times a second.
     pub fn on_time(&mut self, now_ms: u64) {
+        self.now_ms = now_ms;
         self.table.iter_mut().for_each(|it| it.on_time(now_ms));
     }
 
@@ -168,10 +218,14 @@ impl Tenure {
             Step::FindStart => Call::FindStart,
             Step::Load => Call::Read(self.position.offset),
             Step::Begin => Call::Append(self.position, vec![Change::Begin.encode()]),
-            Step::Round(round) => match round.batches.pop_front() {
-                Some(batch) => Call::Append(self.position, batch),
-                None => Call::FindEnd,
-            },
+            Step::Round(round) => {
+                let table = self.table.as_mut().expect("it is loaded");
+                match round.take_batch(table, self.around.batch_bytes) {
+                    batch if batch.is_empty() => Call::FindEnd,
+                    batch => Call::Append(self.position, batch),
+                }
+            }
+            Step::Confirm(_) => Call::FindEnd,
             Step::Mark(offset) => Call::Mark(*offset),
             Step::Idle => unreachable!("a round has begun"),
         })
@@ -179,34 +233,24 @@ impl Tenure {
 
     fn next_round(&mut self) -> Option<Round> {
         let table = self.table.as_mut().expect("it is loaded");
-        let is_rewrite = std::mem::take(&mut self.needs_rewrite)
-            || self.changed_bytes > REWRITE_BYTES.max(table.bytes());
-        let records = if is_rewrite {
-            table.take_all()
-        } else {
-            table.take_changes()
-        };
-        self.changed_bytes = match is_rewrite {
-            true => 0,
-            false => self.changed_bytes + BATCH_HEADER + records.iter().map(size).sum::<usize>(),
-        };
+        if let Some((_, due_ms)) = self.parked {
+            let is_due = self.now_ms >= due_ms || !table.answers.held.is_empty();
+            return self.parked.take_if(|_| is_due).map(|(round, _)| round);
+        }
         let mut round = Round {
             answers: std::mem::take(&mut table.answers.held),
-            rewrite_from: is_rewrite.then_some(self.position.offset),
             ..Round::default()
         };
-        if records.is_empty() && !is_rewrite {
-            self.changed_bytes -= BATCH_HEADER;
-            return (!round.answers.is_empty()).then_some(round);
-        }
-        let mut room = 0;
-        for record in records {
-            if size(&record) > room {
-                room = self.around.batch_bytes - BATCH_HEADER;
-                round.batches.push_back(Vec::new());
-            }
-            room = room.saturating_sub(size(&record));
-            round.batches.back_mut().expect("one is begun").push(record);
+        let bytes = round.add(table.take_changes(), self.around.batch_bytes);
+        let has_grown = self.changed_bytes > self.around.rewrite_bytes.max(table.bytes());
+        if std::mem::take(&mut self.needs_rewrite) || has_grown {
+            self.changed_bytes = 0;
+            round.rewrite_from = Some(self.position.offset);
+            round.uncopied = Some(Bound::Unbounded);
+        } else if bytes > 0 {
+            self.changed_bytes += (BATCH_HEADER + bytes).next_multiple_of(DISK_ALIGNMENT);
+        } else if round.answers.is_empty() {
+            return None;
         }
         Some(round)
     }
@@ -227,8 +271,17 @@ impl Tenure {
             }
             (Step::Begin, Outcome::Appended(position)) => {
                 self.position = position;
-                let entries = std::mem::take(&mut self.found).into_values();
-                self.table = Some(Table::loaded(entries, self.around.clone(), now_ms));
+                self.open(now_ms)
+            }
+            // If an earlier coordinator's append still lands, the next round fails.
+            (Step::Begin, Outcome::NoSpace(_)) => self.open(now_ms),
+            (Step::Round(round), Outcome::NoSpace(batch)) => self.park(round, batch, now_ms),
+            (Step::Confirm(answers), Outcome::Found(end)) if end == self.position.offset => {
+                let unstored = |(ticket, answer)| match answer {
+                    Ok(Reply::Done | Reply::Each(_)) => (ticket, Err(Error::RequestTimedOut)),
+                    other => (ticket, other),
+                };
+                self.answers.extend(answers.into_iter().map(unstored));
                 Step::Idle
             }
             (Step::Round(round), Outcome::Appended(position)) => {
@@ -247,20 +300,35 @@ impl Tenure {
     }
 
     fn load(&mut self, records: Vec<Record>) -> Result<(), End> {
+        let (joiner, loader) = &mut self.loading;
         for record in records {
             self.changed_bytes += size(&record);
-            let change = Change::decode(&record).ok_or(End::ForeignRecords)?;
-            if record.value.is_empty() {
-                self.found.remove(&record.key);
-            } else {
-                self.found.insert(record.key, change);
+            if let Some(whole) = joiner.push(record)? {
+                loader.apply(Change::decode(&whole).ok_or(End::ForeignRecords)?);
             }
         }
         Ok(())
     }
 
-    fn continue_round(&mut self, round: Round) -> Step {
-        if !round.batches.is_empty() {
+    fn open(&mut self, now_ms: u64) -> Step {
+        let (_, loader) = std::mem::take(&mut self.loading);
+        self.table = Some(loader.finish(self.around.clone(), now_ms));
+        Step::Idle
+    }
+
+    fn park(&mut self, mut round: Round, batch: Vec<Record>, now_ms: u64) -> Step {
+        let table = self.table.as_mut().expect("it is loaded");
+        let mut answers = std::mem::take(&mut round.answers);
+        answers.append(&mut table.answers.held);
+        round.records = batch.into_iter().chain(round.records).collect();
+        self.parked = Some((round, now_ms + PARKED_MS));
+        Step::Confirm(answers)
+    }
+
+    fn continue_round(&mut self, mut round: Round) -> Step {
+        let table = self.table.as_mut().expect("it is loaded");
+        round.refill(table, self.around.batch_bytes);
+        if !round.records.is_empty() {
             return Step::Round(round);
         }
         self.answers.extend(round.answers);

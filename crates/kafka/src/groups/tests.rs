@@ -1,4 +1,4 @@
-//! Tests of one coordinator on a log that never fails: sessions, takeovers, branches and limits.
+//! Tests of one coordinator on a log without rivals: sessions, takeovers, branches and limits.
 //!
 //! The errors of single requests are compared with those of Kafka itself, in `tests/slow/kafka`.
 
@@ -14,8 +14,11 @@ pub fn surroundings() -> Surroundings {
         epochs: [(3, 1), (4, 1)].into(),
         own_log: 3,
         streams: [1].into(),
-        sites: 0,
+        is_mirrored: false,
+        allows_pieces: true,
         batch_bytes: 1 << 20,
+        rewrite_bytes: REWRITE_BYTES,
+        memory_bytes: 64 << 20,
     }
 }
 
@@ -48,6 +51,7 @@ struct Rig {
     tenure: Tenure,
     log: Vec<Record>,
     mark: u64,
+    is_full: bool,
     now_ms: u64,
     tickets: Ticket,
     answers: BTreeMap<Ticket, Answer>,
@@ -59,6 +63,7 @@ impl Rig {
             tenure: Tenure::new(surroundings()),
             log: Vec::new(),
             mark: 0,
+            is_full: false,
             now_ms: 1_000,
             tickets: 0,
             answers: BTreeMap::new(),
@@ -101,7 +106,10 @@ impl Rig {
                 Call::Read(from) => {
                     Outcome::Read(self.log[from as usize..].to_vec(), end(&self.log))
                 }
+                Call::Append(_, records) if self.is_full => Outcome::NoSpace(records),
                 Call::Append(_, records) => {
+                    let bytes = records.iter().map(|it| it.key.len() + it.value.len());
+                    assert!(bytes.sum::<usize>() < surroundings().batch_bytes);
                     self.log.extend(records);
                     Outcome::Appended(end(&self.log))
                 }
@@ -238,7 +246,8 @@ fn a_new_branch_expels_the_members_and_makes_their_offsets_stale() {
         assert_eq!(rig.commit("a", 160), Some(Error::UnknownMemberId));
         let (commit, standing) = rig.offset();
         assert_eq!((commit.offset, standing), (150, Standing::Stale));
-        rig.ask(Request::Cap(vec![(PLACE, commit, 100)])).unwrap();
+        rig.ask(Request::Cap(vec![(PLACE, commit.epoch, 100)]))
+            .unwrap();
         rig.take_over(branched.clone());
         let (commit, standing) = rig.offset();
         assert_eq!((commit.offset, standing), (100, Standing::Sound));
@@ -248,8 +257,8 @@ fn a_new_branch_expels_the_members_and_makes_their_offsets_stale() {
 #[test]
 fn loading_stays_short_however_many_commits_there_were() {
     let mut rig = Rig::stable();
-    // A commit takes more than 128 bytes with its batch.
-    let count = 3 * REWRITE_BYTES / 128;
+    // A commit takes a block of 4 KiB.
+    let count = 7 * REWRITE_BYTES / 2 / 4096;
     for offset in 0..count {
         assert_eq!(rig.commit("a", offset as i64), None);
     }
@@ -270,8 +279,8 @@ fn a_full_table_refuses_new_groups_until_empty_ones_are_old() {
             .err()
     };
     let refused = (0..).find(|number| commit(&mut rig, &format!("g{number}")).is_some());
-    // Each group takes a little more than 4 MiB.
-    assert_eq!(refused, Some(16));
+    // Each group takes a little more than 4 MiB, and new ones may fill 56.
+    assert_eq!(refused, Some(14));
     rig.pass(GROUP_EXPIRY_MS - 1);
     assert_eq!(
         [commit(&mut rig, "new"), commit(&mut rig, "g0")],
@@ -281,6 +290,78 @@ fn a_full_table_refuses_new_groups_until_empty_ones_are_old() {
     assert_eq!(commit(&mut rig, "new"), None);
     rig.take_over(surroundings());
     assert!(matches!(rig.ask(Request::List), Ok(Reply::Listed(all)) if all.len() == 2));
+}
+
+#[test]
+fn a_thousand_members_with_long_subscriptions_outlive_their_coordinator() {
+    let (mut rig, mut noise) = (Rig::new(), 1_u64);
+    for number in 0..1000 {
+        let Request::Join(mut join) = join_of("", &format!("m{number}"), None) else {
+            unreachable!();
+        };
+        // Java's subscription to 200 topics has 18 KB. The noise makes the entry exceed a batch.
+        let mut subscription = vec![b't'; 16_000];
+        subscription.resize_with(18_000, || {
+            noise = noise
+                .wrapping_mul(6_364_136_223_846_793_005)
+                .wrapping_add(1);
+            (noise >> 56) as u8
+        });
+        join.profile.protocols[0].1 = subscription.into();
+        rig.send("g", Request::Join(join));
+    }
+    rig.pass(FIRST_JOIN_MS);
+    let (claim, before) = (claim_of("m0", 1), rig.log.len());
+    let sync = Sync {
+        claim,
+        ..Sync::default()
+    };
+    rig.ask(Request::Sync(sync)).unwrap();
+    assert!(rig.log.len() > before + 1, "the entry has several pieces");
+    rig.take_over(surroundings());
+    assert_eq!([rig.beat("m0"), rig.beat("m999")], [None, None]);
+
+    // A coordinator that dies between the pieces has not written the entry.
+    rig.log.truncate(before + 1);
+    rig.take_over(surroundings());
+    assert_eq!(rig.beat("m0"), Some(Error::UnknownMemberId));
+}
+
+#[test]
+fn until_an_upgrade_is_finalized_a_group_must_fit_into_a_batch() {
+    let mut rig = Rig::new();
+    rig.take_over(Surroundings {
+        allows_pieces: false,
+        ..surroundings()
+    });
+    let Request::Join(mut join) = join_of("", "a", None) else {
+        unreachable!();
+    };
+    join.profile.protocols[0].1 = vec![0; surroundings().batch_bytes].into();
+    let refused = rig.ask(Request::Join(join.clone()));
+    assert_eq!(refused, Err(Error::GroupMaxSizeReached));
+    rig.tenure.set_surroundings(surroundings());
+    let joining = rig.send("g", Request::Join(join));
+    rig.pass(FIRST_JOIN_MS);
+    assert!(matches!(rig.answers[&joining], Ok(Reply::Joined(_))));
+}
+
+#[test]
+fn without_space_members_go_on_and_their_commits_are_stored_later() {
+    let mut rig = Rig::stable();
+    assert_eq!(rig.commit("a", 5), None);
+    rig.is_full = true;
+    rig.take_over(surroundings());
+    for offset in [6, 7] {
+        assert_eq!(rig.commit("a", offset), Some(Error::RequestTimedOut));
+        assert_eq!(rig.offset().0.offset, offset);
+    }
+    let joined = rig.ask(join_of("", "c", Some("first")));
+    assert!(matches!(joined, Ok(Reply::Joined(_))));
+    rig.is_full = false;
+    rig.pass(1_000);
+    rig.take_over(surroundings());
+    assert_eq!((rig.offset().0.offset, rig.beat("c")), (7, None));
 }
 
 #[test]

@@ -29,18 +29,26 @@ const PROTOCOLS: usize = 32;
 /// The characters of a client's id that the coordinator keeps.
 const CLIENT_ID_CHARS: usize = 200;
 
-/// Asks the coordinator. The right is checked again afterwards, because the answer may have waited.
-pub async fn ask(asked: &Asked, group: &str, request: Request) -> Answer {
+/// Whether the caller may use this group, and the coordinator takes its name.
+pub fn check_group(asked: &Asked, group: &str) -> Result<(), Error> {
     asked.allows_group(group)?;
     if group.len() > GROUP_NAME_BYTES {
         let why = format!("a group's id has at most {GROUP_NAME_BYTES} bytes; fix: shorten it");
         return Err(asked.refuse(Refusal::new(Error::InvalidGroupId, why)).error);
     }
+    Ok(())
+}
+
+/// Asks the coordinator. The right is checked again afterwards, because the answer may have waited.
+pub async fn ask(asked: &Asked, group: &str, request: Request) -> Answer {
+    check_group(asked, group)?;
     let answer = asked.shared().coordinator.ask(group, request).await;
     if let Err(error) = answer {
         let why = match error {
             Error::GroupMaxSizeReached => {
-                "a group's members and assignments must fit into one batch; fix: split the group"
+                "a group's members may take an eighth of kafka.memory_bytes, and all groups a \
+                 quarter; fix: raise it, split the group, or after an upgrade run \
+                 `millrace finalize --yes`"
             }
             Error::InvalidSessionTimeout => {
                 "a session lasts 6 s to 30 minutes; fix: set session.timeout.ms to 45000"

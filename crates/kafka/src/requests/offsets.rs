@@ -1,16 +1,16 @@
 //! OffsetCommit, OffsetFetch and OffsetDelete.
 //!
-//! After a promotion, a restore or a recovery, a commit may point past the records that survived.
-//! OffsetFetch then asks the partition's leader where those end, and has the commit capped first.
+//! Offsets belong to a stream's id, and another node may just have made a topic anew. So each
+//! request confirms the list of topics first. Requests that wait together share that read.
 
 use super::membership::{ask, claim};
 use super::{Close, check_items, text, topic_name};
 use crate::caller::{Asked, Right};
-use crate::cluster::shards::Shard;
-use crate::cluster::topics::{Finder, Topic};
+use crate::cluster::topics::{Finder, Topic, Topics};
+use crate::coordinator;
 use crate::errors::{Error, code_of};
 use crate::groups::{Commit, Place, Reply, Request, Standing};
-use crate::limits::{COMMIT_TEXT_BYTES, ELECTION_WAIT};
+use crate::limits::COMMIT_TEXT_BYTES;
 use kafka_protocol::messages::offset_commit_response::{
     OffsetCommitResponsePartition, OffsetCommitResponseTopic,
 };
@@ -35,13 +35,17 @@ type Stored = BTreeMap<Place, (Commit, Standing)>;
 
 /// A topic that the caller may read. If that is not known now, the caller asks again.
 async fn topic(asked: &Asked, finder: &mut Finder<'_>, name: &str) -> Result<Arc<Topic>, Error> {
-    asked
-        .topic(finder, name, Right::Read)
-        .await
-        .map_err(|it| match it.error {
-            Error::NotLeaderOrFollower => Error::CoordinatorLoadInProgress,
-            other => other,
-        })
+    confirmed(finder).await?;
+    let found = asked.topic(finder, name, Right::Read).await;
+    found.map_err(|it| it.error)
+}
+
+/// The list of topics as of now.
+pub async fn confirmed<'a>(finder: &'a mut Finder<'_>) -> Result<&'a Topics, Error> {
+    match finder.confirm().await {
+        (topics, true) => Ok(topics),
+        (_, false) => Err(Error::CoordinatorLoadInProgress),
+    }
 }
 
 fn place(asked: &Asked, topic: &Result<Arc<Topic>, Error>, partition: i32) -> Result<Place, Error> {
@@ -94,37 +98,21 @@ pub async fn commit(
 
 /// The group's commits. Stale ones are capped, as far as their leaders answer.
 async fn stored(asked: &Asked, group: &str) -> Result<Stored, Error> {
-    let offsets = async |request| match ask(asked, group, request).await? {
+    let offsets = async || match ask(asked, group, Request::Offsets).await? {
         Reply::Offsets(all) => Ok(Stored::from_iter(
             all.into_iter().map(|it| (it.0, (it.1, it.2))),
         )),
         _ => Err(Error::UnknownServerError),
     };
-    let (all, mut caps) = (offsets(Request::Offsets).await?, Vec::new());
-    for (place, (commit, standing)) in &all {
-        if *standing == Standing::Stale
-            && let Some(end) = end_of_branch(asked, *place, commit).await
-        {
-            caps.push((*place, commit.clone(), end as i64));
-        }
+    let all = offsets().await?;
+    let stale = all.iter().filter(|(_, it)| it.1 == Standing::Stale);
+    let stale = Vec::from_iter(stale.map(|(place, (commit, _))| (*place, commit.epoch)));
+    if stale.is_empty() {
+        return Ok(all);
     }
-    if caps.is_empty() {
-        Ok(all)
-    } else {
-        offsets(Request::Cap(caps)).await
-    }
-}
-
-async fn end_of_branch(asked: &Asked, place: Place, commit: &Commit) -> Option<u64> {
-    let topics = asked.shared().catalog.known();
-    let topic = *topics.by_stream_id().get(&place.stream)?;
-    let shard = Shard::new(asked.worker(), topic, topic.partition_of(place)?)
-        .ok()?
-        .at_leader()?;
-    tokio::time::timeout(ELECTION_WAIT, shard.end_of_branch(commit.epoch))
-        .await
-        .ok()?
-        .ok()
+    drop(all);
+    coordinator::cap(asked.worker(), group, stale).await;
+    offsets().await
 }
 
 pub async fn fetch(
@@ -160,10 +148,10 @@ async fn fetch_all(
     asked: &Asked,
     request: &OffsetFetchRequest,
 ) -> Result<Vec<OffsetFetchResponseTopic>, Error> {
-    let (stored, mut finder) = (
-        stored(asked, &request.group_id).await?,
-        asked.shared().catalog.finder(),
-    );
+    asked.allows_group(&request.group_id)?;
+    let mut finder = asked.shared().catalog.finder();
+    confirmed(&mut finder).await?;
+    let stored = stored(asked, &request.group_id).await?;
     let wanted = match &request.topics {
         Some(topics) => topics.clone(),
         None => with_commits(asked, &mut finder, &stored).await,
@@ -177,9 +165,7 @@ async fn fetch_all(
                 Ok((place, _)) if !seen.insert(place) => continue,
                 Ok((_, Some((commit, Standing::Sound)))) => Ok(Some(commit)),
                 Ok((_, None)) | Err(Error::UnknownTopicOrPartition) => Ok(None),
-                Ok((_, Some(_))) | Err(Error::CoordinatorLoadInProgress) => {
-                    return Err(Error::CoordinatorLoadInProgress);
-                }
+                Ok((_, Some(_))) => return Err(Error::CoordinatorLoadInProgress),
                 Err(error) => Err(error),
             };
             partitions.push(told(index, commit));
@@ -226,6 +212,9 @@ pub async fn delete(
     check_items(request.topics.iter().map(|it| it.partitions.len()))?;
     let (mut finder, mut places, mut topics) =
         (asked.shared().catalog.finder(), Vec::new(), Vec::new());
+    if let Err(error) = confirmed(&mut finder).await {
+        return Ok(OffsetDeleteResponse::default().with_error_code(error.code()));
+    }
     for wanted in request.topics {
         let topic = topic(asked, &mut finder, &wanted.name).await;
         let partitions = wanted.partitions.iter().map(|it| {
