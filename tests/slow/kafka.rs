@@ -5,10 +5,11 @@
 //! | module | uses |
 //! |---|---|
 //! | `records`, `rights`, `sites` | `kcat`, which is librdkafka |
-//! | `names`, `raw` | the Python files here, which send any bytes |
+//! | `groups`, `names`, `raw` | the Python files here, which send any bytes |
 //! | `java` | `Orders.java`, and Kafka's tools |
 //! | `other_clients` | the programs in `clients/` |
 
+mod groups;
 mod java;
 mod names;
 mod other_clients;

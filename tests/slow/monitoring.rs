@@ -168,7 +168,10 @@ fn the_board_shows_data_and_alerts_name_real_metrics() {
     let (_, star) = MANUAL.split_once("\n## Star").unwrap();
     let is_of_star = |name: &str| star.contains(&(name.replace("millrace_", "`") + "`"));
     let needs_tls = |name: &str| OF_SECURITY.iter().any(|it| name.ends_with(it));
-    for metric in metrics_in(&alerts).filter(|name| !is_of_star(name) && !needs_tls(name)) {
+    // `kafka/groups.rs` asks a node with a Kafka group for these.
+    let needs_group = |name: &str| name.starts_with("millrace_kafka_group");
+    let is_served = |name: &str| !is_of_star(name) && !needs_tls(name) && !needs_group(name);
+    for metric in metrics_in(&alerts).filter(|name| is_served(name)) {
         prometheus.wait_for_numbers(metric);
     }
 }

@@ -1,6 +1,7 @@
-//! A Kafka group's offsets after a restore and after a forced promotion.
+//! A Kafka group's offsets after a restore, a switch and a forced promotion.
 
-use super::{consume, consume_in_group, numbered, produce, set_of};
+use super::groups::commit;
+use super::{consume, consume_in_group, kcat, numbered, produce, set_of};
 use crate::support::{Cluster, succeeds, wait_until};
 
 /// Two running sites of one node each.
@@ -27,20 +28,23 @@ pub fn promoted_with_a_commit_past_the_end() -> Cluster {
     secondary
 }
 
-/// Sets the offset of the group `billing` in the first partition of `orders`.
-fn commit(brokers: &str, offset: u64) {
-    let script = format!(
-        "import wire; to = wire.Connection('{brokers}')\n\
-         each = [{{'PartitionIndex': 0, 'CommittedOffset': {offset}}}]\n\
-         topics = [{{'Name': 'orders', 'Partitions': each}}]\n\
-         wire.succeeding(lambda: to.ask('OffsetCommit', 8, GroupId='billing', Topics=topics))"
-    );
-    let mut python = std::process::Command::new("python3");
-    python
-        .current_dir(super::here(""))
-        .args(["-B", "-c", &script]);
-    python.env("KAFKA_JARS", super::tools("kafka"));
-    succeeds(python);
+#[test]
+fn a_site_that_is_added_from_now_has_the_earlier_offsets() {
+    let primary = set_of(1).for_star(1, 1).started();
+    produce(&primary.brokers(), "orders", numbered(0..100));
+    commit(&primary.brokers(), 100);
+    let mut secondary = primary.secondary(2, 1).with_kafka().started();
+    secondary.from = "now";
+    primary.apply(&[&secondary]);
+    produce(&primary.brokers(), "orders", numbered(100..110));
+    primary.switch_to(&secondary);
+    let mut logs = secondary.logs(1).into_iter();
+    let groups = logs.find(|it| it["stream"]["name"] == "__kafka_groups");
+    assert_eq!(groups.unwrap()["log_start_offset"], 0);
+    // Without its offset, the group would begin at the end.
+    let words = "-G billing -e -q -X auto.offset.reset=latest orders";
+    let read = succeeds(kcat(&secondary.brokers(), words));
+    assert_eq!(read, numbered(100..110));
 }
 
 #[test]
