@@ -1,6 +1,6 @@
 //! Kafka's groups beside the rest of the product: new topics, salvage, retention and full disks.
 
-use super::{consume_in_group, here, kcat, numbered, produce, set_of, tools};
+use super::{consume_in_group, here, java, kcat, numbered, produce, set_of, tools};
 use crate::mount::Mount;
 use crate::support::{Cluster, die_with_us, http, succeeds, text, wait_until};
 use std::fs;
@@ -74,7 +74,6 @@ fn status_warns_of_a_group_that_retention_has_overtaken() {
     succeeds(kcat(&node.brokers(), words));
     node.fill_mib("orders", 20);
     node.wait_until_status_says("Kafka group billing has missed");
-    node.wait_until_status_says("--group billing --topic orders:0 --reset-offsets");
     wait_until("the lag includes the missed records", || {
         let mut logs = node.logs(1).into_iter();
         let log = logs.find(|it| it["stream"]["name"] == "orders").unwrap();
@@ -88,6 +87,18 @@ fn status_warns_of_a_group_that_retention_has_overtaken() {
         let line = metrics.lines().find(|it| it.starts_with(&name)).unwrap();
         assert!(!line.ends_with(" 0"), "{line}");
     }
+
+    let said = succeeds(node.command("status"));
+    let (_, fix) = said.split_once("`kafka-consumer-groups ").unwrap();
+    let mut tool = java(
+        &node,
+        "org.apache.kafka.tools.consumer.group.ConsumerGroupCommand",
+    );
+    tool.args(fix.split_once('`').unwrap().0.split_whitespace());
+    succeeds(tool);
+    wait_until("the printed fix has ended the warning", || {
+        reported(&node, "missed") == Some(0)
+    });
 }
 
 /// The commits need three segments, so the groups' log must use its files again.

@@ -258,12 +258,13 @@ problems! {
         // The Kafka port.
         KafkaRefuses { why: String } => Warning,
             text("the Kafka port has refused a client: {why}");
-        KafkaGroupMissed { group: String, stream: String, shards: String, records: u64 } => Warning,
+        KafkaGroupMissed { group: String, stream: String, shards: String, records: u64,
+                           broker: String } => Warning,
             text("Kafka group {group} has missed {} of stream {stream}, which retention removed",
                  counted(*records, "record")),
             fix("its consumers go on as their auto.offset.reset says, and `latest` skips the kept \
                  records too. To read those, stop the consumers and run `kafka-consumer-groups \
-                 --bootstrap-server BROKER --group {group} --topic {stream}:{shards} \
+                 --bootstrap-server {broker} --group {group} --topic {stream}:{shards} \
                  --reset-offsets --to-earliest --execute`; `--delete` removes an unused group");
         GroupNamedTwice { group: String, stream: String } => Warning,
             text("a Kafka group and a cursor of stream {stream} are both named {group}, but they \

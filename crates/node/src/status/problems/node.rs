@@ -156,7 +156,10 @@ fn kafka(found: &mut Vec<Problem>, snapshot: &Snapshot, now: Instant) {
     let logs = snapshot.status.shards.iter();
     let cursors = logs.flat_map(|log| log.cursors.iter().map(|it| (log.stream_name(), &*it.name)));
     let cursors = std::collections::BTreeSet::from_iter(cursors);
-    for it in snapshot.status.kafka.iter().flat_map(|it| &it.groups) {
+    let Some(port) = &snapshot.status.kafka else {
+        return;
+    };
+    for it in &port.groups {
         if cursors.contains(&(&it.stream, &it.name)) {
             let (group, stream) = (it.name.clone(), it.stream.clone());
             found.push(Problem::GroupNamedTwice { group, stream });
@@ -167,6 +170,7 @@ fn kafka(found: &mut Vec<Problem>, snapshot: &Snapshot, now: Instant) {
                 stream: it.stream.clone(),
                 shards: Vec::from_iter(it.missed_in.iter().map(u16::to_string)).join(","),
                 records: it.missed,
+                broker: port.advertise.clone(),
             });
         }
     }
