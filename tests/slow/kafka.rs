@@ -5,12 +5,13 @@
 //! | module | uses |
 //! |---|---|
 //! | `records`, `rights`, `sites` | `kcat`, which is librdkafka |
-//! | `names`, `raw`, `topics` | the Python files here, which send any bytes |
+//! | `groups`, `names`, `raw`, `topics` | the Python files here, which send any bytes |
 //! | `doors` | both of those |
 //! | `java` | `Orders.java`, and Kafka's tools |
 //! | `other_clients` | the programs in `clients/` |
 
 mod doors;
+mod groups;
 mod java;
 mod names;
 mod other_clients;

@@ -156,12 +156,33 @@ fn kafka(found: &mut Vec<Problem>, snapshot: &Snapshot, now: Instant) {
     let logs = snapshot.status.shards.iter();
     let cursors = logs.flat_map(|log| log.cursors.iter().map(|it| (log.stream_name(), &*it.name)));
     let cursors = std::collections::BTreeSet::from_iter(cursors);
-    for it in snapshot.status.kafka.iter().flat_map(|it| &it.groups) {
+    let Some(port) = &snapshot.status.kafka else {
+        return;
+    };
+    for it in &port.groups {
         if cursors.contains(&(&it.stream, &it.name)) {
             let (group, stream) = (it.name.clone(), it.stream.clone());
             found.push(Problem::GroupNamedTwice { group, stream });
         }
+        if it.missed > 0 {
+            found.push(Problem::KafkaGroupMissed {
+                group: shell_word(&it.name),
+                stream: it.stream.clone(),
+                shards: Vec::from_iter(it.missed_in.iter().map(u16::to_string)).join(","),
+                records: it.missed,
+                broker: port.advertise.clone(),
+            });
+        }
     }
+}
+
+/// A name that any client may have chosen, as one word for bash, and without control characters.
+fn shell_word(name: &str) -> String {
+    let is_plain = |it: &u8| it.is_ascii_alphanumeric() || b"._-".contains(it);
+    if !name.is_empty() && name.as_bytes().iter().all(is_plain) {
+        return name.to_owned();
+    }
+    format!("$'{}'", name.as_bytes().escape_ascii())
 }
 
 /// A target that is away is no problem until records are about to be lost: an edge node is made
