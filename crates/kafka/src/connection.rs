@@ -1,42 +1,56 @@
 //! One client's connection: reads its requests, and writes their answers in the same order.
 //!
 //! The batches of a Produce request go to their cores as soon as it is read, so that many are under
-//! way. Any other request begins once those before it are answered, and no later one overtakes it.
+//! way. Any other request is read once the answers before it have left, and no later one is read
+//! before its own answer has left. So a request that waits behind another holds no memory.
 //!
-//! A request takes its memory before it is read, and an answer keeps its own until it has left. A
-//! slow client may lose its connection when others wait for that memory. Bad input ends only this
-//! connection. Read `requests.rs` next.
+//! A request books its memory before it is read (`memory.rs`). A slow client may lose its connection
+//! when others wait for that memory. Bad input ends only this connection. Read `requests.rs` next.
 
 use crate::caller::{Asked, Caller};
-use crate::fields::Reader;
+use crate::fields::{Parser, Reader};
 use crate::limits::{
-    CONNECTION_BYTES, CONNECTION_REQUESTS, DECODED_PER_BYTE, IDLE_TIME, LOGIN_TIME, PRODUCE_BYTES,
-    REQUEST_BYTES, SMALL_BYTES, STALL_TIME,
+    CLIENT_ID_BYTES, CONNECTION_BYTES, CONNECTION_REQUESTS, FETCH_ITEM_BYTES, IDLE_TIME,
+    ITEM_BYTES, ITEMS, LOGIN_TIME, OWN_REQUEST_BYTES, PRODUCE_BYTES, REQUEST_BYTES, SMALL_BYTES,
+    STALL_TIME, UNPACKED_BYTES,
 };
-use crate::port::{Memory, Worker};
-use crate::requests::{self, Answer, Close, login, produce};
+use crate::memory::{Batches, Memory, Unsent};
+use crate::port::Worker;
+use crate::requests::{self, Answer, Body, Close, Head, login, produce};
+use crate::socket::Socket;
 use crate::throttle::Kind;
+use crate::{lock, produce_request};
 use bytes::Bytes;
 use futures_lite::future::or;
-use kafka_protocol::messages::{ApiKey, RequestHeader};
-use kafka_protocol::protocol::Decodable;
-
+use kafka_protocol::messages::ApiKey;
+use kafka_protocol::protocol::StrBytes;
+use millrace_http::room::Room;
 use millrace_node::admin::secured::Secured;
 use millrace_node::security::{Need, Pass, Source};
+use std::future::{pending, poll_fn};
+use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader, ReadHalf, WriteHalf};
+use std::task::Poll;
+use tokio::io::{
+    AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, ReadHalf, WriteHalf,
+};
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-/// Requests other than Produce that may wait in one connection.
-const OTHER_REQUESTS: u32 = 8;
+/// The topics and partitions of a Produce request that are booked with its bytes: one of each.
+const USUAL_ITEMS: usize = 2;
+/// The shortest topic of a Fetch: no name, no partitions and no tagged fields.
+const LEAST_FETCH_ITEM_BYTES: usize = 3;
 
 /// A request whose answer is still to come. It may have none.
 type Pending = Pin<Box<dyn Future<Output = Result<Option<Answer>, Close>> + Send>>;
+
+/// A request's place in its connection, until its answer has left.
+type Place = OwnedSemaphorePermit;
 
 struct Counted(Arc<Worker>);
 
@@ -83,13 +97,11 @@ async fn converse(
         worker.shared.board.security().clone(),
         Arc::new(OnceLock::new()),
     );
-    let socket = Secured::new(
-        TcpStream::from_std(socket)?,
-        security.clone(),
-        session.clone(),
-    );
-    let (from, to) = tokio::io::split(socket);
-    let (mut from, login_by) = (BufReader::new(from), Instant::now() + LOGIN_TIME);
+    let socket = Socket::new(TcpStream::from_std(socket)?);
+    let secured = Secured::new(socket.clone(), security.clone(), session.clone());
+    let (from, to) = tokio::io::split(secured);
+    let mut from = BufReader::with_capacity(OWN_REQUEST_BYTES, from);
+    let login_by = Instant::now() + LOGIN_TIME;
     // The first read makes the handshake, if there is one.
     let may_be_silent = Pass::new(source, None, false).peek(&security, Need::Any);
     let first_time = if may_be_silent { IDLE_TIME } else { LOGIN_TIME };
@@ -100,26 +112,33 @@ async fn converse(
              with a token as the password, and trust the cluster's ca.pem",
         ));
     }
-    let (queue, pending) = mpsc::channel(CONNECTION_REQUESTS);
+    let (queue, answers) = mpsc::unbounded_channel();
     let pass = Pass::new(source, session.get(), false);
+    let caller = Arc::new(Caller::new(worker.clone(), address, pass));
     let reading = Reading {
-        caller: Arc::new(Caller::new(worker.clone(), address, pass)),
+        caller: caller.clone(),
+        socket,
         from,
-        login_by,
         queue,
         bytes: Arc::new(Semaphore::new(CONNECTION_BYTES)),
-        others: Arc::new(Semaphore::new(OTHER_REQUESTS as usize)),
+        places: Arc::new(Semaphore::new(CONNECTION_REQUESTS as usize)),
     };
-    or(
-        reading.run(),
-        write_answers(&worker.shared.memory, to, pending),
-    )
-    .await
+    // It also ends a client that neither sends nor reads.
+    let lacks_login = async {
+        sleep_until(login_by).await;
+        // A token can be revoked later.
+        while caller.has(Need::Any) {
+            sleep(LOGIN_TIME).await;
+        }
+        Err(Close::Quietly)
+    };
+    let writing = write_answers(&worker.shared.memory, to, answers);
+    or(or(reading.run(), writing), lacks_login).await
 }
 
 /// Awaits one read or write. It is given up if it stalls while its memory `is_wanted`.
 async fn unless_stalled<T>(
-    step: impl Future<Output = std::io::Result<T>>,
+    step: impl Future<Output = io::Result<T>>,
     is_wanted: impl Fn() -> bool,
 ) -> Result<T, Close> {
     let mut step = std::pin::pin!(step);
@@ -135,250 +154,317 @@ async fn unless_stalled<T>(
 async fn write_answers(
     memory: &Memory,
     mut to: WriteHalf<Secured>,
-    mut queue: mpsc::Receiver<Pending>,
+    mut queue: mpsc::UnboundedReceiver<(Pending, Place)>,
 ) -> Result<(), Close> {
-    while let Some(pending) = queue.recv().await {
-        let Some(mut answer) = pending.await? else {
+    let of_answers = [&memory.short_answers, &memory.long_answers];
+    let of_batches = [
+        &memory.small_produce,
+        &memory.large_produce,
+        &memory.heavy_work,
+    ];
+    while let Some((pending, _place)) = queue.recv().await {
+        let Some(Answer { bytes, room, then }) = pending.await? else {
             continue;
         };
-        let (room, len) = (
-            memory.for_answer(answer.bytes.len()),
-            answer.bytes.len() as u64,
-        );
-        if answer.room.is_none() && len > SMALL_BYTES as u64 {
-            answer.room = Some(room.take(len).await);
-        }
-        let (holds_memory, rooms) = (
-            answer.room.is_some(),
-            [&memory.short_answers, &memory.long_answers],
-        );
-        let is_wanted = || holds_memory && rooms.iter().any(|it| it.is_wanted());
+        let (len, is_booked) = (bytes.len(), room.is_some());
+        let unsent = Unsent::new(bytes);
+        let _entry =
+            (!is_booked && len > OWN_REQUEST_BYTES).then(|| memory.backlog.enter(&unsent, len));
+        let is_wanted = || {
+            is_booked && of_answers.iter().any(|it| it.is_wanted())
+                || !queue.is_empty() && of_batches.iter().any(|it| it.is_wanted())
+        };
         let writing = async {
-            let mut rest = &answer.bytes[..];
-            while !rest.is_empty() {
-                unless_stalled(to.write_buf(&mut rest), is_wanted).await?;
+            let mut sent = 0;
+            while sent < len {
+                sent += unless_stalled(write_from(&mut to, &unsent, sent), is_wanted).await?;
             }
             unless_stalled(to.flush(), is_wanted).await
         };
         let displaced = async {
-            timeout(IDLE_TIME, room.displaces(len)).await?;
+            match is_booked {
+                true => timeout(IDLE_TIME, memory.for_answer(len).displaces(len as u64)).await?,
+                false => timeout(IDLE_TIME, unsent.discarded.notified()).await?,
+            }
             Err(Close::too_slow())
         };
         or(writing, displaced).await?;
-        answer.then?;
+        then?;
     }
     Ok(())
 }
 
-struct Reading {
-    caller: Arc<Caller>,
-    from: BufReader<ReadHalf<Secured>>,
-    /// The end of the connection, if the caller has no rights then.
-    login_by: Instant,
-    queue: mpsc::Sender<Pending>,
-    /// The bytes that further requests may have.
-    bytes: Arc<Semaphore>,
-    /// Each unanswered request other than Produce holds one.
-    others: Arc<Semaphore>,
+/// One write of what follows `start`. It never ends if the answer is discarded.
+async fn write_from(
+    to: &mut WriteHalf<Secured>,
+    answer: &Unsent,
+    start: usize,
+) -> io::Result<usize> {
+    poll_fn(|context| match &*lock(&answer.bytes) {
+        Some(bytes) => Pin::new(&mut *to).poll_write(context, &bytes[start..]),
+        None => Poll::Pending,
+    })
+    .await
 }
 
-/// The memory of one request.
-pub struct Reserved {
-    pub of_port: Arc<OwnedSemaphorePermit>,
-    _of_connection: OwnedSemaphorePermit,
-    /// How much it is, if the request is large.
-    large_bytes: Option<u64>,
+struct Reading {
+    caller: Arc<Caller>,
+    socket: Socket,
+    from: BufReader<ReadHalf<Secured>>,
+    queue: mpsc::UnboundedSender<(Pending, Place)>,
+    /// The bytes that further Produce requests may have.
+    bytes: Arc<Semaphore>,
+    /// A Produce request takes one, and any other request all.
+    places: Arc<Semaphore>,
+}
+
+/// A request that has arrived.
+struct Frame {
+    /// Without the length.
+    body: Body,
+    /// That length.
+    len: usize,
+    place: Place,
+    of_connection: OwnedSemaphorePermit,
+}
+
+/// Takes the rest of the header from the front of a request, and returns the client's id. That is a
+/// copy, because a slice would keep the whole request in memory.
+fn take_header(bytes: &mut Bytes, head: Head) -> Option<StrBytes> {
+    // The key, the version and the correlation come first.
+    let mut fixed = Parser::new(bytes.get(8..)?, false);
+    let id = str::from_utf8(fixed.string()?.unwrap_or_default()).ok()?;
+    let id = id[..id.floor_char_boundary(CLIENT_ID_BYTES)].to_owned();
+    let has_tags = head.key.request_header_version(head.version) > 1;
+    let mut tags = Parser::new(fixed.from.0, has_tags);
+    tags.skip_tags()?;
+    *bytes = bytes.slice(bytes.len() - tags.from.0.len()..);
+    Some(StrBytes::from_string(id))
+}
+
+/// Where a request books before it is read, and how much. None if the connection's own is enough.
+fn booking(memory: &Memory, key: i16, len: usize) -> Option<(&Room, usize)> {
+    if key == ApiKey::Produce as i16 {
+        // The translated batches take about as much again.
+        Some((memory.for_produce(len), 2 * len + USUAL_ITEMS * ITEM_BYTES))
+    } else if len <= OWN_REQUEST_BYTES {
+        None
+    } else if key == ApiKey::Fetch as i16 {
+        let items = (len / LEAST_FETCH_ITEM_BYTES).min(ITEMS);
+        Some((&memory.fetches, len + items * FETCH_ITEM_BYTES))
+    } else {
+        Some((&memory.other_requests, len))
+    }
 }
 
 impl Reading {
     async fn run(mut self) -> Result<(), Close> {
         loop {
-            let (mut frame, reserved) = self.frame().await?;
-            let mut start = Reader(&frame);
+            let mut frame = self.frame().await?;
+            let mut start = Reader(&frame.body.bytes);
             let (number, version) = start.i16().zip(start.i16()).ok_or(Close::malformed())?;
             let correlation = start.i32().ok_or(Close::malformed())?;
             let key = match requests::offered(number, version) {
                 Some(key) => key,
                 None if number == ApiKey::ApiVersions as i16 => {
-                    self.answer(login::other_version(correlation)?).await?;
+                    self.answer(login::other_version(correlation)?, frame.place)?;
                     continue;
                 }
                 None => return Err(Close::not_offered(number, version)),
             };
-            let header = RequestHeader::decode(&mut frame, key.request_header_version(version));
-            let asked = Asked {
-                caller: self.caller.clone(),
-                version,
-                client_id: header
-                    .map_err(|_| Close::malformed())?
-                    .client_id
-                    .unwrap_or_default(),
-            };
-            let head = requests::Head {
+            let head = Head {
                 key,
                 version,
                 correlation,
             };
+            let asked = Asked {
+                caller: self.caller.clone(),
+                version,
+                client_id: take_header(&mut frame.body.bytes, head).ok_or(Close::malformed())?,
+            };
             match key {
-                ApiKey::ApiVersions => self.answer(head.answer(&login::versions())?).await?,
-                ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
-                    drop(reserved);
-                    self.log_in(&asked, head, frame).await?;
+                ApiKey::ApiVersions => {
+                    self.answer(head.answer(&login::versions())?, frame.place)?
                 }
-                _ => self.begin(asked, head, frame, reserved).await?,
+                ApiKey::SaslHandshake | ApiKey::SaslAuthenticate => {
+                    Box::pin(self.log_in(&asked, head, frame)).await?;
+                }
+                ApiKey::Produce => self.produce(asked, head, frame).await?,
+                _ => {
+                    self.check_login()?;
+                    let Frame { body, place, .. } = frame;
+                    let answer =
+                        async move { requests::answer(&asked, head, body).await.map(Some) };
+                    self.push(answer, place)?;
+                }
             }
         }
     }
 
-    async fn begin(
-        &mut self,
-        asked: Asked,
-        head: requests::Head,
-        body: Bytes,
-        reserved: Reserved,
-    ) -> Result<(), Close> {
+    fn check_login(&self) -> Result<(), Close> {
         self.caller.check(Need::Any).map_err(|_| {
             Close::because(
                 "it has no valid token; fix: set security.protocol=SASL_SSL and \
                  sasl.mechanism=PLAIN, with a token as the password",
             )
-        })?;
-        if head.key == ApiKey::Produce {
-            drop(self.others.acquire_many(OTHER_REQUESTS).await);
-            let begun = produce::begin(asked, body, &reserved.of_port).await?;
-            return self
-                .push(async move {
-                    let _reserved = reserved;
-                    begun.finish(head).await
-                })
-                .await;
-        }
-        let place = self.others.clone().acquire_owned().await;
-        let shared = asked.shared().clone();
-        self.push(async move {
-            let (_place, reserved) = (place, reserved);
-            let displaced = async {
-                match reserved.large_bytes {
-                    Some(bytes) => shared.memory.large_requests.displaces(bytes).await,
-                    None => std::future::pending().await,
-                }
-                Err(Close::because(
-                    "its large request waits, and others need the memory",
-                ))
-            };
-            or(requests::answer(&asked, head, body), displaced)
-                .await
-                .map(Some)
         })
-        .await
     }
 
-    /// A login changes the rights, so it waits for the requests before it.
-    async fn log_in(
-        &mut self,
-        asked: &Asked,
-        head: requests::Head,
-        body: Bytes,
-    ) -> Result<(), Close> {
-        drop(self.others.acquire_many(OTHER_REQUESTS).await);
-        let mut answer = login::answer(asked, head, body)?;
+    async fn produce(&mut self, asked: Asked, head: Head, frame: Frame) -> Result<(), Close> {
+        self.check_login()?;
+        let (worker, Body { bytes, room }) = (&self.caller.worker, frame.body);
+        let (memory, len) = (&worker.shared.memory, frame.len);
+        worker.await_turn().await;
+        let items = produce_request::items(&bytes, head.version).ok_or(Close::malformed())?;
+        let of_items = match (items.saturating_sub(USUAL_ITEMS) * ITEM_BYTES) as u64 {
+            0 => None,
+            more => match memory.for_produce(len).try_take(more) {
+                None if len <= SMALL_BYTES => Some(memory.large_produce.take(more).await),
+                None => Some(memory.heavy_work.take(more).await),
+                taken => taken,
+            },
+        };
+        let mut booked = room.expect("every Produce request books");
+        let of_request = booked.split(booked.num_permits().saturating_sub(1) / 2);
+        let mut batches = Batches {
+            booked: Arc::new(booked),
+            left_bytes: len + ITEM_BYTES,
+        };
+        let begun = produce::begin(asked, bytes, &mut batches).await?;
+        drop(of_request);
+        let held = (batches, of_items, frame.of_connection);
+        let answer = async move {
+            let _held = held;
+            begun.finish(head).await
+        };
+        self.push(answer, frame.place)
+    }
+
+    async fn log_in(&mut self, asked: &Asked, head: Head, frame: Frame) -> Result<(), Close> {
+        let Frame {
+            body, mut place, ..
+        } = frame;
+        let mut answer = login::answer(asked, head, body.bytes)?;
+        drop(body.room);
         if head.key == ApiKey::SaslHandshake && head.version == 0 && answer.then.is_ok() {
             // The next frame is the bare message.
-            self.answer(answer).await?;
-            answer = login::answer_bare(asked, &self.frame().await?.0)?;
+            self.answer(answer, place)?;
+            let bare = self.frame().await?;
+            (answer, place) = (login::answer_bare(asked, &bare.body.bytes)?, bare.place);
         }
         let is_last = answer.then.is_err();
-        self.answer(answer).await?;
+        self.answer(answer, place)?;
         if is_last {
             // The writer ends the connection, once the client has been told why.
-            std::future::pending::<()>().await;
+            pending::<()>().await;
         }
         Ok(())
     }
 
-    async fn answer(&mut self, answer: Answer) -> Result<(), Close> {
-        self.push(async { Ok(Some(answer)) }).await
+    fn answer(&self, answer: Answer, place: Place) -> Result<(), Close> {
+        self.push(async { Ok(Some(answer)) }, place)
     }
 
-    async fn push(
-        &mut self,
-        pending: impl Future<Output = Result<Option<Answer>, Close>> + Send + 'static,
+    fn push(
+        &self,
+        answer: impl Future<Output = Result<Option<Answer>, Close>> + Send + 'static,
+        place: Place,
     ) -> Result<(), Close> {
-        self.queue
-            .send(Box::pin(pending))
-            .await
-            .map_err(|_| Close::Quietly)
+        let sent = self.queue.send((Box::pin(answer), place));
+        sent.map_err(|_| Close::Quietly)
     }
 
-    /// The length and the kind of the next request, and by when the rest of it must have come.
-    async fn start(&mut self, has_rights: bool) -> Result<([u8; 6], Instant), Close> {
-        let login_by = self.login_by;
-        let deadline = |is_patient| match is_patient {
-            true => Instant::now() + IDLE_TIME,
-            false => login_by,
-        };
+    /// The length and the kind of the next request.
+    async fn start(&mut self) -> Result<[u8; 6], Close> {
         loop {
-            let is_busy = self.others.available_permits() < OTHER_REQUESTS as usize;
-            let filled = timeout_at(deadline(has_rights || is_busy), self.from.fill_buf()).await;
+            let is_busy = self.places.available_permits() == 0;
+            let filled = timeout(IDLE_TIME, self.from.fill_buf()).await;
             // A rebalance may take longer than a connection may be idle.
             if filled.is_ok() || !is_busy {
                 filled??;
                 break;
             }
         }
-        let (mut start, until) = ([0; 6], deadline(has_rights));
-        timeout_at(until, self.from.read_exact(&mut start)).await??;
-        Ok((start, until))
+        let mut start = [0; 6];
+        timeout(IDLE_TIME, self.from.read_exact(&mut start)).await??;
+        Ok(start)
     }
 
-    /// The next request without its length.
-    async fn frame(&mut self) -> Result<(Bytes, Reserved), Close> {
-        let has_rights = self.caller.has(Need::Any);
-        let (start, until) = self.start(has_rights).await?;
+    async fn frame(&mut self) -> Result<Frame, Close> {
+        let start = self.start().await?;
         let mut fields = Reader(&start);
         let (len, key) = fields.i32().zip(fields.i16()).ok_or(Close::malformed())?;
         let is_produce = key == ApiKey::Produce as i16;
         let memory = &self.caller.worker.shared.memory;
-        let most = match (has_rights, is_produce) {
+        let most = match (self.caller.has(Need::Any), is_produce) {
             (false, _) => SMALL_BYTES,
-            (true, true) => PRODUCE_BYTES.min(memory.large_bytes),
+            (true, true) => memory
+                .large_bytes
+                .clamp(UNPACKED_BYTES + REQUEST_BYTES, PRODUCE_BYTES),
+            (true, false) if is_login(key) => SMALL_BYTES,
             (true, false) => REQUEST_BYTES,
         };
         let fitting = usize::try_from(len)
             .ok()
             .filter(|it| (2..=most).contains(it));
         let len = fitting.ok_or_else(|| Close::too_long(start, most))?;
-        // A translated batch takes about as much again.
-        let (room, bytes) = match (len <= SMALL_BYTES, is_produce) {
-            (true, _) => (&memory.small_requests, 2 * len as u64),
-            (false, true) => (&memory.large_requests, 2 * len as u64),
-            (false, false) => (&memory.large_requests, (DECODED_PER_BYTE * len) as u64),
+        let booking = booking(memory, key, len);
+        let admitted = async {
+            let places = if is_produce { 1 } else { CONNECTION_REQUESTS };
+            let is_behind = !is_produce && self.places.available_permits() < places as usize;
+            let place = self.places.clone().acquire_many_owned(places).await;
+            if is_behind {
+                // A client that sends many requests at once gets no more turns than any other.
+                tokio::task::yield_now().await;
+            }
+            let own = len.min(CONNECTION_BYTES) as u32;
+            let of_connection = self.bytes.clone().acquire_many_owned(own).await;
+            let room = match booking {
+                Some((room, bytes)) => Some(room.take(bytes as u64).await),
+                None => None,
+            };
+            Some((place.ok()?, of_connection.ok()?, room))
         };
-        let own = self
-            .bytes
-            .clone()
-            .acquire_many_owned(len.min(CONNECTION_BYTES) as u32);
-        let reserved = Reserved {
-            _of_connection: own.await.map_err(|_| Close::Quietly)?,
-            of_port: Arc::new(room.take(bytes).await),
-            large_bytes: (len > SMALL_BYTES).then_some(bytes),
+        let abandoned = async {
+            // With `acks=0`, a client may leave before its records are read.
+            match is_produce {
+                true => pending().await,
+                false => self.socket.hung_up().await,
+            }
+            None
         };
-        let mut frame = Vec::with_capacity(len);
-        frame.extend(&start[4..]);
+        let (place, of_connection, room) = or(admitted, abandoned).await.ok_or(Close::Quietly)?;
+        let mut bytes = Vec::with_capacity(len);
+        bytes.extend(&start[4..]);
         let mut rest = (&mut self.from).take(len as u64 - 2);
+        let is_wanted = || booking.is_some_and(|it| it.0.is_wanted());
         let receiving = async {
-            while frame.len() < len {
-                if unless_stalled(rest.read_buf(&mut frame), || room.is_wanted()).await? == 0 {
+            while bytes.len() < len {
+                if unless_stalled(rest.read_buf(&mut bytes), is_wanted).await? == 0 {
                     return Err(Close::Quietly);
                 }
             }
             Ok(())
         };
         let displaced = async {
-            timeout_at(until, room.displaces(bytes)).await?;
+            match booking {
+                Some((room, bytes)) => timeout(IDLE_TIME, room.displaces(bytes as u64)).await?,
+                None => timeout(IDLE_TIME, pending()).await?,
+            }
             Err(Close::too_slow())
         };
         or(receiving, displaced).await?;
-        Ok((frame.into(), reserved))
+        let bytes = bytes.into();
+        Ok(Frame {
+            body: Body { bytes, room },
+            len,
+            place,
+            of_connection,
+        })
     }
+}
+
+/// A login is decoded without a booking, so it must be small.
+fn is_login(key: i16) -> bool {
+    key == ApiKey::SaslHandshake as i16 || key == ApiKey::SaslAuthenticate as i16
 }

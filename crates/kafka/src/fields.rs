@@ -3,6 +3,8 @@
 //! Fixed numbers are big-endian. A varint has seven bits a byte, the lowest first. A signed one is
 //! zigzag: 0, -1, 1, -2 are written as 0, 1, 2, 3. Every read returns `None` at the end of input.
 
+use crate::limits::ITEMS;
+
 /// The bytes that are not read yet.
 #[derive(Clone, Copy, Debug)]
 pub struct Reader<'a>(pub &'a [u8]);
@@ -74,6 +76,61 @@ impl<'a> Reader<'a> {
     /// Such a field that must be UTF-8.
     pub fn text(&mut self) -> Option<String> {
         str::from_utf8(self.field()??).ok().map(str::to_owned)
+    }
+}
+
+/// Reads a request. A flexible version has varints for lengths, and tagged fields.
+pub struct Parser<'a> {
+    pub from: Reader<'a>,
+    is_flexible: bool,
+    items: usize,
+}
+
+impl<'a> Parser<'a> {
+    pub fn new(bytes: &'a [u8], is_flexible: bool) -> Parser<'a> {
+        Parser {
+            from: Reader(bytes),
+            is_flexible,
+            items: 0,
+        }
+    }
+
+    /// The elements of all arrays so far.
+    pub fn items(&self) -> usize {
+        self.items
+    }
+
+    pub fn long_length(&mut self) -> Option<i64> {
+        if self.is_flexible {
+            return Some(i64::try_from(self.from.unsigned()?).ok()? - 1);
+        }
+        self.from.i32().map(i64::from)
+    }
+
+    pub fn string(&mut self) -> Option<Option<&'a [u8]>> {
+        let len = if self.is_flexible {
+            self.long_length().filter(|len| *len <= i16::MAX.into())?
+        } else {
+            self.from.i16()?.into()
+        };
+        self.from.nullable(len)
+    }
+
+    /// The length of an array. None once all arrays together have more than [`ITEMS`].
+    pub fn count(&mut self) -> Option<usize> {
+        let count = usize::try_from(self.long_length()?).ok()?;
+        self.items = self.items.checked_add(count).filter(|it| *it <= ITEMS)?;
+        Some(count)
+    }
+
+    pub fn skip_tags(&mut self) -> Option<()> {
+        if self.is_flexible {
+            for _ in 0..self.from.unsigned()? {
+                let (_tag, len) = (self.from.unsigned()?, self.from.unsigned()?);
+                self.from.take(len.try_into().ok()?)?;
+            }
+        }
+        Some(())
     }
 }
 

@@ -7,6 +7,7 @@
 //! | part | owns |
 //! |---|---|
 //! | `port.rs`, `connection.rs` | threads, sockets, and the order of requests and answers |
+//! | `memory.rs` | the parts of `kafka.memory_bytes` |
 //! | `requests` | one file for each family of requests |
 //! | `coordinator.rs` | the task that runs `groups` while this node leads their stream |
 //! | `cluster` | topics, leaders, and the connections to the cores |
@@ -19,15 +20,18 @@ mod cluster;
 mod connection;
 mod coordinator;
 mod errors;
+mod fetch_request;
 mod fields;
 mod groups;
 mod limits;
+mod memory;
 mod port;
 pub mod produce_request;
 pub mod records;
 mod requests;
 mod sequences;
 mod settings;
+mod socket;
 mod throttle;
 
 pub use errors::Refusal;

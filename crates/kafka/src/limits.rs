@@ -3,24 +3,44 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-/// The largest Produce request, as in Kafka. A larger request of any kind ends its connection.
+/// The largest Produce request, as in Kafka, if its part of the memory holds it. A larger request
+/// of any kind ends its connection.
 pub const PRODUCE_BYTES: usize = 100 << 20;
-/// The largest other request. Its decoder reserves a whole element for each byte of an array.
+/// The largest other request.
 pub const REQUEST_BYTES: usize = 1 << 20;
 /// The largest request of a caller without rights. Such small requests have a reserve of memory.
 pub const SMALL_BYTES: usize = 16 << 10;
-/// Memory for each byte of a large request other than Produce, once it is decoded.
-pub const DECODED_PER_BYTE: usize = 16;
+/// The port takes one connection for each so many bytes of `kafka.memory_bytes`. Their buffers and
+/// the two sizes below then add at most about half of it.
+pub const BYTES_PER_SEAT: usize = 32 << 10;
+/// A connection's own memory for a request other than Produce, and for an answer.
+pub const OWN_REQUEST_BYTES: usize = 4 << 10;
+/// Its own memory for decoding and answering. Bookings are worst cases, so about half is used.
+pub const OWN_WORK_BYTES: usize = 8 << 10;
+/// Work up to this size has a reserve of memory.
+pub const LIGHT_BYTES: usize = 128 << 10;
+/// Memory for a decoded number or string. The worst is a tagged field: its four take 430 bytes.
+pub const FIELD_BYTES: usize = 112;
+/// Memory for a topic, partition or group in an answer, with the message of a refusal.
+pub const ITEM_BYTES: usize = 512;
+/// Memory for a topic or partition of a Fetch that waits.
+pub const FETCH_ITEM_BYTES: usize = 256;
+/// Memory for all settings of a topic in an answer: 64 of 256 bytes.
+pub const SETTINGS_BYTES: usize = 16 << 10;
+/// The bytes of a client's id that the port keeps, for its log and for a group's members.
+pub const CLIENT_ID_BYTES: usize = 800;
 /// Topics, partitions or groups in one request: 16 times what a cluster can have. More end the
 /// connection, because each one makes the answer longer.
 pub const ITEMS: usize = 16_384;
 /// Unanswered bytes of one connection. Beyond them, the port stops reading from it.
 pub const CONNECTION_BYTES: usize = 16 << 20;
-/// The same for unanswered requests.
-pub const CONNECTION_REQUESTS: usize = 64;
+/// The same for unanswered Produce requests. Any other request is alone in its connection.
+pub const CONNECTION_REQUESTS: u32 = 64;
 
 /// What a batch may unpack to: no block is larger. More is `MESSAGE_TOO_LARGE`.
 pub const UNPACKED_BYTES: usize = 16 << 20;
+/// What a thread keeps of its buffer for unpacking.
+pub const KEPT_UNPACKED_BYTES: usize = 2 << 20;
 /// The records of a Fetch answer. Only its first batch may be larger.
 pub const FETCH_BYTES: usize = 4 << 20;
 /// Answers up to this size have a reserve of memory. While the rest is taken, a Fetch asks for half
@@ -41,6 +61,12 @@ pub const LOGIN_TIME: Duration = Duration::from_secs(10);
 pub const IDLE_TIME: Duration = Duration::from_secs(600);
 /// The same for one whose request or answer holds memory that others wait for.
 pub const STALL_TIME: Duration = Duration::from_secs(2);
+/// A JoinGroup or SyncGroup keeps its booking this long. By then the coordinator counts it.
+pub const HANDOVER_TIME: Duration = Duration::from_millis(100);
+/// How long a thread begins large work before it looks for small requests again.
+pub const TURN: Duration = Duration::from_millis(2);
+/// A thread's connections to cores that keep their buffers between long answers. Each has 3 MiB.
+pub const BUFFERED_LINES: usize = 2;
 /// An unused connection to a core gives up its seat after this time.
 pub const IDLE_LINE_TIME: Duration = Duration::from_secs(60);
 /// How long Metadata waits for an election. Some clients fail records if it names no leader.

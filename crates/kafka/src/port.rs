@@ -9,14 +9,14 @@ use crate::cluster::lines::Lines;
 use crate::cluster::tails::Tails;
 use crate::cluster::topics::Catalog;
 use crate::coordinator::{self, Coordinator};
-use crate::limits::SHORT_ANSWER_BYTES;
+use crate::limits::{BYTES_PER_SEAT, TURN};
+use crate::memory::Memory;
 use crate::records::Translator;
 use crate::sequences::FailedSequences;
 use crate::settings::Promises;
 use crate::throttle::{Kind, Throttle};
 use crate::{connection, lock};
 use millrace_client::driver::Credentials;
-use millrace_http::room::Room;
 use millrace_node::config::{Config, ConfigError, Kafka, open_port};
 use millrace_node::runtime::preflight;
 use millrace_node::security::{Source, member};
@@ -56,22 +56,31 @@ pub struct Shared {
     started: (Instant, u64),
 }
 
-/// `kafka.memory_bytes` in its four parts.
-pub struct Memory {
-    pub small_requests: Room,
-    pub large_requests: Room,
-    /// The size of that part.
-    pub large_bytes: usize,
-    pub short_answers: Room,
-    pub long_answers: Room,
-}
-
 /// What one thread keeps for its connections.
 pub struct Worker {
     pub shared: Arc<Shared>,
     pub lines: Lines,
     pub tails: Tails,
     pub translator: Mutex<Translator>,
+    /// When large work last let the thread look at its sockets.
+    turn: tokio::sync::Mutex<Instant>,
+}
+
+impl Worker {
+    /// Call it before work that may take milliseconds. Such work then queues here, so a small
+    /// request waits for one piece of it, however many connections bring more.
+    pub async fn await_turn(&self) {
+        let mut looked_at = self.turn.lock().await;
+        if looked_at.elapsed() >= TURN {
+            tokio::task::yield_now().await;
+            *looked_at = Instant::now();
+        }
+    }
+
+    /// Whether large work waits for its turn.
+    pub fn has_queue(&self) -> bool {
+        self.turn.try_lock().is_err()
+    }
 }
 
 impl Shared {
@@ -97,6 +106,11 @@ impl Shared {
             batch_bytes: self.config.log.max_batch_bytes,
             usual_age_s: self.kafka.retention_age_s,
         }
+    }
+
+    fn most_connections(&self) -> usize {
+        let by_files = self.board.kafka().most_connections;
+        by_files.min(self.kafka.memory_bytes / BYTES_PER_SEAT)
     }
 
     /// Milliseconds since the Unix epoch, which never go back.
@@ -166,27 +180,6 @@ pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<(), ConfigError> 
     Ok(())
 }
 
-impl Memory {
-    fn new(bytes: usize) -> Memory {
-        let (small, large) = (bytes / 16, bytes / 16 * 7);
-        Memory {
-            small_requests: Room::new(small),
-            large_requests: Room::new(large),
-            large_bytes: large,
-            short_answers: Room::new(bytes / 8),
-            long_answers: Room::new(bytes / 8 * 3),
-        }
-    }
-
-    /// The part for an answer of this length.
-    pub fn for_answer(&self, len: usize) -> &Room {
-        match len <= SHORT_ANSWER_BYTES {
-            true => &self.short_answers,
-            false => &self.long_answers,
-        }
-    }
-}
-
 /// The address at which this machine reaches one of its own ports.
 fn dialed(mut address: SocketAddr) -> Arc<str> {
     if address.ip().is_unspecified() {
@@ -204,6 +197,7 @@ fn start_thread(shared: &Arc<Shared>, name: &str) -> io::Result<(Handle, Arc<Wor
         lines: Lines::new(shared.credentials.clone()),
         tails: Tails::default(),
         translator: Mutex::default(),
+        turn: Instant::now().into(),
         shared: shared.clone(),
     });
     let started = (runtime.handle().clone(), worker.clone());
@@ -237,7 +231,7 @@ async fn keep<F: Future<Output = ()> + Send + 'static>(task: impl Fn() -> F) {
 /// leader closes the port, and each connection closes itself.
 async fn listen(shared: Arc<Shared>, workers: Arc<Vec<(Handle, Arc<Worker>)>>) {
     let (desk, mut leaders) = (shared.board.kafka(), shared.leaders.subscribe());
-    let seats = Arc::new(Semaphore::new(desk.most_connections));
+    let seats = Arc::new(Semaphore::new(shared.most_connections()));
     loop {
         let _ = leaders.wait_for(|it| it.is_of_use).await.is_ok();
         let listener = match bind(&shared.kafka.listen).await {
@@ -283,10 +277,11 @@ async fn accept(
             continue;
         };
         let Ok(seat) = seats.clone().try_acquire_owned() else {
-            let most = shared.board.kafka().most_connections;
+            let most = shared.most_connections();
             shared.note_trouble(format!(
-                "it has {most} connections; fix: close some, or below 10,000 raise the limit of \
-                 open files (ulimit -Hn, or LimitNOFILE in the service)"
+                "it has {most} connections; fix: close some, or below 10,000 raise \
+                 kafka.memory_bytes (32 KiB for each) and the limit of open files (ulimit -Hn, or \
+                 LimitNOFILE in the service)"
             ));
             continue;
         };

@@ -3,8 +3,7 @@
 //! The library's decoder reserves memory by the counts that a request claims, so it gets only small
 //! requests. This one reserves only for what it has read.
 
-use crate::fields::Reader;
-use crate::limits::ITEMS;
+use crate::fields::Parser;
 
 /// The first version with varints for lengths, and with tagged fields.
 const FLEXIBLE: i16 = 9;
@@ -25,19 +24,9 @@ pub struct ProduceRequest<'a> {
 /// A partition's number and its batch.
 pub type Partition<'a> = (i32, &'a [u8]);
 
-struct Parser<'a> {
-    from: Reader<'a>,
-    is_flexible: bool,
-    items: usize,
-}
-
 /// None if the bytes are no such request, or name too many partitions.
 pub fn parse(body: &[u8], version: i16) -> Option<ProduceRequest<'_>> {
-    let mut parser = Parser {
-        from: Reader(body),
-        is_flexible: version >= FLEXIBLE,
-        items: 0,
-    };
+    let mut parser = Parser::new(body, version >= FLEXIBLE);
     let mut request = ProduceRequest {
         is_transactional: parser.string()?.is_some_and(|it| !it.is_empty()),
         acks: parser.from.i16()?,
@@ -58,38 +47,10 @@ pub fn parse(body: &[u8], version: i16) -> Option<ProduceRequest<'_>> {
     Some(request)
 }
 
-impl<'a> Parser<'a> {
-    fn long_length(&mut self) -> Option<i64> {
-        if self.is_flexible {
-            return Some(i64::try_from(self.from.unsigned()?).ok()? - 1);
-        }
-        self.from.i32().map(i64::from)
-    }
-
-    fn string(&mut self) -> Option<Option<&'a [u8]>> {
-        let len = if self.is_flexible {
-            self.long_length().filter(|len| *len <= i16::MAX.into())?
-        } else {
-            self.from.i16()?.into()
-        };
-        self.from.nullable(len)
-    }
-
-    fn count(&mut self) -> Option<usize> {
-        let count = usize::try_from(self.long_length()?).ok()?;
-        self.items = self.items.checked_add(count).filter(|it| *it <= ITEMS)?;
-        Some(count)
-    }
-
-    fn skip_tags(&mut self) -> Option<()> {
-        if self.is_flexible {
-            for _ in 0..self.from.unsigned()? {
-                let (_tag, len) = (self.from.unsigned()?, self.from.unsigned()?);
-                self.from.take(len.try_into().ok()?)?;
-            }
-        }
-        Some(())
-    }
+/// The topics and partitions of a request together.
+pub(crate) fn items(body: &[u8], version: i16) -> Option<usize> {
+    let topics = parse(body, version)?.topics;
+    Some(topics.iter().map(|it| 1 + it.1.len()).sum())
 }
 
 #[cfg(test)]

@@ -10,18 +10,24 @@ mod group_admin;
 pub mod login;
 mod membership;
 mod metadata;
+mod metered;
 mod offsets;
 mod positions;
 pub mod produce;
 mod refused;
+mod work;
 
 use crate::caller::Asked;
 use crate::limits::ITEMS;
 use bytes::Bytes;
-use kafka_protocol::messages::{ApiKey, TopicName};
+use kafka_protocol::messages::{
+    ApiKey, CreateTopicsRequest, DescribeConfigsRequest, JoinGroupRequest, SyncGroupRequest,
+    TopicName,
+};
 use kafka_protocol::protocol::{Decodable, Encodable, StrBytes};
 use std::borrow::Cow;
 use tokio::sync::OwnedSemaphorePermit;
+use work::Load;
 
 /// Each request with its lowest and highest version.
 const OFFERED: [(ApiKey, i16, i16); 29] = [
@@ -95,6 +101,13 @@ impl Close {
         )
     }
 
+    fn too_much(key: ApiKey) -> Close {
+        Close::because(format!(
+            "its request {key:?} needs more memory than one request may have; fix: ask for fewer \
+             topics or groups at once, or raise kafka.memory_bytes"
+        ))
+    }
+
     pub fn not_offered(number: i16, version: i16) -> Close {
         let name = ApiKey::try_from(number).map_or(number.to_string(), |it| format!("{it:?}"));
         Close::because(format!(
@@ -127,6 +140,13 @@ impl From<tokio::time::error::Elapsed> for Close {
     }
 }
 
+/// A request after its header.
+pub struct Body {
+    pub bytes: Bytes,
+    /// Its memory, unless the connection's own is enough.
+    pub room: Option<OwnedSemaphorePermit>,
+}
+
 /// A whole frame.
 pub struct Answer {
     pub bytes: Vec<u8>,
@@ -145,19 +165,33 @@ pub struct Head {
 }
 
 impl Head {
+    /// It books nothing, so it is only for a small request that does not wait.
     fn decode<T: Decodable>(self, mut body: Bytes) -> Result<T, Close> {
         T::decode(&mut body, self.version).map_err(|_| Close::malformed())
     }
 
+    fn has_tags(self) -> bool {
+        self.key.response_header_version(self.version) > 0
+    }
+
+    fn unfit(self, error: impl std::fmt::Display) -> Close {
+        Close::because(format!("the answer to {self:?} is unfit: {error}"))
+    }
+
+    /// The length that the frame of this answer announces.
+    fn len_of(self, body: &impl Encodable) -> Result<usize, Close> {
+        let len = body.compute_size(self.version);
+        Ok(4 + usize::from(self.has_tags()) + len.map_err(|it| self.unfit(it))?)
+    }
+
     pub fn answer(self, body: &impl Encodable) -> Result<Answer, Close> {
-        let unfit = |error| Close::because(format!("the answer to {self:?} is unfit: {error}"));
-        let has_tags = self.key.response_header_version(self.version) > 0;
-        let len = 4 + usize::from(has_tags) + body.compute_size(self.version).map_err(unfit)?;
+        let len = self.len_of(body)?;
         let mut bytes = Vec::with_capacity(4 + len);
         bytes.extend((len as i32).to_be_bytes());
         bytes.extend(self.correlation.to_be_bytes());
-        bytes.extend(has_tags.then_some(0));
-        body.encode(&mut bytes, self.version).map_err(unfit)?;
+        bytes.extend(self.has_tags().then_some(0));
+        body.encode(&mut bytes, self.version)
+            .map_err(|it| self.unfit(it))?;
         Ok(Answer {
             bytes,
             room: None,
@@ -167,18 +201,17 @@ impl Head {
 }
 
 /// Serves a request other than Produce and those of `login.rs`.
-pub async fn answer(asked: &Asked, head: Head, body: Bytes) -> Result<Answer, Close> {
+pub async fn answer(asked: &Asked, head: Head, body: Body) -> Result<Answer, Close> {
     macro_rules! serve {
-        ($($key:ident => $handler:path,)*) => {
+        (@weigh) => { |_| Load::Usual };
+        (@weigh $weigh:expr) => { $weigh };
+        ($($key:ident => $handler:path $(where $weigh:expr)?,)*) => {
             match head.key {
                 $(ApiKey::$key => {
-                    let request = head.decode(body)?;
-                    head.answer(&Box::pin($handler(asked, request)).await?)
+                    let handle = |request| $handler(asked, request);
+                    Box::pin(work::serve(asked, head, body, serve!(@weigh $($weigh)?), handle)).await
                 })*
-                ApiKey::Fetch => {
-                    let request = head.decode(body)?;
-                    fetch::answer(asked, head, request).await
-                }
+                ApiKey::Fetch => fetch::answer(asked, head, body).await,
                 other => unreachable!("{other:?} is served elsewhere"),
             }
         };
@@ -190,19 +223,29 @@ pub async fn answer(asked: &Asked, head: Head, body: Bytes) -> Result<Answer, Cl
         InitProducerId => produce::init_producer_id,
         ListOffsets => positions::list_offsets,
         OffsetForLeaderEpoch => positions::end_of_epoch,
-        JoinGroup => membership::join,
-        SyncGroup => membership::sync,
+        JoinGroup => membership::join where |it: &mut JoinGroupRequest| {
+            it.unknown_tagged_fields.clear();
+            Load::HandedOver
+        },
+        SyncGroup => membership::sync where |it: &mut SyncGroupRequest| {
+            it.unknown_tagged_fields.clear();
+            Load::HandedOver
+        },
         Heartbeat => membership::heartbeat,
         LeaveGroup => membership::leave,
         OffsetCommit => offsets::commit,
-        OffsetFetch => offsets::fetch,
+        OffsetFetch => offsets::fetch where |_| Load::Commits,
         OffsetDelete => offsets::delete,
-        ListGroups => group_admin::list,
-        DescribeGroups => group_admin::describe,
+        ListGroups => group_admin::list where |_| Load::Groups,
+        DescribeGroups => group_admin::describe where |_| Load::Groups,
         DeleteGroups => group_admin::delete,
-        CreateTopics => admin::create,
+        CreateTopics => admin::create where |it: &mut CreateTopicsRequest| {
+            Load::Settings(it.topics.len())
+        },
         DeleteTopics => admin::delete,
-        DescribeConfigs => configs::describe,
+        DescribeConfigs => configs::describe where |it: &mut DescribeConfigsRequest| {
+            Load::Settings(it.resources.len())
+        },
         AlterConfigs => configs::alter,
         IncrementalAlterConfigs => configs::alter_some,
         ConsumerGroupHeartbeat => refused::new_group_protocol,

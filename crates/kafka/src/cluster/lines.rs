@@ -6,7 +6,7 @@
 
 use super::topics::Topic;
 use crate::errors::Failed;
-use crate::limits::IDLE_LINE_TIME;
+use crate::limits::{BUFFERED_LINES, IDLE_LINE_TIME};
 use crate::lock;
 use bytes::Bytes;
 use millrace_client::driver::Credentials;
@@ -20,11 +20,18 @@ use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
-use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot};
 use uuid::Uuid;
 
 /// The frames of one write.
 const FRAMES_AT_ONCE: usize = 256;
+/// `Frames` receives a payload of this length into a buffer of its own, and reads nothing beyond it.
+const LONG_PAYLOAD_BYTES: usize = 32 << 10;
+
+thread_local! {
+    /// A line that holds one of these keeps the buffers of its last long answers.
+    static BUFFERED: Arc<Semaphore> = Arc::new(Semaphore::new(BUFFERED_LINES));
+}
 
 /// A body that is no `Error`, and its payload.
 pub type Replied = Result<(Body, Bytes), Failed>;
@@ -124,7 +131,7 @@ async fn carry(
 }
 
 async fn receive(socket: &Socket, waiting: &Mutex<BTreeMap<u64, Waiter>>) -> io::Result<()> {
-    let mut frames = Frames::default();
+    let (mut frames, mut keeps_buffers) = (Frames::default(), None);
     loop {
         match socket.read(frames.room()).await? {
             Some(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
@@ -133,6 +140,15 @@ async fn receive(socket: &Socket, waiting: &Mutex<BTreeMap<u64, Waiter>>) -> io:
         while let Some((correlation, body, payload)) =
             frames.next_frame().map_err(io::Error::other)?
         {
+            if payload.is_empty() {
+                // `Frames` has freed them.
+                keeps_buffers = None;
+            } else if payload.len() >= LONG_PAYLOAD_BYTES && keeps_buffers.is_none() {
+                keeps_buffers = BUFFERED.with(|it| it.clone().try_acquire_owned().ok());
+                if keeps_buffers.is_none() {
+                    frames = Frames::default();
+                }
+            }
             let Some((sender, _)) = lock(waiting).remove(&correlation) else {
                 continue;
             };

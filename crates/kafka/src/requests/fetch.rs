@@ -3,23 +3,25 @@
 //! A fetch makes attempts until it has enough bytes or its time is over. Each attempt checks rights
 //! and leaders anew. Between attempts it holds no records, and waits for `cluster/tails.rs`.
 
-use super::{Answer, Close, Head, check_items, positions};
+use super::{Answer, Body, Close, Head, positions, topic_name};
 use crate::caller::{Asked, Right};
 use crate::cluster::shards::{Found, Met, Reading, Shard};
 use crate::cluster::tails::Known;
 use crate::errors::Error;
+use crate::fetch_request::{self, FetchRequest, Partition};
 use crate::limits::{
-    FETCH_BYTES, FETCH_WAIT, READ_BYTES, READS_AT_ONCE, SHORT_ANSWER_BYTES, TAIL_BYTES,
+    FETCH_BYTES, FETCH_ITEM_BYTES, FETCH_WAIT, ITEM_BYTES, OWN_WORK_BYTES, READ_BYTES,
+    READS_AT_ONCE, SHORT_ANSWER_BYTES, TAIL_BYTES,
 };
-use crate::port::Memory;
+use crate::memory::Memory;
 use crate::records::Damaged;
 use bytes::Bytes;
 use futures_lite::future::poll_once;
-use kafka_protocol::messages::fetch_request::FetchPartition;
+use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
-use kafka_protocol::messages::{FetchRequest, FetchResponse};
 use millrace_http::room::shrink;
 use millrace_wire::code::Code;
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -32,7 +34,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// One partition of the request.
 struct Wanted<'a> {
     shard: Result<Shard, Error>,
-    of: &'a FetchPartition,
+    of: &'a Partition,
     /// A tail can hear of a record later than its producer does. A fetch that may wait gets the
     /// record when the bell rings. Any other must ask the core.
     may_wait: bool,
@@ -73,14 +75,15 @@ struct Share {
 
 /// Memory for the batches that are read, and for their translation. `needed` is the length of an
 /// answer that an earlier attempt had no room for, or 0.
-async fn reserve(memory: &Memory, needed: usize) -> (OwnedSemaphorePermit, Share) {
+async fn reserve(memory: &Memory, needed: usize, parts: usize) -> (OwnedSemaphorePermit, Share) {
+    let of_parts = parts * ITEM_BYTES;
     let share = |wanted_bytes, held_bytes, reads_at_once| Share {
         wanted_bytes,
         held_bytes,
         reads_at_once,
     };
     let whole = needed.max(2 * FETCH_BYTES);
-    if let Some(room) = memory.long_answers.try_take(whole as u64) {
+    if let Some(room) = memory.long_answers.try_take((whole + of_parts) as u64) {
         return (room, share(FETCH_BYTES, whole, READS_AT_ONCE));
     }
     let (bytes, wanted) = (READ_BYTES + needed.max(READ_BYTES), SHORT_ANSWER_BYTES / 2);
@@ -90,26 +93,43 @@ async fn reserve(memory: &Memory, needed: usize) -> (OwnedSemaphorePermit, Share
         bytes
     };
     (
-        memory.for_answer(held).take(bytes as u64).await,
+        memory
+            .for_answer(held)
+            .take((bytes + of_parts) as u64)
+            .await,
         share(wanted, held, 1),
     )
 }
 
-pub async fn answer(asked: &Asked, head: Head, request: FetchRequest) -> Result<Answer, Close> {
-    check_items(request.topics.iter().map(|it| it.partitions.len()))?;
+pub async fn answer(asked: &Asked, head: Head, body: Body) -> Result<Answer, Close> {
+    let Body { bytes, mut room } = body;
+    let parse = || fetch_request::parse(&bytes, head.version).ok_or(Close::malformed());
+    if room.is_some() {
+        asked.worker().await_turn().await;
+    }
+    let mut request = parse()?;
+    let needed = bytes.len() + request.items * FETCH_ITEM_BYTES;
+    if let Some(room) = &mut room {
+        shrink(room, needed);
+    } else if needed > OWN_WORK_BYTES {
+        drop(request);
+        room = Some(asked.shared().memory.fetches.take(needed as u64).await);
+        request = parse()?;
+    }
     // No session is ever made, so a client has none to name.
-    if request.session_id != 0 && request.session_epoch > 0 {
+    if request.is_incremental {
         let code = Error::FetchSessionIdNotFound.code();
         return head.answer(&FetchResponse::default().with_error_code(code));
     }
+    drop_repeats(&mut request);
     let (mut finder, mut wanted) = (asked.shared().catalog.finder(), Vec::new());
     let may_wait = request.max_wait_ms > 0 && request.min_bytes > 0;
-    for topic in &request.topics {
+    for (name, partitions) in &request.topics {
         let found = asked
-            .topic(&mut finder, &topic.topic, Right::Read)
+            .topic(&mut finder, name, Right::Read)
             .await
             .map_err(|it| it.error);
-        for of in &topic.partitions {
+        for of in partitions {
             let shard = found.as_ref().map_err(|it| *it);
             let shard = shard.and_then(|it| Shard::new(asked.worker(), it, of.partition));
             wanted.push(Wanted {
@@ -119,14 +139,14 @@ pub async fn answer(asked: &Asked, head: Head, request: FetchRequest) -> Result<
             });
         }
     }
-    let mut gathered = gather(asked, &request, &wanted).await;
+    let mut gathered = gather(asked, &request, &wanted, room.is_some()).await;
     let (mut parts, mut body) = (gathered.parts.into_iter(), FetchResponse::default());
-    for topic in &request.topics {
-        let mut own = Vec::from_iter(parts.by_ref().take(topic.partitions.len()));
+    for (name, partitions) in &request.topics {
+        let mut own = Vec::from_iter(parts.by_ref().take(partitions.len()));
         if request.isolation_level == 0 {
             own.iter_mut().for_each(|it| it.aborted_transactions = None);
         }
-        let answer = FetchableTopicResponse::default().with_topic(topic.topic.clone());
+        let answer = FetchableTopicResponse::default().with_topic(topic_name(name));
         body.responses.push(answer.with_partitions(own));
     }
     let answer = head.answer(&body)?;
@@ -140,12 +160,29 @@ pub async fn answer(asked: &Asked, head: Head, request: FetchRequest) -> Result<
     })
 }
 
-async fn gather(asked: &Asked, request: &FetchRequest, wanted: &[Wanted<'_>]) -> Gathered {
+/// As in Kafka, a partition is answered once. Each repeat would cost a read in every attempt.
+fn drop_repeats(request: &mut FetchRequest<'_>) {
+    let mut seen = BTreeSet::new();
+    for (name, partitions) in &mut request.topics {
+        partitions.retain(|it| seen.insert((it.partition, *name)));
+    }
+}
+
+/// A fetch that `is_booked` ends its wait early if another fetch needs the memory.
+async fn gather(
+    asked: &Asked,
+    request: &FetchRequest<'_>,
+    wanted: &[Wanted<'_>],
+    is_booked: bool,
+) -> Gathered {
     let wait = Duration::from_millis(request.max_wait_ms.max(0) as u64).min(FETCH_WAIT);
     let (until, bell) = (Instant::now() + wait, Arc::new(Notify::new()));
     let most = (request.max_bytes.max(0) as usize).min(FETCH_BYTES);
-    let mut needed = 0;
+    let (mut needed, mut has_waited) = (0, false);
     loop {
+        if is_booked {
+            asked.worker().await_turn().await;
+        }
         let (gathered, held_bytes) = attempt(asked, wanted, &bell, most, needed).await;
         if gathered.bytes > held_bytes {
             // One batch is too long. Waiting with it could block every other fetch.
@@ -154,6 +191,7 @@ async fn gather(asked: &Asked, request: &FetchRequest, wanted: &[Wanted<'_>]) ->
         }
         let left = until.saturating_duration_since(Instant::now());
         if gathered.is_final
+            || has_waited && is_booked && asked.shared().memory.fetches.is_wanted()
             || gathered.bytes >= request.min_bytes.max(0) as usize
             || left.is_zero()
         {
@@ -161,6 +199,7 @@ async fn gather(asked: &Asked, request: &FetchRequest, wanted: &[Wanted<'_>]) ->
         }
         let has_no_bell = gathered.bytes > 0 || gathered.is_unwatched;
         drop(gathered);
+        has_waited = true;
         if has_no_bell {
             sleep(left.min(CHECK_EVERY).min(wait / 8)).await;
         } else {
@@ -188,7 +227,7 @@ async fn attempt(
         all.for_each(|(wanted, source)| gathered.add(asked, wanted, source, most));
         return (gathered, 0);
     }
-    let mut reserving = pin!(reserve(&asked.shared().memory, needed));
+    let mut reserving = pin!(reserve(&asked.shared().memory, needed, wanted.len()));
     let ((room, share), sources) = match poll_once(&mut reserving).await {
         Some(reserved) => (reserved, sources),
         None => {
@@ -226,6 +265,10 @@ async fn attempt(
                 _ => source,
             };
             gathered.add(asked, wanted, source, most);
+            if gathered.bytes > share.held_bytes {
+                // The next attempt books it. This one must not await another read with it.
+                return (gathered, share.held_bytes);
+            }
         }
     }
     (gathered, share.held_bytes)
@@ -256,7 +299,7 @@ impl Wanted<'_> {
     }
 
     fn bytes(&self) -> usize {
-        self.of.partition_max_bytes.max(0) as usize
+        self.of.max_bytes.max(0) as usize
     }
 }
 
