@@ -7,7 +7,7 @@ use super::form::{self, Form};
 use super::{AFTER_CRC, AFTER_LENGTH, HEADER, MAGIC, NO_TIME, codecs, crc};
 use crate::errors::{Error, Refusal};
 use crate::fields::Reader;
-use crate::limits::UNPACKED_BYTES;
+use crate::limits::{KEPT_UNPACKED_BYTES, UNPACKED_BYTES};
 use millrace_client::codec::{Codec, Packer};
 use millrace_wire::limits::BATCH_HEADER;
 use millrace_wire::record::{self, BatchBuilder, FIELD_MAX, Record};
@@ -65,6 +65,15 @@ impl Translator {
         version: i16,
         target: Target,
     ) -> Result<Vec<u8>, Refusal> {
+        let ours = self.convert(batch, version, target);
+        if self.unpacked.len() > KEPT_UNPACKED_BYTES {
+            self.unpacked.clear();
+            self.unpacked.shrink_to(KEPT_UNPACKED_BYTES);
+        }
+        ours
+    }
+
+    fn convert(&mut self, batch: &[u8], version: i16, target: Target) -> Result<Vec<u8>, Refusal> {
         let header = checked_header(batch)?;
         let (codec, mut body) = (header.attributes & CODEC_BITS, &batch[HEADER..]);
         if codec == codecs::ZSTD && version < ZSTD_VERSION {

@@ -97,7 +97,7 @@ pub async fn join(asked: &Asked, request: JoinGroupRequest) -> Result<JoinGroupR
             rebalance_ms: u64::try_from(request.rebalance_timeout_ms).unwrap_or(session_ms),
             protocols: request
                 .protocols
-                .iter()
+                .into_iter()
                 .map(|it| owned(&it.name, &it.metadata))
                 .collect(),
             instance,
@@ -150,7 +150,7 @@ pub async fn sync(asked: &Asked, request: SyncGroupRequest) -> Result<SyncGroupR
         protocol: request.protocol_name.as_deref().map(str::to_owned),
         assignments: request
             .assignments
-            .iter()
+            .into_iter()
             .map(|it| owned(&it.member_id, &it.assignment))
             .collect(),
     };

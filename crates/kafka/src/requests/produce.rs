@@ -9,6 +9,7 @@ use crate::cluster::lines::{Reply, Reserved};
 use crate::cluster::shards::{Met, Shard};
 use crate::cluster::topics::Topic;
 use crate::errors::{Error, Failed, Refusal};
+use crate::memory::Batches;
 use crate::produce_request::{self, ProduceRequest};
 use crate::records::{Native, Target};
 use crate::{lock, random};
@@ -20,13 +21,9 @@ use millrace_wire::body::{Append, Body, RESUMING};
 use millrace_wire::code::Code;
 use millrace_wire::types::Level;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
-use tokio::sync::OwnedSemaphorePermit;
 
 /// Kafka ignores the timeout of a request that does not wait for all copies.
 const USUAL_TIMEOUT_MS: u32 = 30_000;
-/// How long a request may translate before the thread's other connections get their turn.
-const TURN: Duration = Duration::from_millis(2);
 
 /// A batch that is on its way to its log.
 struct Sent {
@@ -45,14 +42,10 @@ pub struct Begun {
     topics: Vec<(String, Vec<(i32, Outcome)>)>,
 }
 
-pub async fn begin(
-    asked: Asked,
-    body: Bytes,
-    reserved: &Arc<OwnedSemaphorePermit>,
-) -> Result<Begun, Close> {
+pub async fn begin(asked: Asked, body: Bytes, batches: &mut Batches) -> Result<Begun, Close> {
     let request = produce_request::parse(&body, asked.version).ok_or(Close::malformed())?;
     let shared = asked.shared().clone();
-    let (mut finder, mut topics, mut turn) = (shared.catalog.finder(), Vec::new(), Instant::now());
+    let (mut finder, mut topics) = (shared.catalog.finder(), Vec::new());
     for (name, partitions) in &request.topics {
         let topic = match check(&asked, &request) {
             Ok(()) => asked.topic(&mut finder, name, Right::Append).await,
@@ -60,25 +53,23 @@ pub async fn begin(
         };
         let mut outcomes = Vec::with_capacity(partitions.len());
         for &(partition, batch) in partitions {
+            asked.worker().await_turn().await;
             let sent = topic.clone().and_then(|topic| {
                 let (shard, batch) = translate(&asked, &topic, partition, batch)?;
                 let timeout_ms = u32::try_from(request.timeout_ms).ok();
                 let timeout_ms = timeout_ms.filter(|it| *it > 0 && request.acks < 0);
                 let timeout_ms = timeout_ms.unwrap_or(USUAL_TIMEOUT_MS);
+                let reserved = batches.cover(&shared.memory, batch.len());
                 let sent = Sent {
                     shard,
                     batch,
                     timeout_ms,
-                    reserved: Some(reserved.clone()),
+                    reserved: Some(reserved.map_err(|it| asked.refuse(it))?),
                 };
                 let reply = sent.append(0);
                 Ok((sent, reply))
             });
             outcomes.push((partition, sent));
-            if turn.elapsed() >= TURN {
-                tokio::task::yield_now().await;
-                turn = Instant::now();
-            }
         }
         topics.push(((*name).to_owned(), outcomes));
     }
