@@ -43,14 +43,21 @@ fn start_kafka(beside: &Cluster) -> (Process, String) {
     (process, address)
 }
 
-/// Runs a case of `hardships.py` at a node with the smallest budget.
+/// Runs a case of `hardships.py`.
 fn endures(case: &str, seed: u64) {
-    let cluster = set_of(1).with("kafka.memory_bytes = 67108864").started();
+    survives(set_of(1), "hardships.py", case, seed);
+}
+
+/// Runs a case of `budgets.py`.
+fn keeps_its_budget(case: &str, seed: u64) {
+    survives(set_of(1).pool(40), "budgets.py", case, seed);
+}
+
+/// Runs a script at a node with the smallest budget.
+fn survives(cluster: Cluster, script: &str, case: &str, seed: u64) {
+    let cluster = cluster.with("kafka.memory_bytes = 67108864").started();
     let (pid, seed) = (cluster.node(1).pid().to_string(), seed.to_string());
-    let said = runs(python(
-        "hardships.py",
-        &[case, &cluster.brokers(), &pid, &seed],
-    ));
+    let said = runs(python(script, &[case, &cluster.brokers(), &pid, &seed]));
     print!("{said}");
     assert!(!cluster.log(1).contains("panicked"), "{}", cluster.log(1));
     succeeds(cluster.command("status"));
@@ -70,6 +77,11 @@ mod alone {
     #[test]
     fn bombs_and_stalled_consumers_stay_within_the_budget() {
         super::endures("greedy", 0);
+    }
+
+    #[test]
+    fn floods_of_expansive_requests_stay_within_the_budget() {
+        super::keeps_its_budget("known_floods", 0);
     }
 }
 
@@ -91,10 +103,38 @@ mod counted {
     fn a_damaged_request_ends_only_its_connection() {
         endures("damaged", seed());
     }
+
+    #[test]
+    fn a_mix_of_all_requests_at_their_largest_stays_within_the_budget() {
+        keeps_its_budget("mixed", seed());
+    }
 }
 
 mod timed {
     use super::*;
+    use crate::support::counts::seed;
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn no_request_exceeds_the_budget_or_delays_metadata_by_a_second() {
+        keeps_its_budget("every_request", seed());
+        keeps_its_budget("crowd", seed());
+    }
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn no_flood_of_waiting_or_stalled_clients_delays_metadata_by_a_second() {
+        keeps_its_budget("known_floods_timed", 0);
+    }
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn a_client_that_never_reads_is_closed_without_a_login() {
+        let (cluster, brokers) = crate::kafka::rights::secured();
+        let mut stranger = python("budgets.py", &["deaf_stranger", &brokers, "0", "0"]);
+        stranger.env("CA_FILE", cluster.home(1).ca_file());
+        runs(stranger);
+    }
 
     #[test]
     #[ignore = "scripts/check long runs it"]

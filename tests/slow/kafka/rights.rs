@@ -23,7 +23,7 @@ pub fn shop_token(cluster: &Cluster) -> String {
 }
 
 /// A node as `init --secure-clients` leaves it, and its Kafka port.
-fn secured() -> (Cluster, String) {
+pub fn secured() -> (Cluster, String) {
     let mut cluster = set_of(1).started();
     let brokers = cluster.brokers();
     cluster.stop(1);

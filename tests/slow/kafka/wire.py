@@ -68,6 +68,10 @@ class Source(io.BytesIO):
         return None if length < 0 else self.read(length)
 
 
+class Encoded(bytes):
+    """A value that is written as it is."""
+
+
 class Codec:
     """One version of one message."""
 
@@ -86,6 +90,8 @@ class Codec:
         return struct.pack(">h" if kind == "string" else ">i", length)
 
     def write(self, field: Message, kind: str, value: Any) -> bytes:
+        if isinstance(value, Encoded):
+            return value
         if kind in NUMBERS:
             return struct.pack(">" + NUMBERS[kind], value)
         if kind == "uuid":
