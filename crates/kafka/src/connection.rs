@@ -43,6 +43,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 /// The topics and partitions of a Produce request that are booked with its bytes: one of each.
 const USUAL_ITEMS: usize = 2;
+const GROWTH_UNIT: usize = 16;
+/// Tiny records grow about so much in a cluster without compact ones. More is not booked ahead.
+const MOST_GROWTH: usize = 4 * GROWTH_UNIT;
 /// The shortest topic of a Fetch: no name, no partitions and no tagged fields.
 const LEAST_FETCH_ITEM_BYTES: usize = 3;
 
@@ -122,6 +125,7 @@ async fn converse(
         queue,
         bytes: Arc::new(Semaphore::new(CONNECTION_BYTES)),
         places: Arc::new(Semaphore::new(CONNECTION_REQUESTS as usize)),
+        growth: GROWTH_UNIT,
     };
     // It also ends a client that neither sends nor reads.
     let lacks_login = async {
@@ -216,6 +220,8 @@ struct Reading {
     bytes: Arc<Semaphore>,
     /// A Produce request takes one, and any other request all.
     places: Arc<Semaphore>,
+    /// The length of the last Produce request's translation, for each `GROWTH_UNIT` of its own.
+    growth: usize,
 }
 
 /// A request that has arrived.
@@ -242,18 +248,27 @@ fn take_header(bytes: &mut Bytes, head: Head) -> Option<StrBytes> {
     Some(StrBytes::from_string(id))
 }
 
+/// The memory for a Produce request, whose translated batches then take its place. They are likely
+/// to grow as the connection's last ones did.
+fn for_batches(memory: &Memory, len: usize, growth: usize) -> usize {
+    let likely = len * growth.min(MOST_GROWTH) / GROWTH_UNIT;
+    likely.min(memory.large_bytes).max(len)
+}
+
 /// Where a request books before it is read, and how much. None if the connection's own is enough.
-fn booking(memory: &Memory, key: i16, len: usize) -> Option<(&Room, usize)> {
+fn booking(memory: &Memory, key: i16, len: usize, growth: usize) -> Option<(&Room, usize)> {
     if key == ApiKey::Produce as i16 {
-        // The translated batches take about as much again.
-        Some((memory.for_produce(len), 2 * len + USUAL_ITEMS * ITEM_BYTES))
+        Some((
+            memory.for_produce(len),
+            for_batches(memory, len, growth) + USUAL_ITEMS * ITEM_BYTES,
+        ))
     } else if len <= OWN_REQUEST_BYTES {
         None
     } else if key == ApiKey::Fetch as i16 {
         let items = (len / LEAST_FETCH_ITEM_BYTES).min(ITEMS);
         Some((&memory.fetches, len + items * FETCH_ITEM_BYTES))
     } else {
-        Some((&memory.other_requests, len))
+        Some((memory.for_other(len), len))
     }
 }
 
@@ -324,14 +339,15 @@ impl Reading {
                 taken => taken,
             },
         };
-        let mut booked = room.expect("every Produce request books");
-        let of_request = booked.split(booked.num_permits().saturating_sub(1) / 2);
-        let mut batches = Batches {
-            booked: Arc::new(booked),
-            left_bytes: len + ITEM_BYTES,
+        let of_request = match memory.for_produce(len).try_take(len as u64) {
+            Some(room) => room,
+            None => memory.translations.take(len as u64).await,
         };
+        let booked = room.expect("every Produce request books");
+        let mut batches = Batches::new(booked, for_batches(memory, len, self.growth) + ITEM_BYTES);
         let begun = produce::begin(asked, bytes, &mut batches).await?;
         drop(of_request);
+        self.growth = (GROWTH_UNIT * batches.used_bytes()).div_ceil(len);
         let held = (batches, of_items, frame.of_connection);
         let answer = async move {
             let _held = held;
@@ -344,6 +360,7 @@ impl Reading {
         let Frame {
             body, mut place, ..
         } = frame;
+        asked.worker().await_turn().await;
         let mut answer = login::answer(asked, head, body.bytes)?;
         drop(body.room);
         if head.key == ApiKey::SaslHandshake && head.version == 0 && answer.then.is_ok() {
@@ -408,7 +425,7 @@ impl Reading {
             .ok()
             .filter(|it| (2..=most).contains(it));
         let len = fitting.ok_or_else(|| Close::too_long(start, most))?;
-        let booking = booking(memory, key, len);
+        let booking = booking(memory, key, len, self.growth);
         let admitted = async {
             let places = if is_produce { 1 } else { CONNECTION_REQUESTS };
             let is_behind = !is_produce && self.places.available_permits() < places as usize;

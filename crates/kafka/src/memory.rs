@@ -1,8 +1,8 @@
 //! `kafka.memory_bytes` in its parts.
 //!
-//! A request books its worst case before the port reads, decodes or answers it. It takes the parts
-//! in the order of [`Memory`]'s fields, so no two requests wait for each other. What is small enough
-//! belongs to the connection's own memory and books nothing, so no other client can delay it.
+//! A request books its worst case before the port reads, decodes or answers it. It waits for the
+//! parts in the order of [`Memory`]'s fields, so no two requests wait for each other. A small
+//! request fits into its connection's own memory and books nothing, so no other client delays it.
 //!
 //! `connection.rs` books a request's bytes, and `requests/work.rs` all that follows from them.
 
@@ -21,10 +21,14 @@ pub struct Memory {
     /// Fetches wait as long as their clients like, so they share with no other request.
     pub fetches: Room,
     /// Other requests, until they are decoded.
-    pub other_requests: Room,
+    pub small_others: Room,
+    pub large_others: Room,
     /// Decoded requests, and answers that are not encoded yet.
     pub light_work: Room,
     pub heavy_work: Room,
+    /// A Produce request and its translation exist together for a moment. This is for that moment,
+    /// if the request's own part is full.
+    pub translations: Room,
     /// The size of a copy of many groups is not known before, so there is one at a time.
     pub copy_of_groups: Semaphore,
     pub short_answers: Room,
@@ -38,28 +42,21 @@ pub struct Memory {
 
 impl Memory {
     pub fn new(bytes: usize) -> Memory {
-        let [
-            small,
-            large,
-            fetches,
-            other,
-            light,
-            heavy,
-            short,
-            long,
-            backlog,
-        ] = [2, 7, 2, 2, 1, 4, 3, 10, 1].map(|shares| bytes / 32 * shares);
+        let part = |sixty_fourths: usize| bytes / 64 * sixty_fourths;
+        let (large, heavy, long) = (part(13), part(8), part(20));
         Memory {
-            small_produce: Room::new(small),
+            small_produce: Room::new(part(3)),
             large_produce: Room::new(large),
-            fetches: Room::new(fetches),
-            other_requests: Room::new(other),
-            light_work: Room::new(light),
+            translations: Room::new(part(2)),
+            fetches: Room::new(part(4)),
+            small_others: Room::new(part(2)),
+            large_others: Room::new(part(2)),
+            light_work: Room::new(part(2)),
             heavy_work: Room::new(heavy),
             copy_of_groups: Semaphore::new(1),
-            short_answers: Room::new(short),
+            short_answers: Room::new(part(6)),
             long_answers: Room::new(long),
-            backlog: Backlog::new(backlog),
+            backlog: Backlog::new(part(2)),
             large_bytes: large,
             heavy_bytes: heavy,
             long_bytes: long,
@@ -71,6 +68,14 @@ impl Memory {
         match len <= SMALL_BYTES {
             true => &self.small_produce,
             false => &self.large_produce,
+        }
+    }
+
+    /// The part for a request of this length that is neither Produce nor Fetch.
+    pub fn for_other(&self, len: usize) -> &Room {
+        match len <= SMALL_BYTES {
+            true => &self.small_others,
+            false => &self.large_others,
         }
     }
 
@@ -93,11 +98,26 @@ impl Memory {
 
 /// The memory for the translated batches of one Produce request.
 pub struct Batches {
-    pub booked: Arc<OwnedSemaphorePermit>,
-    pub left_bytes: usize,
+    booked: Arc<OwnedSemaphorePermit>,
+    more: Vec<OwnedSemaphorePermit>,
+    covered_bytes: usize,
+    used_bytes: usize,
 }
 
 impl Batches {
+    pub fn new(booked: OwnedSemaphorePermit, bytes: usize) -> Batches {
+        Batches {
+            booked: Arc::new(booked),
+            more: Vec::new(),
+            covered_bytes: bytes,
+            used_bytes: 0,
+        }
+    }
+
+    pub fn used_bytes(&self) -> usize {
+        self.used_bytes
+    }
+
     /// Memory for one more batch. A translation can be much longer than what was sent. Waiting for
     /// the difference could block all producers, so the client must retry if it is not free.
     pub fn cover(
@@ -105,15 +125,17 @@ impl Batches {
         memory: &Memory,
         bytes: usize,
     ) -> Result<Arc<OwnedSemaphorePermit>, Refusal> {
-        if let Some(left_bytes) = self.left_bytes.checked_sub(bytes) {
-            self.left_bytes = left_bytes;
-            return Ok(self.booked.clone());
+        let lacking = (self.used_bytes + bytes).saturating_sub(self.covered_bytes);
+        if lacking > 0 {
+            let rooms = [&memory.large_produce, &memory.heavy_work];
+            let more = rooms.iter().find_map(|it| it.try_take(lacking as u64));
+            let why = "the port has no memory for the batch now; fix: raise kafka.memory_bytes";
+            self.more
+                .push(more.ok_or(Refusal::new(Error::NotEnoughReplicas, why))?);
+            self.covered_bytes += lacking;
         }
-        let rooms = [&memory.large_produce, &memory.heavy_work];
-        let more = rooms.iter().find_map(|it| it.try_take(bytes as u64));
-        let why = "the port has no memory for the batch now; fix: raise kafka.memory_bytes";
-        more.map(Arc::new)
-            .ok_or(Refusal::new(Error::NotEnoughReplicas, why))
+        self.used_bytes += bytes;
+        Ok(self.booked.clone())
     }
 }
 
@@ -183,6 +205,17 @@ impl Drop for Entry<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn long_translations_take_free_memory_and_then_are_refused() {
+        let (memory, mib) = (Memory::new(64 << 20), 1 << 20);
+        let mut batches = Batches::new(memory.small_produce.try_take(1024).unwrap(), 1024);
+        let covered = (0..64).take_while(|_| batches.cover(&memory, mib).is_ok());
+        let free_bytes = memory.large_bytes + memory.heavy_bytes;
+        assert_eq!(covered.count(), free_bytes / mib);
+        drop(batches);
+        assert_eq!(memory.large_produce.used_bytes(), 0);
+    }
 
     #[test]
     fn a_full_backlog_discards_its_oldest_answer_and_no_other() {

@@ -45,6 +45,8 @@ MOST_GROWTH = BUDGET * 3 // 2
 MOST_DELAY_S = 1
 # A client takes its answers, takes none, or stops before the end of its first request.
 MANNERS = ["reads", "deaf", "stops"]
+# A client that stops keeps the large requests of others out, and so hides what they cost.
+SENDERS = MANNERS[:2]
 # Too long for a connection's own memory, as that of a client with many topics.
 OTHERS_METADATA: Message = {"Topics": [{"Name": TOPIC}] * 50}
 
@@ -165,8 +167,8 @@ def mixed() -> None:
     """Some forms of every request, all at once."""
     trial, draw = Trial(is_timed=False), random.Random(SEED)
     forms = [form for it in offered(trial.other) for form in draw.sample([*forms_of(*it)], 3)]
-    clients = [Client(frame_of(form), manner) for form in forms for manner in MANNERS]
-    trial.flood(f"seed {SEED}", clients, 3)
+    clients = [Client(frame_of(form), manner) for form in forms for manner in SENDERS]
+    trial.flood(f"seed {SEED}", clients, 2)
     trial.assert_serves()
 
 
@@ -178,8 +180,7 @@ def every_request() -> None:
     for name, version in requests:
         forms = [*forms_of(name, version)]
         forms += draw.choices(forms, k=max(0, 300 - len(forms)))
-        manners = draw.choices(MANNERS, [3, 3, 1], k=len(forms))
-        clients = [Client(frame_of(it), how) for it, how in zip(forms, manners, strict=True)]
+        clients = [Client(frame_of(it), draw.choice(SENDERS)) for it in forms]
         trial.flood(f"{name} {version}", clients, 1)
         frame_of.cache_clear()
     trial.assert_serves()
@@ -208,7 +209,7 @@ def floods() -> Iterator[tuple[str, list[Client]]]:
 def known_floods(is_timed: bool = False) -> None:
     trial = Trial(is_timed)
     for name, clients in floods():
-        trial.flood(name, clients, 3 if is_timed else 0.5)
+        trial.flood(name, clients, 3 if is_timed else 0.3)
     trial.assert_serves()
 
 
