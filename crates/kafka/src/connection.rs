@@ -329,7 +329,9 @@ impl Reading {
         self.check_login()?;
         let (worker, Body { bytes, room }) = (&self.caller.worker, frame.body);
         let (memory, len) = (&worker.shared.memory, frame.len);
-        worker.await_turn().await;
+        if len > OWN_REQUEST_BYTES {
+            worker.await_turn().await;
+        }
         let items = produce_request::items(&bytes, head.version).ok_or(Close::malformed())?;
         let of_items = match (items.saturating_sub(USUAL_ITEMS) * ITEM_BYTES) as u64 {
             0 => None,

@@ -20,7 +20,6 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
-from functools import cache
 from pathlib import Path
 
 from expansive import GROUP, PARTITIONS, SIZES, TOPIC, Form, forms_of, frame_of, offered
@@ -49,8 +48,6 @@ MANNERS = ["reads", "deaf", "stops"]
 SENDERS = MANNERS[:2]
 # Too long for a connection's own memory, as that of a client with many topics.
 OTHERS_METADATA: Message = {"Topics": [{"Name": TOPIC}] * 50}
-
-frame_of = cache(frame_of)
 
 
 def memory(name: str) -> int:
@@ -167,7 +164,7 @@ def mixed() -> None:
     """Some forms of every request, all at once."""
     trial, draw = Trial(is_timed=False), random.Random(SEED)
     forms = [form for it in offered(trial.other) for form in draw.sample([*forms_of(*it)], 3)]
-    clients = [Client(frame_of(form), manner) for form in forms for manner in SENDERS]
+    clients = [Client(it, manner) for it in map(frame_of, forms) for manner in SENDERS]
     trial.flood(f"seed {SEED}", clients, 2)
     trial.assert_serves()
 
@@ -178,11 +175,10 @@ def every_request() -> None:
     requests = offered(trial.other)
     draw.shuffle(requests)
     for name, version in requests:
-        forms = [*forms_of(name, version)]
-        forms += draw.choices(forms, k=max(0, 300 - len(forms)))
-        clients = [Client(frame_of(it), draw.choice(SENDERS)) for it in forms]
+        frames = [frame_of(it) for it in forms_of(name, version)]
+        frames += draw.choices(frames, k=max(0, 300 - len(frames)))
+        clients = [Client(it, draw.choice(SENDERS)) for it in frames]
         trial.flood(f"{name} {version}", clients, 1)
-        frame_of.cache_clear()
     trial.assert_serves()
 
 
@@ -222,8 +218,8 @@ def crowd() -> None:
     trial, draw = Trial(is_timed=True), random.Random(SEED)
     forms = [form for it in offered(trial.other) for form in forms_of(*it)]
     clients = [Client(frame_of(it), draw.choice(MANNERS)) for it in draw.sample(forms, 300)]
-    small = draw.sample([it for it in forms if it.size == min(SIZES)], 165) * 10
-    clients += [Client(frame_of(it), draw.choice(MANNERS)) for it in small]
+    small = draw.sample([it for it in forms if it.size == min(SIZES)], 165)
+    clients += [Client(it, draw.choice(MANNERS)) for it in [*map(frame_of, small)] * 10]
     body = produce_body("other", batch([(1, None, draw.randbytes(900_000), [])]))
     for _ in range(4):
         assert not error_codes(trial.other.ask("Produce", 9, **body))

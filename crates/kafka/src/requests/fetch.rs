@@ -162,6 +162,11 @@ pub async fn answer(asked: &Asked, head: Head, body: Body) -> Result<Answer, Clo
 
 /// As in Kafka, a partition is answered once. Each repeat would cost a read in every attempt.
 fn drop_repeats(request: &mut FetchRequest<'_>) {
+    if let [(_, partitions)] = &request.topics[..]
+        && partitions.is_sorted_by(|one, next| one.partition < next.partition)
+    {
+        return;
+    }
     let mut seen = BTreeSet::new();
     for (name, partitions) in &mut request.topics {
         partitions.retain(|it| seen.insert((it.partition, *name)));
