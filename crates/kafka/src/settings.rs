@@ -21,6 +21,8 @@ const MOST: &str = "9223372036854775807";
 /// No good value is longer, and the catalog stores each one.
 const VALUE_BYTES: usize = 64;
 
+const CODECS: [&str; 6] = ["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"];
+
 /// What a value may be. The numbers are the least values.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Values {
@@ -40,7 +42,7 @@ const FREE: [(&str, Values, &str); 24] = [
     (POLICY, List, "delete"),
     ("compression.gzip.level", Int(-1), "-1"),
     ("compression.lz4.level", Int(1), "9"),
-    ("compression.type", Word(&["uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"]), "producer"),
+    ("compression.type", Word(&CODECS), "producer"),
     ("compression.zstd.level", Int(-131_072), "3"),
     ("delete.retention.ms", Long(0), "86400000"),
     ("file.delete.delay.ms", Long(0), "60000"),

@@ -48,7 +48,7 @@
 //! | 0x36 | Marked | leader -> replica, before any block | | |
 //! | 0x37 | HasBlock | former holder -> leader, control connection | HasBlockOk | |
 //! | 0x38 | HasBlockOk | leader -> former holder, control connection | | |
-//! | 0x39 | Held | leader -> replica; replica -> leader, before a Position | HeldOk, from a replica | |
+//! | 0x39 | Held | leader -> replica; voter -> candidate, before a Position | HeldOk | |
 //! | 0x3A | HeldOk | replica -> leader | | |
 //! | 0x40 | Watch | dialing node -> node, star connection | Report | |
 //! | 0x41 | Report | node -> dialing node, star connection | | |

@@ -81,7 +81,7 @@ capabilities! {
     CopyChecks "copy_checks" bit 17 since "0.4.0"
         "the node understands HasBlock: a former holder keeps a copy that its leader lacks";
     HeldCommits "held_commits" bit 18 since "0.5.0"
-        "the node understands Held: a commit without room outlives its leader";
+        "the node understands Held, and split records of Kafka's groups";
     LongNames "long_names" bit 19 since "0.5.0"
         "the node reads tags with any name of a stream: clients may create such streams";
 }

@@ -4,7 +4,8 @@
 //! offset size field
 //!      0    4 magic "MRCP"
 //!      4    1 version         1, or 2 with a topology; 2 more while a segment may hold leftovers;
-//!                             4 more with a roster; 8 more with a doubt; 16 more with held changes
+//!                             4 more with a roster; 8 more with a doubt;
+//!                             16 more with held changes
 //!      5    1 history         0 whole, 1 lost
 //!      6    1 clean           1 after a clean stop
 //!      7    1 zero
@@ -28,7 +29,7 @@
 //!    100    4 faulty_count
 //!    104   64 members         16 node ids; with a roster, its holders
 //!    168 1024 faulty          64 ranges of blocks: from, end
-//!   1192 2904 topology        even versions (`topology.rs`); held changes (`held.rs`) and zeros follow
+//!   1192 2904 topology        even versions (`topology.rs`); then held changes (`held.rs`), zeros
 //! ```
 //!
 //! A roster takes the 16 bytes of the last range: epoch u32, count u32, a u16 mask over `members`

@@ -232,7 +232,7 @@ fn queue_on_full_disks(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     Ok(world.finish())
 }
 
-/// A consumer drains full disks. One follower is away meanwhile, and leads after the leader's death.
+/// A consumer drains full disks while one follower is away. Then the leader dies.
 fn drained_then_leader_lost(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut options = holding();
     options.electing = true;

@@ -7,7 +7,7 @@ use super::form::{self, Form};
 use super::{AFTER_CRC, AFTER_LENGTH, HEADER, MAGIC, NO_TIME, codecs, crc};
 use crate::errors::{Error, Refusal};
 use crate::fields::Reader;
-use crate::limits::UNPACKED_BYTES;
+use crate::limits::{KEPT_UNPACKED_BYTES, UNPACKED_BYTES};
 use millrace_client::codec::{Codec, Packer};
 use millrace_wire::limits::BATCH_HEADER;
 use millrace_wire::record::{self, BatchBuilder, FIELD_MAX, Record};
@@ -107,6 +107,15 @@ impl Translator {
         version: i16,
         target: Target,
     ) -> Result<Vec<u8>, Refusal> {
+        let ours = self.convert(batch, version, target);
+        if self.unpacked.len() > KEPT_UNPACKED_BYTES {
+            self.unpacked.clear();
+            self.unpacked.shrink_to(KEPT_UNPACKED_BYTES);
+        }
+        ours
+    }
+
+    fn convert(&mut self, batch: &[u8], version: i16, target: Target) -> Result<Vec<u8>, Refusal> {
         let header = checked_header(batch)?;
         if let Some(most) = target
             .rules
@@ -114,7 +123,7 @@ impl Translator {
             .filter(|it| batch.len() as u64 > *it)
         {
             let why = format!(
-                "the topic has max.message.bytes={most}; fix: lower batch.size, or raise that setting"
+                "the topic has max.message.bytes={most}; fix: lower batch.size, or raise it"
             );
             return Err(Refusal::new(Error::MessageTooLarge, why));
         }
@@ -287,8 +296,8 @@ fn invalid(why: &'static str) -> Refusal {
 }
 
 fn bad_time() -> Refusal {
-    let why = "a record's time is out of range; fix: send -1, or milliseconds since 1970 within the \
-               topic's message.timestamp.before.max.ms and message.timestamp.after.max.ms";
+    let why = "a record's time is out of range; fix: send -1, or milliseconds since 1970 \
+               that the topic's settings message.timestamp.* allow";
     Refusal::new(Error::InvalidTimestamp, why)
 }
 

@@ -16,7 +16,7 @@ use kafka_protocol::messages::{
     GroupId, ListGroupsRequest, ListGroupsResponse,
 };
 use millrace_node::security::Need;
-use millrace_wire::cursors::Name;
+use millrace_wire::names::cursor_of_group;
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -33,7 +33,7 @@ pub async fn list(asked: &Asked, request: ListGroupsRequest) -> Result<ListGroup
     let states = BTreeSet::from_iter(request.states_filter.iter().map(|it| it.to_lowercase()));
     let wanted = groups.into_iter().filter(|(name, group)| {
         (states.is_empty() || states.contains(&group.state.to_lowercase()))
-            && asked.caller.has(Need::Cursor(Name::new(name)))
+            && asked.caller.has(Need::Cursor(Some(cursor_of_group(name))))
     });
     let listed = wanted.map(|(name, group)| {
         ListedGroup::default()
