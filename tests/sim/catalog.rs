@@ -147,7 +147,7 @@ impl Cluster {
         TagOk {
             is_accepted: after.is_some(),
             epoch,
-            tag,
+            tag: Box::new(tag),
         }
     }
 

@@ -220,7 +220,7 @@ async fn changed(
         }) => return Ok(by_table),
         answers => answers?,
     };
-    let tags = answers.iter().map(|it| it.tag);
+    let tags = answers.iter().map(|it| &it.tag);
     let current = tags.filter(|it| it.id() == entry.key.id && it.stamp >= entry.key.stamp);
     let limits = current.filter_map(|it| Some(it.label?.retention));
     Ok(change(limits.fold(entry.retention, TrimLimits::widest)))

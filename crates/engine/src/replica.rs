@@ -105,7 +105,7 @@ impl Replica {
 
     /// Recovery found this checkpoint. Call it before [`Replica::started`].
     pub fn recovered_roster(&mut self, saved: &Checkpoint, log: &dyn LogView) {
-        self.state.held = held::OwnTable::new(saved.held.clone().unwrap_or_default());
+        self.state.held = held::OwnTable::new(*saved.held.clone().unwrap_or_default());
         self.state.rosters_mut().start(saved);
         self.follow_roster(log);
     }

@@ -691,7 +691,7 @@ impl ReplicatedLog {
             } => sending::look_up(cx, connection, question),
             Output::Save { token, promise } => self.saves.save_promise(cx, token, promise),
             Output::SaveRoster(roster) => self.saves.set_roster(roster),
-            Output::SaveHeld(table) => self.saves.save_held(cx, *table),
+            Output::SaveHeld(table) => self.saves.save_held(cx, table),
             Output::EndDoubt => cx.log.end_doubt(),
             Output::AcceptBoot => cx.log.accept_boot(),
             Output::Delete { keeps } => self.delete(keeps),

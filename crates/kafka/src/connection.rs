@@ -4,8 +4,9 @@
 //! way. Any other request is read once the answers before it have left, and no later one is read
 //! before its own answer has left. So a request that waits behind another holds no memory.
 //!
-//! A request books its memory before it is read (`memory.rs`). A slow client may lose its connection
-//! when others wait for that memory. Bad input ends only this connection. Read `requests.rs` next.
+//! A request books its memory before it is read (`memory.rs`). A slow client may lose its
+//! connection when others wait for that memory. Bad input ends only this connection. Read
+//! `requests.rs` next.
 
 use crate::caller::{Asked, Caller};
 use crate::fields::{Parser, Reader};

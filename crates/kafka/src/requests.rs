@@ -209,7 +209,8 @@ pub async fn answer(asked: &Asked, head: Head, body: Body) -> Result<Answer, Clo
             match head.key {
                 $(ApiKey::$key => {
                     let handle = |request| $handler(asked, request);
-                    Box::pin(work::serve(asked, head, body, serve!(@weigh $($weigh)?), handle)).await
+                    let work = work::serve(asked, head, body, serve!(@weigh $($weigh)?), handle);
+                    Box::pin(work).await
                 })*
                 ApiKey::Fetch => fetch::answer(asked, head, body).await,
                 other => unreachable!("{other:?} is served elsewhere"),

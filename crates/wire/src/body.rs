@@ -824,7 +824,7 @@ frames! {
     /// Gives a log to a stream, frees it, or asks for its tag.
     Tag 0x54 {
         /// What to do.
-        order: streams::TagOrder,
+        order: Box<streams::TagOrder>,
         /// As in Append.
         timeout_ms: u32,
     }
@@ -835,7 +835,7 @@ frames! {
         /// The leader's epoch.
         epoch: Epoch,
         /// The tag.
-        tag: streams::Tag,
+        tag: Box<streams::Tag>,
     }
     /// A request of a group's worker. `CursorOk` answers a take and a release.
     Claim 0x56 {

@@ -154,7 +154,7 @@ pub struct Checkpoint {
     /// The newest topology that is committed or comes from a forced promotion; none without a star.
     pub topology: Option<Topology>,
     /// The newest table of held changes. It is left out of a copy that has no room for it.
-    pub held: Option<HeldTable>,
+    pub held: Option<Box<HeldTable>>,
 }
 
 impl Checkpoint {
@@ -337,8 +337,6 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
     } else {
         None
     };
-    let mut boot_id: [u8; 16] = bytes[84..100].try_into().expect("sixteen bytes");
-    boot_id[VARIANT - 84] &= !VOLATILE;
     let checkpoint = Checkpoint {
         log: LogId {
             origin: OriginId(u32_at(bytes, 12)),
@@ -361,7 +359,7 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
         high_watermark: BlockNo(u64_at(bytes, 76)),
         history: [History::Whole, History::Lost][usize::from(bytes[5])],
         clean: bytes[6] == 1,
-        boot_id,
+        boot_id: read_boot_id(bytes),
         topology,
         held,
         has_leftovers,
@@ -369,6 +367,12 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
         faulty: (0..faulty_count).map(|i| read_range(bytes, i)).collect(),
     };
     checkpoint.is_plausible().then_some(checkpoint)
+}
+
+fn read_boot_id(bytes: &[u8]) -> [u8; 16] {
+    let mut boot_id: [u8; 16] = bytes[84..100].try_into().expect("sixteen bytes");
+    boot_id[VARIANT - 84] &= !VOLATILE;
+    boot_id
 }
 
 fn read_range(bytes: &[u8], index: usize) -> (BlockNo, BlockNo) {

@@ -46,6 +46,16 @@ pub(super) fn versioned<T: Field>(magic: [u8; 4], bytes: &[u8]) -> Option<T> {
     T::take(from).ok().filter(|_| from.is_empty())
 }
 
+impl<T: Field> Field for Box<T> {
+    fn put(&self, out: &mut Vec<u8>) {
+        T::put(self, out);
+    }
+
+    fn take(from: &mut &[u8]) -> Result<Box<T>, BodyError> {
+        T::take(from).map(Box::new)
+    }
+}
+
 macro_rules! integer_fields {
     ($($ty:ty),*) => {$(
         impl Field for $ty {

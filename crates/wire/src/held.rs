@@ -91,7 +91,7 @@ pub(crate) mod tests {
         for count in 0..=64 {
             table.entries = vec![example().entries[0]; count];
             let saved = Checkpoint {
-                held: Some(table.clone()),
+                held: Some(table.clone().into()),
                 ..Checkpoint::default()
             };
             checkpoint::write(&mut bytes, &saved);

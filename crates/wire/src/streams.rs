@@ -146,6 +146,10 @@ pub struct Tag {
 
 /// What a command wants of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[expect(
+    clippy::large_enum_variant,
+    reason = "orders are rare, and frames box them"
+)]
 pub enum TagChange {
     /// Tell the tag, and refuse orders with a lower stamp from now on.
     Probe,

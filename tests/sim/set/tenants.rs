@@ -87,7 +87,7 @@ pub fn tag_event(request: Request, order: TagOrder) -> Event {
     Event::Tag(
         request,
         Box::new(body::Tag {
-            order,
+            order: Box::new(order),
             timeout_ms: 2_000,
         }),
     )
@@ -395,7 +395,7 @@ impl World {
                 let stored = committed(ok.tag.block.0).and_then(|it| it.tag);
                 self.tenants.seen = ok.tag.label.map(|it| it.id);
                 self.report.count("streams", 1);
-                stored == Some(ok.tag)
+                stored == Some(*ok.tag)
             }
             (Asked::Append(batch), Body::AppendOk(ok)) => {
                 let mut batches = committed(ok.block.0).into_iter().flat_map(|it| &it.batches);

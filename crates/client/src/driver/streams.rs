@@ -455,7 +455,7 @@ impl Streams {
         }
         let checked = checked_name(name)?;
         match named(name, self.begin().table().await)?.0.get(checked) {
-            Some(entry) if !entry.is_deleting => Ok(Scope::Stream(entry.clone())),
+            Some(entry) if !entry.is_deleting => Ok(Scope::Stream(entry.clone().into())),
             _ => Err(refused(Code::NoSuchStream).in_stream(name)),
         }
     }
@@ -676,7 +676,7 @@ impl Logs for Catalog<'_> {
             self.logs.ask(
                 log,
                 Tag {
-                    order,
+                    order: Box::new(order),
                     timeout_ms: 0,
                 }
                 .into(),

@@ -15,7 +15,7 @@ pub enum Scope {
     #[default]
     Default,
     /// The shards of this stream.
-    Stream(Entry),
+    Stream(Box<Entry>),
     /// All logs as they are stored: the configured shards, the catalog and the pool.
     Stored,
 }

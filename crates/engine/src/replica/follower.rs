@@ -26,6 +26,7 @@ use millrace_wire::body::{
     Replicate, ReplicateOk, Resume, Stopped,
 };
 use millrace_wire::code::Code;
+use millrace_wire::held::HeldTable;
 use millrace_wire::membership::roster::RosterStamp;
 use millrace_wire::message::Message;
 use millrace_wire::topology::Version;
@@ -434,12 +435,7 @@ impl Follower {
             Body::Marked(marked) if self.follows(connection) => {
                 state.mark(marked.epoch.min(self.epoch))
             }
-            Body::Held(body) => {
-                let epoch = body.table.stamp.epoch;
-                if self.check_sender(connection, peer, epoch, state).is_ok() {
-                    held::take_from_leader(connection, &body.table, state);
-                }
-            }
+            Body::Held(body) => self.on_held(connection, peer, &body.table, state),
             Body::Stopped(stopped) if may_lead => self.stopped = Some(stopped.clone()),
             Body::Rest(rest) if rest.epoch == self.epoch => self.on_rest(connection, state),
             Body::Ping(_)
@@ -452,6 +448,21 @@ impl Follower {
             _ => return false,
         }
         true
+    }
+
+    fn on_held(
+        &self,
+        connection: ConnectionId,
+        peer: NodeId,
+        table: &HeldTable,
+        state: &mut State,
+    ) {
+        if self
+            .check_sender(connection, peer, table.stamp.epoch, state)
+            .is_ok()
+        {
+            held::take_from_leader(connection, table, state);
+        }
     }
 
     /// The peer sent its roster on this connection.

@@ -554,7 +554,7 @@ impl Appends {
                 let ok = TagOk {
                     is_accepted,
                     epoch,
-                    tag,
+                    tag: Box::new(tag),
                 };
                 self.await_log(cx, asked, Answer::Tagged(Box::new(ok)));
             }

@@ -59,7 +59,7 @@ impl Saves {
     }
 
     /// Writes a table of held changes.
-    pub fn save_held(&mut self, cx: &mut Context, table: HeldTable) {
+    pub fn save_held(&mut self, cx: &mut Context, table: Box<HeldTable>) {
         let saved = HeldOk {
             stamp: table.stamp,
             is_stored: cx.log.checkpoint().has_room_for(&table),

@@ -812,7 +812,7 @@ impl Log {
         if let Some(open) = self.open.take() {
             open.seal(&mut self.files, buffers);
         }
-        let (size, news) = (BlockSize::ONE_PAGE, Some(News::Tag(tag)));
+        let (size, news) = (BlockSize::ONE_PAGE, Some(News::Tag(&tag)));
         let open = OpenBlock::new(now, epoch, size, news, &mut self.files, buffers);
         open.ok_or(AppendRefusal::Full)?
             .seal(&mut self.files, buffers);

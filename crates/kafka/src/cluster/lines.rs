@@ -25,7 +25,7 @@ use uuid::Uuid;
 
 /// The frames of one write.
 const FRAMES_AT_ONCE: usize = 256;
-/// `Frames` receives a payload of this length into a buffer of its own, and reads nothing beyond it.
+/// `Frames` receives a payload of this length into a buffer of its own, and reads no further.
 const LONG_PAYLOAD_BYTES: usize = 32 << 10;
 
 thread_local! {

@@ -261,14 +261,14 @@ fn stream_bodies() -> Vec<Body> {
     };
     vec![
         Tag {
-            order,
+            order: Box::new(order),
             timeout_ms: C,
         }
         .into(),
         TagOk {
             is_accepted: true,
             epoch: E1,
-            tag,
+            tag: Box::new(tag),
         }
         .into(),
         Claim {

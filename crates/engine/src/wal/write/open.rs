@@ -51,7 +51,7 @@ impl BlockSize {
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum News<'a> {
     Topology(&'a Topology),
-    Tag(Tag),
+    Tag(&'a Tag),
     /// No state, but the block begins a segment.
     Segment,
 }
@@ -97,7 +97,7 @@ impl OpenBlock {
         }
         // So does a new stream, because only whole segments are trimmed.
         let starts_stream = match news {
-            Some(News::Tag(tag)) => files.producers.set_tag(tag),
+            Some(News::Tag(tag)) => files.producers.set_tag(*tag),
             _ => false,
         };
         // A new segment must begin with the producer snapshot, if any, so decide now whether to
