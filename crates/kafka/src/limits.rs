@@ -46,6 +46,13 @@ pub const IDLE_LINE_TIME: Duration = Duration::from_secs(60);
 /// How long Metadata waits for an election. Some clients fail records if it names no leader.
 pub const ELECTION_WAIT: Duration = Duration::from_secs(3);
 
+/// How long DeleteRecords may take. Most clients wait for 30 s. Partitions that it has not reached
+/// get `REQUEST_TIMED_OUT`.
+pub const DELETION_TIME: Duration = Duration::from_secs(25);
+/// What a search by time reads if its first match is deleted. It then names the next unread offset,
+/// so a consumer gets earlier records too, and misses none.
+pub const SEARCH_BYTES: usize = 16 << 20;
+
 /// How long a producer's lowest failed sequence is remembered, milliseconds.
 pub const FAILED_SEQUENCE_MS: u64 = 10_000;
 /// How many are remembered. A further producer retries until one has expired.

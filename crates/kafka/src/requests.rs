@@ -1,12 +1,14 @@
 //! The requests that the port offers, and the way from each one's bytes to those of its answer.
 //!
 //! A request that is not offered ends its connection, as in Kafka. Clients ask first, so only a
-//! broken one sends it. Three are offered only to be refused by name (`refused.rs`).
+//! broken one sends it. Two are offered only to be refused by name (`refused.rs`).
 
 mod admin;
 mod configs;
+mod deletion;
 mod fetch;
 mod group_admin;
+mod log_dirs;
 pub mod login;
 mod membership;
 mod metadata;
@@ -24,7 +26,7 @@ use std::borrow::Cow;
 use tokio::sync::OwnedSemaphorePermit;
 
 /// Each request with its lowest and highest version.
-const OFFERED: [(ApiKey, i16, i16); 29] = [
+const OFFERED: [(ApiKey, i16, i16); 30] = [
     // Without version 0, librdkafka 2.0 silently stops compressing. It never sends that version.
     (ApiKey::Produce, 0, 9),
     (ApiKey::Fetch, 4, 12),
@@ -48,6 +50,7 @@ const OFFERED: [(ApiKey, i16, i16); 29] = [
     (ApiKey::OffsetForLeaderEpoch, 2, 4),
     (ApiKey::DescribeConfigs, 1, 4),
     (ApiKey::AlterConfigs, 0, 2),
+    (ApiKey::DescribeLogDirs, 1, 5),
     (ApiKey::SaslAuthenticate, 0, 2),
     (ApiKey::CreatePartitions, 0, 3),
     (ApiKey::DeleteGroups, 0, 2),
@@ -207,7 +210,8 @@ pub async fn answer(asked: &Asked, head: Head, body: Bytes) -> Result<Answer, Cl
         IncrementalAlterConfigs => configs::alter_some,
         ConsumerGroupHeartbeat => refused::new_group_protocol,
         CreatePartitions => refused::more_partitions,
-        DeleteRecords => refused::delete_records,
+        DeleteRecords => deletion::delete_records,
+        DescribeLogDirs => log_dirs::describe,
     }
 }
 

@@ -10,6 +10,7 @@ pub mod background;
 pub mod config;
 pub mod counter;
 pub mod datadir;
+pub mod deleted;
 pub mod init;
 pub mod local;
 pub mod machine;

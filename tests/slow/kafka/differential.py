@@ -13,6 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+from storage_stories import STORAGE_STORIES
 from stories import STORIES, Trial
 from wire import Message, records_in
 
@@ -65,7 +66,7 @@ def main() -> int:
             f"{story.__name__} {version}": [
                 pool.submit(tell, story, version, address, seed) for address in servers
             ]
-            for story, versions in STORIES
+            for story, versions in STORIES + STORAGE_STORIES
             for version in versions
         }
     answers, failures = 0, []

@@ -6,7 +6,7 @@ use lab::local::process::{Process, log_to};
 use std::net::TcpStream;
 use std::process::Command;
 
-fn python(script: &str, arguments: &[&str]) -> Command {
+pub fn python(script: &str, arguments: &[&str]) -> Command {
     let mut command = Command::new("python3");
     command.arg("-B").arg(here(script)).args(arguments);
     command.env("KAFKA_JARS", tools("kafka"));
@@ -16,7 +16,7 @@ fn python(script: &str, arguments: &[&str]) -> Command {
 
 /// Runs a program that must succeed, and may take minutes. It must have its own time limits.
 #[track_caller]
-fn runs(mut command: Command) -> String {
+pub fn runs(mut command: Command) -> String {
     let output = command.output().expect("the program starts");
     let (out, err) = (text(&output.stdout), text(&output.stderr));
     assert!(output.status.success(), "{command:?}: {out}{err}");
@@ -24,7 +24,7 @@ fn runs(mut command: Command) -> String {
 }
 
 /// A single broker of Apache Kafka, and its address.
-fn start_kafka(beside: &Cluster) -> (Process, String) {
+pub fn start_kafka(beside: &Cluster) -> (Process, String) {
     let (address, controller) = (free_address(), free_address());
     let settings = format!(
         "process.roles=broker,controller\nnode.id=1\nlog.dirs=kafka\n\

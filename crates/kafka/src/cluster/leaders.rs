@@ -11,13 +11,14 @@ use crate::limits::ELECTION_WAIT;
 use crate::port::Shared;
 use millrace_client::driver::Credentials;
 use millrace_node::config::IDS_PER_SITE;
+use millrace_node::deleted;
 use millrace_node::status::{Glance, LogStatus, Role};
 use millrace_node::status_json::Status;
 use millrace_wire::body::{self, Body, Metadata, PROTOCOL};
 use millrace_wire::capability::Capability;
 use millrace_wire::catalog::PoolLeaders;
 use millrace_wire::membership::number::WATCH;
-use millrace_wire::streams::StreamStart;
+use millrace_wire::streams::{DEFAULT_ID, StreamStart};
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{LogId, NodeId};
 use std::collections::BTreeMap;
@@ -50,6 +51,8 @@ pub struct Seat {
     /// These two are known only where the log is held.
     pub start: StreamStart,
     pub first_offset: u64,
+    /// The id of the log's stream and the end of its deleted records, maybe not yet committed.
+    pub deleted: Option<(u64, u64)>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -376,12 +379,15 @@ fn seat_of(log: &LogStatus, heard: &Heard, is_primary: bool) -> Seat {
         .filter(|_| log.role != Role::Idle)
         .unwrap_or_default()
         .start;
+    let deleted = deleted::end_in(&log.cursors).map(|it| start.shown_offset(it).0);
+    let log_start = start.shown_offset(log.log_start_offset).0;
     Seat {
         leader,
         lost_at: None,
         holders,
         start,
-        first_offset: start.shown_offset(log.log_start_offset).0,
+        first_offset: log_start.max(deleted.unwrap_or(0)),
+        deleted: deleted.map(|end| (log.stream().map_or(DEFAULT_ID, |it| it.id), end)),
     }
 }
 

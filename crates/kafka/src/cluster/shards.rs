@@ -2,6 +2,8 @@
 //!
 //! Offsets are the stream's. A frame carries the epochs that the stream's native clients see, but
 //! Kafka's clients get those that the log stores. So the calls here take and return stored epochs.
+//!
+//! The records that DeleteRecords has deleted look trimmed here, although the log may hold them.
 
 use super::lines::{Purpose, Replied, Reply, Reserved};
 use super::topics::Topic;
@@ -10,12 +12,17 @@ use crate::limits::READ_BYTES;
 use crate::port::Worker;
 use crate::records::{self, Damaged, Native};
 use bytes::Bytes;
-use millrace_wire::body::{Body, CONFIRMED, Read, ReadOk};
+use millrace_node::deleted;
+use millrace_wire::body::{Body, CONFIRMED, Cursor, CursorIf, Read, ReadOk};
 use millrace_wire::code::Code;
+use millrace_wire::cursors::{Marking, Operation, Position, Stamp};
 use millrace_wire::streams::StreamStart;
 use millrace_wire::types::{Epoch, LogId, Offset, ReadLevel, ShardId};
 use std::ops::Range;
 use std::sync::Arc;
+
+/// How long a core may wait for a majority before it answers a request about cursors.
+const CURSOR_MS: u32 = 10_000;
 
 #[derive(Clone)]
 pub struct Shard {
@@ -76,6 +83,20 @@ impl Reading {
     }
 }
 
+fn list_cursors() -> Cursor {
+    Cursor {
+        operation: Operation::List,
+        name: None,
+        position: Position::Offset,
+        offset: Offset(0),
+        epoch: Epoch(0),
+        holder: 0,
+        marking: Marking::Keep,
+        trim_after_s: None,
+        timeout_ms: CURSOR_MS,
+    }
+}
+
 impl Shard {
     /// The shard at this node.
     pub fn new(worker: &Arc<Worker>, topic: &Arc<Topic>, partition: i32) -> Result<Shard, Error> {
@@ -124,8 +145,10 @@ impl Shard {
 
     /// Queues a read of committed records at once. It brings at least one batch.
     pub fn read(&self, offset: u64, bytes: usize, wait_ms: u32) -> Reading {
+        // The core refuses a read far past the end as it does one of trimmed records.
+        let is_deleted = offset < self.deleted_end();
         let read = Read {
-            offset: Offset(offset),
+            offset: Offset(if is_deleted { u64::MAX } else { offset }),
             max_bytes: bytes.clamp(1, READ_BYTES) as u32,
             wait_ms,
             level: ReadLevel::Committed.number(),
@@ -151,9 +174,61 @@ impl Shard {
 
     /// The offsets of the committed records, as a majority confirms them.
     pub async fn offsets(&self) -> Result<Range<u64>, Failed> {
-        match self.probe(Epoch(0)).await {
-            failed if failed.is(Code::OutOfRange) => Ok(failed.details[0]..failed.details[1]),
-            failed => Err(failed),
+        let failed = self.probe(Epoch(0)).await;
+        let [start, end] = failed.details;
+        if !failed.is(Code::OutOfRange) {
+            return Err(failed);
+        }
+        if self.deleted_end() <= start {
+            return Ok(start..end);
+        }
+        self.undeleted().await
+    }
+
+    /// Where the deleted records end, as this node last saw it. A leadership and its cursors are
+    /// published together, so a new leader knows of every answered deletion.
+    pub fn deleted_end(&self) -> u64 {
+        let leaders = self.worker.shared.leaders();
+        match leaders.seat(self.log).and_then(|it| it.deleted) {
+            Some((stream, end)) if stream == self.topic.key.id => end,
+            _ => 0,
+        }
+    }
+
+    /// The offsets that are neither trimmed nor deleted, by the committed cursors.
+    async fn undeleted(&self) -> Result<Range<u64>, Failed> {
+        let (Body::CursorOk(ok), _) = self.ask(list_cursors()).await? else {
+            return Err(Failed::default());
+        };
+        let start = deleted::end_in(&ok.entries).map_or(ok.log_start, |it| it.max(ok.log_start));
+        Ok(start.0..ok.high_watermark.max(start).0)
+    }
+
+    /// Deletes the records below a committed offset. Returns the shard's start, which may be later.
+    pub async fn delete_before(&self, offset: u64) -> Result<u64, Failed> {
+        // The first try only fetches a stamp. With it, the core refuses the change if a rival has
+        // moved the cursor since it was listed, so the start never goes back.
+        let mut stamp = Stamp::NONE;
+        loop {
+            let request = Cursor {
+                operation: Operation::Set,
+                name: Some(deleted::name()),
+                offset: Offset(offset),
+                marking: Marking::Replace,
+                trim_after_s: Some(0),
+                ..list_cursors()
+            };
+            stamp = match self.ask(CursorIf { stamp, request }).await {
+                Ok(_) => return Ok(offset),
+                Err(failed) if failed.is(Code::CursorChanged) => {
+                    Stamp::from_details(failed.details)
+                }
+                Err(failed) => return Err(failed),
+            };
+            let start = self.undeleted().await?.start;
+            if start >= offset {
+                return Ok(start);
+            }
         }
     }
 

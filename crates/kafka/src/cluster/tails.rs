@@ -60,6 +60,9 @@ fn key(shard: &Shard) -> (Uuid, u16) {
 
 impl Tails {
     pub fn look(&self, shard: &Shard, offset: u64, bell: &Arc<Notify>) -> Known {
+        if offset < shard.deleted_end() {
+            return Known::Nothing;
+        }
         let mut tails = lock(&self.0);
         let Some(tail) = tails.get_mut(&key(shard)) else {
             return Known::Nothing;

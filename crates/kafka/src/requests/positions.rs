@@ -5,6 +5,7 @@ use crate::caller::{Asked, Right};
 use crate::cluster::shards::{Met, Shard};
 use crate::cluster::topics::Topic;
 use crate::errors::{Error, Failed, Refusal, code_of};
+use crate::limits::SEARCH_BYTES;
 use kafka_protocol::messages::list_offsets_request::ListOffsetsPartition;
 use kafka_protocol::messages::list_offsets_response::{
     ListOffsetsPartitionResponse, ListOffsetsTopicResponse,
@@ -19,6 +20,7 @@ use kafka_protocol::messages::{
 };
 use millrace_wire::body::{Body, Find};
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 const LATEST: i64 = -1;
@@ -122,26 +124,39 @@ async fn list_offset(
     else {
         return Err(Error::NotLeaderOrFollower);
     };
-    if ok.offset.0 >= kept.end {
-        return Ok(None);
+    first_at(&shard, ok.offset.0.max(kept.start)..kept.end, timestamp).await
+}
+
+/// The first record among `offsets` that is that late. It lies in the first batch, unless the
+/// record that the core has found is deleted.
+async fn first_at(
+    shard: &Shard,
+    mut offsets: Range<u64>,
+    timestamp: u64,
+) -> Result<Option<(u64, i64, u32)>, Error> {
+    let mut read_bytes = 0;
+    while !offsets.is_empty() {
+        let read = shard.read(offsets.start, read_bytes, 0).wait().await;
+        let Met::Records(found) = read.map_err(Failed::of_read)? else {
+            return Err(Error::NotLeaderOrFollower);
+        };
+        let is_given_up = read_bytes >= SEARCH_BYTES;
+        for batch in found.batches() {
+            let batch = batch.map_err(|_| Error::CorruptMessage)?;
+            for (offset, record) in batch.records().map_while(Result::ok) {
+                if offset >= offsets.start && (record.timestamp >= timestamp || is_given_up) {
+                    let time_ms = (record.timestamp / 1000) as i64;
+                    return Ok(Some((offset, time_ms, batch.epoch.0)));
+                }
+            }
+        }
+        if found.ok.next.0 <= offsets.start {
+            return Err(Error::NotLeaderOrFollower);
+        }
+        read_bytes += found.payload.len();
+        offsets.start = found.ok.next.0;
     }
-    let read = shard.read(ok.offset.0.max(kept.start), 1, 0).wait().await;
-    let Met::Records(found) = read.map_err(Failed::of_read)? else {
-        return Err(Error::NotLeaderOrFollower);
-    };
-    let batch = found
-        .batches()
-        .next()
-        .and_then(Result::ok)
-        .ok_or(Error::CorruptMessage)?;
-    let mut records = batch.records().map_while(Result::ok);
-    let first = records.find(|(_, record)| record.timestamp >= timestamp);
-    let (offset, record) = first.ok_or(Error::NotLeaderOrFollower)?;
-    Ok(Some((
-        offset,
-        (record.timestamp / 1000) as i64,
-        batch.epoch.0,
-    )))
+    Ok(None)
 }
 
 pub async fn end_of_epoch(

@@ -5,12 +5,9 @@ use super::{Close, check_items, text};
 use crate::caller::Asked;
 use crate::errors::{Error, Refusal};
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
-use kafka_protocol::messages::delete_records_response::{
-    DeleteRecordsPartitionResult, DeleteRecordsTopicResult,
-};
 use kafka_protocol::messages::{
     ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse, CreatePartitionsRequest,
-    CreatePartitionsResponse, DeleteRecordsRequest, DeleteRecordsResponse,
+    CreatePartitionsResponse,
 };
 
 pub async fn new_group_protocol(
@@ -41,27 +38,4 @@ pub async fn more_partitions(
             .with_error_message(Some(why.into()))
     });
     Ok(CreatePartitionsResponse::default().with_results(results.collect()))
-}
-
-pub async fn delete_records(
-    asked: &Asked,
-    request: DeleteRecordsRequest,
-) -> Result<DeleteRecordsResponse, Close> {
-    check_items(request.topics.iter().map(|it| it.partitions.len()))?;
-    let why = "millrace deletes no single records; fix: lower retention.ms or retention.bytes";
-    let code = asked
-        .refuse(Refusal::new(Error::PolicyViolation, why))
-        .error
-        .code();
-    let topics = request.topics.into_iter().map(|topic| {
-        let partitions = topic.partitions.iter().map(|it| {
-            let result = DeleteRecordsPartitionResult::default().with_error_code(code);
-            result
-                .with_partition_index(it.partition_index)
-                .with_low_watermark(-1)
-        });
-        let result = DeleteRecordsTopicResult::default().with_partitions(partitions.collect());
-        result.with_name(topic.name)
-    });
-    Ok(DeleteRecordsResponse::default().with_topics(topics.collect()))
 }

@@ -28,7 +28,9 @@ pub use noted::NotedSettings;
 use super::intact::{Blocks, Remains, files, first_tag, spare_tag, write_spare_tag};
 use super::owner::{Loss, Owner};
 use super::padded::{pack, unpack};
-use super::scan::{Damage, Headers, Segment, Stop, after, header_at, segments, walk};
+use super::scan::{
+    Damage, Headers, Segment, Stop, after, cursor_changes, header_at, segments, walk,
+};
 use crate::atomic_file;
 use crate::datadir::files::{create_directory, parse_log_directory};
 use crate::datadir::hard_links::open_unshared;
@@ -129,6 +131,8 @@ pub struct Copy {
     newest: Option<LogStart>,
     /// The tick of the last block that was added.
     tick: Option<Tick>,
+    /// See [`Copy::deleted_end`].
+    deleted_end: Option<Offset>,
 }
 
 /// The result of scanning a log's files.
@@ -576,6 +580,7 @@ impl Backup {
             unsaved: 0,
             sequence: scan.sequence,
             tick: None,
+            deleted_end: None,
         }))
     }
 
@@ -679,12 +684,19 @@ impl Copy {
             unpacked: is_packed.then(Vec::new),
             newest: None,
             tick: None,
+            deleted_end: None,
         }
     }
 
     /// When the cluster wrote the last block that this process has added.
     pub fn tick(&self) -> Option<Tick> {
         self.tick
+    }
+
+    /// Where the records end that Kafka's clients have deleted. It is known once this process has
+    /// added the first block of a segment.
+    pub fn deleted_end(&self) -> Option<Offset> {
+        self.deleted_end
     }
 
     /// Removes the segments that end at or before `block`. The newest one stays: the next run
@@ -753,6 +765,9 @@ impl Copy {
             self.unsaved += len as u64;
             self.held.end = after(&header);
             self.tick = Some(header.last_tick);
+            for change in cursor_changes(&header, bytes) {
+                self.deleted_end = crate::deleted::end_after(self.deleted_end, change);
+            }
         }
         if self.unsaved >= SAVE_BYTES {
             self.save()?;

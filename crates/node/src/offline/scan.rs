@@ -12,8 +12,10 @@ use millrace_engine::wal::op::{
     CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName,
 };
 use millrace_engine::wal::{Config, Log, Output, Recovered, RecoveryError};
-use millrace_wire::block::BlockHeader;
+use millrace_wire::batch::Kind;
+use millrace_wire::block::{self, BlockHeader};
 use millrace_wire::checkpoint::LogStart;
+use millrace_wire::cursors::Change;
 use millrace_wire::limits::SEGMENT_HEADER;
 use millrace_wire::segment::{self, SegmentHeader, file_name};
 use millrace_wire::types::{BlockNo, BufferId, FileId, LogId, Time, padded};
@@ -316,4 +318,11 @@ impl Buffers for ReadOnly {
         let bytes = self.bytes(from)[range].to_vec();
         self.bytes_mut(to)[at..][..bytes.len()].copy_from_slice(&bytes);
     }
+}
+
+/// What a checked block says about its log's cursors.
+pub(super) fn cursor_changes(header: &BlockHeader, bytes: &[u8]) -> Vec<Change> {
+    let local = block::walk(bytes, header).filter(|(_, it)| it.kind == Kind::Local.number());
+    let bodies = local.map(|(batch, prefix)| &batch[usize::from(prefix.header_len)..]);
+    bodies.filter_map(Change::decode).collect()
 }

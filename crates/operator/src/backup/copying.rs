@@ -92,13 +92,18 @@ impl OneLog {
         match self.led {
             _ if self.differs => Outcome::Differs,
             _ if self.target.is_none_or(|target| end.block < target) => Outcome::Short,
-            _ if self.is_overtaken() => Outcome::Overtaken,
-            Some(epoch) if epoch <= end.prev_epoch && self.has_new_gap => Outcome::NewGap,
+            _ if self.lacks_records() && self.is_overtaken() => Outcome::Overtaken,
+            Some(epoch) if epoch <= end.prev_epoch && self.lacks_records() => Outcome::NewGap,
             Some(epoch) if epoch <= end.prev_epoch => Outcome::Complete,
             _ => self
                 .short_leader
                 .map_or(Outcome::Unconfirmed, Outcome::Ahead),
         }
+    }
+
+    /// Whether a new gap has records that Kafka's clients have not deleted.
+    fn lacks_records(&self) -> bool {
+        self.has_new_gap && self.copy.deleted_end() < Some(self.held().start.offset)
     }
 
     /// Even a fast run may lose its first segment, because that is the next one to be trimmed.
@@ -158,6 +163,7 @@ impl OneLog {
         }
         // After a gap the target stays: retention may be faster than this copy, without end.
         let mut target = if self.has_new_gap { self.target } else { None };
+        let mut node_end = None;
         loop {
             let first = self.held().end.block;
             let (ok, run) = visit.fetch(log, first, MAX_BLOCK_BYTES as u32)?;
@@ -188,6 +194,10 @@ impl OneLog {
             let ticks = before.zip(self.copy.tick());
             let written_us = ticks.map_or(0, |(before, after)| after.0.saturating_sub(before.0));
             visit.pace(run.len(), Duration::from_micros(written_us))?;
+            // The deletion that made the gap may lie beyond the target.
+            let node_end = *node_end.get_or_insert(ok.committed_end);
+            let seeks_deletion = self.lacks_records() && self.copy.deleted_end().is_some();
+            let target = if seeks_deletion { node_end } else { target };
             if run.is_empty() || self.held().end.block >= target {
                 return Ok(());
             }

@@ -1,6 +1,7 @@
 //! The metrics of each log on this node, and of its cursors.
 
 use super::{Page, Rows, Sample, of_log, seconds_of_us};
+use crate::deleted::is_consumer;
 use crate::status::lag::untaken;
 use crate::status::problems::node::{blocks_behind, is_learner};
 use crate::status::problems::redundancy::holders;
@@ -90,7 +91,7 @@ pub(super) fn cursors(page: &mut Page<'_>, snapshot: &Snapshot) -> fmt::Result {
     let before = |end: fn(&LogStatus) -> u64| -> Rows {
         let mut rows = Rows::new();
         for shard in snapshot.shards.iter().filter(|it| it.role == Role::Leader) {
-            for cursor in &shard.cursors {
+            for cursor in shard.cursors.iter().filter(|it| is_consumer(it)) {
                 let mut labels = of_log(shard.log);
                 labels.push(("name", cursor.name.to_string()));
                 rows.push((

@@ -13,7 +13,7 @@ use crate::config::Config;
 use crate::offline::backup::Held;
 use crate::offline::intact::Blocks;
 use crate::offline::padded::unpack;
-use crate::offline::scan::{header_at, segments};
+use crate::offline::scan::{cursor_changes, header_at, segments};
 use millrace_engine::shard::restored::{HOLD_MARK_S, hold_name};
 use millrace_wire::batch::{self, ClientHalf, Kind, LeaderHalf};
 use millrace_wire::block::{self, BatchesCrc, BlockHeader};
@@ -49,15 +49,11 @@ struct InForce {
 impl InForce {
     fn take_in(&mut self, header: &BlockHeader, bytes: &[u8]) {
         self.tag = Tag::in_block(bytes, header).unwrap_or(self.tag);
-        let local = block::walk(bytes, header).filter(|(_, it)| it.kind == Kind::Local.number());
-        for (batch, prefix) in local {
-            match Change::decode(&batch[usize::from(prefix.header_len)..]) {
-                Some(Change::Entry(entry)) => _ = self.cursors.insert(entry.name, entry),
-                Some(Change::Deleted(name)) => _ = self.cursors.remove(&name),
-                Some(Change::Table(all)) => {
-                    self.cursors.extend(all.iter().map(|it| (it.name, *it)))
-                }
-                None => {}
+        for change in cursor_changes(header, bytes) {
+            match change {
+                Change::Entry(entry) => _ = self.cursors.insert(entry.name, entry),
+                Change::Deleted(name) => _ = self.cursors.remove(&name),
+                Change::Table(all) => self.cursors.extend(all.iter().map(|it| (it.name, *it))),
             }
         }
     }

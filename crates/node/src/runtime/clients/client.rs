@@ -444,6 +444,10 @@ async fn cursor(
     if changes && !access::allows(core, connection, Need::Cursor(body.name), of) {
         return true;
     }
+    let deletes_records = changes && body.name == Some(crate::deleted::name());
+    if deletes_records && !access::allows(core, connection, Need::Control, of) {
+        return true;
+    }
     let Some(home) = find_log(core, connection, correlation, log) else {
         return true;
     };

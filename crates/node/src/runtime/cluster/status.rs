@@ -5,6 +5,7 @@
 
 use super::node::Node;
 use crate::datadir::identity;
+use crate::deleted::is_consumer;
 use crate::machine::threads;
 use crate::runtime::process::resources;
 use crate::status::problems::advice;
@@ -272,7 +273,8 @@ fn log(status: &LogStatus, kind: LogKind, usage: Option<&ShardUsage>) -> json::L
 }
 
 fn cursors(status: &LogStatus) -> Vec<json::Cursor> {
-    let cursors = status.cursors.iter().map(|it| json::Cursor {
+    let consumers = status.cursors.iter().filter(|it| is_consumer(it));
+    let cursors = consumers.map(|it| json::Cursor {
         name: it.name.to_string(),
         offset: status.shown(it.offset),
         lag: status.committed_offset.0.saturating_sub(it.offset.0),
