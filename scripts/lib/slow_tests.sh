@@ -28,6 +28,7 @@ slow_tests_of() {
         trials) in_modules counted <<<"$every_slow_test" ;;
         soak | timed | generated_clients) in_modules "$1" <<<"$every_slow_test" ;;
         kafka_clients) in_modules other_clients <<<"$every_slow_test" ;;
+        kafka_programs) in_modules programs <<<"$every_slow_test" ;;
         upgrades) in_modules released_program <<<"$every_slow_test" ;;
     esac
 }
@@ -35,7 +36,7 @@ slow_tests_of() {
 # Prints each test that no phase runs, and each line of the sample that names no test.
 misplaced_slow_tests() {
     local phase
-    for phase in slow trials soak timed kafka_clients generated_clients upgrades; do
+    for phase in slow trials soak timed kafka_clients kafka_programs generated_clients upgrades; do
         slow_tests_of "$phase"
     done | sort -u | comm -13 - <(echo "$every_slow_test") |
         sed 's/$/: no phase runs it; fix: move it into a module that tests\/slow\/main.rs names/'

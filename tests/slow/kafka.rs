@@ -5,13 +5,16 @@
 //! | module | uses |
 //! |---|---|
 //! | `records`, `rights`, `sites` | `kcat`, which is librdkafka |
-//! | `names`, `raw` | the Python files here, which send any bytes |
+//! | `deletion`, `names`, `raw` | the Python files here, which send any bytes |
 //! | `java` | `Orders.java`, and Kafka's tools |
 //! | `other_clients` | the programs in `clients/` |
+//! | `programs` | Debezium, Kafka Streams, Quix Streams and MirrorMaker 2 |
 
+mod deletion;
 mod java;
 mod names;
 mod other_clients;
+mod programs;
 mod raw;
 mod records;
 mod rights;
