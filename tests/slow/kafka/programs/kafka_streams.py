@@ -1,4 +1,4 @@
-"""Kafka Streams, with a join and a window, restores its counts and empties its repartition topic."""
+"""Kafka Streams with a join and a window restores its counts, and deletes what it has read."""
 
 import json
 import os

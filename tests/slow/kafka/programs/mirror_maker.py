@@ -108,20 +108,27 @@ def go_on(target: Client, read: int) -> None:
     say(f"the group has read {repeated} of {read} orders again")
 
 
+def hand_over(source: Client, copy: Copy, read: int) -> int:
+    """The group reads on at the source, up to the last write. Returns its position."""
+    copy.check_policy()
+    consume(source, set(orders[read:]))
+    read = len(orders)
+    write(source)
+    copy.check()
+    wait_for_position(copy.target, read)
+    return read
+
+
 def move_in() -> None:
     kafka.create("orders", 2)
     kafka.create("prices", 1, {"cleanup.policy": "compact", "segment.bytes": 1 << 20})
     write(kafka)
+    # MirrorMaker looks for groups at its start, and then every ten minutes.
     consume(kafka, set(orders))
-    copy = Copy(millrace)
+    copy, read = Copy(millrace), len(orders)
     with mirror_maker("millrace"):
         through_faults(lambda: write(kafka), copy.check)
-        copy.check_policy()
-        consume(kafka, set(orders[50:]))
-        read = len(orders)
-        write(kafka)
-        copy.check()
-        wait_for_position(millrace, read)
+        read = hand_over(kafka, copy, read)
     go_on(millrace, read)
 
 
@@ -133,8 +140,7 @@ def move_out() -> None:
     write(millrace)
     with mirror_maker("kafka"):
         copy.check()
-        copy.check_policy()
-        wait_for_position(kafka, read)
+        read = hand_over(millrace, copy, read)
     go_on(kafka, read)
 
 
