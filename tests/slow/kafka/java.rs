@@ -184,7 +184,7 @@ mod counted {
         );
         says(
             "TopicCommand --topic c --create --config cleanup.policy=compact",
-            "no compaction",
+            "Created topic c",
         );
         says(
             "ConfigCommand --topic a.b --alter --add-config retention.ms=3600000",
