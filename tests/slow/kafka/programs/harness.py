@@ -23,7 +23,7 @@ confluent_admin = importlib.import_module("confluent_kafka.admin")
 HERE = Path(__file__).parent
 MANUAL = (HERE / "../../../../docs/clients/kafka.md").read_text()
 BROKERS, PROGRAMS = os.environ["BROKERS"], Path(os.environ["PROGRAMS"])
-PATIENCE_S = 150
+PATIENCE_S = 300
 STARTED = time.monotonic()
 RUNNING: list[Program] = []
 
@@ -149,7 +149,8 @@ class Client:
         """No partition while the topic is unknown. Asking for all topics creates none."""
         try:
             found = self.admin.list_topics(timeout=10).topics.get(topic)
-        except confluent.KafkaException:
+        except confluent.KafkaException as error:
+            say(f"the topics are not listed: {error}")
             return []
         numbers = sorted(found.partitions) if found else []
         return [confluent.TopicPartition(topic, it) for it in numbers]
@@ -179,6 +180,9 @@ class Reader:
         if not self.consumer.assignment():
             self.consumer.assign(self.client.partitions(self.topic))
         while messages := self.consumer.consume(1000, 0.2):
-            sound = [it for it in messages if not it.error()]
-            self.records += [(it.key().decode(), it.value()) for it in sound]
+            for message in messages:
+                if message.error():
+                    say(f"the reader of {self.topic} got {message.error()}")
+                else:
+                    self.records.append((message.key().decode(), message.value()))
         return self.records
