@@ -153,7 +153,8 @@ class Client:
             say(f"the topics are not listed: {error}")
             return []
         numbers = sorted(found.partitions) if found else []
-        return [confluent.TopicPartition(topic, it) for it in numbers]
+        # Without an offset, librdkafka would ask a coordinator once, and stall if that has moved.
+        return [confluent.TopicPartition(topic, it, confluent.OFFSET_BEGINNING) for it in numbers]
 
     def send(self, topic: str, records: Iterable[Record], time_ms: int = 0) -> None:
         errors = []
