@@ -5,16 +5,19 @@
 //! | module | uses |
 //! |---|---|
 //! | `records`, `rights`, `sites` | `kcat`, which is librdkafka |
-//! | `groups`, `names`, `raw`, `topics` | the Python files here, which send any bytes |
+//! | `deletion`, `groups`, `names`, `raw`, `topics` | the Python files here, which send any bytes |
 //! | `doors` | both of those |
 //! | `java` | `Orders.java`, and Kafka's tools |
 //! | `other_clients` | the programs in `clients/` |
+//! | `programs` | Debezium, Kafka Streams, Quix Streams and MirrorMaker 2 |
 
+mod deletion;
 mod doors;
 mod groups;
 mod java;
 mod names;
 mod other_clients;
+mod programs;
 mod raw;
 mod records;
 mod rights;

@@ -244,20 +244,6 @@ async fn carry_out(shard: Shard, call: Call) -> Outcome {
     outcome.unwrap_or(Outcome::Failed)
 }
 
-fn list_cursors() -> Cursor {
-    Cursor {
-        operation: Operation::List,
-        name: None,
-        position: cursors::Position::Offset,
-        offset: Offset(0),
-        epoch: Epoch(0),
-        holder: 0,
-        marking: Marking::Keep,
-        trim_after_s: None,
-        timeout_ms: WRITE_MS,
-    }
-}
-
 async fn find_start(shard: &Shard) -> Option<u64> {
     let (Body::CursorOk(ok), _) = shard.ask(list_cursors()).await.ok()? else {
         return None;
