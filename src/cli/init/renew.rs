@@ -76,7 +76,8 @@ pub(super) fn run(arguments: &Arguments, flags: &Flags) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The configuration with another address. The HTTP port keeps its distance from the base port.
+/// The configuration with another address. The HTTP port and the Kafka port keep their distance
+/// from the base port.
 fn moved(text: &str, config: &Config, address: &str, settings: &Settings) -> Option<String> {
     let split = |it: &str| {
         it.rsplit_once(':')
@@ -86,11 +87,17 @@ fn moved(text: &str, config: &Config, address: &str, settings: &Settings) -> Opt
     let ((old_host, old_port), (host, port)) =
         (split(&config.node.address)?, split(settings.listens())?);
     document["node"]["address"] = value(settings.listens());
-    if let Some((admin_host, admin_port)) = config.node.admin.as_deref().and_then(split)
-        && admin_host == old_host
-    {
-        let admin_port = u16::try_from(admin_port - old_port + port).ok()?;
-        document["node"]["admin"] = value(format!("{host}:{admin_port}"));
+    let kafka = config.kafka.as_ref().map(|it| it.listen.as_str());
+    for (section, key, old) in [
+        ("node", "admin", config.node.admin.as_deref()),
+        ("kafka", "listen", kafka),
+    ] {
+        if let Some((its_host, its_port)) = old.and_then(split)
+            && its_host == old_host
+        {
+            let its_port = u16::try_from(its_port - old_port + port).ok()?;
+            document[section][key] = value(format!("{host}:{its_port}"));
+        }
     }
     let id = i64::from(config.node.id.0);
     let mut nodes = document["cluster"]["nodes"]
