@@ -6,6 +6,7 @@
 use super::check::{Checked, number, or, split_address};
 use super::{Cluster, ConfigError, Kind, Node, bucket, file};
 use millrace_wire::limits::MAX_SHARDS;
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 /// The default of `kafka.memory_bytes`.
@@ -30,6 +31,14 @@ pub struct Kafka {
     pub auto_create_shards: u16,
     /// The age limit of a new topic whose creator sets none, seconds. Without it, all is kept.
     pub retention_age_s: Option<u64>,
+}
+
+impl Kafka {
+    /// The keys that a joining node and a restored cluster take over, as `--set` takes them.
+    pub fn inherited_settings(&self) -> BTreeMap<String, String> {
+        let shards = self.auto_create_shards.to_string();
+        BTreeMap::from([("kafka.auto_create_shards".to_owned(), shards)])
+    }
 }
 
 pub(super) fn check(

@@ -1,6 +1,7 @@
 //! The part of the status document about the Kafka port.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 
 /// A node's Kafka port.
 #[derive(Clone, Debug, PartialEq, Deserialize, Serialize)]
@@ -12,6 +13,9 @@ pub struct Kafka {
     pub listening: bool,
     /// Connections open now.
     pub connections: u64,
+    /// The keys that a joining node and a restored cluster take over.
+    #[serde(default)]
+    pub settings: BTreeMap<String, String>,
     /// One entry for each group and topic. Only the groups' coordinator has any.
     pub groups: Vec<KafkaGroup>,
 }

@@ -153,11 +153,14 @@ pub fn of_backup(
         ));
     }
     for (key, value) in backup.settings.iter().flatten() {
+        if key.starts_with("kafka.") {
+            settings.listen_for_kafka();
+        }
         settings.set(key, value)?;
     }
     if backup.settings.is_none() {
         let text = "warning: the backup does not have its cluster's settings; pass those that you \
-                    had changed, as in --set log.max_block_bytes=N";
+                    had changed, as in --kafka or --set log.max_block_bytes=N";
         world.say(Line::Note(text.to_owned()))?;
     }
     settings.set("cluster.id", &first.origin.to_string())?;

@@ -10,7 +10,8 @@ use std::collections::BTreeMap;
 pub struct NotedSettings {
     /// Release 0.4 needs this key to read the file.
     compact_records: bool,
-    /// Keys of the configuration, each with its value as `--set` takes it.
+    /// Keys of the configuration, each with its value as `--set` takes it. Keys of `[kafka]` are
+    /// here only if the cluster had that port.
     pub shared: BTreeMap<String, String>,
 }
 
@@ -19,18 +20,23 @@ impl NotedSettings {
         let mut shared = status.resize.shared_settings.clone();
         let segment_bytes = status.resize.segment_bytes.to_string();
         shared.insert("log.segment_bytes".to_owned(), segment_bytes);
+        shared.extend(status.kafka.iter().flat_map(|it| it.settings.clone()));
         NotedSettings {
             compact_records: true,
             shared,
         }
     }
 
-    /// Keeps only the keys about logs. A restored cluster has no star, and its own ports and files.
+    /// Keeps only the keys about logs and topics. A restored cluster has no star, and its own
+    /// addresses and files.
     pub(super) fn parse(text: &str) -> Result<NotedSettings, toml::de::Error> {
         let mut noted: NotedSettings = toml::from_str(text)?;
-        noted
-            .shared
-            .retain(|key, _| key.starts_with("log.") || key.starts_with("link."));
+        let is_kept = |key: &str| {
+            ["kafka.", "link.", "log."]
+                .iter()
+                .any(|it| key.starts_with(it))
+        };
+        noted.shared.retain(|key, _| is_kept(key));
         Ok(noted)
     }
 }

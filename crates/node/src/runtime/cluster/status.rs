@@ -134,8 +134,10 @@ fn document(
 }
 
 fn kafka(node: &Node) -> Option<json::Kafka> {
+    let config = node.config.kafka.as_ref()?;
     Some(json::Kafka {
-        advertise: node.config.kafka.as_ref()?.advertise.clone(),
+        advertise: config.advertise.clone(),
+        settings: config.inherited_settings(),
         listening: node.kafka.is_listening.load(Ordering::Relaxed),
         connections: count(&node.kafka.connections),
         groups: node.kafka.groups.read().to_vec(),

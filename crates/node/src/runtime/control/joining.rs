@@ -52,12 +52,7 @@ pub(super) fn invite(node: &Node, purpose: Purpose) -> Result<Invitation, String
         settings: settings(config, node.security.is_open()),
         rules: rules.map_err(|error| format!("access.file: {error}; fix: make it readable"))?,
         files: files(config),
-        kafka: BTreeMap::from_iter(config.kafka.iter().map(|it| {
-            (
-                "kafka.auto_create_shards".to_owned(),
-                it.auto_create_shards.to_string(),
-            )
-        })),
+        kafka: BTreeMap::from_iter(config.kafka.iter().flat_map(|it| it.inherited_settings())),
         grants: (grants.iter().count() > 0).then(|| grants::text_of(grants)),
     })
 }
