@@ -13,7 +13,7 @@ use millrace::types::whole;
 use millrace::wire::batch::{self, BatchPrefix};
 use millrace::wire::block::{self, BlockHeader};
 use millrace::wire::record;
-use millrace::wire::streams::{DEFAULT_ID, Tag};
+use millrace::wire::streams::{DEFAULT_ID, KAFKA_GROUPS, Tag};
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::ops::Range;
 use std::path::PathBuf;
@@ -24,7 +24,8 @@ use std::time::Duration;
 pub(super) struct Arguments {
     /// A backup, one log's folder in it, or a folder in salvaged/ of a node. The node may run.
     folder: PathBuf,
-    /// Only this stream of a backup, which may be deleted; default: all streams.
+    /// Only this stream of a backup, which may be deleted; default: all streams. The offsets of
+    /// Kafka's groups are never printed.
     #[arg(long, value_name = "NAME", value_parser = super::stream::name)]
     stream: Option<String>,
     /// Only this shard of that stream.
@@ -169,7 +170,9 @@ fn write_batch(
     wanted: &Range<u64>,
     out: &mut dyn Write,
 ) -> io::Result<bool> {
-    if prefix.record_count == 0 {
+    // A dump is made to be appended again, and only the Kafka port may write its groups.
+    let is_of_groups = tag.label.is_some_and(|it| it.name.as_str() == KAFKA_GROUPS);
+    if prefix.record_count == 0 || is_of_groups {
         return Ok(true);
     }
     let half = batch::client_half(bytes);

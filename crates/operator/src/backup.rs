@@ -110,6 +110,9 @@ pub(crate) fn print(
         return Ok(());
     }
     say!(world, "{owner}: {}, {what}", owner.offsets(start, end))?;
+    if owner.needs_no_history() {
+        return Ok(());
+    }
     for &(from, to) in &held.before {
         let range = owner.offsets(from, to);
         say!(

@@ -111,7 +111,12 @@ fn print_restored(
         if let Some(damage) = damage {
             note!(world, "warning: {owner}: {}", damaged(damage))?;
             print_losses(world, backup, held.log)?;
-            if owner.shard().is_some() {
+            if owner.needs_no_history() {
+                note!(
+                    world,
+                    "{owner}: Kafka groups may have lost offsets, and then read again"
+                )?;
+            } else if owner.shard().is_some() {
                 let folder = backup.directory().join(held.log.to_string());
                 let [start, end] =
                     [held.start, held.end].map(|it| owner.tag.start.shown_offset(it.offset));

@@ -295,13 +295,17 @@ impl Run<'_> {
             let new = one.save()?;
             let (held, outcome) = (one.held(), one.outcome());
             print(world, &backup, held, &format!("{new} blocks new"))?;
+            let owner = backup.owner(held)?;
             if let Some(text) = explain(outcome) {
-                note!(world, "{}: {text}", backup.owner(held)?)?;
+                note!(world, "{owner}: {text}")?;
             }
-            reaches_ends &= matches!(outcome, Outcome::Complete | Outcome::NewGap);
+            let reaches_end = matches!(outcome, Outcome::Complete | Outcome::NewGap);
+            reaches_ends &= reaches_end;
+            if reaches_end && owner.needs_no_history() {
+                continue;
+            }
             is_whole &= outcome == Outcome::Complete;
             if let Some(start) = self.lost.get(log).filter(|it| **it < held.start.offset) {
-                let owner = backup.owner(held)?;
                 note!(
                     world,
                     "{owner}: {} were lost from the backup, and the cluster has trimmed \

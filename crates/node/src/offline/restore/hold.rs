@@ -20,7 +20,7 @@ use millrace_wire::block::{self, BatchesCrc, BlockHeader};
 use millrace_wire::cursors::{Change, Entry, Name};
 use millrace_wire::limits::{BATCH_HEADER, BLOCK_HEADER, SEGMENT_HEADER, cursors_of};
 use millrace_wire::membership::facts::TrimLimits;
-use millrace_wire::streams::{LogKind, Tag};
+use millrace_wire::streams::{KAFKA_GROUPS, LogKind, Tag};
 use millrace_wire::types::{Epoch, Tick, padded};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -64,6 +64,8 @@ impl InForce {
 
     fn decide(&self, kind: LogKind, configured: TrimLimits, most_cursors: usize) -> Hold {
         let limits = match (self.tag.label, kind) {
+            // Only the Kafka port may change its cursors, and its trims lose nothing.
+            (Some(label), _) if label.name.as_str() == KAFKA_GROUPS => return Hold::Needless,
             (Some(label), _) => label.retention,
             (None, LogKind::Default) => configured,
             (None, LogKind::Catalog | LogKind::Pool) => return Hold::Needless,
