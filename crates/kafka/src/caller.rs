@@ -7,6 +7,7 @@ use crate::cluster::topics::{Finder, Topic, stream_of};
 use crate::errors::{Error, Refusal};
 use crate::lock;
 use crate::port::{Shared, Worker};
+use crate::requests::partitions::Questions;
 use crate::throttle::Kind;
 use kafka_protocol::protocol::StrBytes;
 use millrace_node::security::{Need, Pass};
@@ -19,6 +20,7 @@ use std::sync::{Arc, Mutex};
 pub struct Caller {
     pub worker: Arc<Worker>,
     pub address: SocketAddr,
+    pub questions: Mutex<Questions>,
     pass: Mutex<Pass>,
 }
 
@@ -44,6 +46,7 @@ impl Caller {
         Caller {
             worker,
             address,
+            questions: Mutex::default(),
             pass,
         }
     }

@@ -11,6 +11,7 @@ pub mod login;
 mod membership;
 mod metadata;
 mod offsets;
+pub mod partitions;
 mod positions;
 pub mod produce;
 mod refused;

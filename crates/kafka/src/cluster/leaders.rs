@@ -1,7 +1,8 @@
 //! The brokers, and the leader of each log, as this node knows them.
 //!
 //! One task looks at what the cores have published, twenty times a second. It asks each node for
-//! its Kafka address whenever that node has connected anew.
+//! its Kafka address and the state of its copies: whenever that node has connected anew, often while
+//! one of its copies lags, and otherwise seldom.
 //!
 //! A secondary site serves no records. It names the primary's brokers and leaders instead, which it
 //! asks the primary for. So clients follow a switch by themselves.
@@ -12,7 +13,7 @@ use crate::port::Shared;
 use millrace_client::driver::Credentials;
 use millrace_node::config::IDS_PER_SITE;
 use millrace_node::status::{Glance, LogStatus, Role};
-use millrace_node::status_json::Status;
+use millrace_node::status_json::{self as json, LinkState, Status};
 use millrace_wire::body::{self, Body, Metadata, PROTOCOL};
 use millrace_wire::capability::Capability;
 use millrace_wire::catalog::PoolLeaders;
@@ -20,7 +21,7 @@ use millrace_wire::membership::number::WATCH;
 use millrace_wire::streams::StreamStart;
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{LogId, NodeId};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use tokio::task::JoinHandle;
@@ -30,6 +31,12 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// How often another node is asked again, and how long its answer may take.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 const ASK_TIME: Duration = Duration::from_secs(2);
+/// How often a node is asked for its copies while one lags, and while none does. Kafka itself
+/// lists a stalled follower as in sync for 30 s.
+const ASK_LAGGING_EVERY: Duration = Duration::from_secs(1);
+const ASK_IN_SYNC_EVERY: Duration = Duration::from_secs(10);
+/// Under load, a healthy follower always lacks the newest blocks. It may lack them this long.
+const IN_SYNC_LAG_S: f64 = 1.0;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broker {
@@ -46,7 +53,10 @@ pub struct Seat {
     pub leader: Option<(NodeId, u32)>,
     /// Since when the log has had none.
     pub lost_at: Option<Instant>,
+    /// The preferred leader comes first, as in Kafka.
     pub holders: Vec<NodeId>,
+    /// The leader, and the holders that keep up with it.
+    pub in_sync: Vec<NodeId>,
     /// These two are known only where the log is held.
     pub start: StreamStart,
     pub first_offset: u64,
@@ -106,6 +116,12 @@ impl Leaders {
             .max(1)
     }
 
+    /// Whether a node holds a log without being in sync.
+    fn lags(&self, node: NodeId) -> bool {
+        let mut held = self.seats.iter().filter(|it| it.holders.contains(&node));
+        held.any(|it| !it.in_sync.contains(&node))
+    }
+
     /// Until when an answer about these logs should wait for their elections.
     pub fn awaited_until(&self, logs: &[u16]) -> Option<Instant> {
         let lost = logs.iter().filter_map(|log| self.seat(*log)?.lost_at);
@@ -132,17 +148,14 @@ impl<T> Default for Inquiry<T> {
 }
 
 impl<T: Send + 'static> Inquiry<T> {
-    /// Takes the last answer in. Asks again if that `is_wanted`, and it is time.
-    async fn advance<F>(&mut self, is_wanted: bool, ask: impl FnOnce() -> F)
+    /// Takes the last answer in. Asks again if the last question is older than `every`.
+    async fn advance<F>(&mut self, every: Duration, ask: impl FnOnce() -> F)
     where
         F: Future<Output = Option<T>> + Send + 'static,
     {
         if let Some(task) = self.task.take_if(|it| it.is_finished()) {
             self.answer = task.await.ok().flatten();
-        } else if is_wanted
-            && self.task.is_none()
-            && self.asked_at.is_none_or(|at| at.elapsed() >= ASK_EVERY)
-        {
+        } else if self.task.is_none() && self.asked_at.is_none_or(|at| at.elapsed() >= every) {
             let question = timeout(ASK_TIME, ask());
             self.task = Some(tokio::spawn(async { question.await.ok()? }));
             self.asked_at = Some(Instant::now());
@@ -151,41 +164,62 @@ impl<T: Send + 'static> Inquiry<T> {
 }
 
 /// What a node says of itself.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 struct Card {
     advertise: Option<String>,
     rack: Option<String>,
+    /// The logs whose copy on this node is in sync.
+    in_sync: Arc<BTreeSet<u16>>,
+    /// The holders of each log that the node knows. Only a secondary site needs them.
+    holders: Arc<BTreeMap<u16, Vec<NodeId>>>,
 }
 
-async fn ask_card(line: &Line) -> Option<Card> {
-    let (_, json) = line
+async fn ask_card(address: String, who: Credentials) -> Option<Card> {
+    let (_, json) = Line::open(address, who, None)
         .ask(LogId::default(), body::Status {}.into())
         .await
         .ok()?;
     let status: Status = serde_json::from_slice(&json).ok()?;
+    let in_sync = status.shards.iter().filter(|it| is_in_sync(it));
+    let holders = status.shards.iter().filter_map(|log| {
+        let roster = log.roster.as_ref()?;
+        let nodes = roster.from.iter().chain(&roster.to).copied().map(NodeId);
+        Some((log.shard, preferred_first(nodes, NodeId(roster.preferred))))
+    });
     Some(Card {
         rack: status.member(status.node).and_then(|it| it.rack.clone()),
+        in_sync: Arc::new(in_sync.map(|it| it.shard).collect()),
+        holders: Arc::new(holders.collect()),
         advertise: status.kafka.map(|it| it.advertise),
     })
+}
+
+/// Whether a copy has all that it ever acknowledged, and keeps up with its leader.
+fn is_in_sync(log: &json::Log) -> bool {
+    let link = log.following.as_ref();
+    let replicates = link.is_some_and(|it| it.status == LinkState::Replicating);
+    let is_close = |it: json::Behind| it.blocks == 0 || it.seconds < IN_SYNC_LAG_S;
+    let keeps_up = replicates && !log.catch_up.active && log.behind.is_some_and(is_close);
+    log.role == json::Role::Leader || keeps_up && log.whole_history != Some(false)
+}
+
+/// Each node once, ascending from `preferred` on, and then those below it.
+fn preferred_first(nodes: impl IntoIterator<Item = NodeId>, preferred: NodeId) -> Vec<NodeId> {
+    let mut nodes = Vec::from_iter(nodes);
+    nodes.sort_by_key(|it| (*it < preferred, *it));
+    nodes.dedup();
+    nodes
 }
 
 /// What a node of the primary has told a secondary, on a connection that stays open.
 #[derive(Clone)]
 struct Report {
     line: Arc<Line>,
-    card: Card,
     leaders: Vec<Option<(NodeId, u32)>>,
 }
 
 async fn ask_primary(address: String, who: Credentials, last: Option<Report>) -> Option<Report> {
-    let (line, card) = match last {
-        Some(last) => (last.line, last.card),
-        None => {
-            let line = Line::open(address, who, None);
-            let card = ask_card(&line).await?;
-            (Arc::new(line), card)
-        }
-    };
+    let line = last.map_or_else(|| Arc::new(Line::open(address, who, None)), |it| it.line);
     let asked = line
         .ask(WATCH, Metadata { protocol: PROTOCOL }.into())
         .await;
@@ -201,17 +235,15 @@ async fn ask_primary(address: String, who: Credentials, last: Option<Report>) ->
     let leaders = all
         .map(|(node, epoch)| (epoch.0 > 0).then_some((node, epoch.0)))
         .collect();
-    Some(Report {
-        line,
-        card,
-        leaders,
-    })
+    Some(Report { line, leaders })
 }
 
 /// What this node has heard of the nodes that serve records.
 #[derive(Default)]
 struct Heard {
     addresses: BTreeMap<NodeId, String>,
+    /// The addresses of the nodes that are up. Any other node's card is out of date.
+    reached: BTreeSet<String>,
     cards: BTreeMap<NodeId, Card>,
     /// Only in a secondary.
     leaders: Vec<Option<(NodeId, u32)>>,
@@ -220,7 +252,7 @@ struct Heard {
 #[derive(Default)]
 struct Watcher {
     /// By address, so that a switch or a moved node is asked anew.
-    neighbours: BTreeMap<String, Inquiry<Card>>,
+    cards: BTreeMap<String, Inquiry<Card>>,
     primaries: BTreeMap<String, Inquiry<Report>>,
     led_at: Option<Instant>,
 }
@@ -265,6 +297,7 @@ impl Watcher {
             let broker = broker_of(leaders.broker_id(*node), card);
             leaders.brokers.extend(broker.map(|it| (*node, it)));
         }
+        self.cards.retain(|it, _| heard.reached.contains(it));
         let (before, now) = (shared.leaders(), Instant::now());
         for log in logs() {
             let lost_at = before.seat(log.log.shard.0).and_then(|it| it.lost_at);
@@ -283,55 +316,57 @@ impl Watcher {
         }
     }
 
+    /// The newest card of a node that is up.
+    async fn card(&mut self, shared: &Shared, node: NodeId, address: &str) -> Option<Card> {
+        let inquiry = self.cards.entry(address.to_owned()).or_default();
+        let last = inquiry.answer.clone();
+        let every = match &last {
+            None => ASK_EVERY,
+            Some(_) if shared.leaders().lags(node) => ASK_LAGGING_EVERY,
+            Some(_) => ASK_IN_SYNC_EVERY,
+        };
+        let ask = || ask_card(address.to_owned(), shared.credentials.clone());
+        inquiry.advance(every, ask).await;
+        // A node that is slow to answer remains a broker.
+        inquiry.answer = inquiry.answer.take().or(last);
+        inquiry.answer.clone()
+    }
+
     async fn hear_neighbours(&mut self, shared: &Shared, glance: &Glance) -> Heard {
-        let (mut heard, mut before) = (Heard::default(), std::mem::take(&mut self.neighbours));
+        let mut heard = Heard::default();
         self.primaries.clear();
         for member in &glance.members {
             let (node, address) = (NodeId(member.node), &member.address);
             heard.addresses.insert(node, address.clone());
-            let card = if node == shared.config.node.id {
-                let advertise = Some(shared.kafka.advertise.clone());
-                Some(Card {
-                    advertise,
-                    rack: None,
-                })
-            } else if member.connected {
-                let mut inquiry = before.remove(address).unwrap_or_default();
-                let ask = || {
-                    let line = Line::open(address.clone(), shared.credentials.clone(), None);
-                    async move { ask_card(&line).await }
-                };
-                inquiry.advance(inquiry.answer.is_none(), ask).await;
-                let card = inquiry.answer.clone();
-                self.neighbours.insert(address.clone(), inquiry);
-                card
-            } else {
-                None
-            };
-            heard.cards.extend(card.map(|it| {
-                (
-                    node,
-                    Card {
-                        rack: member.rack.clone(),
-                        ..it
-                    },
-                )
-            }));
+            let mut card = None;
+            // A single node leads every log, so it has nothing to ask itself.
+            if member.connected && glance.members.len() > 1 {
+                heard.reached.insert(address.clone());
+                card = self.card(shared, node, address).await;
+            }
+            if node == shared.config.node.id {
+                card.get_or_insert_default().advertise = Some(shared.kafka.advertise.clone());
+            }
+            if let Some(mut card) = card {
+                card.rack.clone_from(&member.rack);
+                heard.cards.insert(node, card);
+            }
         }
         heard
     }
 
     async fn hear_primary(&mut self, shared: &Shared, star: &Topology) -> Heard {
         let (mut heard, mut before) = (Heard::default(), std::mem::take(&mut self.primaries));
-        self.neighbours.clear();
         for node in star.cluster(star.primary).iter().flat_map(|it| &it.nodes) {
             let mut inquiry = before.remove(&node.address).unwrap_or_default();
             let last = inquiry.answer.clone();
             let ask = || ask_primary(node.address.clone(), shared.credentials.clone(), last);
-            inquiry.advance(true, ask).await;
+            inquiry.advance(ASK_EVERY, ask).await;
             heard.addresses.insert(node.id, node.address.clone());
             if let Some(report) = &inquiry.answer {
-                heard.cards.insert(node.id, report.card.clone());
+                heard.reached.insert(node.address.clone());
+                let card = self.card(shared, node.id, &node.address).await;
+                heard.cards.extend(card.map(|it| (node.id, it)));
                 heard
                     .leaders
                     .resize(heard.leaders.len().max(report.leaders.len()), None);
@@ -365,12 +400,18 @@ fn seat_of(log: &LogStatus, heard: &Heard, is_primary: bool) -> Seat {
             .flatten(),
     };
     let leader = leader.filter(|(node, _)| heard.cards.contains_key(node));
-    let roster = log.roster.as_ref().filter(|_| is_primary);
-    let mut holders = match roster {
-        Some(roster) => roster.holders(),
-        None => heard.addresses.keys().copied().collect(),
+    let (number, leading) = (log.log.shard.0, leader.map(|it| it.0));
+    let holders = match log.roster.as_ref().filter(|_| is_primary) {
+        Some(roster) => Some(preferred_first(roster.holders(), roster.target().leader)),
+        None => leading.and_then(|it| heard.cards[&it].holders.get(&number).cloned()),
     };
-    holders.extend(leader.map(|it| it.0).filter(|it| !holders.contains(it)));
+    let mut holders = holders.unwrap_or_else(|| heard.addresses.keys().copied().collect());
+    holders.extend(leading.filter(|it| !holders.contains(it)));
+    let keeps_up = |node: &NodeId| {
+        let card = heard.cards.get(node);
+        leading == Some(*node) || card.is_some_and(|it| it.in_sync.contains(&number))
+    };
+    let in_sync = holders.iter().copied().filter(keeps_up).collect();
     let start = log
         .tag
         .filter(|_| log.role != Role::Idle)
@@ -380,6 +421,7 @@ fn seat_of(log: &LogStatus, heard: &Heard, is_primary: bool) -> Seat {
         leader,
         lost_at: None,
         holders,
+        in_sync,
         start,
         first_offset: start.shown_offset(log.log_start_offset).0,
     }

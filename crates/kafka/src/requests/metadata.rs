@@ -3,18 +3,16 @@
 //! Some clients fail their records if a partition has no leader. So an answer waits a little for
 //! an election. Asking for an unknown topic may create it.
 
-use super::{Close, admin, check_items, text, told, topic_name};
+use super::{Close, admin, check_items, partitions, text, told};
 use crate::caller::{Asked, Right};
-use crate::cluster::leaders::{Broker, Leaders};
+use crate::cluster::leaders::Broker;
 use crate::cluster::topics::{Change, Finder, Topic, stream_of};
 use crate::errors::{Error, Refusal};
 use kafka_protocol::messages::describe_cluster_response::DescribeClusterBroker;
 use kafka_protocol::messages::metadata_request::MetadataRequestTopic;
-use kafka_protocol::messages::metadata_response::{
-    MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic,
-};
+use kafka_protocol::messages::metadata_response::{MetadataResponseBroker, MetadataResponseTopic};
 use kafka_protocol::messages::{
-    BrokerId, DescribeClusterRequest, DescribeClusterResponse, FindCoordinatorRequest,
+    DescribeClusterRequest, DescribeClusterResponse, FindCoordinatorRequest,
     FindCoordinatorResponse, MetadataRequest, MetadataResponse,
 };
 use kafka_protocol::protocol::StrBytes;
@@ -61,8 +59,9 @@ pub async fn metadata(asked: &Asked, request: MetadataRequest) -> Result<Metadat
         .flat_map(|it| it.logs.iter().flatten().copied());
     let logs = Vec::from_iter(logs);
     let leaders = asked.shared().leaders_of(&logs).await;
+    let epochs = partitions::epochs_for(asked, &leaders);
     let topics = found.into_iter().map(|found| match found {
-        Ok(topic) => describe(&topic, &leaders),
+        Ok(topic) => partitions::describe(&topic, &leaders, epochs),
         Err((error, wanted)) => MetadataResponseTopic::default()
             .with_error_code(error.code())
             .with_name(
@@ -126,33 +125,6 @@ async fn find(
         Err(Error::NotLeaderOrFollower) => Err(Error::LeaderNotAvailable),
         found => found,
     }
-}
-
-fn describe(topic: &Topic, leaders: &Leaders) -> MetadataResponseTopic {
-    let partition = |(index, log): (i32, &Option<u16>)| {
-        let holders = log
-            .and_then(|it| leaders.seat(it))
-            .map_or(&[][..], |it| &it.holders);
-        let leader = log.and_then(|it| leaders.leader(it));
-        let ids = |is_up: &[bool]| {
-            let chosen = holders
-                .iter()
-                .filter(|it| is_up.contains(&leaders.brokers.contains_key(it)));
-            chosen.map(|it| BrokerId(leaders.broker_id(*it))).collect()
-        };
-        MetadataResponsePartition::default()
-            .with_partition_index(index)
-            .with_error_code(leader.map_or(Error::LeaderNotAvailable.code(), |_| 0))
-            .with_leader_id(leader.map_or(-1, |it| it.0.id).into())
-            .with_leader_epoch(leader.map_or(-1, |it| it.1 as i32))
-            .with_replica_nodes(ids(&[true, false]))
-            .with_isr_nodes(ids(&[true]))
-            .with_offline_replicas(ids(&[false]))
-    };
-    MetadataResponseTopic::default()
-        .with_name(Some(topic_name(&topic.name)))
-        .with_topic_id(topic.id)
-        .with_partitions((0..).zip(&topic.logs).map(partition).collect())
 }
 
 pub async fn describe_cluster(
