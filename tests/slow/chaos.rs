@@ -69,6 +69,7 @@ fn what_clients_were_told_survives_everything() {
     for line in [
         "checker     an invented ack: found\n",
         "checker     a removed record: found\n",
+        " records, each once and in order; the group read ",
     ] {
         assert!(said.contains(line), "no `{}`", line.trim());
     }

@@ -19,7 +19,7 @@ pub mod cli;
 pub mod cluster;
 pub mod disk;
 pub mod experiment;
-mod kcat;
+pub mod kcat;
 pub mod load;
 pub mod local;
 pub mod net;

@@ -57,8 +57,6 @@ pub struct Fleet {
     /// The base port of each node.
     ports: Vec<u16>,
     is_star: bool,
-    /// Whether new nodes get the Kafka port.
-    pub has_kafka: bool,
     mounted: Vec<PathBuf>,
 }
 
@@ -78,7 +76,6 @@ impl Fleet {
             nodes: (0..nodes).map(|_| None).collect(),
             ports: vec![PORT; nodes.into()],
             is_star,
-            has_kafka: false,
             mounted: Vec::new(),
         };
         for node in fleet.ids() {
@@ -357,21 +354,18 @@ impl Fleet {
     fn settings(&self, node: u16) -> Vec<String> {
         let cpus = thread::available_parallelism().map_or(1, |count| count.get() as u16);
         let kept_bytes = self.kept_segments() * SEGMENT_BYTES;
-        let mut settings = vec![
+        vec![
             format!("cores.cpus=[{}]", (node - 1) % cpus),
             format!("cluster.shards={}", self.cluster_of(node).len()),
-            format!("cluster.stream_shards={}", super::tenants::POOL),
+            format!("cluster.stream_shards={}", super::POOL),
             format!("log.segment_bytes={SEGMENT_BYTES}"),
             format!("log.max_block_bytes={BLOCK_BYTES}"),
             // The last scrub must read all logs within the time for a command.
             format!("log.scrub_bytes_per_s={}", 64 << 20),
             "log.retention=fifo".to_owned(),
             format!("log.retention_bytes={kept_bytes}"),
-        ];
-        if self.has_kafka {
-            settings.push(format!("kafka.listen={}", super::kafka::address(node)));
-        }
-        settings
+            format!("kafka.listen={}", super::kafka::address(node)),
+        ]
     }
 
     /// Starts a stopped node and returns at once. `clock_ms` is its clock skew, which only the

@@ -3,12 +3,13 @@
 //! Both are librdkafka. The producer sends numbers, and must get them all acknowledged. The ledger
 //! then follows from the promise: each shard has the numbers of its keys once and in order, at the
 //! acknowledged offsets. A native reader must find just that, and the group must miss none.
+//! After a forced promotion, only the records that `rejoin` names may be missing.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write;
 use std::path::PathBuf;
-use std::thread;
+use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use loadgen::Failure;
@@ -19,15 +20,17 @@ use millrace_client::shard_of_key;
 use super::REST;
 use super::load::Setting;
 use super::net::{Net, PORT};
-use super::tenants::POOL;
 use crate::local::process::{Process, last_lines};
+use crate::star::disaster::Tail;
 use crate::{Paths, kcat, require, retry};
 
-const TOPIC: &str = "orders.v1";
-/// The groups take one log of the pool.
-const SHARDS: u16 = POOL - 1;
+const TOPIC: &str = "payments";
+const SHARDS: u16 = 2;
+/// The logs of the pool that the topic and the groups take.
+pub const LOGS: u16 = SHARDS + 1;
+const MEMBERS: [&str; 2] = ["member-1", "member-2"];
 const ROUND: Duration = Duration::from_millis(50);
-const RECORDS_EACH_ROUND: u64 = 50;
+const RECORDS_EACH_ROUND: u64 = 20;
 
 /// The numbers of each shard, by offset.
 type Ledger = [Vec<u64>; SHARDS as usize];
@@ -38,20 +41,49 @@ pub fn address(node: u16) -> String {
 }
 
 /// The topic and its clients.
+#[derive(Clone)]
 pub struct Clients {
     setting: Setting,
     work: PathBuf,
 }
 
+/// The clients at work.
+pub struct Running {
+    clients: Clients,
+    producer: JoinHandle<Result<(Ledger, String), Failure>>,
+    _members: Vec<Process>,
+}
+
+impl Running {
+    /// Call it once the load is over. Waits for the group, and returns a line for the report.
+    pub fn finish(self, tail: Option<&Tail>) -> Result<String, Failure> {
+        let (sent, reports) = self.producer.join().expect("a panic ends the process")?;
+        let named = tail.iter().flat_map(|it| it.values_of(TOPIC));
+        let named = BTreeSet::from_iter(named.filter_map(|it| it.parse().ok()));
+        let clients = &self.clients;
+        let kept = retry(REST, || clients.read().map_err(Failure::failed))?;
+        check_acks(&sent, &reports, &kept, &named).map_err(Failure::Failed)?;
+        let repeats = retry(REST, || {
+            let printed = MEMBERS.map(|it| clients.text(it)).join("\n");
+            check_group(&kept, &named, &printed).map_err(Failure::Failed)
+        })?;
+        let (sent, kept) = (sent.concat().len(), kept.concat().len());
+        Ok(format!(
+            "kafka       {kept} of {sent} records, each once and in order; the group read \
+             {repeats} again\n"
+        ))
+    }
+}
+
 impl Clients {
-    /// Creates the topic.
-    pub fn new(setting: Setting, paths: &Paths) -> Result<Clients, Failure> {
+    /// Creates the topic, and starts its clients.
+    pub fn start(setting: Setting, paths: &Paths) -> Result<Running, Failure> {
         kcat::check()?;
         let streams = Streams::connect(&setting.addresses, &StreamsConfig::new());
         let created = streams.and_then(|it| it.create(TOPIC, SHARDS, Retention::new()));
         created.map_err(Failure::failed)?;
         let work = paths.work.clone();
-        Ok(Clients { setting, work })
+        Clients { setting, work }.run()
     }
 
     fn file(&self, name: &str) -> Result<File, Failure> {
@@ -73,11 +105,10 @@ impl Clients {
         )
     }
 
-    /// Works until the load is over and the group has caught up. Returns a line for the report.
-    pub fn run(self) -> Result<String, Failure> {
+    fn run(self) -> Result<Running, Failure> {
         let nodes = 1..=self.setting.addresses.len() as u16;
         let (brokers, mut members) = (Vec::from_iter(nodes.map(address)).join(","), Vec::new());
-        for name in ["member-1", "member-2"] {
+        for name in MEMBERS {
             let mut member =
                 kcat::member(&brokers, "billing", &format!("{} {TOPIC}", self.login()));
             member
@@ -85,20 +116,11 @@ impl Clients {
                 .stderr(self.file(&format!("{name}.err"))?);
             members.push(Process::start(&mut member)?);
         }
-        let (ledger, reports) = self.produce(&brokers)?;
-        check_acks(&ledger, &reports).map_err(Failure::Failed)?;
-        let kept = retry(REST, || self.read().map_err(Failure::failed))?;
-        require(kept == ledger, || {
-            "the topic differs from the Kafka producer's ledger".to_owned()
-        })?;
-        let repeats = retry(REST, || {
-            let printed = self.text("member-1") + "\n" + &self.text("member-2");
-            check_group(&ledger, &printed).map_err(Failure::Failed)
-        })?;
-        Ok(format!(
-            "kafka       {} records, each once and in order; the group read {repeats} again\n",
-            ledger.concat().len()
-        ))
+        Ok(Running {
+            clients: self.clone(),
+            producer: thread::spawn(move || self.produce(&brokers)),
+            _members: members,
+        })
     }
 
     /// Returns the ledger, and the producer's reports.
@@ -149,9 +171,15 @@ impl Clients {
     }
 }
 
-/// A partition's reports come in the order of its records.
-fn check_acks(ledger: &Ledger, reports: &str) -> Result<(), String> {
-    for (shard, numbers) in ledger.iter().enumerate() {
+/// Each record must be kept at its acknowledged offset, or be `named` as lost. A partition's reports
+/// come in the order of its records.
+fn check_acks(
+    sent: &Ledger,
+    reports: &str,
+    kept: &Ledger,
+    named: &BTreeSet<u64>,
+) -> Result<(), String> {
+    for (shard, (numbers, kept)) in sent.iter().zip(kept).enumerate() {
         let start = format!("% Message delivered to partition {shard} (offset ");
         let acked = reports
             .lines()
@@ -163,26 +191,38 @@ fn check_acks(ledger: &Ledger, reports: &str) -> Result<(), String> {
                 "partition {shard} has {acked} acks for {sent} records"
             ));
         }
-        if let Some((offset, ack)) = (0..).zip(acked).find(|(offset, ack)| *ack != Some(*offset)) {
-            return Err(format!("the record {shard}:{offset} was acked at {ack:?}"));
+        let mut offset = 0;
+        for (number, ack) in numbers.iter().zip(acked) {
+            let found = kept.get(offset);
+            if found == Some(number) && ack == Some(offset) {
+                offset += 1;
+            } else if found == Some(number) || !named.contains(number) {
+                return Err(format!(
+                    "Kafka's record {number} was acked at {ack:?}, and {shard}:{offset} is {found:?}"
+                ));
+            }
+        }
+        if let Some(number) = kept.get(offset) {
+            return Err(format!("{shard}:{offset} has the surplus record {number}"));
         }
     }
     Ok(())
 }
 
 /// Returns how many records the group has read again.
-fn check_group(ledger: &Ledger, printed: &str) -> Result<usize, String> {
+fn check_group(kept: &Ledger, named: &BTreeSet<u64>, printed: &str) -> Result<usize, String> {
     let (mut read, mut repeats) = (BTreeSet::new(), 0);
     for (shard, offset, _, value) in kcat::records(printed) {
-        let number = ledger[usize::from(shard)].get(offset as usize);
-        if number.is_none_or(|it| it.to_string() != value) {
+        let number = kept[usize::from(shard)].get(offset as usize);
+        if number.is_some_and(|it| it.to_string() == value) {
+            repeats += usize::from(!read.insert(value));
+        } else if !value.parse().is_ok_and(|it| named.contains(&it)) {
             return Err(format!(
                 "the Kafka group has read {value} at {shard}:{offset}"
             ));
         }
-        repeats += usize::from(!read.insert(value));
     }
-    match ledger.concat().len() - read.len() {
+    match kept.concat().len() - read.len() {
         0 => Ok(repeats),
         lacking => Err(format!("the Kafka group lacks {lacking} records")),
     }
@@ -192,17 +232,31 @@ fn check_group(ledger: &Ledger, printed: &str) -> Result<usize, String> {
 mod tests {
     use super::*;
 
+    /// Whether the records 7 and 9 may be acked at these offsets, with this result.
+    fn may_be(offsets: &[u64], kept: &[u64], named: &[u64]) -> bool {
+        let line = |it| format!("% Message delivered to partition 0 (offset {it}) on broker 1\n");
+        let reports = String::from_iter(offsets.iter().map(line));
+        let (sent, kept) = ([vec![7, 9], vec![]], [kept.to_vec(), vec![]]);
+        check_acks(&sent, &reports, &kept, &named.iter().copied().collect()).is_ok()
+    }
+
     #[test]
-    fn a_wrong_ack_and_a_missed_or_misplaced_record_are_found() {
-        let ledger = [vec![7, 9], vec![]];
-        let acks = |offsets: &[u64]| {
-            let line =
-                |it| format!("% Message delivered to partition 0 (offset {it}) on broker 1\n");
-            check_acks(&ledger, &String::from_iter(offsets.iter().map(line))).is_ok()
-        };
-        assert_eq!([&[0, 1][..], &[0], &[0, 2]].map(acks), [true, false, false]);
-        let group = |printed| check_group(&ledger, printed).ok();
+    fn a_wrong_ack_and_a_lost_or_doubled_record_are_found() {
+        assert!(may_be(&[0, 1], &[7, 9], &[]));
+        assert!(!may_be(&[0], &[7, 9], &[]));
+        assert!(!may_be(&[0, 2], &[7, 9], &[]));
+        assert!(!may_be(&[0, 1], &[7, 9, 9], &[]));
+        assert!(!may_be(&[0, 0], &[9], &[]));
+        assert!(may_be(&[0, 0], &[9], &[7]));
+    }
+
+    #[test]
+    fn a_missed_or_misplaced_record_is_found() {
+        let (kept, named) = ([vec![7, 9], vec![]], BTreeSet::from([8]));
+        let group = |printed| check_group(&kept, &named, printed).ok();
         assert_eq!(group("0|0|7|7\n0|1|9|9\n0|1|9|9\n"), Some(1));
+        assert_eq!(group("0|0|7|7\n0|1|8|8\n0|1|9|9\n"), Some(0));
+        assert_eq!(group("0|0|7|7\n0|1|8|8\n"), None);
         assert_eq!(group("0|0|7|7\n0|1|9|9"), None);
         assert_eq!(group("0|1|7|7\n0|0|9|9\n"), None);
     }

@@ -47,6 +47,8 @@ use mover::Mover;
 use net::Net;
 use tenants::Tenants;
 
+/// The logs for streams on each node.
+const POOL: u16 = tenants::POOL + kafka::LOGS;
 /// Producers, and the appends a second that they make together.
 const PRODUCERS: u32 = 6;
 const RATE: u64 = 3_000;
@@ -104,9 +106,6 @@ pub struct ChaosArgs {
     /// Keep one group with workers in Rust, Node and this Python, which has the package
     #[arg(long, value_name = "PYTHON", conflicts_with = "star")]
     workers: Option<PathBuf>,
-    /// Keep an idempotent producer and a group at the Kafka port; needs kcat
-    #[arg(long, conflicts_with_all = ["star", "workers"])]
-    kafka: bool,
 }
 
 impl ChaosArgs {
@@ -175,7 +174,6 @@ pub fn chaos(args: &ChaosArgs) -> Result<bool, Failure> {
     say(&format!("seed {seed}, {nodes} nodes, {} s", args.seconds));
     let net = Net::new(&args.net);
     let mut fleet = Fleet::new(&paths, &net, args.faulty.as_deref(), nodes, args.star)?;
-    fleet.has_kafka = args.kafka;
     let result = fleet.found();
     let result =
         result.and_then(|()| disturbed(args, &paths, &net, &mut fleet, seed, clock as u32));
@@ -291,17 +289,13 @@ fn setting(args: &ChaosArgs, fleet: &Fleet, seed: u64, run: u32) -> Setting {
 type Running<T> = Option<std::thread::JoinHandle<T>>;
 type Worked = Result<String, Failure>;
 
-/// Starts one of the users of the pool.
+/// Starts one of the native users of the pool.
 fn use_streams(
     args: &ChaosArgs,
     paths: &Paths,
     setting: &Setting,
 ) -> Result<(Running<Tenants>, Running<Worked>), Failure> {
     let setting = setting.clone();
-    if args.kafka {
-        let clients = kafka::Clients::new(setting, paths)?;
-        return Ok((None, Some(std::thread::spawn(|| clients.run()))));
-    }
     let Some(python) = &args.workers else {
         return Ok((Some(Tenants::start(setting)), None));
     };
@@ -321,6 +315,7 @@ fn disturbed(
     let star = args.star.then(|| fleet.found_star()).transpose()?;
     let setting = setting(args, fleet, seed, run);
     let (rate, gap_ms) = rate_and_gap(args);
+    let kafka = kafka::Clients::start(setting.clone(), paths)?;
     let clients = Clients::start(&setting, PRODUCERS, rate)?;
     let (tenants, crew) = use_streams(args, paths, &setting)?;
     rest(BEFORE)?;
@@ -347,9 +342,12 @@ fn disturbed(
     let (producers, reads) = clients.finish();
     let tenants = tenants.map(|it| it.join().expect("a panic ends the process"));
     let crew = crew.map(|it| it.join().expect("a panic ends the process"));
+    let kafka = kafka.finish(tail.as_ref());
     let (accounts, mut failures) = settle(fleet, star.as_ref())?;
     lines.extend(tenants.map(|it| it.judge(tail.as_ref().map(|it| it.promoted_us), &mut failures)));
-    lines.extend(crew.and_then(|it| it.map_err(|error| failures.push(error.to_string())).ok()));
+    for worked in crew.into_iter().chain([kafka]) {
+        lines.extend(worked.map_err(|error| failures.push(error.to_string())));
+    }
     setting.damaged.map_or(Ok(()), |node| fleet.scrub(node))?;
     let mut history = History {
         producers,
@@ -458,7 +456,7 @@ fn come_to_rest(fleet: &Fleet) -> Result<(), String> {
 /// What is not at rest; an account of credit that is not whole says that something is in flight.
 fn unrest(fleet: &Fleet) -> Option<String> {
     let nodes = fleet.ids().count();
-    let shards = usize::from(log_count(nodes as u16, tenants::POOL));
+    let shards = usize::from(log_count(nodes as u16, POOL));
     let mut led = 0;
     let mut links = 0;
     for node in fleet.ids() {

@@ -18,8 +18,9 @@ use millrace_client::driver::{
 
 use super::load::Setting;
 
-/// The logs for streams on each node.
+/// The logs of the pool that native clients may take.
 pub const POOL: u16 = 3;
+const NAMES: [&str; 2] = ["a", "b"];
 const RECORDS: u64 = 300;
 const GROUP: &str = "workers";
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -92,14 +93,12 @@ impl Tenants {
     ) -> Result<(), ClientError> {
         let (nodes, began_us) = (&setting.addresses, setting.now_us());
         let streams = Streams::connect(nodes, operator)?;
-        for old in &streams.list()?[1..] {
+        let all = streams.list()?;
+        for old in all.iter().filter(|it| NAMES.contains(&it.name.as_str())) {
             streams.delete(&old.name)?;
             self.deletes += 1;
         }
-        let (name, shards) = (
-            random.pick(&["a", "b"]),
-            1 + random.below(POOL.into()) as u16,
-        );
+        let (name, shards) = (random.pick(&NAMES), 1 + random.below(POOL.into()) as u16);
         let stream = streams.create(name, shards, Retention::new())?;
         self.creates += 1;
         let config = ProducerConfig::new()

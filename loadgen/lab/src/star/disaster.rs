@@ -42,6 +42,8 @@ pub trait Processes {
 pub struct Tail {
     /// Shard, offset and content.
     records: BTreeSet<(u16, u64, Content)>,
+    /// Stream and value of the records of other streams than `default`.
+    of_streams: BTreeSet<(String, String)>,
     /// The primary's committed offsets before the line failed. No earlier record may be lost.
     safe: Offsets,
     /// When the promotion was ordered. Later acks come from the new primary.
@@ -77,6 +79,7 @@ impl Tail {
         restart(star, nodes, old)?;
         let mut tail = Tail {
             records: BTreeSet::new(),
+            of_streams: BTreeSet::new(),
             safe,
             promoted_us: ordered.as_micros() as u64,
         };
@@ -110,7 +113,8 @@ impl Tail {
                 value,
             } = serde_json::from_str(line).map_err(Failure::failed)?;
             // The load goes to `default`.
-            if stream.is_some() {
+            if let Some(stream) = stream {
+                self.of_streams.insert((stream, value.unwrap_or_default()));
                 continue;
             }
             let content = Content::of(run, value.unwrap_or_default().as_bytes());
@@ -124,6 +128,12 @@ impl Tail {
             self.records.insert((shard, offset, content));
         }
         Ok(())
+    }
+
+    /// The values of the named records of a stream.
+    pub fn values_of<'a>(&'a self, stream: &'a str) -> impl Iterator<Item = &'a str> {
+        let own = self.of_streams.iter().filter(move |it| it.0 == stream);
+        own.map(|it| it.1.as_str())
     }
 
     /// Marks the named records that the old primary acked as failed, so they must be in no log.
@@ -219,6 +229,7 @@ mod tests {
         });
         let records = named.iter().map(|&(offset, it)| (0, offset, content(it)));
         let tail = Tail {
+            of_streams: BTreeSet::new(),
             records: records.collect(),
             safe: [0; 3],
             promoted_us: 5_000,
