@@ -1,8 +1,8 @@
 //! The brokers, and the leader of each log, as this node knows them.
 //!
 //! One task looks at what the cores have published, twenty times a second. It asks each node for
-//! its Kafka address and the state of its copies: whenever that node has connected anew, often while
-//! one of its copies lags, and otherwise seldom.
+//! its Kafka address and the state of its copies: whenever that node has connected anew, soon again
+//! if one of its copies has begun to lag, and otherwise seldom.
 //!
 //! A secondary site serves no records. It names the primary's brokers and leaders instead, which it
 //! asks the primary for. So clients follow a switch by themselves.
@@ -31,10 +31,9 @@ const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// How often another node is asked again, and how long its answer may take.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 const ASK_TIME: Duration = Duration::from_secs(2);
-/// How often a node is asked for its copies while one lags, and while none does. Kafka itself
-/// lists a stalled follower as in sync for 30 s.
-const ASK_LAGGING_EVERY: Duration = Duration::from_secs(1);
-const ASK_IN_SYNC_EVERY: Duration = Duration::from_secs(10);
+/// The longest pause between two questions for a node's copies. The answer is its whole status,
+/// which costs it time. Kafka itself lists a stalled follower as in sync for 30 s.
+const ASK_COPIES_EVERY: Duration = Duration::from_secs(25);
 /// Under load, a healthy follower always lacks the newest blocks. It may lack them this long.
 const IN_SYNC_LAG_S: f64 = 1.0;
 
@@ -250,9 +249,16 @@ struct Heard {
 }
 
 #[derive(Default)]
+struct CardInquiry {
+    inquiry: Inquiry<Card>,
+    /// Since when some copy of the node has not been in sync.
+    lags_since: Option<Instant>,
+}
+
+#[derive(Default)]
 struct Watcher {
     /// By address, so that a switch or a moved node is asked anew.
-    cards: BTreeMap<String, Inquiry<Card>>,
+    cards: BTreeMap<String, CardInquiry>,
     primaries: BTreeMap<String, Inquiry<Report>>,
     led_at: Option<Instant>,
 }
@@ -318,12 +324,18 @@ impl Watcher {
 
     /// The newest card of a node that is up.
     async fn card(&mut self, shared: &Shared, node: NodeId, address: &str) -> Option<Card> {
-        let inquiry = self.cards.entry(address.to_owned()).or_default();
+        let CardInquiry {
+            inquiry,
+            lags_since,
+        } = self.cards.entry(address.to_owned()).or_default();
+        let lags = shared.leaders().lags(node);
+        *lags_since = lags.then(|| lags_since.unwrap_or_else(Instant::now));
         let last = inquiry.answer.clone();
-        let every = match &last {
-            None => ASK_EVERY,
-            Some(_) if shared.leaders().lags(node) => ASK_LAGGING_EVERY,
-            Some(_) => ASK_IN_SYNC_EVERY,
+        let every = match (&last, *lags_since) {
+            (None, _) => ASK_EVERY,
+            // The pauses double, so that the questions do not slow a node that is overloaded.
+            (_, Some(since)) => (since.elapsed() / 2).clamp(ASK_EVERY, ASK_COPIES_EVERY),
+            (_, None) => ASK_COPIES_EVERY,
         };
         let ask = || ask_card(address.to_owned(), shared.credentials.clone());
         inquiry.advance(every, ask).await;
