@@ -4,7 +4,7 @@
 //! the segments small.
 
 use crate::support::loadgen::loadgen;
-use crate::support::{die_with_us, finish, succeeds, tail, wait_until};
+use crate::support::{die_with_us, finish, payments, succeeds, tail, wait_until};
 use lab::local::process::Process;
 use std::collections::BTreeMap;
 use std::fs;
@@ -126,11 +126,35 @@ impl Room {
         String::new()
     }
 
+    /// Types the guide's commands for three machines, but with the Kafka port and the usual pool.
+    pub fn found_with_kafka(&mut self) -> Vec<String> {
+        let mut typed = printed("start/guide.md", "## Three machines");
+        typed[0].1 += " --kafka --set cluster.stream_shards=64";
+        let typed = typed.iter();
+        Vec::from_iter(typed.map(|(machine, line)| self.enter(machine, line)))
+    }
+
+    /// See [`payments::begin`].
+    #[track_caller]
+    pub fn begin_payments(&self) {
+        payments::begin(&|line| self.shell("a", line));
+    }
+
+    /// See [`payments::assert_go_on`].
+    #[track_caller]
+    pub fn assert_payments_go_on(&self, machine: &str) {
+        payments::assert_go_on(
+            &|line| self.shell(machine, line),
+            payments::Reading::AsMember,
+        );
+    }
+
     /// The guide's cluster, on which a client appends one record after the other, and tries again
     /// after a failure. The file `acked` lists its acknowledged records.
     pub fn under_load() -> Room {
         let mut room = Room::new();
-        room.follow("start/guide.md", "## Three machines");
+        room.found_with_kafka();
+        room.begin_payments();
         let load = "for n in $(seq 5000); do echo $n | millrace append --shard 1 --timeout-ms 1000 \
                     >/dev/null 2>&1 && echo $n; sleep 0.1; done >acked";
         let load = Process::start(&mut room.shell("a", load)).unwrap();

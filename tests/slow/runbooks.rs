@@ -120,20 +120,23 @@ fn commands(text: &str) -> Vec<String> {
     text.lines().filter_map(command).collect()
 }
 
-/// A cluster that refuses clients without TLS and a token. Shard 0 holds the record `one`.
+/// A cluster that refuses clients without TLS and a token. Shard 0 holds the record `one`, and
+/// Kafka's clients have begun their payments.
 fn cluster<const N: usize>() -> [Machine; N] {
-    let machines = Machine::cluster("--secure-clients");
+    let machines = Machine::closed_cluster();
     assert_appended(&feed(machines[0].command("append --shard 0"), "one\n"));
+    machines[0].begin_payments();
     succeeds(machines[0].command("status --wait 20"));
     machines
 }
 
-/// The cluster is well, holds its record, and takes another.
+/// The cluster is well, holds its record, and takes another. Kafka's clients go on too.
 #[track_caller]
 fn assert_works(machine: &Machine) {
     succeeds(machine.command("status --wait 20"));
     assert_appended(&feed(machine.command("append --shard 0"), "two\n"));
     assert_eq!(succeeds(machine.command("read --shard 0")), "one\ntwo\n");
+    machine.assert_payments_go_on();
 }
 
 #[test]

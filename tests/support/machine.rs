@@ -1,6 +1,6 @@
 //! A folder in which an operator types commands, with the node that `millrace init` makes there.
 
-use super::{Node, die_with_us, millrace, ports, succeeds, tail};
+use super::{Node, die_with_us, millrace, payments, ports, succeeds, tail};
 use lab::local::process::log_to;
 use std::path::PathBuf;
 use std::process::Command;
@@ -17,7 +17,7 @@ impl Machine {
     pub const SMALL: &str = "--set cluster.shards=2 --set log.segment_bytes=4194304";
 
     pub fn new() -> Machine {
-        let port = ports::reserve(2);
+        let port = ports::reserve_with_kafka(2);
         Machine {
             address: format!("127.0.0.1:{port}"),
             admin: format!("127.0.0.1:{}", port + 1),
@@ -45,6 +45,24 @@ impl Machine {
         }
         let mut machines = [founder].into_iter().chain(others);
         std::array::from_fn(|_| machines.next().expect("there are N"))
+    }
+
+    /// As [`Machine::cluster`], but it refuses clients without TLS and a token, and has the Kafka
+    /// port.
+    pub fn closed_cluster<const N: usize>() -> [Machine; N] {
+        Machine::cluster(&format!("--secure-clients {}", payments::FLAGS))
+    }
+
+    /// See [`payments::begin`].
+    #[track_caller]
+    pub fn begin_payments(&self) {
+        payments::begin(&|line| self.shell(line));
+    }
+
+    /// See [`payments::assert_go_on`].
+    #[track_caller]
+    pub fn assert_payments_go_on(&self) {
+        payments::assert_go_on(&|line| self.shell(line), payments::Reading::Assigned);
     }
 
     /// A running secondary of this founder's cluster.

@@ -23,6 +23,7 @@ mod log;
 pub mod machine;
 mod network;
 mod node;
+pub mod payments;
 pub mod ports;
 pub mod relay;
 pub mod star;

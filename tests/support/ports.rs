@@ -20,15 +20,25 @@ static RESERVED: Mutex<(VecDeque<UdpSocket>, Option<u16>)> = Mutex::new((VecDequ
 
 /// Reserves `count` consecutive ports. Returns the first.
 pub fn reserve(count: u16) -> u16 {
+    reserve_with(count, None)
+}
+
+/// As [`reserve`], and also the port that `init --kafka` derives from the first.
+pub fn reserve_with_kafka(count: u16) -> u16 {
+    reserve_with(count, Some(lab::kcat::PORT_ABOVE))
+}
+
+fn reserve_with(count: u16, also_above: Option<u16>) -> u16 {
     let mut reserved = RESERVED.lock().expect("nobody panics in here");
     // Processes that start at the same time begin at different places.
     let spread = std::process::id() * 64 % u32::from(LAST - FIRST);
     let mut first = reserved.1.unwrap_or(FIRST + spread as u16);
     for _ in FIRST..LAST {
-        if first + count > LAST {
+        if first + count + also_above.unwrap_or(0) > LAST {
             first = FIRST;
         }
-        let held: Option<Vec<UdpSocket>> = (first..first + count).map(hold).collect();
+        let ports = (first..first + count).chain(also_above.map(|it| first + it));
+        let held: Option<Vec<UdpSocket>> = ports.map(hold).collect();
         if let Some(held) = held {
             reserved.0.extend(held);
             let excess = reserved.0.len().saturating_sub(HELD_MAX);

@@ -49,7 +49,7 @@ fn lost_shards_are_restored_while_the_others_live_on() {
         status["shards"][usize::from(shard)]["role"] != "idle"
     };
     let (mut lost, other) = if holds(&a, 0) { (a, b) } else { (b, a) };
-    let shards = Vec::from_iter((0..5).filter(|shard| holds(&lost, *shard)));
+    let shards = Vec::from_iter((0..7).filter(|shard| holds(&lost, *shard)));
     lost.wipe();
     lost.start();
     wait_until("status names the fix", || {
@@ -112,7 +112,7 @@ fn a_mistyped_limit_is_undone_after_another_backup() {
     succeeds(a.command("stream set orders --retention-bytes 10MiB --yes"));
     wait_until("the trim", || {
         let status: Value = serde_json::from_str(&succeeds(a.command("status --json"))).unwrap();
-        status["shards"][3]["log_start_offset"].as_u64() > Some(0)
+        status["shards"][5]["log_start_offset"].as_u64() > Some(0)
     });
     back_up(&a);
     let left = orders(&a, 0);
@@ -136,7 +136,7 @@ fn a_deleted_stream_is_undone_after_another_backup() {
     back_up(&a);
     fails(
         a.command("dump backup --stream order"),
-        &["name one of default, orders"],
+        &["default, orders"],
     );
     assert_eq!(
         succeeds(a.command("dump backup --stream orders --shard 1"))

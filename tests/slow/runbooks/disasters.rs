@@ -349,6 +349,7 @@ fn the_printed_fixes_lead_to_a_second_site_that_can_take_over() {
         "{promoted}"
     );
     append(&b, "two\n");
+    b.assert_payments_go_on();
 }
 
 #[test]

@@ -6,7 +6,7 @@ use crate::support::{succeeds, wait_until};
 #[test]
 fn three_machines_take_nine_commands_and_each_change_three() {
     let mut room = Room::new();
-    let said = room.follow("start/guide.md", "## Three machines");
+    let said = room.found_with_kafka();
     assert_eq!((said.len(), &said[8][..]), (9, "1\n2\n3\n"));
     assert!(
         said[6].contains("holds 12 copies and leads 4 shards"),
@@ -24,6 +24,7 @@ fn three_machines_take_nine_commands_and_each_change_three() {
         "{report}"
     );
     assert_eq!(room.enter("a", "millrace stream list"), streams);
+    room.begin_payments();
     let loads = Vec::from_iter((1..12).map(|shard| room.load(shard)));
 
     let said = room.follow("operating/resize.md", "## Grow");
@@ -52,6 +53,7 @@ fn three_machines_take_nine_commands_and_each_change_three() {
         room.enter("b", "millrace status --wait 20")
             .contains("all is well")
     );
+    room.assert_payments_go_on("e");
 }
 
 #[test]
@@ -65,6 +67,7 @@ fn two_lost_machines_take_five_commands() {
     room.next_ack();
     room.wait_until_holds("e", &acked);
     room.enter("d", "millrace status --wait 30");
+    room.assert_payments_go_on("d");
 }
 
 #[test]
@@ -76,6 +79,7 @@ fn a_second_site_takes_seven_commands_and_a_revocation_one() {
     );
     room.wait_until_holds("f", &room.next_ack());
     room.enter("f", "millrace status --wait 30");
+    room.assert_payments_go_on("f");
     assert!(room.follow("operating/security.md", "## Tokens")[1].contains("append=orders"));
     // As with `sudo`: the node's secret belongs to another user.
     let mut as_root = ip(&format!("netns exec {}", namespace("a")));
@@ -101,4 +105,5 @@ fn a_restore_on_three_new_machines_takes_eight_commands() {
     assert_eq!(room.follow("operating/backup.md", "## Restore").len(), 8);
     room.wait_until_holds("f", &acked);
     room.enter("e", "millrace status --wait 30");
+    room.assert_payments_go_on("e");
 }

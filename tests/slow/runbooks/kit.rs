@@ -7,11 +7,13 @@ pub use crate::support::{assert_appended, feed, finish, succeeds, text, wait_unt
 pub use std::fs;
 pub use std::process::Command;
 
-/// A cluster that needs TLS and tokens. Shard 0 and the stream `orders` hold the record `one`.
+/// A cluster that needs TLS and tokens. Shard 0 and the stream `orders` hold the record `one`,
+/// and Kafka's clients have begun their payments.
 pub fn cluster<const N: usize>() -> [Machine; N] {
-    let machines = Machine::cluster("--secure-clients");
+    let machines = Machine::closed_cluster();
     succeeds(machines[0].command("stream create orders"));
     append(&machines[0], "one\n");
+    machines[0].begin_payments();
     for machine in &machines {
         wait_until_holds(machine, "one\n");
     }
@@ -36,12 +38,13 @@ pub fn wait_until_holds(machine: &Machine, records: &str) {
     }
 }
 
-/// The cluster is well, holds exactly these records, and takes another.
+/// The cluster is well, holds exactly these records, and takes another. Kafka's clients go on too.
 #[track_caller]
 pub fn assert_works(machine: &Machine, records: &str) {
     succeeds(machine.command("status --wait 30"));
     append(machine, "more\n");
     wait_until_holds(machine, &format!("{records}more\n"));
+    machine.assert_payments_go_on();
 }
 
 pub fn holds(machine: &Machine, shard: usize) -> bool {

@@ -42,10 +42,12 @@ fn a_secondary_is_added_leads_and_is_removed() {
     wait_until_well(a);
     succeeds(book.typed(a, switch));
     append(b, "two\n");
+    b.assert_payments_go_on();
     wait_until_holds(a, "one\ntwo\n");
     wait_until_well(a);
     book.set("switch 2", "switch 1");
     succeeds(book.typed(a, switch));
+    a.assert_payments_go_on();
 
     let mut book = Runbook::of("star.md", "Remove a secondary");
     book.set("HOST:PORT", &a.address);
@@ -60,6 +62,7 @@ fn a_secondary_is_added_leads_and_is_removed() {
     succeeds(book.typed(b, "millrace star promote --force --yes"));
     append(b, "three\n");
     wait_until_holds(b, "one\ntwo\nthree\n");
+    b.assert_payments_go_on();
 }
 
 #[test]
@@ -73,6 +76,7 @@ fn a_secondary_is_promoted_and_the_old_primary_returns() {
     b.stop();
     append(&a, "unmirrored\n");
     assert_appended(&feed(a.command("append --stream orders"), "tea\n"));
+    a.assert_payments_go_on();
     a.kill();
     b.start();
 
@@ -82,6 +86,7 @@ fn a_secondary_is_promoted_and_the_old_primary_returns() {
     let shown = text(&finish(book.typed(&b, promote)).stdout);
     assert!(shown.contains("cluster 2"), "{shown}");
     succeeds(book.typed(&b, &format!("{promote} --yes")));
+    b.assert_payments_go_on();
 
     a.start();
     wait_until("it has diverged", || {
@@ -96,6 +101,9 @@ fn a_secondary_is_promoted_and_the_old_primary_returns() {
     let again = "millrace append --format json --node b1.example:7200 < lost.jsonl";
     succeeds(book.typed(&a, again));
     assert_eq!(succeeds(b.command("read --stream orders")), "coffee\ntea\n");
+    // The old primary's last visit took the same numbers as the new primary's first.
+    let payments = succeeds(b.command("read --stream payments"));
+    assert_eq!(payments, "0\n1\n2\n3\n2\n3\n");
     wait_until_holds(&a, "one\nunmirrored\n");
     wait_until_well(&a);
 }
