@@ -4,14 +4,16 @@
 //!
 //! | module | uses |
 //! |---|---|
-//! | `records`, `rights`, `sites` | `kcat`, which is librdkafka |
+//! | `backups`, `partitions`, `records`, `rights`, `sites` | `kcat`, which is librdkafka |
 //! | `names`, `raw` | the Python files here, which send any bytes |
 //! | `java` | `Orders.java`, and Kafka's tools |
 //! | `other_clients` | the programs in `clients/` |
 
+mod backups;
 mod java;
 mod names;
 mod other_clients;
+mod partitions;
 mod raw;
 mod records;
 mod rights;
@@ -103,6 +105,16 @@ fn numbered(numbers: std::ops::Range<u32>) -> String {
 fn here(name: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     root.join("tests/slow/kafka").join(name)
+}
+
+/// Runs lines of Python, in which `to` is a connection of `wire.py`. Returns what they print.
+#[track_caller]
+fn with_connection(broker: &str, lines: &str) -> String {
+    let script = format!("import wire; to = wire.Connection('{broker}')\n{lines}");
+    let mut python = Command::new("python3");
+    python.current_dir(here("")).args(["-B", "-c", &script]);
+    python.env("KAFKA_JARS", tools("kafka"));
+    succeeds(python)
 }
 
 /// A folder that `scripts/setup` fills when it gets this flag.
