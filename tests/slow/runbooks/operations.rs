@@ -2,6 +2,7 @@
 
 use super::{Runbook, assert_works, cluster};
 use crate::support::machine::Machine;
+use crate::support::payments::{self, Reading};
 use crate::support::{assert_appended, copies, feed, finish, succeeds, text, wait_until};
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -14,6 +15,13 @@ fn damage(machine: &Machine, record: &str) {
     let at = windows.position(|it| it == record.as_bytes()).unwrap();
     let file = File::options().write(true).open(log.join(name)).unwrap();
     file.write_all_at(b"!", at as u64).unwrap();
+}
+
+/// The group's next records in shard 0.
+#[track_caller]
+fn assert_kafka_group_reads(machine: &Machine, lines: &str) {
+    let shell = |line: &str| machine.shell(line);
+    payments::assert_group_reads(&shell, Reading::Assigned, "default", lines);
 }
 
 fn wait_until_status_says(machine: &Machine, words: &str) {
@@ -80,6 +88,7 @@ fn a_single_node_is_salvaged() {
     let [mut a] = cluster();
     assert_appended(&feed(a.command("append --shard 0"), "damaged\n"));
     assert_appended(&feed(a.command("append --shard 0"), "lost\n"));
+    assert_kafka_group_reads(&a, "one\ndamaged\nlost\n");
     a.stop();
     damage(&a, "damaged");
     let mut book = Runbook::of("operations.md", "Salvage a log that no other node holds");
@@ -91,6 +100,7 @@ fn a_single_node_is_salvaged() {
     succeeds(book.typed(&a, &format!("{salvage} --yes")));
     a.start();
     assert_works(&a);
+    assert_kafka_group_reads(&a, "two\n");
 }
 
 #[test]
