@@ -1,8 +1,8 @@
 //! A Kafka producer and a Kafka group that visit a cluster before and after a runbook.
 //!
-//! Each visit appends two numbered records to the topic `payments`, which a native reader must find.
-//! The group then reads all but the newest record, and commits. So the next visit shows whether the
-//! runbook has lost a record, or has moved the group's offset in either direction.
+//! Each visit appends two numbered records to the topic `payments`, which a native reader must
+//! find. The group then reads all but the newest record, and commits. So the next visit shows if
+//! the runbook has lost a record, or has moved the group's offset in either direction.
 
 use super::{feed, finish, succeeds, text};
 use serde_json::Value;

@@ -18,7 +18,8 @@ fn commits_that_were_trimmed_between_two_backups_are_no_loss() {
         "wire.create(to, 'busy', 5)\n\
          for offset in range(300):\n \
          one = {'CommittedOffset': offset, 'CommittedMetadata': 'x' * 4000}\n \
-         topics = [{'Name': 'busy', 'Partitions': [one | {'PartitionIndex': it} for it in range(5)]}]\n \
+         each = [one | {'PartitionIndex': it} for it in range(5)]\n \
+         topics = [{'Name': 'busy', 'Partitions': each}]\n \
          wire.succeeding(lambda: to.ask('OffsetCommit', 8, GroupId='busy', Topics=topics))",
     );
     wait_until("the groups' log is trimmed", || {

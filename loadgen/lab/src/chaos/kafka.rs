@@ -171,8 +171,8 @@ impl Clients {
     }
 }
 
-/// Each record must be kept at its acknowledged offset, or be `named` as lost. A partition's reports
-/// come in the order of its records.
+/// Each record must be kept at its acknowledged offset, or be `named` as lost. A partition's
+/// reports come in the order of its records.
 fn check_acks(
     sent: &Ledger,
     reports: &str,
@@ -198,7 +198,7 @@ fn check_acks(
                 offset += 1;
             } else if found == Some(number) || !named.contains(number) {
                 return Err(format!(
-                    "Kafka's record {number} was acked at {ack:?}, and {shard}:{offset} is {found:?}"
+                    "Kafka's {number} was acked at {ack:?}, and {shard}:{offset} is {found:?}"
                 ));
             }
         }
