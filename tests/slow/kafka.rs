@@ -4,19 +4,21 @@
 //!
 //! | module | uses |
 //! |---|---|
-//! | `records`, `rights`, `sites` | `kcat`, which is librdkafka |
+//! | `backups`, `partitions`, `records`, `rights`, `sites` | `kcat`, which is librdkafka |
 //! | `deletion`, `groups`, `names`, `raw`, `topics` | the Python files here, which send any bytes |
 //! | `doors` | both of those |
 //! | `java` | `Orders.java`, and Kafka's tools |
 //! | `other_clients` | the programs in `clients/` |
 //! | `programs` | Debezium, Kafka Streams, Quix Streams and MirrorMaker 2 |
 
+mod backups;
 mod deletion;
 mod doors;
 mod groups;
 mod java;
 mod names;
 mod other_clients;
+mod partitions;
 mod programs;
 mod raw;
 mod records;
@@ -110,6 +112,16 @@ fn numbered(numbers: std::ops::Range<u32>) -> String {
 fn here(name: &str) -> PathBuf {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
     root.join("tests/slow/kafka").join(name)
+}
+
+/// Runs lines of Python, in which `to` is a connection of `wire.py`. Returns what they print.
+#[track_caller]
+fn with_connection(broker: &str, lines: &str) -> String {
+    let script = format!("import wire; to = wire.Connection('{broker}')\n{lines}");
+    let mut python = Command::new("python3");
+    python.current_dir(here("")).args(["-B", "-c", &script]);
+    python.env("KAFKA_JARS", tools("kafka"));
+    succeeds(python)
 }
 
 /// A folder that `scripts/setup` fills when it gets this flag.

@@ -4,7 +4,7 @@
 //! carries out its calls on the log. After any failure it drops everything, and loads again.
 
 use crate::cluster::leaders::Leaders;
-use crate::cluster::shards::{Met, Shard};
+use crate::cluster::shards::{Met, Shard, list_cursors};
 use crate::cluster::topics::Topics;
 use crate::errors::Error;
 use crate::groups::{

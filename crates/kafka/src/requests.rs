@@ -14,6 +14,7 @@ mod membership;
 mod metadata;
 mod metered;
 mod offsets;
+pub mod partitions;
 mod positions;
 pub mod produce;
 mod refused;

@@ -6,6 +6,7 @@ topics.py CASE ADDRESS
 import random
 import sys
 import time
+from functools import partial
 from typing import Any
 
 from wire import (
@@ -75,9 +76,9 @@ def enforced() -> None:
     at = send("dated", (1, None, b"a", []), (2, None, b"b", []))["LogAppendTimeMs"]
     assert at >= now
     for offset in (0, 1):
-        answer = succeeding(lambda it=offset: TO.ask("Fetch", 12, **fetch_body("dated", it)))
+        answer = succeeding(partial(TO.ask, "Fetch", 12, **fetch_body("dated", offset)))
         data = answer["Responses"][0]["Partitions"][0]["Records"]
-        expected = [(0, (at, None, b"a", [])), (1, (at, None, b"b", []))][offset:]
+        expected: list[Any] = [(0, (at, None, b"a", [])), (1, (at, None, b"b", []))][offset:]
         assert (records_in(data), data[22]) == (expected, 8), data
 
 
