@@ -12,7 +12,7 @@
 //! | `soak` | wait for minutes | ignored; in `long`, all at once and beside the simulator |
 //! | `timed` | judge or measure a time | ignored; in `long`, one at a time |
 //! | `other_clients` | need Go and Kafka's other clients | ignored; in `long`, as `kafka_clients` |
-//! | `programs` | need Debezium, Streams and MirrorMaker | ignored; in `long`, as `kafka_programs` |
+//! | `programs` | need Debezium and other programs | ignored; in `long`, as `kafka_programs` |
 //! | `generated_clients` | need Go, Java and OpenAPI Generator | ignored; in `long` |
 //! | `released_program` | need the last release | ignored; in `release` |
 

@@ -15,7 +15,7 @@ use crate::port::{Shared, Worker};
 use futures_lite::future::or;
 use millrace_wire::body::{AppendIf, Body, Cursor};
 use millrace_wire::code::Code;
-use millrace_wire::cursors::{self, Marking, Name, Operation};
+use millrace_wire::cursors::{Marking, Name, Operation};
 use millrace_wire::record::{self, BatchBuilder};
 use millrace_wire::types::{Epoch, Level, Offset};
 use std::collections::BTreeMap;

@@ -357,9 +357,7 @@ fn disturbed(
         damages_us,
         trims: true,
     };
-    if let Some(tail) = tail {
-        lines += &tail.line(tail.write_off(&mut history));
-    }
+    lines.extend(tail.map(|it| it.line(it.write_off(&mut history))));
     let compared_bytes = compare_files(fleet, &mut failures)?;
     say("checking");
     Ok(Seen {
