@@ -3,7 +3,8 @@
 //! Both are librdkafka. The producer sends numbers, and must get them all acknowledged. The ledger
 //! then follows from the promise: each shard has the numbers of its keys once and in order, at the
 //! acknowledged offsets. A native reader must find just that, and the group must miss none.
-//! After a forced promotion, only the records that `rejoin` names may be missing.
+//! After a forced promotion, only the records that `rejoin` names may be missing. librdkafka then
+//! meets a gap in its sequence, and ends, as after an unclean election in Kafka.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -29,6 +30,8 @@ const SHARDS: u16 = 2;
 /// The logs of the pool that the topic and the groups take.
 pub const LOGS: u16 = SHARDS + 1;
 const MEMBERS: [&str; 2] = ["member-1", "member-2"];
+/// How librdkafka says that it has ended at a gap in its sequence.
+const SEQUENCE_GAP: &str = "Fatal error: Broker: Broker received an out of order sequence number";
 const ROUND: Duration = Duration::from_millis(50);
 const RECORDS_EACH_ROUND: u64 = 20;
 
@@ -146,7 +149,8 @@ impl Clients {
         }
         drop(input);
         let (status, reports) = (producer.wait(REST), self.text("acks"));
-        require(status.is_some_and(|it| it.success()), || {
+        let met_gap = reports.contains(SEQUENCE_GAP);
+        require(met_gap || status.is_some_and(|it| it.success()), || {
             format!(
                 "the Kafka producer ends with {status:?}: {}",
                 last_lines(&reports, 5)
@@ -179,19 +183,20 @@ fn check_acks(
     kept: &Ledger,
     named: &BTreeSet<u64>,
 ) -> Result<(), String> {
+    let may_have_ended = !named.is_empty() && reports.contains(SEQUENCE_GAP);
     for (shard, (numbers, kept)) in sent.iter().zip(kept).enumerate() {
         let start = format!("% Message delivered to partition {shard} (offset ");
         let acked = reports
             .lines()
             .filter_map(|it| it.strip_prefix(&start)?.split_once(')'));
         let acked = Vec::from_iter(acked.map(|it| it.0.parse::<usize>().ok()));
-        if acked.len() != numbers.len() {
+        if acked.len() > numbers.len() || acked.len() < numbers.len() && !may_have_ended {
             let (acked, sent) = (acked.len(), numbers.len());
             return Err(format!(
                 "partition {shard} has {acked} acks for {sent} records"
             ));
         }
-        let mut offset = 0;
+        let (mut offset, unanswered) = (0, &numbers[acked.len()..]);
         for (number, ack) in numbers.iter().zip(acked) {
             let found = kept.get(offset);
             if found == Some(number) && ack == Some(offset) {
@@ -201,6 +206,9 @@ fn check_acks(
                     "Kafka's {number} was acked at {ack:?}, and {shard}:{offset} is {found:?}"
                 ));
             }
+        }
+        for number in unanswered {
+            offset += usize::from(kept.get(offset) == Some(number));
         }
         if let Some(number) = kept.get(offset) {
             return Err(format!("{shard}:{offset} has the surplus record {number}"));
