@@ -457,6 +457,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     let mut lines = lines(BATCH_MAX);
     let mut counts = Counts {
         stream: arguments.stream().to_owned(),
+        progress: Progress::new(arguments.stream(), arguments.shard),
         ..Counts::default()
     };
     if let Some(place) = &arguments.resume {
@@ -544,7 +545,8 @@ fn skip_to(place: &Place, lines: &mut Lines, progress: &mut Progress) -> Result<
     }
     Err(Failure::Input(format!(
         "nothing was appended: the input does not begin with the lines of the run that printed \
-         --resume {place}; fix: pass all of that input again, and change only the line that failed"
+         --resume {place}; fix: pass all of that input again with the same flags, and change only \
+         the line that failed"
     )))
 }
 

@@ -181,8 +181,7 @@ impl Asked {
     ) -> Result<Arc<Topic>, Refusal> {
         let stream = stream_of(name).map_err(|_| Error::UnknownTopicOrPartition)?;
         self.allows(right, stream.stored(), None)?;
-        let found = Some(finder.find(stream.stored()).await?).filter(|it| it.name == name);
-        Ok(found.ok_or(Error::UnknownTopicOrPartition)?)
+        Ok(finder.find(stream.stored()).await?)
     }
 
     /// A group is a cursor to the rules.
@@ -193,7 +192,7 @@ impl Asked {
             return Ok(());
         }
         // Any other name would need quotes in a shell.
-        let typed = StreamName::exactly(group).map_or(cursor.to_string(), |it| it.to_string());
+        let typed = StreamName::new(group).map_or(cursor.as_str(), |_| group);
         let flag = format!("--cursors={typed}");
         let why =
             format!("it may not use the group {group:.100}; fix: give it a token made with {flag}");

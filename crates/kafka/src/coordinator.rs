@@ -96,7 +96,7 @@ pub async fn run(worker: Arc<Worker>, letters: Letters) {
         if end == End::ForeignRecords {
             let why = "the stream __kafka_groups was made by another program or a later version, \
                        so no group can work; fix: upgrade this node, or run `millrace stream \
-                       delete __kafka_groups`, which deletes the offsets of all groups";
+                       delete __kafka_groups --yes`, which deletes the offsets of all groups";
             shared.note_trouble(why.to_owned());
         }
     }

@@ -38,12 +38,6 @@ impl StreamName {
 
     /// None if the text breaks the rule. `_-` is another way to type a dot.
     pub fn new(text: &str) -> Option<StreamName> {
-        let stored = StreamName::exactly(text)?.stored;
-        Some(StreamName::with(&text.replace(DOT, "."), stored))
-    }
-
-    /// As [`StreamName::new`], but `_-` stays. Both spellings still have one stored name.
-    pub fn exactly(text: &str) -> Option<StreamName> {
         let is_good = |byte: u8| byte.is_ascii_alphanumeric() || b"._-".contains(&byte);
         let fits = (1..=STREAM_NAME_BYTES).contains(&text.len()) && ![".", ".."].contains(&text);
         if !fits || !text.bytes().all(is_good) {
@@ -52,7 +46,7 @@ impl StreamName {
         let spelled = text.replace('.', DOT);
         let plain = Name::new(&spelled).filter(|_| !is_number(text));
         Some(StreamName::with(
-            text,
+            &spelled.replace(DOT, "."),
             plain.unwrap_or_else(|| shortened(&spelled)),
         ))
     }
@@ -113,7 +107,9 @@ impl Field for StreamName {
     fn take(from: &mut &[u8]) -> Result<StreamName, BodyError> {
         let text = String::take(from)?;
         let name = match text.strip_prefix(AS_TYPED) {
-            Some(typed) => StreamName::exactly(typed).filter(|it| !it.is_short()),
+            Some(typed) => {
+                StreamName::new(typed).filter(|it| !it.is_short() && it.as_str() == typed)
+            }
             None => Name::new(&text).map(StreamName::from),
         };
         name.ok_or(BodyError)
@@ -176,10 +172,10 @@ mod tests {
 
         #[test]
         fn a_name_returns_as_typed(text in "[a1._-]{3,8}|[a1._-]{30,249}") {
-            let (name, mut bytes) = (StreamName::exactly(&text).unwrap(), Vec::new());
+            let (name, mut bytes) = (StreamName::new(&text).unwrap(), Vec::new());
             name.put(&mut bytes);
             let read = StreamName::take(&mut &bytes[..]).unwrap();
-            prop_assert_eq!((read, read.as_str()), (name, &*text));
+            prop_assert_eq!((read, read.as_str()), (name, &*text.replace(DOT, ".")));
             let by_stored = StreamName::new(name.stored().as_str()).unwrap();
             prop_assert_eq!(by_stored.stored(), name.stored());
         }

@@ -29,6 +29,13 @@ pub const DEFAULT: &str = "default";
 pub const DEFAULT_ID: u64 = 0;
 /// The stream in which the Kafka port keeps its groups and their offsets.
 pub const KAFKA_GROUPS: &str = "__kafka_groups";
+/// The names that only the Kafka port may create, or that Kafka's tools would misread.
+pub const KAFKAS_OWN: [&str; 4] = [
+    KAFKA_GROUPS,
+    "__consumer_offsets",
+    "__transaction_state",
+    "__share_group_state",
+];
 
 /// What a log of a cluster is for.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

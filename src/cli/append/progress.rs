@@ -78,6 +78,15 @@ pub(super) struct Progress {
 }
 
 impl Progress {
+    /// For lines that go to this stream and shard. A place of another run then fits no input.
+    pub(super) fn new(stream: &str, shard: Option<u16>) -> Progress {
+        let mut progress = Progress::default();
+        progress
+            .checksum
+            .update(format!("{stream}/{shard:?}").as_bytes());
+        progress
+    }
+
     /// The lines so far.
     pub(super) fn prefix(&self) -> Prefix {
         Prefix {

@@ -40,7 +40,8 @@ fn contents(target: &Api) -> Contents {
 fn assert_arrive(target: &Api, expected: &Contents) {
     wait_up_to(Duration::from_secs(180), "all records arrive", || {
         std::thread::sleep(Duration::from_millis(500));
-        contents(target).len() >= expected.len()
+        // The first request that gets through makes the bucket.
+        target.has_bucket("central") && contents(target).len() >= expected.len()
     });
     assert_eq!(&contents(target), expected);
 }

@@ -34,7 +34,7 @@ fn a_set_with_a_bucket_goes_on_and_its_backup_is_restored() {
     site.resume();
     site.wait_for_pending(0);
     assert_eq!(site.arrived("a").len(), 31);
-    assert!(succeeds(site.edge.command("finalize")).contains("nothing is left to do"));
+    assert!(succeeds(site.edge.command("finalize")).contains("--yes finalizes"));
     for node in site.edge.ids() {
         for file in ["members.toml", "node.toml"] {
             let stored = fs::read_to_string(site.edge.data(node).join(file)).unwrap();

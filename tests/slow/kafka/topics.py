@@ -52,10 +52,7 @@ def delete(name: str) -> None:
 
 
 def spellings() -> None:
-    assert make("app_-repartition") == 0
-    assert send("app_-repartition", (1, None, b"tea", []))["ErrorCode"] == 0
-    assert make("app.repartition") == BAD_NAME
-    assert send("app.repartition", (1, None, b"tea", []))["ErrorCode"] == UNKNOWN
+    assert make("orders_-v1") == use("orders_-v2") == BAD_NAME
     assert make("a" * 250) == make("__consumer_offsets") == use("__consumer_offsets") == BAD_NAME
 
 
@@ -65,6 +62,7 @@ def enforced() -> None:
     assert send("table", (1, None, b"tea", []))["ErrorCode"] == BAD_RECORD
     assert send("table", (1, b"k", bytes(200), []))["ErrorCode"] == TOO_LARGE
     assert make("table", cleanup_policy="tidy") == EXISTS
+    assert make("windows", cleanup_policy="compact,delete") == 0
 
     now = int(time.time() * 1000)
     hour = "3600000"

@@ -76,6 +76,8 @@ fn every_name_of_kafka_shows_as_typed() {
     ));
     assert_eq!(consume(&cluster.brokers(), "orders.v1"), "orders.v1\ntea\n");
     asks(&cluster, "spellings");
+    let reserved = finish(cluster.command("stream create __consumer_offsets"));
+    assert!(text(&reserved.stderr).contains("reserved"), "{reserved:?}");
 }
 
 #[test]
@@ -84,7 +86,9 @@ fn a_setting_is_enforced_and_outlives_other_changes() {
     asks(&cluster, "enforced");
     let limited = finish(cluster.command("stream set table --retention-age 1s --yes"));
     assert!(text(&limited.stderr).contains("compacted"), "{limited:?}");
-    succeeds(cluster.command("stream create other"));
+    let limited = finish(cluster.command("stream set windows --retention-bytes 1GiB --yes"));
+    assert!(text(&limited.stderr).contains("compacted"), "{limited:?}");
+    succeeds(cluster.command("stream set windows --retention-age 1d --yes"));
     succeeds(cluster.command("stream repair"));
     cluster.kill(1);
     cluster.start_node(1);

@@ -94,7 +94,13 @@ fn the_better_of_two_survivors_of_five_wins() {
     append(&b, "two\n");
     wait_until_holds(&b, "one\ntwo\n");
     lost.iter_mut().for_each(Machine::kill);
-    status_with(&b, "orders/0: no leader");
+    let status = status_with(&b, ": no leader");
+    assert!(
+        status
+            .lines()
+            .any(|it| it.contains("orders/0") && it.contains(": no leader")),
+        "{status}"
+    );
     a.start();
     let new = [3, 4].map(|id| with_id(&a, id));
     recover_with_kills(&a, &new.each_ref());

@@ -95,14 +95,19 @@ fn lists_and_promote_know_streams() {
         (&"orders".into(), &1.into())
     );
     let streams = succeeds(a.command("stream list --json"));
-    let orders: Value = streams.lines().last().unwrap().parse().unwrap();
+    let orders: Value = streams
+        .lines()
+        .find(|it| it.contains("orders"))
+        .unwrap()
+        .parse()
+        .unwrap();
     assert!(
         orders["stream"] == "orders" && orders["bytes"].as_u64() > Some(0),
         "{orders}"
     );
     let log = logs(&a)
         .into_iter()
-        .find(|it| it["stream"].is_object())
+        .find(|it| it["stream"]["name"] == "orders")
         .unwrap();
     let to = log["leader"].as_u64().unwrap() % 3 + 1;
     let moved = succeeds(a.command(&format!("promote 0 {to} --stream orders")));

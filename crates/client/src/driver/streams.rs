@@ -21,7 +21,7 @@ use millrace_wire::limits::{MAX_SHARDS, STREAM_COMMAND_TIMEOUTS};
 use millrace_wire::membership::facts::TrimLimits;
 use millrace_wire::names::StreamName;
 use millrace_wire::record::{self, BatchBuilder, Record};
-use millrace_wire::streams::{DEFAULT, DEFAULT_ID, KAFKA_GROUPS, StreamKey, TagOrder};
+use millrace_wire::streams::{DEFAULT, DEFAULT_ID, KAFKA_GROUPS, KAFKAS_OWN, StreamKey, TagOrder};
 use millrace_wire::types::{Level, NodeId, Offset};
 use std::io;
 use std::ops::Range;
@@ -69,8 +69,10 @@ impl Retention {
     /// Refuses to limit a compacted stream, and to drop a limit of the nodes' files in silence.
     #[doc(hidden)]
     pub fn check_for(self, stream: &StreamInfo) -> Result<(), Error> {
-        if stream.is_compacted && self.bytes.flatten().or(self.age_s.flatten()).is_some() {
-            let rule = "a limit would delete the newest records of a compacted stream's keys";
+        if stream.is_compacted && self.age_s.flatten().is_some()
+            || stream.has_keys && self.bytes.flatten().is_some()
+        {
+            let rule = "this limit would delete the newest records of a compacted stream's keys";
             return Err(Error::Setting(
                 "retention",
                 rule,
@@ -124,6 +126,8 @@ pub struct StreamInfo {
     pub has_own_retention: bool,
     /// A Kafka client has set `cleanup.policy=compact`. The stream keeps everything.
     pub is_compacted: bool,
+    /// Its policy is that, or `compact,delete`.
+    has_keys: bool,
     /// A delete has begun and was not finished. Repeat it.
     pub is_deleting: bool,
     /// The number of each shard's log in `millrace status`. None if a repair found no free log.
@@ -140,6 +144,7 @@ impl From<Entry> for StreamInfo {
             retention_age: entry.retention.age_s.map(Duration::from_secs),
             has_own_retention: entry.key.stamp > 0,
             is_compacted: entry.settings.is_compacted(),
+            has_keys: entry.settings.has_policy("compact"),
             is_deleting: entry.is_deleting,
             logs: entry.logs,
         }
@@ -290,6 +295,10 @@ impl Streams {
         shards: u16,
         retention: Retention,
     ) -> Result<StreamInfo, Error> {
+        if KAFKAS_OWN.contains(&name) {
+            let rule = "this name is reserved for Kafka's groups and transactions";
+            return Err(Error::Setting("stream", rule, "choose another name"));
+        }
         retention.check(name)?;
         let plan = Plan {
             name: typed_name(name)?,

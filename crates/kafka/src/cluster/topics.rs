@@ -10,16 +10,14 @@ use crate::port::Shared;
 use crate::records::Rules;
 use crate::settings::Setup;
 use millrace_client::Failure;
-use millrace_client::driver::{
-    ClientError, Credentials, ErrorKind, Retention, Streams, StreamsConfig,
-};
+use millrace_client::driver::{ClientError, Credentials, ErrorKind, Streams, StreamsConfig};
 use millrace_client::streams::{Plan, default_entry};
 use millrace_node::status::Role;
 use millrace_wire::catalog::{Entry, Former};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::Name;
 use millrace_wire::names::StreamName;
-use millrace_wire::streams::{DEFAULT, DEFAULT_ID, KAFKA_GROUPS, StreamKey};
+use millrace_wire::streams::{DEFAULT, DEFAULT_ID, KAFKA_GROUPS, KAFKAS_OWN, StreamKey};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -30,12 +28,6 @@ use uuid::Uuid;
 const CHANGE_TIME: Duration = Duration::from_secs(10);
 /// A creation that has left a log untagged for this long was cut short.
 const UNTAGGED_TIME: Duration = Duration::from_secs(2);
-/// Kafka's own topics. A tool that found one would misread it.
-const INTERNAL: [&str; 3] = [
-    "__consumer_offsets",
-    "__transaction_state",
-    "__share_group_state",
-];
 
 #[derive(Debug, PartialEq, Eq)]
 pub struct Topic {
@@ -99,12 +91,13 @@ impl Topic {
 
 /// The stream that a topic is.
 pub fn stream_of(topic: &str) -> Result<StreamName, Refusal> {
-    let why = match StreamName::exactly(topic) {
-        _ if topic == KAFKA_GROUPS || INTERNAL.contains(&topic) => format!(
+    let why = match StreamName::new(topic) {
+        _ if KAFKAS_OWN.contains(&topic) => format!(
             "{topic} is no topic here, and Kafka's groups live in a stream of their own; fix: see \
              their offsets with `millrace status` or kafka-consumer-groups"
         ),
-        Some(name) => return Ok(name),
+        Some(name) if name.as_str() == topic => return Ok(name),
+        Some(name) => format!("`_-` stands for a dot here; fix: use {name}, or another name"),
         None => format!(
             "a topic's name {}; fix: choose another name",
             StreamName::RULE
@@ -131,8 +124,8 @@ impl Topics {
         if self.formers.iter().any(is_other) {
             let why = format!(
                 "the topic {0} was deleted, or its creation was refused, and its first use would \
-                 give it other partitions or settings; fix: create it, as with `millrace stream \
-                 create {0}`",
+                 give it other partitions or settings; fix: create it with the right ones, as by \
+                 kafka-topics --create",
                 plan.name
             );
             return Err(Refusal::new(Error::UnknownTopicOrPartition, why));
@@ -269,10 +262,13 @@ impl Catalog {
             .map_err(refusal_of)?;
         // Topics must not take the last free log, or no group could ever begin.
         if before.groups.is_none() && matches!(change, Change::Create(..) | Change::CreateGroups) {
-            streams
-                .create(KAFKA_GROUPS, 1, Retention::new())
-                .await
-                .map_err(refusal_of)?;
+            let plan = Plan {
+                name: StreamName::new(KAFKA_GROUPS).expect("it is a name"),
+                shards: 1,
+                retention: Default::default(),
+                settings: Default::default(),
+            };
+            streams.create_as(&plan).await.map_err(refusal_of)?;
         }
         let done = match change {
             Change::CreateGroups => Ok(()),
@@ -324,21 +320,11 @@ pub async fn finish_creations(shared: Arc<Shared>) {
 
 /// Creating a stream may be repeated, but creating a topic may not.
 pub fn check_is_new(name: &StreamName, topics: &Topics) -> Result<(), Refusal> {
-    let (error, why) = match topics.by_stream.get(&name.stored()) {
-        Some(other) if other.name != name.as_str() => (
-            Error::InvalidTopicException,
-            format!(
-                "Topic '{name}' collides with '{}'; fix: choose another name",
-                other.name
-            ),
-        ),
-        None if name.as_str() != DEFAULT => return Ok(()),
-        _ => (
-            Error::TopicAlreadyExists,
-            format!("Topic '{name}' already exists."),
-        ),
-    };
-    Err(Refusal::new(error, why))
+    if topics.by_stream.contains_key(&name.stored()) || name.as_str() == DEFAULT {
+        let why = format!("Topic '{name}' already exists.");
+        return Err(Refusal::new(Error::TopicAlreadyExists, why));
+    }
+    Ok(())
 }
 
 #[derive(Clone, Debug)]

@@ -153,7 +153,7 @@ fn judged(
     let may_lack_keys = topic.is_default() || seats.any(|it| it.first_offset > 0);
     if after.settings.is_compacted() && !topic.is_compacted() && may_lack_keys {
         return invalid(
-            "neither `default` nor a topic that has lost records to a limit can become compacted; \
+            "neither `default` nor a topic that has lost records can become compacted; \
              fix: create another topic",
         );
     }

@@ -114,12 +114,9 @@ async fn find(
             checked.map_err(|it| asked.refuse(it).error)?;
             let created = admin::change(asked, Change::Create(plan)).await;
             let topic = catalog.known().by_stream.get(&stream.stored()).cloned();
-            let topic = topic.filter(|it| it.name == stream.as_str());
             topic.ok_or(match created.err().map(|it| it.error) {
                 Some(Error::PolicyViolation) => Error::PolicyViolation,
-                Some(Error::InvalidRequest | Error::InvalidTopicException) => {
-                    Error::InvalidTopicException
-                }
+                Some(Error::InvalidRequest) => Error::InvalidTopicException,
                 _ => Error::LeaderNotAvailable,
             })
         }
