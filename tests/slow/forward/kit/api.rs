@@ -83,10 +83,6 @@ impl Api {
         self.post("replications/copy", &task).expect_success();
     }
 
-    pub fn has_bucket(&self, bucket: &str) -> bool {
-        self.get(&format!("b/{bucket}")).status != 404
-    }
-
     /// The names of a bucket's entries, in order.
     pub fn entries(&self, bucket: &str) -> Vec<String> {
         let answer = self.get(&format!("b/{bucket}")).expect_success().json();
