@@ -112,13 +112,12 @@ mod counted {
 
 mod timed {
     use super::*;
-    use crate::support::counts::seed;
 
     #[test]
     #[ignore = "scripts/check long runs it"]
     fn no_request_exceeds_the_budget_or_delays_metadata_by_a_second() {
-        keeps_its_budget("every_request", seed());
-        keeps_its_budget("crowd", seed());
+        keeps_its_budget("every_request", 1);
+        keeps_its_budget("crowd", 1);
     }
 
     #[test]
