@@ -345,15 +345,19 @@ fn a_roster_saved_after_a_later_vote_does_not_count() {
         let mut options = Options::quiet(3);
         (options.link.heartbeat_us, options.link.election_timeout_us) = (400_000, 2_000_000);
         options.link.rpc_timeout_us = 5_000_000;
+        options.link.disk_hangs_us = 5_000_000;
         let mut world = World::resized(options, 3, Rng::new(seed), trace)?;
         world.run_for(500_000)?;
         world.clients_active = false;
         world.run_for(100_000)?;
         world.slow_disk(2, 10_000);
+        // A move waits for a handover, so node 1's own vote must take longer than that.
+        world.slow_disk(1, 1_050_000);
         world.deliver(0, Event::Promote { to: node_id(1) })?;
         let is_writing =
             |world: &World, node: usize| world.nodes[node].disk.in_flight().count() > 0;
         world.stop_when("node 1 votes for itself", |it| is_writing(it, 1))?;
+        world.run_for(2_099_000)?;
         world.block_both(0, 1, true);
         world.stop_when("node 2 votes", |it| is_writing(it, 2))?;
         world.slow_disk(1, 300_000);
