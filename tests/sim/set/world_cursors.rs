@@ -221,8 +221,15 @@ impl World {
             let held = is_ahead.then(|| self.held_by_majority(node, status));
             let may_lose = self.options.mesh && self.nodes[node].harm.is_harmed();
             let branch = self.nodes[node].branch;
+            let is_own_word = excuses::CURSOR_IN_MESH.covers(self.options.mesh && is_ahead);
             let model = self.cursors_of(node);
             model.release(&held.unwrap_or_default());
+            if is_own_word {
+                // The origin's table needs no other disk, so it may be ahead of the committed one.
+                let marked = status.cursors.iter().filter(|it| it.trim_after_s.is_some());
+                let least = marked.map(|it| it.offset.0).min();
+                model.released = model.released.max(least.unwrap_or(0));
+            }
             let kept = model.promised.check((node, branch), status, &model.past);
             if !excuses::CURSOR_IN_MESH.covers(may_lose && kept.is_err()) {
                 kept?;
