@@ -64,6 +64,7 @@ struct New {
     #[command(flatten)]
     place: Place,
     /// May append: everywhere, or to the listed streams and shards, as in --append=orders,0,1.
+    /// A stream that is named 12 is stream:12.
     #[arg(long, value_name = "SHARDS", num_args = 0..=1, value_delimiter = ',')]
     #[arg(value_parser = shard_or_stream)]
     append: Option<Vec<Value>>,

@@ -10,6 +10,7 @@ use crate::room::{Room, printed};
 use crate::runbooks::Runbook;
 use crate::support::load;
 use crate::support::machine::Machine;
+use crate::support::payments::{self, Flow};
 use crate::support::wait_until;
 use crate::support::{
     Cluster, PATIENCE, assert_appended, fails, feed, finish, millrace, refuses, succeeds, text,
@@ -183,6 +184,33 @@ fn a_cluster_made_by_init_is_upgraded_node_by_node() {
     // The release has made this join.token.
     let d = Machine::joining(&a.invitation());
     succeeds(a.command(&format!("node add {}", d.address)));
+}
+
+#[test]
+#[ignore = "scripts/check release runs it"]
+fn a_kafka_producer_and_a_group_run_through_an_upgrade() {
+    let mut machines = [(); 3].map(|()| Machine::new());
+    let founds = format!("{} --secure-clients {}", Machine::SMALL, payments::FLAGS);
+    let joins = machines[0].invitation();
+    for (machine, flags) in machines.iter_mut().zip([&founds, &joins, &joins]) {
+        succeeds(as_released(machine.init(flags)));
+        machine.start_with(as_released(machine.command("serve")));
+    }
+    let [a, b, c] = &machines;
+    let add = format!("node add {} {}", b.address, c.address);
+    succeeds(as_released(a.command(&add)));
+    a.begin_payments();
+    let flow = Flow::start(&|line| a.shell(line));
+    for machine in &mut machines {
+        machine.stop();
+        machine.start();
+        succeeds(machine.command("status --wait 60"));
+        machine.assert_payments_go_on();
+    }
+    let [a, ..] = &machines;
+    succeeds(a.command("finalize --yes"));
+    a.assert_payments_go_on();
+    flow.finish(&|line| a.shell(line));
 }
 
 /// Appends that go on until the sender is dropped. The thread returns their lines.

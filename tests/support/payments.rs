@@ -3,10 +3,17 @@
 //! Each visit appends two numbered records to the topic `payments`, which a native reader must
 //! find. The group then reads all but the newest record, and commits. So the next visit shows if
 //! the runbook has lost a record, or has moved the group's offset in either direction.
+//! A [`Flow`] keeps both clients running while the runbook is carried out.
 
-use super::{feed, finish, succeeds, text};
+use super::{PATIENCE, die_with_us, feed, finish, succeeds, text, wait_until};
+use lab::local::process::Process;
 use serde_json::Value;
+use std::collections::BTreeSet;
+use std::io::Write;
 use std::process::Command;
+use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
 
 /// The flags of `init` for these clients. They take two logs of the pool, and leave two.
 pub const FLAGS: &str = "--kafka --set cluster.stream_shards=4";
@@ -85,4 +92,85 @@ fn visit(shell: Shell<'_>, held: usize, reading: Reading) {
     assert_eq!(read_natively(shell), numbers(0..end));
     let unread = numbers(held.saturating_sub(1)..end - 1);
     assert_group_reads(shell, reading, "payments", &unread);
+}
+
+/// An idempotent producer and a member of a group that keep running, on the topic `flow`.
+pub struct Flow {
+    stop: Sender<()>,
+    /// Returns how many numbers it has sent, and whether all were acknowledged.
+    producer: JoinHandle<(usize, bool)>,
+    _member: Process,
+    printed: tempfile::NamedTempFile,
+}
+
+const FLOW_PRODUCER: &str = "-P -t flow -X enable.idempotence=true";
+
+impl Flow {
+    /// Returns once the group has read a record. The shell's machine must outlive the flow.
+    #[track_caller]
+    pub fn start(shell: Shell<'_>) -> Flow {
+        succeeds(shell("exec millrace stream create flow --shards 1"));
+        let printed = tempfile::NamedTempFile::new().expect("a file");
+        let mut member = kcat(shell, "-G flow -u -q -X auto.offset.reset=earliest flow");
+        die_with_us(member.stdout(printed.reopen().expect("it is there")));
+        let (stop, stops) = channel();
+        let mut command = kcat(shell, FLOW_PRODUCER);
+        die_with_us(&mut command);
+        let producer = thread::spawn(move || {
+            let (mut process, mut input, _) = Process::start_piped(&mut command).expect("kcat");
+            let goes_on = |number: &usize| {
+                stops.recv_timeout(Duration::from_millis(20)) == Err(RecvTimeoutError::Timeout)
+                    && input.write_all(format!("{number}\n").as_bytes()).is_ok()
+            };
+            let sent = (0..30_000).take_while(goes_on).count();
+            drop(input);
+            (sent, process.wait(PATIENCE).is_some_and(|it| it.success()))
+        });
+        let flow = Flow {
+            stop,
+            producer,
+            _member: Process::start(&mut member).expect("kcat"),
+            printed,
+        };
+        wait_until("the group reads", || !read_file(&flow.printed).is_empty());
+        flow
+    }
+
+    /// Each record must be acknowledged, be stored once and in order, and reach the group.
+    #[track_caller]
+    pub fn finish(self, shell: Shell<'_>) {
+        drop(self.stop);
+        let (sent, is_acked) = self.producer.join().expect("no panic");
+        assert!(is_acked, "the Kafka producer has failed");
+        assert_eq!(wait_for_group(shell, &self.printed), numbers(0..sent));
+    }
+
+    /// After a disaster the newest records may be lost, and the producer may have ended. The rest
+    /// must be stored once and in order. The group must read those, and a new producer's record.
+    #[track_caller]
+    pub fn finish_after_loss(self, shell: Shell<'_>) {
+        drop(self.stop);
+        let (sent, _) = self.producer.join().expect("no panic");
+        let produced = feed(kcat(shell, FLOW_PRODUCER), numbers(sent..sent + 1));
+        assert!(produced.status.success(), "{}", text(&produced.stderr));
+        let held = wait_for_group(shell, &self.printed);
+        let held = Vec::from_iter(held.lines().map(|it| it.parse().expect("a number")));
+        assert!(held.is_sorted_by(|a: &usize, b| a < b), "{held:?}");
+        assert_eq!((held.first(), held.last()), (Some(&0), Some(&sent)));
+    }
+}
+
+fn read_file(file: &tempfile::NamedTempFile) -> String {
+    std::fs::read_to_string(file).expect("it is there")
+}
+
+/// Returns the records of `flow`, once the group has printed them all.
+#[track_caller]
+fn wait_for_group(shell: Shell<'_>, printed: &tempfile::NamedTempFile) -> String {
+    let held = succeeds(shell("exec millrace read --stream flow"));
+    wait_until("the Kafka group has read all records", || {
+        let printed = read_file(printed);
+        BTreeSet::from_iter(held.lines()).is_subset(&printed.lines().collect())
+    });
+    held
 }

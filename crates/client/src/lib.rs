@@ -60,7 +60,7 @@ pub use reading::all::{ReadingAll, Taken};
 pub use reading::begin::{Begin, Bookmark, BookmarkError};
 pub use reading::records::{RecordBatch, Records};
 pub use reading::{At, Ends, Next, ReaderOptions, Reading, Start};
-pub use requests::{Replied, Requests};
+pub use requests::{Replied, Requests, cursor_request};
 
 #[cfg(test)]
 mod test_kit;

@@ -58,7 +58,7 @@ impl<T> Open<T> {
 }
 
 /// A request about a cursor, without a position.
-pub(crate) fn cursor_request(operation: Operation, name: Option<Name>) -> Cursor {
+pub fn cursor_request(operation: Operation, name: Option<Name>) -> Cursor {
     Cursor {
         operation,
         name,

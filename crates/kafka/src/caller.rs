@@ -17,7 +17,6 @@ use millrace_wire::names::{StreamName, cursor_of_group};
 use millrace_wire::streams::DEFAULT;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
 
 /// With these errors, a client names another cause or none, or waits in silence. So `status` tells.
 const MISLEADING: [Error; 4] = [
@@ -119,7 +118,7 @@ impl Asked {
             tracing::warn!(%address, ?client, ?error, "refused a Kafka client: {why}");
             if MISLEADING.contains(&error) {
                 let said = format!("{client:?} at {}: {why}", address.ip());
-                *lock(&self.shared().board.kafka().trouble) = Some((Instant::now(), said));
+                self.shared().board.kafka().note_refusal(said);
             }
         }
         refusal

@@ -87,6 +87,9 @@ pub async fn serve(
         && shared.may_log(Kind::Closed, &why)
     {
         tracing::warn!(%address, "closed the connection of a Kafka client: {why}");
+        // The client only reports that it was disconnected.
+        let said = format!("at {}: {why}", address.ip());
+        shared.board.kafka().note_refusal(said);
     }
 }
 

@@ -129,7 +129,7 @@ impl Shared {
         if self.may_log(Kind::Trouble, &why) {
             tracing::warn!("the Kafka port has refused a client: {why}");
         }
-        *lock(&self.board.kafka().trouble) = Some((Instant::now(), why));
+        self.board.kafka().note_refusal(why);
     }
 }
 

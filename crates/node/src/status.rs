@@ -118,8 +118,8 @@ pub struct Snapshot {
     pub kept: Vec<crate::datadir::kept::Folder>,
     /// See [`BucketDesk::shortage`].
     pub bucket_shortage: Option<(Instant, &'static str)>,
-    /// See [`KafkaDesk::trouble`].
-    pub kafka_trouble: Option<(Instant, String)>,
+    /// See [`KafkaDesk::refusals`].
+    pub kafka_refusals: Vec<(Instant, String)>,
 }
 
 impl Snapshot {

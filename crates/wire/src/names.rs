@@ -126,10 +126,15 @@ pub fn cursor_of_group(group: &str) -> Name {
     Name::new(group).unwrap_or_else(|| shortened(group))
 }
 
+/// FNV-1a, for names and ids that must be the same in every version. It is easy to collide.
+pub fn stable_hash(parts: impl Iterator<Item = u64>) -> u64 {
+    let step = |hash: u64, part: u64| (hash ^ part).wrapping_mul(0x100_0000_01b3);
+    parts.fold(0xcbf2_9ce4_8422_2325, step)
+}
+
 fn shortened(text: &str) -> Name {
-    // FNV-1a. Only whoever grants a right chooses the name that it covers.
-    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
-    let hash = format!("_{:016x}", text.bytes().fold(0xcbf2_9ce4_8422_2325, step));
+    // Only whoever grants a right chooses the name that it covers.
+    let hash = format!("_{:016x}", stable_hash(text.bytes().map(u64::from)));
     let plain = |it: char| {
         if it.is_ascii_alphanumeric() || it == '-' {
             it

@@ -42,6 +42,7 @@ MIB = 1 << 20
 BUDGET = 64 * MIB
 MOST_GROWTH = BUDGET * 3 // 2
 MOST_DELAY_S = 1
+POLICY_VIOLATION = 44
 # A client takes its answers, takes none, or stops before the end of its first request.
 MANNERS = ["reads", "deaf", "stops"]
 # A client that stops keeps the large requests of others out, and so hides what they cost.
@@ -98,6 +99,19 @@ class Trial:
         # The cap also counts memory that is reserved and never used.
         cap = memory("VmData") + 4 * BUDGET
         resource.prlimit(int(PID), resource.RLIMIT_DATA, (cap, cap))
+
+    def fill_groups(self) -> None:
+        """Commits for new groups until the port refuses one."""
+        clients, names = [Connection(ADDRESS) for _ in range(100)], itertools.count()
+        topics = [{"Name": "other", "Partitions": [{"PartitionIndex": 0}]}]
+        while True:
+            for to in clients:
+                to.send("OffsetCommit", 8, GroupId=f"{next(names):01000}", Topics=topics)
+            if errors := error_codes([to.receive() for to in clients]):
+                break
+        assert errors == {POLICY_VIOLATION}
+        for to in clients:
+            to.close()
 
     def flood(self, name: str, clients: list[Client], seconds: float) -> None:
         sockets = [connect(it.manner) for it in clients]
@@ -214,8 +228,9 @@ def known_floods_timed() -> None:
 
 
 def crowd() -> None:
-    """Nearly all connections that the budget allows. Most use their own memory to its limit."""
+    """Full groups, and nearly all connections. Most use their own memory to its limit."""
     trial, draw = Trial(is_timed=True), random.Random(SEED)
+    trial.fill_groups()
     forms = [form for it in offered(trial.other) for form in forms_of(*it)]
     clients = [Client(frame_of(it), draw.choice(MANNERS)) for it in draw.sample(forms, 300)]
     small = draw.sample([it for it in forms if it.size == min(SIZES)], 165)

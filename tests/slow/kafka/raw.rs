@@ -117,7 +117,17 @@ mod timed {
     #[ignore = "scripts/check long runs it"]
     fn no_request_exceeds_the_budget_or_delays_metadata_by_a_second() {
         keeps_its_budget("every_request", 1);
-        keeps_its_budget("crowd", 1);
+    }
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn full_groups_and_a_crowd_on_several_threads_stay_within_the_budget() {
+        for threads in [1, 4] {
+            let node = set_of(1)
+                .pool(40)
+                .with(&format!("kafka.threads = {threads}"));
+            survives(node, "budgets.py", "crowd", 1);
+        }
     }
 
     #[test]

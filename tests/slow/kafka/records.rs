@@ -148,7 +148,9 @@ fn what_is_lacking_is_refused_by_name() {
         "Delivery failed",
         "cluster.stream_shards",
     );
-    cluster.wait_until_status_says("the Kafka port has refused a client");
+    for shown in ["cluster.stream_shards", "no transactions"] {
+        cluster.wait_until_status_says(shown);
+    }
 
     let append = feed(cluster.command("append --stream __kafka_groups"), "tea\n");
     assert!(

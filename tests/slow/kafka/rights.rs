@@ -80,6 +80,9 @@ fn a_token_gives_only_its_rights_and_its_revocation_ends_a_waiting_fetch() {
     ] {
         cluster.wait_until_logged(1, fix);
     }
+    for fix in ["as the SASL password", "this node requires TLS"] {
+        cluster.wait_until_status_says(fix);
+    }
     assert_eq!(finish(cluster.command("read --shard 0")).stdout, b"");
 
     let words = format!("-C -u -t orders.v1 -X fetch.wait.max.ms=30000 {shop}");

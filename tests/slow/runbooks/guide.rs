@@ -1,6 +1,7 @@
 //! Types the manual's commands for several machines, as an ordinary user.
 
 use crate::room::{MACHINES, Room, ip, namespace};
+use crate::support::payments::Flow;
 use crate::support::{succeeds, wait_until};
 
 #[test]
@@ -25,6 +26,7 @@ fn three_machines_take_nine_commands_and_each_change_three() {
     );
     assert_eq!(room.enter("a", "millrace stream list"), streams);
     room.begin_payments();
+    let flow = Flow::start(&|line| room.shell("a", line));
     let loads = Vec::from_iter((1..12).map(|shard| room.load(shard)));
 
     let said = room.follow("operating/resize.md", "## Grow");
@@ -53,12 +55,14 @@ fn three_machines_take_nine_commands_and_each_change_three() {
         room.enter("b", "millrace status --wait 20")
             .contains("all is well")
     );
+    flow.finish(&|line| room.shell("e", line));
     room.assert_payments_go_on("e");
 }
 
 #[test]
 fn two_lost_machines_take_five_commands() {
     let mut room = Room::under_load();
+    let flow = Flow::start(&|line| room.shell("a", line));
     let acked = room.next_ack();
     room.wait_until_holds("a", &acked);
     room.lose("b");
@@ -67,6 +71,7 @@ fn two_lost_machines_take_five_commands() {
     room.next_ack();
     room.wait_until_holds("e", &acked);
     room.enter("d", "millrace status --wait 30");
+    flow.finish_after_loss(&|line| room.shell("d", line));
     room.assert_payments_go_on("d");
 }
 

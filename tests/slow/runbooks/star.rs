@@ -3,6 +3,7 @@
 
 use super::{Runbook, cluster};
 use crate::support::machine::Machine;
+use crate::support::payments::Flow;
 use crate::support::{assert_appended, feed, finish, succeeds, text, wait_until};
 use std::fs;
 
@@ -39,6 +40,7 @@ fn a_secondary_is_added_leads_and_is_removed() {
     let mut book = Runbook::of("star.md", "Switch the primary");
     book.set("HOST:PORT", &a.address);
     let switch = "millrace star switch 2 --node HOST:PORT --yes";
+    let flow = Flow::start(&|line| a.shell(line));
     wait_until_well(a);
     succeeds(book.typed(a, switch));
     append(b, "two\n");
@@ -48,6 +50,7 @@ fn a_secondary_is_added_leads_and_is_removed() {
     book.set("switch 2", "switch 1");
     succeeds(book.typed(a, switch));
     a.assert_payments_go_on();
+    flow.finish(&|line| a.shell(line));
 
     let mut book = Runbook::of("star.md", "Remove a secondary");
     book.set("HOST:PORT", &a.address);

@@ -12,6 +12,7 @@ use crate::limits::READ_BYTES;
 use crate::port::Worker;
 use crate::records::{self, Damaged, Native};
 use bytes::Bytes;
+use millrace_client::cursor_request;
 use millrace_node::deleted;
 use millrace_wire::body::{Body, CONFIRMED, Cursor, CursorIf, Read, ReadOk};
 use millrace_wire::code::Code;
@@ -85,15 +86,8 @@ impl Reading {
 
 pub fn list_cursors() -> Cursor {
     Cursor {
-        operation: Operation::List,
-        name: None,
-        position: Position::Offset,
-        offset: Offset(0),
-        epoch: Epoch(0),
-        holder: 0,
-        marking: Marking::Keep,
-        trim_after_s: None,
         timeout_ms: CURSOR_MS,
+        ..cursor_request(Operation::List, None)
     }
 }
 

@@ -16,7 +16,7 @@ use millrace_node::status::Role;
 use millrace_wire::catalog::{Entry, Former};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::Name;
-use millrace_wire::names::StreamName;
+use millrace_wire::names::{StreamName, stable_hash};
 use millrace_wire::streams::{DEFAULT, DEFAULT_ID, KAFKA_GROUPS, KAFKAS_OWN, StreamKey};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -46,9 +46,8 @@ impl Topic {
             .logs
             .iter()
             .map(|it| u64::from(it.unwrap_or(u16::MAX)));
-        // FNV-1a. Its result is never one of the small ids that Kafka reserves.
-        let step = |hash: u64, log: u64| (hash ^ log).wrapping_mul(0x100_0000_01b3);
-        let hash = numbers.fold(0xcbf2_9ce4_8422_2325, step) | 1 << 63;
+        // Kafka reserves small ids.
+        let hash = stable_hash(numbers) | 1 << 63;
         let (limits, settings) = (entry.retention, entry.settings);
         let setup = Setup { limits, settings };
         Topic {

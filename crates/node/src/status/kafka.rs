@@ -4,11 +4,14 @@ use super::{LogStatus, Slot};
 use crate::status_json::{KafkaGroup, ListedNode};
 use millrace_wire::capability::Capabilities;
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
 /// How the names of the port's threads begin. A panic in one does not end the node.
 pub const KAFKA_THREADS: &str = "kafka";
+
+/// A client that keeps retrying must not hide another one, and `status` must fit a screen.
+const SHOWN_REFUSALS: usize = 4;
 
 /// What the port publishes, and what it may use.
 #[derive(Debug, Default)]
@@ -23,8 +26,23 @@ pub struct KafkaDesk {
     pub connections: AtomicU64,
     /// The groups, while this node coordinates them.
     pub groups: Slot<Vec<KafkaGroup>>,
-    /// When the port last refused what only an operator can help with, and why, with the fix.
-    pub trouble: Mutex<Option<(Instant, String)>>,
+    pub(crate) refusals: Mutex<Vec<(Instant, String)>>,
+}
+
+impl KafkaDesk {
+    /// Makes `status` warn of a refusal, with its fix.
+    pub fn note_refusal(&self, why: String) {
+        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        refusals.retain(|(_, it)| *it != why);
+        refusals.insert(0, (Instant::now(), why));
+        refusals.truncate(SHOWN_REFUSALS);
+    }
+
+    /// The latest different refusals, and when each last happened. The newest comes first.
+    pub fn refusals(&self) -> Vec<(Instant, String)> {
+        let refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        refusals.clone()
+    }
 }
 
 /// What a node knows of its cluster. It is far cheaper to get than a snapshot.

@@ -24,7 +24,7 @@ pub(crate) fn node(report: CoreReport) -> Snapshot {
     Snapshot {
         kept: Vec::new(),
         bucket_shortage: None,
-        kafka_trouble: None,
+        kafka_refusals: Vec::new(),
         resources: None,
         withheld: Vec::new(),
         started_blank: false,

@@ -53,7 +53,7 @@ pub(crate) fn snapshot(node: &Node) -> Snapshot {
         bucket,
         kept: resources::kept_folders(),
         bucket_shortage: *node.bucket.shortage.read(),
-        kafka_trouble: node.kafka.trouble.lock().ok().and_then(|it| it.clone()),
+        kafka_refusals: node.kafka.refusals(),
         waits_for_cluster: node.members.waits_for_cluster(),
         lost_member_list: is_lost.then(|| identity::lost_list(&node.config)),
     };

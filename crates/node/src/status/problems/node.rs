@@ -148,10 +148,10 @@ fn security_files(found: &mut Vec<Problem>, security: &Security) {
 }
 
 fn kafka(found: &mut Vec<Problem>, snapshot: &Snapshot, now: Instant) {
-    if let Some((at, why)) = &snapshot.kafka_trouble
-        && now - *at < REFUSAL_SHOWN
-    {
-        found.push(Problem::KafkaRefuses { why: why.clone() });
+    for (at, why) in &snapshot.kafka_refusals {
+        if now - *at < REFUSAL_SHOWN {
+            found.push(Problem::KafkaRefuses { why: why.clone() });
+        }
     }
     let logs = snapshot.status.shards.iter();
     let cursors = logs.flat_map(|log| log.cursors.iter().map(|it| (log.stream_name(), &*it.name)));
