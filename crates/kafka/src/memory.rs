@@ -41,20 +41,21 @@ pub struct Memory {
 }
 
 impl Memory {
+    /// The parts add up to three quarters. The groups have the rest.
     pub fn new(bytes: usize) -> Memory {
         let part = |sixty_fourths: usize| bytes / 64 * sixty_fourths;
-        let (large, heavy, long) = (part(13), part(8), part(20));
+        let (large, heavy, long) = (part(10), part(6), part(17));
         Memory {
-            small_produce: Room::new(part(3)),
+            small_produce: Room::new(part(2)),
             large_produce: Room::new(large),
             translations: Room::new(part(2)),
-            fetches: Room::new(part(4)),
-            small_others: Room::new(part(2)),
+            fetches: Room::new(part(2)),
+            small_others: Room::new(part(1)),
             large_others: Room::new(part(2)),
-            light_work: Room::new(part(2)),
+            light_work: Room::new(part(1)),
             heavy_work: Room::new(heavy),
             copy_of_groups: Semaphore::new(1),
-            short_answers: Room::new(part(6)),
+            short_answers: Room::new(part(3)),
             long_answers: Room::new(long),
             backlog: Backlog::new(part(2)),
             large_bytes: large,

@@ -16,7 +16,7 @@ use millrace_client::cursor_request;
 use millrace_node::deleted;
 use millrace_wire::body::{Body, CONFIRMED, Cursor, CursorIf, Read, ReadOk};
 use millrace_wire::code::Code;
-use millrace_wire::cursors::{Marking, Operation, Position, Stamp};
+use millrace_wire::cursors::{Marking, Operation, Stamp};
 use millrace_wire::streams::StreamStart;
 use millrace_wire::types::{Epoch, LogId, Offset, ReadLevel, ShardId};
 use std::ops::Range;
