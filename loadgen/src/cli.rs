@@ -18,6 +18,7 @@ use millrace_wire::types::whole;
 use crate::Failure;
 use crate::load::readers::command::{self as read, ReadArgs};
 use crate::load::run::{self, RunArgs};
+use crate::load::tune::{self, TuneArgs};
 use crate::net::credentials::load;
 use crate::output::{print, write_json};
 use crate::records::ledger::Ledger;
@@ -43,6 +44,15 @@ enum Command {
     Run {
         #[command(flatten)]
         args: Box<RunArgs>,
+        #[command(flatten)]
+        credentials: Flags,
+    },
+    /// Find the best number of shards and the best producer settings for your records
+    ///
+    /// It finds the cluster as `run` does, and runs short loads on scratch streams.
+    Tune {
+        #[command(flatten)]
+        args: TuneArgs,
         #[command(flatten)]
         credentials: Flags,
     },
@@ -84,7 +94,7 @@ struct VerifyArgs {
 fn definition(program: &'static str) -> clap::Command {
     // `parse` supplies --nodes, so the usage must not demand it.
     let usage = |it: clap::Command| match it.get_name() {
-        name @ ("run" | "read") => {
+        name @ ("run" | "tune" | "read") => {
             let usage = format!("{program} {name} [OPTIONS]");
             it.override_usage(usage)
         }
@@ -124,6 +134,7 @@ pub fn main(name: &'static str) -> ExitCode {
     abort_on_panic();
     let result = match parse(name) {
         Command::Run { args, credentials } => load(credentials).and_then(|()| run::run(&args)),
+        Command::Tune { args, credentials } => load(credentials).and_then(|()| tune::tune(&args)),
         Command::Read { args, credentials } => load(credentials).and_then(|()| read::read(&args)),
         Command::Verify(args) => verify(&args),
         Command::Man { folder } => write_pages(name, &folder),

@@ -78,6 +78,49 @@ fn a_run_finds_the_cluster_and_leaves_nothing(flags: &str) {
 }
 
 #[test]
+fn tune_tries_each_setting_prints_the_best_and_leaves_nothing() {
+    let machine = founder("--secure-clients --set log.segment_bytes=8388608");
+    let before = streams(&machine);
+    let table = succeeds(load(
+        &machine,
+        "tune --seconds 15 --rate 500 --key-count 100",
+    ));
+    assert_eq!(streams(&machine), before);
+    let (rows, best) = table.split_once("\nbest:\n").expect(&table);
+    for (column, value) in [(0, "4"), (1, "32768"), (2, "5"), (3, "64")] {
+        let has = |row: &str| row.split_whitespace().nth(column) == Some(value);
+        assert!(rows.lines().any(has), "{table}");
+    }
+    assert!(rows.contains(best.lines().next().unwrap()), "{table}");
+    for line in ["Rust ", "Python ", "Kafka ", "cores       more would"] {
+        assert!(best.contains(line), "{table}");
+    }
+    let refusal = finish(load(&machine, "tune --record-bytes 3"));
+    assert_eq!(refusal.status.code(), Some(2), "{refusal:?}");
+    assert_eq!(streams(&machine), before);
+}
+
+#[test]
+fn a_run_compares_itself_with_the_report_that_it_replaces() {
+    let machine = founder("");
+    let refusal = finish(load(&machine, "run --compare millrace.toml"));
+    assert!(
+        text(&refusal.stderr).contains("--json` wrote"),
+        "{refusal:?}"
+    );
+    succeeds(load(&machine, &format!("{BRIEFLY} --json last.json")));
+    let rate = || Report::read(&machine.file("last.json")).unwrap().rates()[0];
+    let before = rate();
+    let flags = "--max-batch-bytes 4096 --max-in-flight 2 --compare last.json --json last.json";
+    let table = succeeds(load(&machine, &format!("{BRIEFLY} {flags}")));
+    let line = format!(
+        "compared    records/s {before:.0} before, {:.0} now",
+        rate()
+    );
+    assert!(table.contains(&line), "{table}");
+}
+
+#[test]
 fn a_run_needs_no_flag_on_an_open_cluster() {
     a_run_finds_the_cluster_and_leaves_nothing("");
 }

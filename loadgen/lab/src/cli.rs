@@ -34,7 +34,6 @@ use crate::stall::{self, StallArgs};
 use crate::star::{self, stall::StarStallArgs, switches::SwitchesArgs};
 use crate::star::{tour::TourArgs, wan::WanArgs};
 use crate::summary;
-use crate::sweep::{self, SweepArgs};
 use crate::tokens::{self, TokensArgs};
 
 /// Experiments and tools that test and measure millrace itself.
@@ -60,8 +59,6 @@ enum Command {
     Cluster(ClusterArgs),
     /// Run the benchmark cases, each on a fresh cluster of three nodes
     Bench(Box<BenchArgs>),
-    /// Find the fastest combination of some settings, each tried on a fresh cluster
-    Sweep(Box<SweepArgs>),
     /// Suspend a follower under load and measure the cost to the leader
     Stall(StallArgs),
     /// Restart or upgrade every node of a fresh cluster under load; clients must not notice
@@ -207,7 +204,6 @@ pub fn main() -> ExitCode {
         Command::Wait { args, credentials } => load(credentials).and_then(|()| wait(&args)),
         Command::Cluster(args) => local::cluster(&args),
         Command::Bench(args) => bench::bench(&args),
-        Command::Sweep(args) => sweep::sweep(&args),
         Command::Chaos(args) => chaos::chaos(&args),
         Command::Age(args) => age::age(&args),
         Command::Stall(args) => stall::stall(&args),

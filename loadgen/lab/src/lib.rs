@@ -1,6 +1,6 @@
 //! The lab: experiments on clusters of real processes on this machine. It is never installed.
 //!
-//! `bench` and `sweep` measure performance. `stall`, `rolling`, `catchup` and `chaos` inject faults
+//! `bench` measures performance. `stall`, `rolling`, `catchup` and `chaos` inject faults
 //! and check the outcome. `tokens` and `reach` measure the cost of one feature, and `star` has the
 //! experiments on two clusters. They share `cluster.rs`, `load.rs` and this file's helpers. `age`
 //! makes a cluster old.
@@ -28,7 +28,6 @@ pub mod rolling;
 pub mod stall;
 pub mod star;
 pub mod summary;
-pub mod sweep;
 pub mod tokens;
 
 use std::io::{self, Write};

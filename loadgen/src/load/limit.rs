@@ -106,6 +106,12 @@ impl Limit {
 
     /// The lines of the report.
     pub fn text(&self) -> String {
+        let advice = self.advice.iter().map(|it| format!("try         {it}\n"));
+        self.line() + &String::from_iter(advice)
+    }
+
+    /// The first of those lines.
+    pub fn line(&self) -> String {
         let name = match self.cause {
             Cause::OfferedRate => "the offered rate",
             Cause::Client => "client",
@@ -114,9 +120,27 @@ impl Limit {
             Cause::Link => "link",
             Cause::Unknown => "cannot tell",
         };
-        let advice = self.advice.iter().map(|it| format!("try         {it}\n"));
-        let advice = String::from_iter(advice);
-        format!("limit       {name}: {}\n{advice}", self.evidence)
+        format!("limit       {name}: {}\n", self.evidence)
+    }
+
+    /// Whether more cores would have helped a run.
+    pub fn cores(report: &Report) -> String {
+        let nodes = report.usage.iter().flat_map(|it| &it.nodes);
+        let cores = nodes.filter_map(|it| Some((it, it.core?)));
+        let Some((node, core)) = cores.max_by(|a, b| a.1.share().total_cmp(&b.1.share())) else {
+            return "cannot tell: no node says how busy it was".to_owned();
+        };
+        let verdict = if core.waiting >= CROWDED {
+            "more would not help until each has a CPU of its own".to_owned()
+        } else if is_saturated(&core) {
+            format!(
+                "more would help: set cores.count = {}, if there are CPUs for it",
+                2 * node.cores
+            )
+        } else {
+            "more would not help".to_owned()
+        };
+        format!("{verdict}; the busiest, of node {}, {core}", node.id)
     }
 }
 

@@ -1,4 +1,4 @@
-//! `loadgen run` and `loadgen read`: the senders, the readers, and their report.
+//! `loadgen run`, `tune` and `read`: the senders, the readers, and their report.
 //!
 //! Read `run.rs` first.
 
@@ -10,3 +10,4 @@ pub mod run;
 pub mod schedule;
 mod scratch;
 mod stream;
+pub mod tune;

@@ -295,6 +295,35 @@ impl Report {
         out
     }
 
+    /// The lines that set this run beside an earlier one.
+    pub fn comparison(&self, earlier: &Report) -> String {
+        let figures = |it: &Report| {
+            let [p50, p99] = [it.latency_ms(|it| it.p50), it.latency_ms(|it| it.p99)];
+            [it.records_per_s.unwrap_or(f64::NAN), p50, p99]
+        };
+        let names = [("records/s", 0), ("p50 ms", 2), ("p99 ms", 2)];
+        let mut out = String::new();
+        for (((name, digits), was), is) in
+            names.into_iter().zip(figures(earlier)).zip(figures(self))
+        {
+            let _ = match is / was {
+                ratio if ratio.is_finite() => writeln!(
+                    out,
+                    "compared    {name} {was:.digits$} before, {is:.digits$} now: {ratio:.2} x"
+                ),
+                _ => writeln!(out, "compared    {name} not measured in both runs"),
+            };
+        }
+        if (earlier.record_bytes, &earlier.rate) != (self.record_bytes, &self.rate) {
+            let (bytes, rate) = (earlier.record_bytes, &earlier.rate);
+            let _ = writeln!(
+                out,
+                "            that run had {bytes} bytes a record, and rate {rate}"
+            );
+        }
+        out
+    }
+
     /// Records and MB a second, 0 where nothing was measured: that reaches no floor.
     pub fn rates(&self) -> [f64; 2] {
         [self.records_per_s, self.mb_per_s].map(|rate| rate.unwrap_or(0.0))
@@ -436,6 +465,7 @@ impl Report {
         let mut parts = Vec::new();
         let mut all = self.usage.iter().flat_map(|it| &it.nodes);
         if let Some(usage) = all.find(|it| u64::from(it.id) == node.id) {
+            parts.push(format!("cores {}", usage.cores));
             parts.extend(usage.core.map(|it| format!("busiest core {it}")));
             parts.extend(
                 usage

@@ -139,6 +139,12 @@ pub struct RunArgs {
     /// [default: until the last batches to its leader are answered]
     #[arg(long, value_parser = whole(0_u32, 1000))]
     pub linger_ms: Option<u32>,
+    /// With --library: the most bytes in a batch [default: the cluster's limit]
+    #[arg(long, value_parser = whole(1024, MAX_BUFFER_BYTES))]
+    pub max_batch_bytes: Option<usize>,
+    /// With --library: the most batches that a producer has in flight [default: 32]
+    #[arg(long, value_parser = whole(1, CLIENT_IN_FLIGHT))]
+    pub max_in_flight: Option<usize>,
     /// Library readers for each log that is written, on a thread of their own
     #[arg(long, value_parser = whole(1_u32, 1000), conflicts_with_all = ["turns", "random_times"])]
     pub readers: Option<u32>,
@@ -151,6 +157,9 @@ pub struct RunArgs {
     /// Where to write the report
     #[arg(long)]
     pub json: Option<PathBuf>,
+    /// Compare this run with the report that an earlier one wrote with --json
+    #[arg(long, value_name = "FILE")]
+    pub compare: Option<PathBuf>,
     /// Where to write progress ten times a second: the time (milliseconds since 1970) and the acked
     /// records of each log, by origin and shard
     #[arg(long, requires = "ledger", help_heading = LAB)]
@@ -226,24 +235,40 @@ pub(crate) fn parse_pid(text: &str) -> Result<(u64, u32), String> {
 /// Runs the load; returns whether there is a rate, so whether it got as far as it was to measure.
 pub fn run(args: &RunArgs) -> Result<bool, Failure> {
     args.json.as_deref().map_or(Ok(()), check_report_path)?;
-    // The report needs the status of the nodes.
-    if let Err(error) = exchange::status(&args.nodes[0])
-        && error.kind() == io::ErrorKind::PermissionDenied
-    {
-        return Err(Failure::failed(error));
-    }
+    let earlier = args.compare.as_deref().map(earlier_report).transpose()?;
+    check_status_right(&args.nodes)?;
     if args.ledger.is_none() && args.stream.is_none() {
-        return run_on_scratch(args);
+        return run_on_scratch(args, earlier.as_ref());
     }
-    if args.linger_ms.is_some() && !args.library {
-        let text = "--linger-ms: only the client library lingers; add --library";
-        return Err(Failure::BadInput(text.to_owned()));
+    let of_library = [
+        ("--linger-ms", args.linger_ms.is_some()),
+        ("--max-batch-bytes", args.max_batch_bytes.is_some()),
+        ("--max-in-flight", args.max_in_flight.is_some()),
+        ("--bulk", args.bulk),
+    ];
+    if let Some((flag, _)) = of_library.iter().find(|it| it.1 && !args.library) {
+        let text = format!("{flag}: only the client library has this; add --library");
+        return Err(Failure::BadInput(text));
     }
-    if args.bulk && !args.library {
-        let text = "--bulk: only the client library has such a call; add --library";
-        return Err(Failure::BadInput(text.to_owned()));
+    conclude(args, measure(args, new_run())?, earlier.as_ref())
+}
+
+/// Reads the report of `--compare`.
+fn earlier_report(path: &Path) -> Result<Report, Failure> {
+    Report::read(path).map_err(|error| {
+        let fix = "name a file that `run --json` wrote";
+        Failure::BadInput(format!("--compare {}: {error}; fix: {fix}", path.display()))
+    })
+}
+
+/// A report needs the status of the nodes.
+pub(super) fn check_status_right(nodes: &[String]) -> Result<(), Failure> {
+    match exchange::status(&nodes[0]) {
+        Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
+            Err(Failure::failed(error))
+        }
+        _ => Ok(()),
     }
-    conclude(args, measure(args, new_run())?)
 }
 
 /// Refuses a place for the report before the load. It leaves an earlier report as it is.
@@ -265,13 +290,32 @@ fn check_report_path(path: &Path) -> Result<(), Failure> {
 }
 
 /// Runs the load on a stream that is deleted afterwards, however the load ends.
-fn run_on_scratch(args: &RunArgs) -> Result<bool, Failure> {
-    let cluster = stream::metadata(&args.nodes, args.stream())?;
+fn run_on_scratch(args: &RunArgs, earlier: Option<&Report>) -> Result<bool, Failure> {
     let mut args = RunArgs {
         library: true,
         bulk: args.bulk || !args.library,
         ..args.clone()
     };
+    let run = new_run();
+    let scratch = create_scratch(&args, run, Duration::ZERO)?;
+    args.stream = Some(scratch.name.clone());
+    let report = measure(&args, run);
+    let deleted = scratch.delete();
+    match &deleted {
+        Ok(()) => note("deleted the scratch stream"),
+        Err(failure) => note(failure),
+    }
+    let has_rate = conclude(&args, report?, earlier)?;
+    Ok(has_rate && deleted.is_ok())
+}
+
+/// Checks the flags, and creates a stream for their load and for `further` time.
+pub(super) fn create_scratch(
+    args: &RunArgs,
+    run: u32,
+    further: Duration,
+) -> Result<Scratch, Failure> {
+    let cluster = stream::metadata(&args.nodes, args.stream())?;
     // Only these two flags cannot be checked before the stream exists.
     let for_any_stream = RunArgs {
         shards: Vec::new(),
@@ -288,24 +332,20 @@ fn run_on_scratch(args: &RunArgs) -> Result<bool, Failure> {
     }
     let statuses = Vec::from_iter(statuses.into_iter().map(|it| it.0));
     // The run waits for the readers, and then for the followers.
-    let lasts = Duration::from_secs_f64(args.warmup + args.seconds) + 2 * settle_time(&args);
-    let run = new_run();
+    let lasts = Duration::from_secs_f64(args.warmup + args.seconds) + 2 * settle_time(args);
     catch_signals();
     catch_hangup();
-    let scratch = Scratch::create(&args.nodes, &statuses, args.scratch_shards, run, lasts)?;
-    args.stream = Some(scratch.name.clone());
-    let report = measure(&args, run);
-    let deleted = scratch.delete();
-    match &deleted {
-        Ok(()) => note("deleted the scratch stream"),
-        Err(failure) => note(failure),
-    }
-    let has_rate = conclude(&args, report?)?;
-    Ok(has_rate && deleted.is_ok())
+    Scratch::create(
+        &args.nodes,
+        &statuses,
+        args.scratch_shards,
+        run,
+        lasts + further,
+    )
 }
 
 /// Runs the load, and writes the ledger.
-fn measure(args: &RunArgs, run: u32) -> Result<Report, Failure> {
+pub(super) fn measure(args: &RunArgs, run: u32) -> Result<Report, Failure> {
     let metadata = stream::metadata(&args.nodes, args.stream())?;
     let plan = plan(args, &metadata, run)?;
     // Before the load: a place that cannot be written is a bad flag, not a lost run.
@@ -360,7 +400,7 @@ fn write_ledger(
 }
 
 /// Writes and prints the report. Returns whether it has a rate.
-fn conclude(args: &RunArgs, report: Report) -> Result<bool, Failure> {
+fn conclude(args: &RunArgs, report: Report, earlier: Option<&Report>) -> Result<bool, Failure> {
     let write = |path| report.write(path).map_err(|error| Failure::at(path, error));
     let written = args.json.as_deref().map(write);
     let mut out = report.table();
@@ -370,6 +410,7 @@ fn conclude(args: &RunArgs, report: Report) -> Result<bool, Failure> {
             "behind      a follower lacked records after {seconds} s\n"
         ));
     }
+    out.extend(earlier.map(|it| report.comparison(it)));
     print(&out)?;
     written.transpose()?;
     if let Some(failure) = report.read.and_then(|read| read.failure) {
@@ -450,6 +491,8 @@ fn load(
             stream: args.stream().to_owned(),
             is_bulk: args.bulk,
             linger: args.linger_ms.map(|ms| Duration::from_millis(ms.into())),
+            max_batch_bytes: args.max_batch_bytes,
+            max_in_flight: args.max_in_flight,
             names_shards: !args.shards.is_empty(),
             timeout: args.timeout_ms.map(|ms| Duration::from_millis(ms.into())),
             metadata: metadata.clone(),
@@ -676,7 +719,7 @@ fn shards(named: &[u16], metadata: &MetadataOk) -> Result<Vec<u16>, Failure> {
 }
 
 /// An id that no earlier run on this cluster had: from the clock and the process.
-fn new_run() -> u32 {
+pub(super) fn new_run() -> u32 {
     let since = SystemTime::now()
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();

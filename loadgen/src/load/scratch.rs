@@ -33,6 +33,8 @@ const OTHER_STREAM: &str = "to load an existing stream instead, pass --stream NA
 pub struct Scratch {
     /// The stream's name.
     pub name: String,
+    /// How many shards it has.
+    pub shards: u16,
     streams: Streams,
 }
 
@@ -52,7 +54,11 @@ impl Scratch {
         let free_logs = delete_leftovers(&streams, now_s).map_err(refused)?;
         let size = Room::of(statuses, free_logs)?.size(shards)?;
         let name = name(now_s + (lasts + GRACE).as_secs(), run);
-        let scratch = Scratch { name, streams };
+        let scratch = Scratch {
+            name,
+            shards: size.shards,
+            streams,
+        };
         let retention = Retention::new().bytes(size.kept_bytes).age(RETENTION_AGE);
         if let Err(error) = scratch
             .streams

@@ -56,6 +56,10 @@ pub struct Library {
     pub timeout: Option<Duration>,
     /// Replaces the library's own choice of when to send.
     pub linger: Option<Duration>,
+    /// Replaces the library's largest batch.
+    pub max_batch_bytes: Option<usize>,
+    /// Replaces the library's number of batches in flight.
+    pub max_in_flight: Option<usize>,
     /// The cluster before the load.
     pub metadata: MetadataOk,
 }
@@ -136,6 +140,12 @@ async fn connect(plan: &Plan, library: &Library, routes: &[Route]) -> io::Result
     }
     if let Some(linger) = library.linger {
         config = config.linger(linger);
+    }
+    if let Some(bytes) = library.max_batch_bytes {
+        config = config.max_batch_bytes(bytes);
+    }
+    if let Some(batches) = library.max_in_flight {
+        config = config.max_in_flight(batches);
     }
     let mut clients = Vec::new();
     for routes in routes.chunks(CONNECTING) {
