@@ -260,7 +260,10 @@ fn the_help_and_the_manual_have_only_the_commands_for_users() {
     let help = succeeds(load(&folder, "--help"));
     let rows = help.lines().skip_while(|it| *it != "Commands:").skip(1);
     let names = rows.map_while(|it| it.split_whitespace().next());
-    assert_eq!(Vec::from_iter(names), ["run", "read", "verify", "help"]);
+    assert_eq!(
+        Vec::from_iter(names),
+        ["run", "tune", "read", "verify", "help"]
+    );
     succeeds(load(&folder, "man ."));
     let page = fs::read_to_string(folder.file("loadgen-run.1")).unwrap();
     assert!(page.contains("scratch stream"), "{page}");

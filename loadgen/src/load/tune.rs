@@ -163,6 +163,8 @@ struct Trials {
     ends: Instant,
     /// The longest trial so far. No trial starts unless it can end in time.
     longest: Duration,
+    /// The rows so far. They are printed at the end, so that no progress stands between them.
+    table: String,
 }
 
 impl Trials {
@@ -189,6 +191,7 @@ impl Trials {
         self.load.max_in_flight = settings.max_in_flight;
         let report = run::measure(&self.load, run::new_run())?;
         self.longest = self.longest.max(began.elapsed());
+        self.table += &advice::row(settings, &report);
         Ok(report)
     }
 
@@ -196,22 +199,20 @@ impl Trials {
         if INTERRUPTED.load(Ordering::Relaxed) {
             return Err(Failure::Failed("interrupted".to_owned()));
         }
-        let skipped = |why| print(&advice::skipped(settings, why)).map(|()| None);
-        if Instant::now() + self.longest > self.ends {
-            return skipped("no time was left; pass more --seconds");
-        }
-        if settings
-            .max_batch_bytes
-            .is_some_and(|it| it < 2 * self.load.record_bytes)
-        {
-            return skipped("the records are too large");
-        }
-        match self.measure(settings) {
-            Ok(report) => print(&advice::row(settings, &report)).map(|()| Some(report)),
-            // The flags have passed with the defaults, so the number of shards is at fault.
-            Err(Failure::BadInput(_)) => skipped("too few free logs, keys or bytes on the disks"),
-            Err(failure) => Err(failure),
-        }
+        let least_batch = 2 * self.load.record_bytes;
+        let why = if Instant::now() + self.longest > self.ends {
+            "no time was left; pass more --seconds"
+        } else if settings.max_batch_bytes.is_some_and(|it| it < least_batch) {
+            "the records are too large"
+        } else {
+            match self.measure(settings) {
+                // The flags have passed with the defaults, so the number of shards is at fault.
+                Err(Failure::BadInput(_)) => "too few free logs, keys or bytes on the disks",
+                outcome => return outcome.map(Some),
+            }
+        };
+        self.table += &advice::skipped(settings, why);
+        Ok(None)
     }
 
     fn best(&mut self) -> Result<(Settings, Report), Failure> {
@@ -220,11 +221,6 @@ impl Trials {
             ..Settings::default()
         };
         let report = self.measure(defaults)?;
-        print(&format!(
-            "{}{}",
-            advice::HEAD,
-            advice::row(defaults, &report)
-        ))?;
         search((defaults, report), &mut |settings| self.trial(settings))
     }
 }
@@ -237,9 +233,13 @@ pub fn tune(args: &TuneArgs) -> Result<bool, Failure> {
         scratch: None,
         ends: Instant::now() + Duration::from_secs(args.seconds.into()),
         longest: Duration::ZERO,
+        table: String::new(),
     };
     let best = trials.best();
     let deleted = trials.close().inspect_err(|failure| note(failure));
+    if !trials.table.is_empty() {
+        print(&format!("{}{}", advice::HEAD, trials.table))?;
+    }
     let (settings, report) = best?;
     if !is_sound(&report) {
         let text = "no trial got an ack for every record; fix: see `millrace status`";
