@@ -458,6 +458,20 @@ pub enum Fault {
     ReuseAhead,
     /// Write a block where zeros are still being written.
     WriteUnderZeros,
+    /// End a replay at the first page of the journal that is missing.
+    JournalStopsAtGap,
+    /// Take a damaged last page of the journal for a write that was never acknowledged.
+    JournalTornIsEnd,
+    /// Write over pages of the journal whose blocks are not in their files yet.
+    JournalOverwritesLive,
+    /// Truncate blocks that the journal still holds.
+    JournalUndoesCut,
+    /// Vote as if a hole in the journal had cost the log nothing.
+    JournalHoleVotes,
+    /// Stop cleanly while the journal still holds blocks.
+    StopLeavesJournal,
+    /// Put blocks into the journal before the checkpoint names it.
+    JournalUnnamed,
     /// Use 5 percent more CPU time for the same work. This is the positive control of
     /// `scripts/bench --compare`. It breaks no rule, so it is no mutant.
     #[cfg_attr(feature = "strum", strum(serialize = "slow_5"))]

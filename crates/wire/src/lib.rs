@@ -29,6 +29,7 @@ pub mod frame;
 pub mod grants;
 pub mod held;
 pub mod hex;
+pub mod journal;
 pub mod membership;
 pub mod message;
 pub mod names;

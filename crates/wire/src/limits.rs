@@ -607,6 +607,42 @@ pub const FREEING_FILES: usize = 16;
 /// With fewer free bytes than this, deleted files go at once: the logs may need their space.
 pub const FREEING_ROOM: u64 = 4 << 30;
 
+/// A write of blocks from this size on goes straight into its file. It would cost more to write
+/// those bytes twice than the shared write saves.
+pub const JOURNAL_BELOW: usize = 32 << 10;
+
+/// The bytes of a journal's ring: a 32nd of its core's memory, within this range. Its blocks stay
+/// in memory too, and take up to four times as much there.
+pub const JOURNAL_BYTES: core::ops::RangeInclusive<usize> = (1 << 20)..=(16 << 20);
+
+/// The most pages of one write of the journal. Recovery knows that a torn write is never longer.
+pub const JOURNAL_WRITE_PAGES: usize = 64;
+
+/// After a write for several logs, the next one begins so many microseconds after it began, or once
+/// so many pages wait. Without that pause, most writes would be a page for two or three blocks.
+pub const JOURNAL_PACE_US: u64 = 1000;
+/// See [`JOURNAL_PACE_US`].
+pub const JOURNAL_PACE_PAGES: usize = 4;
+
+/// Bytes that a write-back of the journal writes at once. An append waits for one such write at most.
+pub const JOURNAL_SLICE: usize = 256 << 10;
+
+/// How long a generation of the journal takes blocks. A truncation, a stop and the next start wait
+/// for the write-back of two.
+pub const JOURNAL_GENERATION_MS: u64 = 1000;
+
+/// A core whose journal has failed, or found no room, goes without one for so long.
+pub const JOURNAL_RETRY_S: u64 = 60;
+
+/// A core becomes crowded with so many overlapping small writes in one window: 1,000 a second.
+pub const CROWD_BEGINS: u32 = 200;
+/// It stays crowded with so many, so that a load near the limit does not switch to and fro.
+pub const CROWD_LASTS: u32 = 50;
+/// See [`CROWD_BEGINS`].
+pub const CROWD_WINDOW_MS: u64 = 200;
+/// How long a core stays crowded after the last such window.
+pub const CROWD_LINGERS_S: u64 = 3;
+
 /// How long a busy log trusts that its file has no hard link. Only a copy of a running node, which
 /// is inconsistent anyway, can change for so long.
 pub const LINK_CHECK_MS: u64 = 100;

@@ -15,6 +15,7 @@ use millrace::limits::{BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HE
 use millrace::types::{BlockNo, Epoch};
 use millrace::wal::op::FileName;
 use millrace::wire::batch::ClientHalf;
+use millrace::wire::journal::{Contents, Mark};
 use millrace::wire::packed::Table;
 use millrace::wire::{checkpoint, crc_with_zeroed, sealed, segment, summary};
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ pub fn play(bytes: &[u8]) {
     headers(&checksums::checkpoint(bytes));
     summary_file(bytes);
     packed_file(bytes);
+    journal_file(bytes);
     let mut input = Input::new(bytes);
     let mut files = Files::new(input.u8());
     while !input.is_empty() {
@@ -50,6 +52,27 @@ fn summary_file(bytes: &[u8]) {
             assert!(written == bytes || bytes[4] < 3);
             assert_eq!(summary::decode(&written), Some(read));
         }
+    }
+}
+
+/// The bytes as the first live page of a journal, under a right CRC.
+fn journal_file(bytes: &[u8]) {
+    let mark = Mark::first(2);
+    let mut file = vec![0; mark.file_bytes()];
+    for (at, page) in file.chunks_mut(DISK_ALIGNMENT).enumerate() {
+        mark.write_new((at * DISK_ALIGNMENT) as u64, page);
+    }
+    let page = &mut file[DISK_ALIGNMENT..2 * DISK_ALIGNMENT];
+    let pieces = &bytes[..bytes.len().min(DISK_ALIGNMENT - 20)];
+    page[6..8].copy_from_slice(&(pieces.len() as u16).to_le_bytes());
+    page[12..20].copy_from_slice(&mark.first_live.to_le_bytes());
+    page[20..20 + pieces.len()].copy_from_slice(pieces);
+    let crc = crc_with_zeroed(page, 8);
+    page[8..12].copy_from_slice(&crc.to_le_bytes());
+    let contents = Contents::of(&file).expect("its marks are sound");
+    for patch in contents.patches.values() {
+        let stretches = patch.stretches(DISK_ALIGNMENT);
+        assert_eq!(stretches.len() * DISK_ALIGNMENT, patch.covered_bytes());
     }
 }
 
