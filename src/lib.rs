@@ -137,7 +137,8 @@ pub use millrace_client::transport;
 #[cfg(feature = "engine")]
 #[doc(hidden)]
 pub use millrace_engine::{
-    buffers, faults, link, membership, placement, recover, replica, shard, star, trouble, wal,
+    buffers, faults, journal, link, membership, placement, recover, replica, shard, star, trouble,
+    wal,
 };
 #[cfg(feature = "node")]
 #[doc(hidden)]

@@ -58,8 +58,7 @@ impl Stopped {
             let text = format!("{}: no such directory", directory.display());
             return Err(Failure::Input(text));
         }
-        let lock = identity::lock(&config.node.data_dir)?;
-        identity::check(&config, false)?;
+        let (lock, _) = identity::take_over(&config)?;
         Ok(Stopped {
             config,
             log,

@@ -12,6 +12,7 @@
 )]
 
 pub mod buffers;
+pub mod journal;
 pub mod link;
 pub mod membership;
 pub mod placement;

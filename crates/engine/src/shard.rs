@@ -47,7 +47,7 @@ use crate::trouble::Trouble;
 pub use crate::wal::config::Config as WalConfig;
 pub use crate::wal::least_remembered;
 pub use crate::wal::op::{
-    CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName, Kept,
+    CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName, Kept, Sharing,
 };
 pub use crate::wal::retention::Retention;
 use crate::wal::{self, Loaded, ReadError, Recovered, State};

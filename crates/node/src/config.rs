@@ -219,6 +219,8 @@ pub struct Log {
     pub scrub_interval_s: u64,
     /// Whether sealed segments of small blocks are packed.
     pub pack: bool,
+    /// Whether small blocks go by a journal. `None`: while their core is crowded.
+    pub journal: Option<bool>,
 }
 
 /// `log.retention` and its limits. Whole segments are trimmed, and only if no node keeps them.

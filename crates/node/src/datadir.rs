@@ -6,12 +6,14 @@
 //!
 //! Start with `datadir/identity.rs` for the directory as a whole, and `files.rs` for one log.
 
+pub(crate) mod checkpoint_file;
 pub mod disk_check;
 pub mod files;
 pub(crate) mod filesystem;
 pub(crate) mod freeing;
 pub mod hard_links;
 pub mod identity;
+pub mod journal;
 pub mod kept;
 pub(crate) mod members;
 pub(crate) mod pace;

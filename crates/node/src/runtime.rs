@@ -38,8 +38,8 @@ pub use process::{preflight, secret};
 
 use crate::config::{Config, ConfigError};
 use crate::datadir::files::{self, LogDirectory};
-use crate::datadir::identity;
 use crate::datadir::spares::Spares;
+use crate::datadir::{identity, journal};
 use crate::reactor::bell::Bell;
 use crate::reactor::blocking::{Blocking, threads_for};
 use crate::reactor::local::Clock;
@@ -60,6 +60,7 @@ use process::notify;
 use process::{founding, kernel};
 
 use socket2::Socket;
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -117,8 +118,7 @@ pub fn serve(
     openness::check(&security)?;
     preflight::lasting_directory(&config.node.data_dir, config.node.allow_tmpfs)?;
     preflight::data_directory(&config.node.data_dir)?;
-    let lock = identity::lock(&config.node.data_dir)?;
-    identity::check(&config, false)?;
+    let (lock, kept_journals) = identity::take_over(&config)?;
     if identity::has_removed(&config, config.node.id) {
         say_removed();
         return Ok(ExitCode::SUCCESS);
@@ -149,6 +149,7 @@ pub fn serve(
         finalized,
         may_found,
         connections,
+        kept_journals,
     };
     let node = prepare_node(config, options, checked, lock)?;
     let logs = prepare_logs(&node)?;
@@ -194,6 +195,7 @@ struct Preflight {
     finalized: Capabilities,
     may_found: bool,
     connections: Connections,
+    kept_journals: BTreeSet<u8>,
 }
 
 fn prepare_node(
@@ -239,6 +241,7 @@ fn prepare_node(
         security: checked.security,
         lock,
         spares: Arc::new(spares),
+        journals: journal_numbers(&config, &checked.kept_journals),
         blocking: threads(&|core, bell| Blocking::for_files(core, per_core, bell))?,
         packers: threads(&Blocking::for_packing)?,
         reporter: Blocking::for_status().map_err(thread_refused)?,
@@ -267,6 +270,12 @@ fn prepare_node(
         peer_connections: AtomicUsize::new(0),
         config,
     }))
+}
+
+/// The number of each core's journal. A core beyond the 254th has none.
+fn journal_numbers(config: &Config, taken: &BTreeSet<u8>) -> Vec<u8> {
+    let free = (1..u8::MAX).filter(|it| config.log.journal != Some(false) && !taken.contains(it));
+    free.take(config.cores.count).collect()
 }
 
 /// Creates the directories and checkpoints of all logs. Returns the logs of each core.
@@ -405,6 +414,8 @@ fn wait(
             }
         }
     }
+    // If that fails, the next start does it.
+    let _ = journal::remove_unused(&node.config.node.data_dir);
     tracing::info!("stopped");
     Ok(ExitCode::SUCCESS)
 }

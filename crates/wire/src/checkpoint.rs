@@ -5,10 +5,10 @@
 //!      0    4 magic "MRCP"
 //!      4    1 version         1, or 2 with a topology; 2 more while a segment may hold leftovers;
 //!                             4 more with a roster; 8 more with a doubt;
-//!                             16 more with held changes
+//!                             16 more with held changes; 32 more with a journal
 //!      5    1 history         0 whole, 1 lost
 //!      6    1 clean           1 after a clean stop
-//!      7    1 zero
+//!      7    1 journal         its number, 255 after a hole, or 0 for none
 //!      8    4 header_crc      whole 4096 bytes, this field as zero
 //!     12    4 origin
 //!     16    2 shard
@@ -67,6 +67,8 @@ const WITH_ROSTER: u8 = 4;
 const WITH_DOUBT: u8 = 8;
 /// Added to the version of a checkpoint with held changes of cursors.
 const WITH_HELD: u8 = 16;
+/// Added to the version while the log depends on a journal. Releases without one refuse it.
+const WITH_JOURNAL: u8 = 32;
 /// Bytes of a range of damaged blocks.
 const RANGE: usize = 16;
 /// The ranges whose place a doubt takes.
@@ -107,6 +109,32 @@ pub enum History {
     Whole,
     /// The node may have lost promises or data. It does not vote, lead or acknowledge yet.
     Lost,
+}
+
+/// What a log's files may lack (`journal.rs`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Journalled {
+    /// Blocks that lie in the journal with this number, from 1 to 254.
+    In(u8),
+    /// Any of its last blocks, because its journal had a hole or was missing.
+    Lost,
+}
+
+impl Journalled {
+    fn byte(self) -> u8 {
+        match self {
+            Journalled::In(number) => number,
+            Journalled::Lost => u8::MAX,
+        }
+    }
+
+    fn of(byte: u8) -> Option<Journalled> {
+        match byte {
+            0 => None,
+            u8::MAX => Some(Journalled::Lost),
+            number => Some(Journalled::In(number)),
+        }
+    }
 }
 
 /// The contents of a checkpoint.
@@ -155,6 +183,8 @@ pub struct Checkpoint {
     pub topology: Option<Topology>,
     /// The newest table of held changes. It is left out of a copy that has no room for it.
     pub held: Option<Box<HeldTable>>,
+    /// None if the segment files have all blocks.
+    pub journal: Option<Journalled>,
 }
 
 impl Checkpoint {
@@ -261,6 +291,9 @@ pub fn write(bytes: &mut [u8], checkpoint: &Checkpoint) {
         bytes[4] += WITH_HELD;
         put(bytes, checkpoint.held_position(), &table.encode());
     }
+    if let Some(journal) = checkpoint.journal {
+        (bytes[4], bytes[7]) = (bytes[4] + WITH_JOURNAL, journal.byte());
+    }
     bytes[5] = u8::from(checkpoint.history == History::Lost);
     bytes[6] = u8::from(checkpoint.clean);
     put(bytes, 12, &checkpoint.log.origin.0.to_le_bytes());
@@ -274,10 +307,7 @@ pub fn write(bytes: &mut [u8], checkpoint: &Checkpoint) {
         &checkpoint.vote.unwrap_or_default().0.to_le_bytes(),
     );
     put(bytes, 36, &checkpoint.config_epoch.to_le_bytes());
-    put(bytes, 44, &checkpoint.log_start.block.0.to_le_bytes());
-    put(bytes, 52, &checkpoint.log_start.offset.0.to_le_bytes());
-    put(bytes, 60, &checkpoint.log_start.prev_epoch.0.to_le_bytes());
-    put(bytes, 64, &checkpoint.log_start.prev_crc.to_le_bytes());
+    write_log_start(bytes, &checkpoint.log_start);
     put(bytes, 68, &checkpoint.scan_from.0.to_le_bytes());
     put(bytes, 76, &checkpoint.high_watermark.0.to_le_bytes());
     put(bytes, 84, &checkpoint.boot_id);
@@ -298,10 +328,7 @@ pub fn write(bytes: &mut [u8], checkpoint: &Checkpoint) {
 /// Reads one copy. Returns `None` if it is invalid or has an unknown version.
 pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
     let bytes = bytes.get(..CHECKPOINT_COPY)?;
-    if bytes[..4] != MAGIC {
-        return None;
-    }
-    if crc_with_zeroed(bytes, HEADER_CRC) != u32_at(bytes, HEADER_CRC) {
+    if bytes[..4] != MAGIC || crc_with_zeroed(bytes, HEADER_CRC) != u32_at(bytes, HEADER_CRC) {
         return None;
     }
     let member_count = usize::from(u16_at(bytes, 18));
@@ -309,8 +336,10 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
     if member_count > MAX_NODES || faulty_count > MAX_FAULTY || bytes[5] > 1 || bytes[6] > 1 {
         return None;
     }
-    let has_held = bytes[4] > WITH_HELD;
-    let version = bytes[4] - WITH_HELD * u8::from(has_held);
+    let journal = Journalled::of(bytes[7]);
+    let version = bytes[4].checked_sub(WITH_JOURNAL * u8::from(journal.is_some()))?;
+    let has_held = version > WITH_HELD;
+    let version = version - WITH_HELD * u8::from(has_held);
     let has_doubt = version > WITH_DOUBT;
     let version = version - WITH_DOUBT * u8::from(has_doubt);
     let has_roster = version > WITH_ROSTER;
@@ -323,8 +352,7 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
     };
     let held = has_held.then(|| Field::take(&mut rest)).transpose().ok()?;
     let ranges_end = FAULTY + RANGE * most_faulty(has_roster, has_doubt);
-    let zeros = all_zero(&bytes[7..8])
-        && all_zero(rest)
+    let zeros = all_zero(rest)
         && all_zero(&bytes[MEMBERS + 4 * member_count..FAULTY])
         && all_zero(bytes.get(FAULTY + RANGE * faulty_count..ranges_end)?);
     if !zeros || has_roster && bytes[DELETING] > 1 {
@@ -362,6 +390,7 @@ pub fn read(bytes: &[u8]) -> Option<Checkpoint> {
         boot_id: read_boot_id(bytes),
         topology,
         held,
+        journal,
         has_leftovers,
         volatile: bytes[VARIANT] & VOLATILE != 0,
         faulty: (0..faulty_count).map(|i| read_range(bytes, i)).collect(),
@@ -378,6 +407,13 @@ fn read_boot_id(bytes: &[u8]) -> [u8; 16] {
 fn read_range(bytes: &[u8], index: usize) -> (BlockNo, BlockNo) {
     let at = FAULTY + RANGE * index;
     (BlockNo(u64_at(bytes, at)), BlockNo(u64_at(bytes, at + 8)))
+}
+
+fn write_log_start(bytes: &mut [u8], start: &LogStart) {
+    put(bytes, 44, &start.block.0.to_le_bytes());
+    put(bytes, 52, &start.offset.0.to_le_bytes());
+    put(bytes, 60, &start.prev_epoch.0.to_le_bytes());
+    put(bytes, 64, &start.prev_crc.to_le_bytes());
 }
 
 fn read_log_start(bytes: &[u8]) -> LogStart {
@@ -411,6 +447,7 @@ mod tests {
             deleting: false,
             topology: None,
             held: None,
+            journal: None,
             log: LogId {
                 origin: OriginId(0x6162_6364),
                 shard: ShardId(0x7172),
@@ -549,49 +586,50 @@ mod tests {
     }
 
     prop_compose! {
-        fn checkpoints()(
-            log in any::<(u32, u16)>(),
-            numbers in any::<(u64, u64, u32)>(),
-            epochs in (0..=EPOCH_MAX, 0..=EPOCH_MAX),
-            vote in prop::option::of(1..=u32::MAX),
-            members in prop::collection::btree_set(any::<u32>(), 0..=MAX_NODES),
-            positions in prop::collection::vec(0..=POSITION_MAX, 4),
-            flags in any::<(bool, bool, bool)>(),
-            random: [u8; 16],
-            faulty in prop::collection::vec((0..POSITION_MAX - 9, 1..9_u64), 0..=MAX_FAULTY),
-        ) -> Checkpoint {
-            Checkpoint {
-                doubt: None,
-                roster: None,
-                deleting: false,
-                topology: None,
-                held: None,
-                log: LogId { origin: OriginId(log.0), shard: ShardId(log.1) },
-                sequence: numbers.0,
-                promised: Epoch(epochs.0),
-                vote: vote.map(NodeId),
-                config_epoch: numbers.1,
-                members: members.into_iter().map(NodeId).collect(),
-                log_start: LogStart {
-                    block: BlockNo(positions[0]),
-                    offset: Offset(positions[1]),
-                    prev_epoch: Epoch(epochs.1),
-                    prev_crc: numbers.2,
-                },
-                scan_from: BlockNo(positions[2]),
-                high_watermark: BlockNo(positions[3]),
-                history: if flags.0 { History::Lost } else { History::Whole },
-                clean: flags.1,
-                boot_id: variant_of(random),
-                volatile: flags.2,
-                has_leftovers: false,
-                faulty: faulty
-                    .into_iter()
-                    .map(|(from, len)| (BlockNo(from), BlockNo(from + len)))
-                    .collect(),
+            fn checkpoints()(
+                log in any::<(u32, u16)>(),
+                numbers in any::<(u64, u64, u32)>(),
+                epochs in (0..=EPOCH_MAX, 0..=EPOCH_MAX),
+                vote in prop::option::of(1..=u32::MAX),
+                members in prop::collection::btree_set(any::<u32>(), 0..=MAX_NODES),
+                positions in prop::collection::vec(0..=POSITION_MAX, 4),
+                flags in any::<(bool, bool, bool)>(),
+                random: [u8; 16],
+                faulty in prop::collection::vec((0..POSITION_MAX - 9, 1..9_u64), 0..=MAX_FAULTY),
+            ) -> Checkpoint {
+                Checkpoint {
+                    doubt: None,
+                    roster: None,
+                    deleting: false,
+                    topology: None,
+                    journal: None,
+    held: None,
+                    log: LogId { origin: OriginId(log.0), shard: ShardId(log.1) },
+                    sequence: numbers.0,
+                    promised: Epoch(epochs.0),
+                    vote: vote.map(NodeId),
+                    config_epoch: numbers.1,
+                    members: members.into_iter().map(NodeId).collect(),
+                    log_start: LogStart {
+                        block: BlockNo(positions[0]),
+                        offset: Offset(positions[1]),
+                        prev_epoch: Epoch(epochs.1),
+                        prev_crc: numbers.2,
+                    },
+                    scan_from: BlockNo(positions[2]),
+                    high_watermark: BlockNo(positions[3]),
+                    history: if flags.0 { History::Lost } else { History::Whole },
+                    clean: flags.1,
+                    boot_id: variant_of(random),
+                    volatile: flags.2,
+                    has_leftovers: false,
+                    faulty: faulty
+                        .into_iter()
+                        .map(|(from, len)| (BlockNo(from), BlockNo(from + len)))
+                        .collect(),
+                }
             }
         }
-    }
 
     proptest! {
         #[test]

@@ -24,8 +24,8 @@ pub struct Doubt {
 }
 
 impl Doubt {
-    /// The doubt after a loss of power, which may destroy any number of the last blocks without a
-    /// trace. It is never saved.
+    /// The doubt after a loss of power or a hole in the journal. Both may destroy any number of the
+    /// last blocks without a trace.
     pub fn of_whole_epoch(epoch: Epoch) -> Doubt {
         Doubt {
             epoch,

@@ -2,7 +2,8 @@
 //!
 //! Memory use is one window, whatever the file's size. A read past the end is short. Any other read
 //! error ends the verification. A packed segment reads as if it were padded. It is expanded from
-//! its block headers alone, without the table and the code that the node uses. Read `walk.rs` next.
+//! its block headers alone, without the table and the code that the node uses. The blocks that a
+//! killed node has left in its journal are laid over their files. Read `walk.rs` next.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -12,10 +13,14 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use millrace_wire::checkpoint::Journalled;
+use millrace_wire::journal::{Contents, Patch, SegmentId};
 use millrace_wire::limits::{BLOCK_HEADER, SEGMENT_HEADER};
 use millrace_wire::{block, segment};
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
+
+use super::walk::{checkpoint_of, log_of};
 
 const WINDOW: u64 = 4 << 20;
 
@@ -64,6 +69,7 @@ pub struct Reader<'p> {
     bytes: Vec<u8>,
     /// None unless the file is a packed segment.
     packed: Option<Packed>,
+    patch: Patch,
     progress: &'p Progress,
 }
 
@@ -78,6 +84,10 @@ impl<'p> Reader<'p> {
         Ok(Reader {
             file,
             len: packed.as_ref().map_or(len, |it| it.end),
+            patch: match packed {
+                None => patch_of(path).unwrap_or_default(),
+                Some(_) => Patch::default(),
+            },
             packed,
             start: 0,
             bytes: Vec::new(),
@@ -102,7 +112,9 @@ impl<'p> Reader<'p> {
 
     /// Whether the file has nothing but a hole from `position` on, as a free log of the pool has.
     pub fn is_hole_from(&self, position: u64) -> bool {
-        self.packed.is_none() && seek(&self.file, SeekFrom::Data(position)) == Err(Errno::NXIO)
+        self.packed.is_none()
+            && self.patch.end() <= position
+            && seek(&self.file, SeekFrom::Data(position)) == Err(Errno::NXIO)
     }
 
     /// `len` bytes at `position`, fewer at the end of the file.
@@ -124,12 +136,30 @@ impl<'p> Reader<'p> {
                 Some(packed) => packed.read(&self.file, &mut self.bytes, position)?,
                 None => self.file.read_exact_at(&mut self.bytes, position)?,
             }
+            self.patch.apply(position, &mut self.bytes);
             self.start = position;
             self.progress.add(load);
         }
         let from = (position - self.start) as usize;
         Ok(&self.bytes[from..from + (end - position) as usize])
     }
+}
+
+/// What the journal that its log names has for this segment. Blocks that cannot be read there are
+/// reported as missing.
+fn patch_of(path: &Path) -> Option<Patch> {
+    let (folder, base) = (
+        path.parent()?,
+        segment::base_of(path.file_name()?.to_str()?)?,
+    );
+    let log = log_of(folder.file_name()?.to_str()?)?;
+    let Journalled::In(number) = checkpoint_of(folder, log).ok()??.journal? else {
+        return None;
+    };
+    let file = std::fs::read(folder.with_file_name(format!("{number}.journal"))).ok()?;
+    Contents::of(&file)?
+        .patches
+        .remove(&SegmentId { log, base })
 }
 
 #[derive(Debug)]

@@ -105,7 +105,7 @@ pub fn logs(data: &Path) -> io::Result<BTreeMap<LogId, PathBuf>> {
     Ok(logs)
 }
 
-fn log_of(name: &str) -> Option<LogId> {
+pub(super) fn log_of(name: &str) -> Option<LogId> {
     let (origin, shard) = name.split_once('-')?;
     Some(LogId {
         origin: OriginId(origin.parse().ok()?),
@@ -161,7 +161,7 @@ pub fn idle_logs(data: &Path) -> io::Result<BTreeSet<LogId>> {
     Ok(idle)
 }
 
-fn checkpoint_of(folder: &Path, log: LogId) -> io::Result<Option<Checkpoint>> {
+pub(super) fn checkpoint_of(folder: &Path, log: LogId) -> io::Result<Option<Checkpoint>> {
     let bytes = match fs::read(folder.join("checkpoint")) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
         read => read?,

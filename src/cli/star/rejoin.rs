@@ -43,8 +43,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         let why = "no log of this cluster is there; fix: name the stopped node's configuration";
         return Err(Failure::Input(format!("{}: {why}", data.display())));
     }
-    let _lock = identity::lock(data)?;
-    identity::check(&config, false)?;
+    let _lock = identity::take_over(&config)?;
     let tails = Tails::open(&config).map_err(at(data))?;
     let known = tails.topology().map_err(at(data))?;
     let world = &mut Sockets::new();

@@ -24,6 +24,7 @@ fn write(ticket: u64, file: FileId, position: u64, buffer: BufferId) -> DiskOp {
         buffer,
         start: 0,
         len: 4096,
+        sharing: millrace::wal::op::Sharing::Never,
     }
 }
 

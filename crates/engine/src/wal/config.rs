@@ -3,6 +3,7 @@
 use super::retention::Retention;
 use super::scrub::budget::ScrubBudget;
 use super::write::hints::HintBudget;
+use crate::journal::Switch;
 use millrace_wire::checkpoint::Checkpoint;
 use millrace_wire::limits;
 use millrace_wire::streams::LogKind;
@@ -36,6 +37,8 @@ pub struct Config {
     pub hint_interval_us: u64,
     /// The saves of hints that this log shares with the other logs of its core.
     pub hint_budget: HintBudget,
+    /// The journal of the log's core, if it has one.
+    pub journal: Option<Switch>,
     /// How many of its newest blocks the log keeps metadata for, unless more are uncommitted.
     pub held_blocks: usize,
     /// Most bytes of recent blocks while the log has readers, and of blocks loaded for readers.
@@ -115,6 +118,7 @@ impl Config {
             batch_timeout_us: limits::BATCH_TIMEOUT_MS * 1000,
             hint_interval_us: limits::CHECKPOINT_INTERVAL_MS * 1000,
             hint_budget: HintBudget::default(),
+            journal: None,
             held_blocks: limits::HELD_BLOCKS,
             reader_cache_bytes: limits::RECENT_BYTES,
             answer_bytes: limits::READ_ANSWER_BYTES,

@@ -9,7 +9,7 @@
 //! An operation that the kernel did not carry out (EINTR, EAGAIN, ECANCELED) is repeated too, for a
 //! limited time. Read `op.rs` for the operations.
 
-use super::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult};
+use super::op::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, Sharing};
 use super::output::Output;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
@@ -54,6 +54,7 @@ pub(crate) enum Work {
     /// Unpacks a file whose header or table is damaged.
     Rewrite,
     Swap,
+    LeaveJournal,
 }
 
 impl Purpose {
@@ -77,6 +78,7 @@ impl Purpose {
             Purpose::Background(Work::Skip) => "writing the first block after a gap",
             Purpose::Background(Work::Trim) => "freeing a trimmed segment file",
             Purpose::Background(Work::FindEnd) => "reading the end of a segment",
+            Purpose::Background(Work::LeaveJournal) => "moving blocks out of the journal",
             Purpose::Background(Work::Scrub) => "reading for the scrub",
             Purpose::Background(Work::Repair | Work::Rewrite) => "repairing a segment",
         }
@@ -160,6 +162,18 @@ impl Disk {
         buffer: BufferId,
         bytes: Range<usize>,
     ) {
+        self.write_shared(purpose, file, position, buffer, bytes, Sharing::Never);
+    }
+
+    pub(crate) fn write_shared(
+        &mut self,
+        purpose: Purpose,
+        file: FileId,
+        position: u64,
+        buffer: BufferId,
+        bytes: Range<usize>,
+        sharing: Sharing,
+    ) {
         assert!(
             !self.is_packed(file) || faults::active(Fault::WriteToPacked),
             "a file is unpacked before a write"
@@ -171,6 +185,7 @@ impl Disk {
             buffer,
             start: bytes.start,
             len: bytes.len(),
+            sharing,
         });
     }
 

@@ -9,7 +9,7 @@ use super::disk::{Disk, Purpose, Work};
 use super::job::reader::Reader;
 use super::job::steps::{Step, Steps};
 use super::job::walk::Walk;
-use super::op::{DEVICE_FIX, Kept};
+use super::op::{DEVICE_FIX, Kept, Sharing};
 use super::output::{Health, Loaded, Output, SaveId};
 use super::read::index::{Index, Tail};
 use super::read::recent::Recent;
@@ -17,6 +17,7 @@ use super::retention::sizes::Sizes;
 use super::retention::{self, bookkeeping};
 use super::scrub::damage::Damages;
 use super::write::arrivals::Arrivals;
+use super::write::journalling::Journalling;
 use super::write::prepare::Preparer;
 use super::write::producers::Producers;
 use super::write::saver::Saver;
@@ -28,7 +29,7 @@ use millrace_wire::batch;
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
 use millrace_wire::limits::{
-    BLOCK_HEADER, CATALOG_ROOM, CONTROL_ROOM, FREE_LOG_ROOM, SEGMENT_HEADER,
+    BLOCK_HEADER, CATALOG_ROOM, CONTROL_ROOM, FREE_LOG_ROOM, JOURNAL_BELOW, SEGMENT_HEADER,
 };
 use millrace_wire::segment::SegmentHeader;
 use millrace_wire::streams::LogKind;
@@ -69,6 +70,7 @@ pub(crate) struct Files {
     /// The records that recovery has dropped and linked into `salvaged/`, and their last block.
     pub(crate) dropped: Option<(Kept, BlockNo)>,
     committed: BlockNo,
+    journalling: Journalling,
     /// Whether the log holds records, or has had any since it was started or last free.
     has_load: bool,
     /// The leftovers in the files that this log has given away lie below this block.
@@ -100,6 +102,7 @@ impl Files {
             after_gap: None,
             dropped: None,
             committed: BlockNo(0),
+            journalling: Journalling::default(),
             sizes: Sizes::default(),
             preparer: Preparer::default(),
             swapping: None,
@@ -154,12 +157,31 @@ impl Files {
             self.has_load |= header.record_count > 0;
             start += len;
         }
-        self.preparer.note_write(now, start);
+        let switch = self.config.journal.as_ref();
+        let may_share = start < JOURNAL_BELOW && !self.is_light();
+        // The journal writes back in large writes, which gain nothing from zeros.
+        if !(may_share && self.journalling.join(switch, &mut self.saver)) {
+            self.preparer.note_write(now, start);
+        }
         self.arrivals.note(self.index.tail().next, now);
         self.recent.push(buffer, bytes.len(), placed);
         self.index
             .forget_oldest(self.config.held_blocks, self.committed_end());
         self.relieve(0);
+    }
+
+    /// Starts the queued writes of blocks.
+    pub(crate) fn poll_writer(&mut self) {
+        if self.writer.is_idle() {
+            return;
+        }
+        // A light log's file may lack its space.
+        let sharing = match self.config.journal.is_none() || self.is_light() {
+            true => Sharing::Never,
+            false => self.journalling.sharing(&self.saver),
+        };
+        self.writer
+            .poll(&mut self.disk, &self.segments, &self.preparer, sharing);
     }
 
     /// Call it whenever the sealed segments have changed.
@@ -323,6 +345,9 @@ impl Files {
     /// files without them equal those of other replicas.
     /// Returns whether it has saved.
     pub fn save_clean(&mut self, zero_until: Time, buffers: &mut dyn Buffers) -> bool {
+        if self.journalling.leave(&mut self.disk) {
+            return false;
+        }
         let Files { segments, disk, .. } = self;
         let has_time = disk.clock() < zero_until && !disk.is_full();
         if has_time && segments.zero_before(BlockNo(u64::MAX), disk, buffers) {
@@ -333,8 +358,9 @@ impl Files {
         // Otherwise a restart would end the wait that follows a loss of power.
         let is_clean = self.saver.checkpoint().boot_id == self.config.boot_id
             || faults::active(Fault::StopEndsWait);
-        self.saver
-            .save(|saved| (saved.clean, saved.has_leftovers) = (is_clean, has_leftovers));
+        self.saver.save(|saved| {
+            (saved.clean, saved.has_leftovers, saved.journal) = (is_clean, has_leftovers, None);
+        });
         true
     }
 

@@ -339,9 +339,7 @@ impl Log {
                     .steps
                     .start_next(&mut files.disk, &files.saver, buffers);
             }
-            files
-                .writer
-                .poll(&mut files.disk, &files.segments, &files.preparer);
+            files.poll_writer();
             if let Job::Idle = self.job {
                 self.loads.poll(files, buffers);
             }

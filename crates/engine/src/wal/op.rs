@@ -51,6 +51,17 @@ pub struct Kept {
     pub epoch: Epoch,
 }
 
+/// Whether a write may go by the core's journal (`journal.rs`).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Sharing {
+    /// It is large, or no write of blocks.
+    Never,
+    /// It could, but its file has no name or space yet, or the checkpoint does not name the journal.
+    NotYet,
+    /// It may.
+    Allowed,
+}
+
 /// One operation. Positions, lengths and buffer ranges are multiples of 4096.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskOp {
@@ -170,6 +181,8 @@ pub enum DiskOp {
         start: usize,
         /// How many bytes to transfer.
         len: usize,
+        /// Whether it may go by the journal.
+        sharing: Sharing,
     },
     /// Reads `len` bytes at `position` into the start of a buffer. Completes with the byte count,
     /// which is short at the end of the file. An unreadable page is returned as 0xFF bytes, which
@@ -213,7 +226,7 @@ pub enum DiskOp {
         /// The records.
         kept: Kept,
     },
-    /// Makes the names in the log's directory durable.
+    /// Makes the names in the log's directory durable, once no block is only in the journal.
     SyncDirectory {
         /// Names the operation.
         ticket: Ticket,

@@ -27,10 +27,11 @@ use super::op::{DiskOp, FileEntry, FileName};
 use super::output::{Recovered, RecoveryError};
 use super::write::saver::{CHECKPOINT, read_copies};
 use crate::buffers::Buffers;
+use crate::journal::Switch;
 use arrange::{Found, arrange, missing_first};
 use millrace_wire::all_zero;
 use millrace_wire::body::ReplicaHistory;
-use millrace_wire::checkpoint::{self, Checkpoint, History};
+use millrace_wire::checkpoint::{self, Checkpoint, History, Journalled};
 use millrace_wire::limits::{BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
 use millrace_wire::types::BlockNo;
 use millrace_wire::{crc_with_zeroed, segment};
@@ -169,6 +170,7 @@ impl Recovery {
             None => {}
             Some((saved, first_copy)) => {
                 check_identity(config, &saved)?;
+                check_replayed(config, &saved)?;
                 // Writes may be lost if `writes_survive` is off now or was off in the last run.
                 let volatile = saved.volatile || !config.writes_survive;
                 past.unsafe_loss = volatile && !saved.clean && saved.boot_id != config.boot_id;
@@ -207,6 +209,22 @@ fn check_identity(config: &Config, checkpoint: &Checkpoint) -> Result<(), Recove
         rule,
         fix,
     })
+}
+
+/// A log that is opened again may name its core's journal, which holds none of its blocks by then.
+fn check_replayed(config: &Config, checkpoint: &Checkpoint) -> Result<(), RecoveryError> {
+    let own = config.journal.as_ref().map(Switch::number);
+    match checkpoint.journal {
+        Some(Journalled::In(number)) if Some(number) != own => Err(RecoveryError {
+            file: "checkpoint".to_owned(),
+            position: 0,
+            block: checkpoint.scan_from,
+            rule: format!("the newest blocks are still in the file {number}.journal"),
+            fix: "remove the cause that the line `the journal is not replayed` in the node's log \
+                  names, and restart the node",
+        }),
+        _ => Ok(()),
+    }
 }
 
 /// Puts an empty file in the place of the log's first one. The scan then finds it damaged.

@@ -486,6 +486,7 @@ fn log(file: &file::Log, link: &file::Link) -> Checked<Log> {
         is_scrub_rate_default: file.scrub_bytes_per_s.is_none(),
         scrub_interval_s,
         pack: file.pack.unwrap_or(true),
+        journal: on_or_off("log.journal", file.journal.as_deref())?,
     })
 }
 
@@ -540,19 +541,28 @@ fn records(file: &file::Log, link: &file::Link) -> Checked<u32> {
     Ok(other as u32)
 }
 
+/// `None` is `auto`, the default.
+fn on_or_off(key: &'static str, value: Option<&str>) -> Result<Option<bool>, ConfigError> {
+    match value {
+        None | Some("auto") => Ok(None),
+        Some("on") => Ok(Some(true)),
+        Some("off") => Ok(Some(false)),
+        Some(other) => {
+            let (rule, fix) = ("must be \"auto\", \"on\" or \"off\"", "use one of them");
+            Err(ConfigError::new(key, other, rule, fix))
+        }
+    }
+}
+
 fn link(file: &file::Link, node: &Node) -> Checked<Link> {
     let drives = Drives::of(nearest_directory(&node.data_dir));
     let most = 1 << 40;
     Ok(Link {
         preset: file.preset.clone(),
-        zero_copy: match file.zero_copy.as_deref() {
-            None | Some("auto") => super::ZeroCopy::Auto,
-            Some("on") => super::ZeroCopy::On,
-            Some("off") => super::ZeroCopy::Off,
-            Some(other) => {
-                let (rule, fix) = ("must be \"auto\", \"on\" or \"off\"", "use one of them");
-                return Err(ConfigError::new("link.zero_copy", other, rule, fix));
-            }
+        zero_copy: match on_or_off("link.zero_copy", file.zero_copy.as_deref())? {
+            None => super::ZeroCopy::Auto,
+            Some(true) => super::ZeroCopy::On,
+            Some(false) => super::ZeroCopy::Off,
         },
         initial_credit: or(
             "link.initial_credit",

@@ -191,6 +191,7 @@ pub(super) struct Log {
     pub(super) scrub_bytes_per_s: Option<Whole>,
     pub(super) scrub_interval_s: Option<Whole>,
     pub(super) pack: Option<bool>,
+    pub(super) journal: Option<String>,
 }
 
 #[derive(Clone, Debug, Default, Deserialize)]

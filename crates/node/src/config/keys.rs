@@ -75,6 +75,7 @@ keys! {
     "log.scrub_interval_s", limits::SCRUB_INTERVAL_S,
         "time between the starts of two scrubs, seconds";
     "log.pack", true, "whether sealed segments of small blocks lose their padding";
+    "log.journal", "\"auto\"", "small blocks share their writes: auto (if busy), on or off";
     "link.preset", "none", "values for a way of use: shanghai, throughput, latency, wan or edge";
     "link.initial_credit", limits::INITIAL_CREDIT, "credit of a link, records";
     "link.initial_credit_bytes", limits::INITIAL_CREDIT_BYTES, "credit of a link, bytes";

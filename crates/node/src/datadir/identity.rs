@@ -106,6 +106,18 @@ pub fn lock(directory: &Path) -> Result<File, ConfigError> {
     fail(value, rule, "stop that process, or name another directory")
 }
 
+/// Locks the directory for a process that will change its logs, and replays its journals. Returns
+/// the lock, and the numbers of the journals that could not be replayed for every log.
+pub fn take_over(config: &Config) -> Result<(File, BTreeSet<u8>), ConfigError> {
+    let directory = &config.node.data_dir;
+    let lock = lock(directory)?;
+    check(config, false)?;
+    let kept = super::journal::replay(directory).map_err(|error| {
+        super::files::refused_file(directory, &error, "its journals must be replayed")
+    })?;
+    Ok((lock, kept))
+}
+
 /// Checks that the directory belongs to the configured node. Records the identity if there is none
 /// and `write` is set. Returns the cluster's finalized capabilities, which include those of release
 /// 0.4, or an error if this version does not know them.

@@ -28,6 +28,7 @@ pub fn erase_if_removed(config: &Config) -> io::Result<()> {
             _ => {}
         }
     }
+    super::journal::remove_unused(&config.node.data_dir)?;
     tracing::info!("this node's records are erased; only the note of its removal is kept");
     sync_directory(&config.node.data_dir)
 }

@@ -459,7 +459,9 @@ impl Backup {
         }
         remains.add(&folder)?;
         let copied = self.manifest.copied(log);
-        let known = super::salvage::read_checkpoint(&folder).ok().flatten();
+        let known = crate::datadir::checkpoint_file::read_checkpoint(&folder)
+            .ok()
+            .flatten();
         // The checkpoint is newer, if a run was killed while it dropped files.
         let start = known.map(|it| it.log_start.offset);
         if let Some(Offset(start)) = start.or(copied.map(|it| it.start())) {

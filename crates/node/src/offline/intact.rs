@@ -6,9 +6,9 @@
 
 use super::owner::{Loss, Owner};
 use super::padded::Padded;
-use super::salvage::read_checkpoint;
 use super::scan::{Segment, segments};
 use crate::atomic_file;
+use crate::datadir::checkpoint_file::read_checkpoint;
 use millrace_wire::block::{self, BlockHeader};
 use millrace_wire::limits::{BLOCK_HEADER, DISK_ALIGNMENT, SEGMENT_HEADER};
 use millrace_wire::streams::{LogKind, Tag};
@@ -41,7 +41,7 @@ impl Blocks {
     pub(super) fn open(segment: &Segment, log: LogId) -> io::Result<Blocks> {
         let is_padded = !segment.is_packed && segment.start.is_some();
         Ok(Blocks {
-            file: Padded::raw(&segment.path)?,
+            file: Padded::raw(&segment.path, &segment.patch)?,
             log,
             alignment: if is_padded { DISK_ALIGNMENT as u64 } else { 1 },
             position: SEGMENT_HEADER as u64,

@@ -1,9 +1,11 @@
 //! Reads the segment file of a stopped node or a backup in its padded form, even if it is packed.
+//! The blocks that a killed node still has in its journal are there too.
 
 use crate::atomic_file;
 use crate::datadir::files::allocate;
 use crate::datadir::packed::Pages;
 use crate::datadir::unreadable::read_at;
+use millrace_wire::journal::Patch;
 use millrace_wire::limits::DISK_ALIGNMENT;
 use millrace_wire::packed::{self, Table};
 use millrace_wire::segment::{self, SegmentHeader};
@@ -18,6 +20,7 @@ const PIECE: u64 = 1 << 20;
 pub(super) struct Padded {
     file: File,
     table: Option<Table>,
+    patch: Patch,
     len: u64,
     /// The bytes that `view` has read last, and their position.
     window: Vec<u8>,
@@ -25,7 +28,7 @@ pub(super) struct Padded {
 }
 
 impl Padded {
-    pub(super) fn open(path: &Path) -> io::Result<Padded> {
+    pub(super) fn open(path: &Path, patch: &Patch) -> io::Result<Padded> {
         let file = File::open(path)?;
         let is_named = path
             .file_name()
@@ -41,6 +44,7 @@ impl Padded {
         Ok(Padded {
             file,
             table,
+            patch: patch.clone(),
             len,
             window: Vec::new(),
             start: 0,
@@ -48,12 +52,13 @@ impl Padded {
     }
 
     /// The file's own bytes, even if it is packed.
-    pub(super) fn raw(path: &Path) -> io::Result<Padded> {
+    pub(super) fn raw(path: &Path, patch: &Patch) -> io::Result<Padded> {
         let file = File::open(path)?;
         Ok(Padded {
             len: file.metadata()?.len(),
             file,
             table: None,
+            patch: patch.clone(),
             window: Vec::new(),
             start: 0,
         })
@@ -71,7 +76,9 @@ impl Padded {
     pub(super) fn read(&self, position: u64, bytes: &mut [u8]) -> io::Result<()> {
         match &self.table {
             Some(table) => table.read(&Pages::of(&self.file), position, bytes),
-            None => read_at(&self.file, bytes, position),
+            None => {
+                read_at(&self.file, bytes, position).map(|()| self.patch.apply(position, bytes))
+            }
         }
     }
 

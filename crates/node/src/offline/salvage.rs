@@ -16,6 +16,7 @@ use super::padded::unpack;
 pub use super::scan::Damage;
 use super::scan::{Headers, Segment, dry_run, header_at, search, segments, walk};
 use crate::atomic_file;
+use crate::datadir::checkpoint_file::{read_checkpoint, write_checkpoint};
 use crate::datadir::files::{create_directory, rename_new, sync_directory};
 use crate::datadir::hard_links::open_unshared;
 use crate::datadir::unreadable::read_at;
@@ -23,8 +24,8 @@ use millrace_engine::replica::fresh_epoch;
 use millrace_engine::shard::rejoined::checkpoint_after_cut;
 use millrace_engine::wal::{ALONE_FIX, Config};
 use millrace_wire::block::BlockHeader;
-use millrace_wire::checkpoint::{self, Checkpoint, History, LogStart};
-use millrace_wire::limits::{CHECKPOINT_COPY, SEGMENT_HEADER};
+use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
+use millrace_wire::limits::SEGMENT_HEADER;
 use millrace_wire::types::{BlockNo, LogId, NodeId, Offset, OriginId, Time};
 use std::fs::File;
 use std::io;
@@ -256,27 +257,6 @@ fn checkpoint_during_cut(known: &Checkpoint, from: BlockNo, lost: bool) -> Check
         clean: false,
         ..known
     }
-}
-
-pub(super) fn read_checkpoint(directory: &Path) -> io::Result<Option<Checkpoint>> {
-    let file = File::open(directory.join("checkpoint"))?;
-    let len = file.metadata()?.len().min(2 * CHECKPOINT_COPY as u64);
-    let mut bytes = vec![0; len as usize];
-    read_at(&file, &mut bytes, 0)?;
-    let copies = bytes.chunks(CHECKPOINT_COPY);
-    let sound = copies.filter_map(checkpoint::read);
-    Ok(sound.max_by_key(|known| known.sequence))
-}
-
-fn write_checkpoint(directory: &Path, known: &Checkpoint) -> io::Result<()> {
-    let file = open_unshared(&directory.join("checkpoint"))?;
-    let mut bytes = vec![0; CHECKPOINT_COPY];
-    checkpoint::write(&mut bytes, known);
-    for copy in [0, CHECKPOINT_COPY as u64] {
-        file.write_all_at(&bytes, copy)?;
-        file.sync_all()?;
-    }
-    Ok(())
 }
 
 /// Where the log begins: as the checkpoint says, else where its first sound file does.

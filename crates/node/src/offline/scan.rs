@@ -6,7 +6,9 @@
 
 use super::padded::Padded;
 use crate::datadir::files::{disk_error, parse_name};
+use crate::datadir::journal::{LogPatches, unreplayed};
 use millrace_engine::buffers::Buffers;
+use millrace_engine::journal::Switch;
 use millrace_engine::wal::offline::{Offline, Shell};
 use millrace_engine::wal::op::{
     CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileEntry, FileName,
@@ -16,6 +18,7 @@ use millrace_wire::batch::Kind;
 use millrace_wire::block::{self, BlockHeader};
 use millrace_wire::checkpoint::LogStart;
 use millrace_wire::cursors::Change;
+use millrace_wire::journal::Patch;
 use millrace_wire::limits::SEGMENT_HEADER;
 use millrace_wire::segment::{self, SegmentHeader, file_name};
 use millrace_wire::types::{BlockNo, BufferId, FileId, LogId, Time, padded};
@@ -45,6 +48,8 @@ pub(super) struct Segment {
     /// Its length with padding.
     pub(super) len: u64,
     pub(super) is_packed: bool,
+    /// What the journal has for it.
+    pub(super) patch: Patch,
     /// The first block according to the file name.
     pub(super) named: BlockNo,
     /// Where it starts according to its header; none if the header is damaged.
@@ -101,12 +106,20 @@ fn path_of(directory: &Path, name: FileName) -> PathBuf {
     directory.join(crate::datadir::files::file_name(name))
 }
 
+fn patch_of(patches: &LogPatches, name: FileName) -> Patch {
+    match name {
+        FileName::Segment(base) => patches.get(&base).cloned().unwrap_or_default(),
+        _ => Patch::default(),
+    }
+}
+
 /// The segments of a log, ascending. `next.seg` counts if its header is sound.
 pub(super) fn segments(directory: &Path, log: LogId) -> io::Result<Vec<Segment>> {
-    let mut found = Vec::new();
+    let (mut found, (_, patches)) = (Vec::new(), unreplayed(directory)?.unwrap_or_default());
     for FileEntry { name, .. } in entries(directory)? {
         let (path, mut bytes) = (path_of(directory, name), [0; SEGMENT_HEADER]);
-        let file = Padded::open(&path)?;
+        let patch = patch_of(&patches, name);
+        let file = Padded::open(&path, &patch)?;
         let read = file.read(0, &mut bytes);
         let header = read.ok().and_then(|()| segment::read(&bytes));
         let header = header.filter(|header| header.log == log);
@@ -125,6 +138,7 @@ pub(super) fn segments(directory: &Path, log: LogId) -> io::Result<Vec<Segment>>
             path,
             len: file.len(),
             is_packed: file.is_packed(),
+            patch,
             named,
             start,
         });
@@ -219,10 +233,15 @@ pub(super) fn search(
 /// Runs recovery on a log without changing its files, and returns the outcome.
 pub(super) fn dry_run(
     directory: &Path,
-    config: Config,
+    mut config: Config,
 ) -> io::Result<Result<Recovered, RecoveryError>> {
-    let mut shell = ReadOnly::default();
-    shell.open(CHECKPOINT_FILE, &path_of(directory, FileName::Checkpoint))?;
+    let (mut shell, (number, patches)) = (ReadOnly::default(), unreplayed(directory)?.unzip());
+    config.journal = number.map(Switch::new);
+    let patches = patches.unwrap_or_default();
+    let open = |shell: &mut ReadOnly, file, name| {
+        shell.open(file, &path_of(directory, name), &patch_of(&patches, name))
+    };
+    open(&mut shell, CHECKPOINT_FILE, FileName::Checkpoint)?;
     let mut log = Log::new(config, &entries(directory)?, Time(0));
     loop {
         let op = log.poll_op(&mut shell);
@@ -237,7 +256,7 @@ pub(super) fn dry_run(
         }
         let op = op.expect("recovery waits only for the disk");
         if let DiskOp::Open { file, name, .. } = op {
-            shell.open(file, &path_of(directory, name))?;
+            open(&mut shell, file, name)?;
         }
         match shell.carry_out(op) {
             // The log would wait for a timer, and there is none here.
@@ -249,7 +268,7 @@ pub(super) fn dry_run(
 
 fn open(segment: &Segment, log: LogId) -> io::Result<Offline<ReadOnly>> {
     let (mut shell, file) = (ReadOnly::default(), FileId(1));
-    shell.open(file, &segment.path)?;
+    shell.open(file, &segment.path, &segment.patch)?;
     Ok(Offline::new(shell, log, file, segment.len, segment.named))
 }
 
@@ -268,8 +287,8 @@ struct ReadOnly {
 }
 
 impl ReadOnly {
-    fn open(&mut self, id: FileId, path: &Path) -> io::Result<()> {
-        self.files.insert(id, Padded::open(path)?);
+    fn open(&mut self, id: FileId, path: &Path, patch: &Patch) -> io::Result<()> {
+        self.files.insert(id, Padded::open(path, patch)?);
         Ok(())
     }
 }

@@ -3,9 +3,9 @@
 //! It runs the WAL's own recovery (`scan.rs`), so it reads as much as a start and refuses the logs
 //! that a start would close. Like a start, it does not read the blocks of older segments.
 
-use super::salvage::read_checkpoint;
 use super::scan::{dry_run, segments};
 use crate::config::{Config, ConfigError};
+use crate::datadir::checkpoint_file::read_checkpoint;
 use crate::datadir::identity;
 use millrace_engine::wal;
 use millrace_wire::body::ReplicaHistory;

@@ -7,7 +7,7 @@
 use super::cluster::node::Node;
 use super::control::housekeeping;
 use super::logs::deadlines;
-use super::logs::disk::{Disk, Done};
+use super::logs::disk::{CoreJournal, Disk, Done};
 use super::logs::driver::Core;
 use super::logs::handoff;
 use super::logs::handoff::Inboxes;
@@ -22,8 +22,8 @@ use super::process::preflight::{self, refused_address};
 use super::server;
 use crate::config::{ConfigError, Kind};
 use crate::datadir::files::{LogDirectory, open_direct, refused_file};
-use crate::datadir::identity;
 use crate::datadir::summaries::read as read_summary;
+use crate::datadir::{identity, journal};
 use crate::reactor::event_loop::{self, SharedRing};
 use crate::reactor::local::Signal;
 use crate::reactor::ring::Ring;
@@ -32,6 +32,7 @@ use crate::reactor::tasks::spawn;
 use crate::reactor::timer::sleep;
 use crate::reactor::{bell, blocking};
 use futures_lite::future::zip;
+use millrace_engine::journal::Switch;
 use millrace_engine::shard::{
     Event, FileEntry, FileName, HintBudget, LinkConfig, LogSettings, ReplicatedLog, Retention,
     WalConfig,
@@ -48,9 +49,9 @@ use std::time::Duration;
 
 /// Disk operations in the ring at once; more wait in a queue.
 const RING_DEPTH: u32 = 256;
-/// Blocking threads beyond those for any file operation: one names segments, and one saves
-/// summaries. So a roll finds a free thread while other files are being freed and provided.
-pub(super) const RESERVED_THREADS: usize = 2 + PACKED_THREADS;
+/// Blocking threads beyond those for any file operation: one names segments, one saves summaries,
+/// and one serves the journal. So a roll finds a free thread while other files are being freed.
+pub(super) const RESERVED_THREADS: usize = 3 + PACKED_THREADS;
 /// Those of them that read and swap packed segments.
 const PACKED_THREADS: usize = 2;
 /// Connections that wait to be accepted.
@@ -123,7 +124,13 @@ fn build(
     ring: &SharedRing,
     prepared: Vec<Prepared>,
 ) -> Result<Rc<Core>, ConfigError> {
-    let mut disk = Disk::new(ring.clone(), node.spares.clone());
+    let new_switch = match node.config.log.journal {
+        Some(true) => Switch::always,
+        _ => Switch::new,
+    };
+    let switch = node.journals.get(index).copied().map(new_switch);
+    let journal = core_journal(&node, switch.clone(), &prepared);
+    let mut disk = Disk::new(ring.clone(), node.spares.clone(), journal);
     let (mut shards, logs) = (Vec::new(), prepared.len());
     let hint_budget = HintBudget::default();
     for log in prepared {
@@ -132,7 +139,7 @@ fn build(
             .map_err(|error| refused_file(&path, &error, "the checkpoint must open"))?;
         disk.add_log(log.log_dir, checkpoint);
         let mut config = shard_config(&node, log.log, logs);
-        config.wal.hint_budget = hint_budget.clone();
+        (config.wal.hint_budget, config.wal.journal) = (hint_budget.clone(), switch.clone());
         let mut shard = ReplicatedLog::new(config, log.files, node.clock.now());
         if let Some(summary) = read_summary(&node.config.node.data_dir, log.log) {
             shard.set_summary(summary);
@@ -140,14 +147,25 @@ fn build(
         shards.push((log.log, shard));
     }
     let net = Net::new(index, node, ring.clone());
-    let core = Core::new(net, inboxes, disk, Logs::new(shards), hint_budget);
+    let core = Core::new(net, inboxes, disk, Logs::new(shards), hint_budget, switch);
     Ok(Rc::new(core))
+}
+
+/// Without a `switch`, no log offers it a write.
+fn core_journal(node: &Node, switch: Option<Switch>, logs: &[Prepared]) -> CoreJournal {
+    let switch = switch.unwrap_or_else(|| Switch::new(0));
+    let path = journal::path_of(&node.config.node.data_dir, switch.number());
+    let (least, most) = limits::JOURNAL_BYTES.into_inner();
+    let bytes = (node.core_bytes / 32).clamp(least, most);
+    let logs = logs.iter().map(|it| it.log).collect();
+    CoreJournal::new(switch, path, bytes, node.config.log.dsync, logs)
 }
 
 /// The settings of a log that is opened again.
 fn config_again(core: &Core, log: usize) -> LogSettings {
     let mut config = shard_config(&core.node, core.logs.ids()[log], core.logs.count());
     config.wal.hint_budget = core.hint_budget.clone();
+    config.wal.journal = core.journal.clone();
     // The operator's word was for the start. The log may have lost its history since.
     config.new_member = false;
     config
@@ -251,6 +269,7 @@ fn start_tasks(core: &Rc<Core>) {
     }
     spawn(carry_out_requests(core.clone(), true));
     spawn(run_errands(core.clone(), true));
+    spawn(serve_journal(core.clone()));
     for _ in 0..PACKED_THREADS {
         spawn(run_errands(core.clone(), false));
     }
@@ -283,6 +302,17 @@ async fn carry_out_requests(core: Rc<Core>, only_names: bool) {
         let share = request.growing_log().and_then(|log| Share::of(&core, log));
         let outcome = core.blocking().run(move || request.carry_out(share)).await;
         core.disk_finished(outcome);
+    }
+}
+
+/// Hands the journal's jobs to a blocking thread: never ends.
+async fn serve_journal(core: Rc<Core>) {
+    let jobs = core.disk.borrow().journal_jobs();
+    loop {
+        let finished = core.blocking().run(jobs.next().await).await;
+        let (mut disk, pool) = (core.disk.borrow_mut(), &mut core.net.pool.borrow_mut());
+        disk.end_journal_job(core.clock.now(), finished, pool);
+        core.net.work.notify();
     }
 }
 

@@ -13,7 +13,8 @@
 //!   them. A forced promotion is that operator's word for the blocks of the old primary.
 //!
 //! A loss of power can destroy the last blocks without a trace. So after an unclean stop and a
-//! reboot, a voter doubts its whole epoch. Only that doubt expires, after `crash_wait_us`.
+//! reboot, a voter doubts its whole epoch. Only that doubt expires, after `crash_wait_us`. After a
+//! hole in its journal, a voter doubts its whole epoch too.
 //!
 //! `opening.rs` applies these rules.
 //!

@@ -42,7 +42,7 @@ use crate::wal::write::producers::Producers;
 use core::ops::Range;
 use millrace_wire::all_zero;
 use millrace_wire::body::ReplicaHistory;
-use millrace_wire::checkpoint::History;
+use millrace_wire::checkpoint::{History, Journalled};
 use millrace_wire::doubt::Doubt;
 use millrace_wire::limits::{DISK_ALIGNMENT, POSITION_MAX, SEGMENT_HEADER, WRITE_WINDOW};
 use millrace_wire::segment::SegmentHeader;
@@ -173,8 +173,14 @@ impl Scan {
             checkpoint, past, ..
         } = &mut self.layout;
         let votes_count = self.config.repairs && !self.config.is_mesh;
+        let tail = found.index.tail();
+        // A hole in the journal leaves no trace in the files, and may have held any number of blocks.
+        let had_hole = checkpoint.journal.take() == Some(Journalled::Lost)
+            && !faults::active(Fault::JournalHoleVotes);
+        let of_hole = had_hole.then(|| Doubt::of_whole_epoch(checkpoint.promised.max(tail.epoch)));
         if votes_count && past.history != ReplicaHistory::Blank {
-            traces::keep(found.doubt, &found.index.tail(), checkpoint);
+            let doubt = found.doubt.into_iter().chain(of_hole).reduce(Doubt::merged);
+            traces::keep(doubt, &tail, checkpoint);
         }
         if checkpoint.history == History::Lost {
             past.history = ReplicaHistory::Lost;

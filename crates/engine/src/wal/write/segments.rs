@@ -75,6 +75,11 @@ impl Segment {
         self.first_len.max(self.end)
     }
 
+    /// Whether a later write of the bytes before `end` will find the file, and cannot lack space.
+    pub(crate) fn has_place(&self, end: u64) -> bool {
+        self.named && end <= self.first_len.min(self.prepared.allocated)
+    }
+
     /// The shorter of its lengths.
     pub(crate) fn least_len(&self) -> u64 {
         self.packed_len.map_or(self.len, |len| len.min(self.len))

@@ -8,9 +8,10 @@ use super::prepare::Preparer;
 use super::segments::Segments;
 use crate::faults::{self, Fault};
 use crate::wal::disk::{Disk, Purpose};
+use crate::wal::op::Sharing;
 use crate::wal::read::index::Tail;
 use core::ops::Range;
-use millrace_wire::limits::WRITE_WINDOW;
+use millrace_wire::limits::{JOURNAL_BELOW, WRITE_WINDOW};
 use millrace_wire::types::{BlockNo, BufferId, Offset};
 use std::collections::VecDeque;
 
@@ -112,16 +113,32 @@ impl Writer {
     }
 
     /// Starts the queued writes, until one has to wait for room or for the file of its segment.
-    pub(crate) fn poll(&mut self, disk: &mut Disk, segments: &Segments, preparer: &Preparer) {
+    /// `sharing` is what the log allows its small writes.
+    pub(crate) fn poll(
+        &mut self,
+        disk: &mut Disk,
+        segments: &Segments,
+        preparer: &Preparer,
+        sharing: Sharing,
+    ) {
         while let Some(job) = self.jobs.get(self.issued)
-            && let Some(file) = segments.starting_at(job.segment).and_then(|one| one.file)
+            && let Some(segment) = segments.starting_at(job.segment)
+            && let Some(file) = segment.file
             && self.has_room(job.bytes.len())
             && (!preparer.is_zeroing(file, job.position..job.position + job.bytes.len() as u64)
                 || faults::active(Fault::WriteUnderZeros))
         {
             let len = job.bytes.len();
             let purpose = Purpose::Write(self.first + self.issued as u64);
-            disk.write(purpose, file, job.position, job.buffer, job.bytes.clone());
+            let sharing = match sharing {
+                _ if len >= JOURNAL_BELOW => Sharing::Never,
+                Sharing::Allowed if !segment.has_place(job.position + len as u64) => {
+                    Sharing::NotYet
+                }
+                other => other,
+            };
+            let (position, bytes) = (job.position, job.bytes.clone());
+            disk.write_shared(purpose, file, position, job.buffer, bytes, sharing);
             self.jobs[self.issued].done = faults::active(Fault::AckEarly);
             self.issued += 1;
             self.in_flight += 1;

@@ -5,8 +5,8 @@
 //! records then look trimmed. `dump` prints all the others.
 
 use super::{Backup, Copy, Held, Refused};
+use crate::datadir::checkpoint_file::read_checkpoint;
 use crate::offline::intact::{Blocks, TAG_FILE};
-use crate::offline::salvage::read_checkpoint;
 use crate::offline::scan::{Segment, after};
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::LogStart;

@@ -40,8 +40,7 @@ pub fn restore_shard(
     };
     let folder = data.join(log.to_string());
     let reported = reported(config, log, peers).map_err(refused)?;
-    let _lock = identity::lock(data)?;
-    identity::check(config, false)?;
+    let _lock = identity::take_over(config)?;
     let roster = roster(config, log, &folder, reported).map_err(refused)?;
     // The backup may have packed segments, so `node.toml` must name that format first.
     identity::check(config, true)?;

@@ -29,7 +29,7 @@ pub(super) fn read_blocks(
             true
         },
     )?;
-    let (mut file, mut position) = (Padded::open(&file.path)?, SEGMENT_HEADER);
+    let (mut file, mut position) = (Padded::open(&file.path, &file.patch)?, SEGMENT_HEADER);
     for header in headers {
         let bytes = file.view(position as u64, header.padded_len())?;
         *tag = Tag::in_block(bytes, &header).unwrap_or(*tag);

@@ -32,6 +32,8 @@ pub(crate) struct Node {
     /// The lock of the data directory, held until the process ends.
     pub(crate) lock: File,
     pub(crate) spares: Arc<Spares>,
+    /// The number of each core's journal, if it has one.
+    pub(crate) journals: Vec<u8>,
     /// The bell that wakes each core.
     pub(crate) bells: Vec<Arc<Bell>>,
     /// The blocking threads of each core.

@@ -4,8 +4,9 @@
 //! blocking threads (`datadir/files.rs`). An operation holds its file and buffer until it
 //! completes. A file with a hard link is copied before it is written (`datadir/hard_links.rs`).
 //! Only reads are retried, to get around bad sectors (`datadir/unreadable.rs`). Packed segments
-//! take another way: see `disk/packing.rs`.
+//! take another way: see `disk/packing.rs`. So may small writes of blocks: see `disk/journal.rs`.
 
+mod journal;
 mod packing;
 
 use super::headroom::Share;
@@ -20,11 +21,13 @@ use crate::reactor::local::Signal;
 use crate::reactor::ring::Transfer;
 use crate::reactor::stages::Stage;
 use crate::reactor::turn_clock;
+pub(crate) use journal::CoreJournal;
 use millrace_engine::buffers::Buffers;
-use millrace_engine::shard::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileName};
+use millrace_engine::shard::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, FileName, Sharing};
+use millrace_wire::journal::Patch;
 use millrace_wire::limits::LINK_CHECK_MS;
 use millrace_wire::packed::Table;
-use millrace_wire::types::{Buckets, BufferId, FileId, Ticket};
+use millrace_wire::types::{Buckets, BufferId, FileId, Ticket, Time};
 use packing::{Errands, Finished};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -183,6 +186,9 @@ pub(crate) struct Disk {
     requests: Rc<Requests>,
     errands: Rc<Errands>,
     spares: Arc<Spares>,
+    journal: CoreJournal,
+    /// Operations that the journal has ended.
+    ended: VecDeque<Done>,
 }
 
 struct Log {
@@ -233,6 +239,10 @@ struct Operation {
     transfer: Transfer,
     /// Retry state of a read that hit unreadable pages.
     retry: Option<Box<ReadRetry>>,
+    /// What the journal had for a read when that began.
+    patch: Patch,
+    /// Whether the journal could have taken this write.
+    is_small_append: bool,
     /// Keeps the file open until the operation completes.
     open: OpenFile,
 }
@@ -288,7 +298,7 @@ impl Operation {
 }
 
 impl Disk {
-    pub(crate) fn new(ring: SharedRing, spares: Arc<Spares>) -> Disk {
+    pub(crate) fn new(ring: SharedRing, spares: Arc<Spares>, journal: CoreJournal) -> Disk {
         Disk {
             ring,
             operations: Vec::new(),
@@ -297,6 +307,8 @@ impl Disk {
             requests: Rc::default(),
             errands: Rc::default(),
             spares,
+            journal,
+            ended: VecDeque::new(),
         }
     }
 
@@ -336,6 +348,9 @@ impl Disk {
     pub(super) fn set_packing_urgent(&mut self, log: usize, is_urgent: bool) {
         if std::mem::replace(&mut self.logs[log].is_packing_urgent, is_urgent) != is_urgent {
             self.spares.pace.note_urgency(is_urgent);
+            if is_urgent {
+                self.journal.hurry();
+            }
         }
     }
 
@@ -363,7 +378,10 @@ impl Disk {
     }
 
     /// Starts an operation of a log. Its buffer is held from now on.
-    pub(crate) fn start(&mut self, log: usize, operation: DiskOp, pool: &mut Pool) {
+    pub(crate) fn start(&mut self, now: Time, log: usize, operation: DiskOp, pool: &mut Pool) {
+        if self.offer(now, log, operation, pool) {
+            return;
+        }
         let ticket = operation.ticket();
         match operation {
             DiskOp::Open { file, name, .. } => self.queue_job(log, ticket, file, Job::Open(name)),
@@ -418,12 +436,14 @@ impl Disk {
                 buffer,
                 start,
                 len,
+                sharing,
                 ..
             } => {
                 let open = self.open_file(log, file);
                 assert!(open.table.is_none(), "a packed file takes no write");
-                let state = &mut self.logs[log];
-                if state.change_queues.contains_key(&file) || state.is_linked(file, &open.file) {
+                // A link that is newer than the check in `offer` counts once the journal is done.
+                let is_journalled = || self.journal.decider.end_in((log, file)) > 0;
+                if self.logs[log].needs_copy(file) && !is_journalled() {
                     let bytes = &pool.bytes(buffer)[start..start + len];
                     let write = OwnedWrite::new(bytes, position);
                     self.logs[log].change_queues.entry(file).or_default();
@@ -438,7 +458,10 @@ impl Disk {
                     position,
                     durable: position + len as u64 > open.settled,
                 };
-                self.transfer(log, ticket, file, Some(buffer), open, transfer);
+                let is_small = sharing != Sharing::Never;
+                self.journal.direct_writes += usize::from(is_small);
+                self.transfer(log, ticket, file, Some(buffer), open, transfer)
+                    .is_small_append = is_small;
             }
             DiskOp::Read {
                 file,
@@ -459,7 +482,10 @@ impl Disk {
                     len: len as u32,
                     position,
                 };
-                self.transfer(log, ticket, file, Some(buffer), open, transfer);
+                let bytes = position..position + len as u64;
+                let patch = self.journal.decider.patch_for((log, file), bytes);
+                self.transfer(log, ticket, file, Some(buffer), open, transfer)
+                    .patch = patch;
             }
             DiskOp::Sync { file, .. } => {
                 let open = self.open_file(log, file);
@@ -564,12 +590,12 @@ impl Disk {
         buffer: Option<BufferId>,
         open: OpenFile,
         transfer: Transfer,
-    ) {
+    ) -> &mut Operation {
         let write = matches!(transfer, Transfer::Write { .. });
         if let Transfer::Write { len, .. } = transfer {
             self.spares.pace.write_begins(len as usize);
         }
-        let operation = Some(Operation {
+        let operation = Operation {
             log,
             ticket,
             file,
@@ -577,42 +603,47 @@ impl Disk {
             write_began: write.then(turn_clock::recent),
             transfer,
             retry: None,
+            patch: Patch::default(),
+            is_small_append: false,
             open,
-        });
+        };
         let name = self.unused.pop().unwrap_or(self.operations.len());
         if name == self.operations.len() {
-            self.operations.push(operation);
-        } else {
-            self.operations[name] = operation;
+            self.operations.push(None);
         }
         self.ring.borrow_mut().transfer(transfer, name as u64);
+        self.operations[name].insert(operation)
     }
 
     /// The next transfer that has ended; its buffer is no longer held.
-    pub(super) fn completed(&mut self, pool: &mut Pool) -> Option<Done> {
+    pub(super) fn completed(&mut self, now: impl Fn() -> Time, pool: &mut Pool) -> Option<Done> {
+        if let Some(done) = self.ended.pop_front() {
+            return Some(done);
+        }
         let (name, mut count) = self.ring.borrow_mut().transferred()?;
+        if name == journal::WRITE {
+            self.journal_written(now(), count);
+            return self.completed(now, pool);
+        }
         let slot = &mut self.operations[name as usize];
         let under_way = slot.as_mut().expect("an operation ends once");
         if let Some(next) = under_way.retry_read(count) {
             self.ring.borrow_mut().transfer(next, name);
-            return self.completed(pool);
+            return self.completed(now, pool);
         }
         let operation = slot.take().expect("just seen");
         self.unused.push(name as usize);
         if let Some(retry) = &operation.retry {
             count = operation.fill(retry);
             let path = self.logs[operation.log].log_dir.path(operation.open.name);
-            let (path, pages) = (path.display(), retry.lost());
-            match count {
-                0.. if pages == 0 => {}
-                0.. => tracing::warn!(%path, pages, "the device cannot read a part of a file: it \
-                    counts as damaged"),
-                errno => {
-                    tracing::error!(%path, errno = -errno, "the whole file is unreadable")
-                }
-            }
+            report_unreadable(&path, count, retry.lost());
         }
+        self.journal.direct_writes -= usize::from(operation.is_small_append);
         if let Some(buffer) = operation.buffer {
+            if let (Transfer::Read { position, .. }, 1..) = (operation.transfer, count) {
+                let bytes = &mut pool.held_bytes_mut(buffer)[..count as usize];
+                operation.patch.apply(position, bytes);
+            }
             pool.unhold(buffer);
         }
         if let Some(began) = operation.write_began {
@@ -636,11 +667,7 @@ impl Disk {
                 self.start_next_change(operation.log, operation.file);
             }
         }
-        let result = match count {
-            count if count >= 0 => Ok(count as usize),
-            errno if -errno == libc::ENOSPC || -errno == libc::EDQUOT => Err(DiskError::NoSpace),
-            errno => Err(DiskError::Errno(-errno)),
-        };
+        let result = result_of(count);
         Some(Done {
             log: operation.log,
             ticket: operation.ticket,
@@ -684,9 +711,33 @@ impl Disk {
     }
 }
 
+/// The result of a transfer that has ended with so many bytes, or a negative errno.
+fn result_of(count: i32) -> DiskResult {
+    usize::try_from(count).map_err(|_| disk_error(&std::io::Error::from_raw_os_error(-count)))
+}
+
+fn report_unreadable(path: &std::path::Path, count: i32, pages: usize) {
+    let path = path.display();
+    match count {
+        0.. if pages == 0 => {}
+        0.. => tracing::warn!(%path, pages, "the device cannot read a part of a file: it counts \
+            as damaged"),
+        errno => tracing::error!(%path, errno = -errno, "the whole file is unreadable"),
+    }
+}
+
 impl Log {
-    /// Whether a file that is about to be written has a hard link.
-    fn is_linked(&mut self, id: FileId, file: &File) -> bool {
+    /// Whether a write over settled bytes needs the sync flag on this file system.
+    fn syncs_overwrites(&self) -> bool {
+        self.files[&CHECKPOINT_FILE].settled == 0
+    }
+
+    /// Whether a write must go to a copy of its file, because that has or had a hard link.
+    fn needs_copy(&mut self, id: FileId) -> bool {
+        self.change_queues.contains_key(&id) || self.is_linked(id)
+    }
+
+    fn is_linked(&mut self, id: FileId) -> bool {
         let now = turn_clock::recent();
         if self
             .unlinked
@@ -694,7 +745,7 @@ impl Log {
         {
             return false;
         }
-        let is_linked = is_linked(file);
+        let is_linked = is_linked(&self.files[&id].file);
         if !is_linked && id != CHECKPOINT_FILE {
             self.unlinked = Some((id, now + Duration::from_millis(LINK_CHECK_MS)));
         }
@@ -703,8 +754,7 @@ impl Log {
 
     /// A write with the sync flag has ended, so later writes over its bytes need none.
     fn settle(&mut self, file: FileId, position: u64, len: u64) {
-        // The checkpoint shows whether this file system settles anything.
-        if self.files[&CHECKPOINT_FILE].settled == 0 {
+        if self.syncs_overwrites() {
             return;
         }
         let Some(open) = self.files.get_mut(&file) else {

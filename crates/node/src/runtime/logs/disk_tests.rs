@@ -5,6 +5,7 @@
 
 use super::*;
 use crate::reactor::event_loop::tests::small_ring;
+use millrace_engine::journal::Switch;
 use millrace_engine::shard::FileEntry;
 use millrace_wire::types::BlockNo;
 use std::path::Path;
@@ -36,7 +37,9 @@ impl Rig {
         };
         let found = log_dir.prepare().unwrap();
         let spares = Spares::open(&directory.path().join("spare"), SEGMENT, 1).unwrap();
-        let mut disk = Disk::new(small_ring(), Arc::new(spares));
+        let (switch, path) = (Switch::new(1), directory.path().join("1.journal"));
+        let journal = CoreJournal::new(switch, path, 1 << 20, true, Vec::new());
+        let mut disk = Disk::new(small_ring(), Arc::new(spares), journal);
         let checkpoint = log_dir.path(FileName::Checkpoint);
         let checkpoint = crate::datadir::files::open_direct(&checkpoint, false, true).unwrap();
         disk.add_log(log_dir.clone(), checkpoint);
@@ -56,7 +59,7 @@ impl Rig {
     }
 
     fn start(&mut self, operation: DiskOp) {
-        self.disk.start(0, operation, &mut self.pool);
+        self.disk.start(Time(0), 0, operation, &mut self.pool);
         self.disk.ring.borrow_mut().enter(false);
     }
 
@@ -69,7 +72,7 @@ impl Rig {
                 let done = self.disk.finished(request.carry_out(None));
                 return (done.ticket, done.result);
             }
-            if let Some(done) = self.disk.completed(&mut self.pool) {
+            if let Some(done) = self.disk.completed(|| Time(0), &mut self.pool) {
                 assert_eq!(done.log, 0);
                 return (done.ticket, done.result);
             }
@@ -96,6 +99,7 @@ impl Rig {
             buffer,
             start,
             len,
+            sharing: Sharing::Never,
         };
         assert_eq!(self.run(operation), Ok(len));
     }
@@ -249,6 +253,7 @@ fn a_file_with_a_hard_link_is_copied_before_it_is_written() {
             buffer,
             start: 0,
             len: 4096,
+            sharing: Sharing::Never,
         });
     }
     let (ticket, file) = (rig.ticket(), FileId(1));
@@ -291,8 +296,9 @@ fn more_operations_than_the_ring_holds_all_end() {
             buffer,
             start: 0,
             len: 4096,
+            sharing: Sharing::Never,
         };
-        rig.disk.start(0, operation, &mut rig.pool);
+        rig.disk.start(Time(0), 0, operation, &mut rig.pool);
     }
     let mut tickets: Vec<u64> = (0..count).map(|_| rig.ended().0.0).collect();
     tickets.sort_unstable();

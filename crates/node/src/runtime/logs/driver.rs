@@ -19,12 +19,14 @@ use super::usage::Usage;
 use crate::reactor::blocking::Blocking;
 use crate::reactor::local::{Clock, Signal};
 use crate::reactor::stopwatch::Stopwatch;
+use crate::reactor::timer::{Timer, sleep};
 use crate::runtime::cluster::node::Node;
 use crate::runtime::net::Net;
 use crate::runtime::net::connection::{Connection, Recipient, SendObserver};
 use crate::runtime::net::connections::{self};
 use crate::runtime::net::zero_copy::{self};
 use crate::status::problems::advice;
+use millrace_engine::journal::Switch;
 use millrace_engine::shard::status::Refused;
 use millrace_engine::shard::{Action, Event, HintBudget, Notice, Part, Request};
 use millrace_wire::body::Body;
@@ -33,6 +35,7 @@ use millrace_wire::message::{Message, Severity};
 use millrace_wire::types::{ConnectionId, NodeId, Time};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
+use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
@@ -52,6 +55,7 @@ pub(crate) struct Core {
     pub(super) memory: Memory,
     pub(super) closed: Closed,
     pub(crate) hint_budget: HintBudget,
+    pub(crate) journal: Option<Switch>,
 
     // What the logs need from other cores and other nodes.
     pub(crate) handoffs: Handoffs,
@@ -75,6 +79,7 @@ impl Core {
         disk: Disk,
         logs: Logs,
         hint_budget: HintBudget,
+        journal: Option<Switch>,
     ) -> Core {
         let node = net.node.clone();
         let nodes = node.members.nodes(&node.config).len();
@@ -87,6 +92,7 @@ impl Core {
             memory: Memory::new(node.core_bytes, nodes, logs.count()),
             closed: Closed::default(),
             hint_budget,
+            journal,
             handoffs: Handoffs::new(inboxes),
             dials: Dials::default(),
             pulses: CorePulses::new(),
@@ -144,10 +150,17 @@ impl Core {
     pub(crate) async fn run_actions(self: Rc<Core>) {
         let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
         self.net.ring.borrow_mut().wake_on_transfers(waker);
+        let mut alarm: Option<(Time, Timer)> = None;
         poll_fn(|context| {
             // This run does all work that is announced during it.
             self.net.work.forget_waiters();
-            if self.collect() {
+            let has_more = self.collect();
+            let due = self.disk.borrow_mut().poll_journal(|| self.clock.now());
+            if due != alarm.as_ref().map(|it| it.0) {
+                alarm = due.map(|at| (at, sleep(self.clock.until(at))));
+            }
+            let has_rung = alarm.take_if(|it| Pin::new(&mut it.1).poll(context).is_ready());
+            if has_more || has_rung.is_some() {
                 context.waker().wake_by_ref();
             } else {
                 self.net.work.register(context.waker());
@@ -205,7 +218,7 @@ impl Core {
         match action {
             Action::Disk(operation) => {
                 let mut pool = self.net.pool.borrow_mut();
-                self.disk.borrow_mut().start(log, operation, &mut pool);
+                self.disk.borrow_mut().start(now, log, operation, &mut pool);
             }
             Action::Send {
                 connection,
@@ -301,7 +314,9 @@ impl Core {
         loop {
             let done = {
                 let mut pool = self.net.pool.borrow_mut();
-                self.disk.borrow_mut().completed(&mut pool)
+                self.disk
+                    .borrow_mut()
+                    .completed(|| self.clock.now(), &mut pool)
             };
             let Some(done) = done else { return };
             let (ticket, result) = (done.ticket, done.result);

@@ -47,7 +47,8 @@ impl Closed {
 pub(crate) fn start_due(core: &Rc<Core>, now: Time, settings: Settings) {
     core.closed.0.borrow_mut().retain(|&log, attempts| {
         let waited_s = now.since_us(attempts.since) / SECOND_US;
-        if attempts.is_under_way || waited_s < attempts.pause_s {
+        let is_journalled = || core.disk.borrow().is_in_journal(log);
+        if attempts.is_under_way || waited_s < attempts.pause_s || is_journalled() {
             return true;
         }
         if !core.logs.get(log).may_reopen() {
