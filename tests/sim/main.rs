@@ -35,6 +35,7 @@ mod crash;
 #[cfg(feature = "node")]
 mod disasters;
 mod grants;
+mod journal;
 mod membership;
 mod mutants;
 mod parts;

@@ -66,6 +66,19 @@ fn swarm_with_held_commits() {
 }
 
 #[test]
+fn swarm_with_journals() {
+    const WANTED: Wanted = Wanted {
+        has_journal: true,
+        has_pool: None,
+        ..SET
+    };
+    let script = |seed, trace| seed::run(WANTED, seed, trace);
+    if let Some(sum) = swarm(script, "swarm_with_journals", 4, 100) {
+        assert_none(&sum.missing_among(&crate::runs::report::OF_JOURNALS));
+    }
+}
+
+#[test]
 fn swarm_with_streams_and_groups() {
     const WANTED: Wanted = Wanted {
         has_pool: Some(true),

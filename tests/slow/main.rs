@@ -37,6 +37,7 @@ mod history;
 mod hostile;
 mod hung_core;
 mod hung_disk;
+mod journal;
 mod kafka;
 mod kills;
 mod load;

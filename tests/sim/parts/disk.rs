@@ -14,6 +14,7 @@
 
 use super::buffers::SimBuffers;
 use super::content::{Content, Pages, sectors};
+use super::disk_journal::{Shared, Unreplayed};
 pub use super::disk_options::{DiskCounts, DiskFault, DiskOptions};
 use super::disk_packed::{PackedFile, require};
 use super::rng::{Chance, Rng};
@@ -89,6 +90,10 @@ pub struct Disk {
     reuses: u64,
     /// The folders of `salvaged/`, with their files as they are read.
     pub salvaged: Vec<(Kept, Vec<Pages>)>,
+    pub(super) journal: Option<Box<Shared>>,
+    pub(super) unreplayed: Option<Box<Unreplayed>>,
+    /// How many writes have gone by a journal.
+    pub journalled: u64,
     next_node: u64,
     counts: DiskCounts,
 }
@@ -114,6 +119,9 @@ impl Disk {
             sparse: BTreeSet::new(),
             reuses: 0,
             salvaged: Vec::new(),
+            journal: None,
+            unreplayed: None,
+            journalled: 0,
             next_node: 1,
             counts: DiskCounts::default(),
         }
@@ -221,6 +229,7 @@ impl Disk {
 
     /// Inverts a bit of a file, if it is there and long enough: the medium rots.
     pub fn flip_bit(&mut self, name: FileName, position: u64, bit: u8) -> bool {
+        self.empty_journal();
         let Some(node) = self.names.get(&name) else {
             return false;
         };
@@ -235,6 +244,7 @@ impl Disk {
 
     /// Durably overwrites whole pages of a file, bypassing the log.
     pub fn overwrite(&mut self, name: FileName, position: u64, bytes: &[u8]) {
+        self.empty_journal();
         let node = self.names[&name];
         let content = self.nodes.get_mut(&node).expect("named files are kept");
         content.write_durably(position, bytes);
@@ -243,6 +253,8 @@ impl Disk {
 
     /// Durably creates, replaces or removes a file, bypassing the log.
     pub fn put_file(&mut self, name: FileName, content: Option<Content>) {
+        self.empty_journal();
+        self.unreplayed = None;
         self.names.remove(&name);
         if let Some(content) = content {
             let node = self.new_node();
@@ -272,6 +284,7 @@ impl Disk {
         self.check(&op, node);
         self.check_packing(&op, node);
         self.count(&op);
+        self.wait_for_journal(&op);
         let is_reused = matches!(
             op,
             DiskOp::Provide {
@@ -655,6 +668,9 @@ impl Disk {
         let DiskOp::Write { position, .. } = entry.op else {
             unreachable!("only writes end here");
         };
+        if entry.fault.is_none() {
+            self.offer_to_journal(entry);
+        }
         let content = self
             .nodes
             .get_mut(&entry.node)

@@ -11,7 +11,7 @@ use super::disk::{Disk, InFlight};
 use super::rng::Rng;
 use millrace::limits::SECTOR;
 use millrace::types::Ticket;
-use millrace::wal::op::{CHECKPOINT_FILE, DiskOp, FileName};
+use millrace::wal::op::{CHECKPOINT_FILE, DiskOp, FileName, Sharing};
 use std::collections::BTreeMap;
 
 /// What became of an operation in flight.
@@ -91,6 +91,11 @@ impl Disk {
         after.names = after.durable_names.clone();
         after.sync_names();
         after.reopen_changed();
+        let tears_journal = |(entry, outcome): (&InFlight, &Outcome)| {
+            matches!(entry.op, DiskOp::Write { sharing, .. } if sharing == Sharing::Allowed)
+                && matches!(outcome, Outcome::Sectors(_))
+        };
+        after.replay_journal(in_flight.iter().zip(outcomes).any(tears_journal), rng);
         after
     }
 
@@ -110,6 +115,7 @@ impl Disk {
             }
         }
         after.reopen_changed();
+        after.replay_journal(false, rng);
         after
     }
 

@@ -79,6 +79,7 @@ fn seed_with_flags(seed: u64, trace: Traced) -> Result<Report, Verdict> {
             "--star" => wanted.shape = Some(Shape::Star),
             "--resize" => wanted.may_move = Some(true),
             "--held" => (wanted.has_cursors, wanted.holds_commits) = (Some(true), Some(true)),
+            "--journal" => wanted.has_journal = true,
             "--old" => wanted.is_old = Some(true),
             "--streams" => wanted.has_pool = Some(true),
             "--nodes" => (wanted.shape, wanted.may_move) = (Some(Shape::Set), Some(false)),

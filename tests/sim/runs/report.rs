@@ -169,6 +169,9 @@ pub const OF_HANDLERS: [&str; 3] = ["failing_handler", "slow_handler", "ended_wi
 /// An answer about a cursor that no committed block backs.
 pub const HELD_COMMIT: &str = "held_commit";
 
+/// What happens only if small blocks go by a journal.
+pub const OF_JOURNALS: [&str; 2] = ["journal", "damaged_journal"];
+
 /// The fault kind that needs a set of five.
 const OF_FIVE: &str = "two_harmed_at_once";
 
@@ -199,6 +202,7 @@ impl Report {
                 &OF_HANDLERS,
                 &FEATURES,
                 &[HELD_COMMIT],
+                &OF_JOURNALS,
                 &["recoveries"],
                 &AFTERMATH
             ]

@@ -60,6 +60,8 @@ pub struct Wanted {
     pub has_pool: Option<bool>,
     /// See `set/old.rs`.
     pub is_old: Option<bool>,
+    /// Whether small blocks go by their core's journal.
+    pub has_journal: bool,
     /// The faults go on until so many batches are acknowledged at `quorum`.
     pub least_acked: u64,
 }
@@ -73,6 +75,7 @@ impl Wanted {
         holds_commits: None,
         has_pool: None,
         is_old: None,
+        has_journal: false,
         least_acked: 0,
     };
 
@@ -123,6 +126,7 @@ pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> 
     options.draw_cursors(wanted.has_cursors.unwrap_or(rng.flip()), &mut rng);
     // A separate stream keeps the other draws unchanged.
     draw_files(&mut options, wanted, is_like_init, &mut Rng::new(!seed));
+    options.has_journal = wanted.has_journal;
     options.mesh = shape == Shape::Mesh;
     options.electing &= !options.mesh;
     let note = format_args!("seed {seed}: {shape:?}, resized: {may_move}");

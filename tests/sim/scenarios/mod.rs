@@ -18,6 +18,7 @@ mod failover;
 mod files;
 mod foreign;
 mod forgotten;
+mod journal;
 #[cfg(feature = "node")]
 mod links;
 mod lockstep;

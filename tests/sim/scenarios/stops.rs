@@ -28,7 +28,7 @@ fn hang(disk: &mut DiskOptions, hangs_us: u64) {
 
 impl World {
     /// Stops a node as planned and starts it again.
-    fn restart_cleanly(&mut self, node: usize) -> Checked {
+    pub fn restart_cleanly(&mut self, node: usize) -> Checked {
         self.deliver(node, Event::Stop)?;
         self.wait_for("a clean stop", |world| {
             let process = world.nodes[node].process.as_ref();

@@ -380,6 +380,9 @@ impl World {
             self.crash_for_a_while(other, power_lost);
         }
         match Damage::ALL.get(what) {
+            Some(damage) if self.options.has_journal && self.chaos.rng.flip() => {
+                self.damage_journal(node, *damage);
+            }
             Some(damage) => self.rot(*damage, node),
             None => self.lose_checkpoint(node),
         }
@@ -667,6 +670,8 @@ impl World {
             if cut.lost + cut.torn + cut.reordered > 0 {
                 at.harm.tear(at.image.end(), taken_end);
             }
+            let journalled = std::mem::take(&mut at.disk.journalled);
+            self.report.count("journal", journalled);
             self.report.count("lost_write", cut.lost);
             self.report.count("torn_write", cut.torn);
             self.report.count("reordered_write", cut.reordered);

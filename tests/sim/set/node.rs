@@ -370,6 +370,7 @@ impl Node {
         let mut rng = Rng::new(config.seed.wrapping_add(machine));
         options.vary(&mut config, &mut rng);
         self.disk.set_segment_bytes(config.wal.segment_bytes);
+        config.wal.journal = options.has_journal.then(|| self.disk.share_journal());
         self.wall_clock.at_start_us = self.wall_clock.error_us;
         self.ages.started(config.wal.retention);
         let own_us = now_us + self.clock_ahead_us;

@@ -160,6 +160,8 @@ pub struct Options {
     pub packs_from_us: Option<u64>,
     /// Whether the logs get whole files only with their first record.
     pub prepares_late: bool,
+    /// Whether small blocks go by their core's journal.
+    pub has_journal: bool,
     /// Each start of a machine draws one of these sizes. If empty, all have the size of `disk`.
     pub segment_sizes: Vec<u64>,
     /// An age limit ends no segment sooner than this, if it ends any. Microseconds.
@@ -257,6 +259,7 @@ impl Options {
             marks: false,
             packs_from_us: None,
             prepares_late: false,
+            has_journal: false,
             segment_sizes: Vec::new(),
             shortest_segment_us: millrace::wire::limits::SHORTEST_SEGMENT_S * 1_000_000,
             is_old: false,

@@ -496,6 +496,47 @@ impl World {
         self.may_lose_leader_acks(node);
     }
 
+    /// Damages the journal that a node's crash has just left. Returns how many pages its files lose.
+    pub fn damage_journal(&mut self, node: usize, damage: Damage) -> usize {
+        let is_origin = self.options.mesh && node == self.leader();
+        if excuses::ORIGINS_TAIL.forbids(is_origin) {
+            return 0;
+        }
+        self.note(format_args!("n{node}: {damage:?} in the journal"));
+        let (rng, at) = (&mut self.chaos.rng, &mut self.nodes[node]);
+        let spoil = |file: &mut Vec<u8>| {
+            let position = rng.index(file.len());
+            let (page, sector) = (
+                position / DISK_ALIGNMENT * DISK_ALIGNMENT,
+                position / SECTOR,
+            );
+            match damage {
+                Damage::Flip => file[position] ^= 1,
+                Damage::Misdirected => file.copy_within(..DISK_ALIGNMENT, page),
+                Damage::Unreadable => file[page..][..DISK_ALIGNMENT].fill(0xFF),
+                Damage::ZeroedSector => file[sector * SECTOR..][..SECTOR].fill(0),
+                Damage::NoisySector => file[sector * SECTOR..][..SECTOR].fill(0x5A),
+                Damage::Vanished => file[page..].fill(0),
+                Damage::Shortened => file.truncate(position),
+                Damage::Missing => file.clear(),
+            }
+        };
+        let Some(lost) = at.disk.replay_damaged(spoil) else {
+            return 0;
+        };
+        let count = lost.len();
+        at.harm
+            .begin(self.checker.current(at.shard).committed_end());
+        at.harm.note_held(&at.image);
+        for (name, position, bytes) in lost {
+            at.rot.spoil(&mut at.disk, name, position / PAGE, bytes);
+        }
+        at.harm.lacks_file |= at.rot.has_header_and_more();
+        self.report.count("damaged_journal", 1);
+        self.may_lose_leader_acks(node);
+        count
+    }
+
     /// Damages a block that a node's disk holds, at this byte of it.
     pub fn damage_block(&mut self, node: usize, damage: Damage, block: u64, byte: u64) {
         let (base, position) = self.nodes[node].image.place_of(block).expect("it is held");

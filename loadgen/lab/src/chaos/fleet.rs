@@ -362,6 +362,8 @@ impl Fleet {
             format!("log.max_block_bytes={BLOCK_BYTES}"),
             // The last scrub must read all logs within the time for a command.
             format!("log.scrub_bytes_per_s={}", 64 << 20),
+            // This load crowds no core, so every other node must be told to use its journal.
+            format!("log.journal={}", ["auto", "on"][usize::from(node % 2)]),
             "log.retention=fifo".to_owned(),
             format!("log.retention_bytes={kept_bytes}"),
             format!("kafka.listen={}", super::kafka::address(node)),
