@@ -601,8 +601,17 @@ pub const BACKGROUND_BYTES_PER_S: u64 = 8 << 20;
 /// Bytes by which a deleted file shrinks at once. A step costs as much as one `BACKGROUND_SLICE`.
 pub const FREEING_STEP: u64 = 1 << 20;
 
-/// Deleted files that may wait to be shrunk. Each holds a descriptor. Further ones go at once.
-pub const FREEING_FILES: usize = 16;
+/// After such a step, freeing rests for so many times as long, up to so many milliseconds.
+pub const FREEING_REST: u32 = 9;
+/// See [`FREEING_REST`].
+pub const FREEING_REST_MS: u64 = 50;
+
+/// A file that was deleted so long ago is freed without rests, so that freeing keeps up.
+pub const FREEING_PATIENCE_S: u64 = 600;
+
+/// Deleted files that may wait to be shrunk; further ones go at once. Each holds a descriptor, and
+/// together they take at most a 64th of those.
+pub const FREEING_FILES: usize = 4096;
 
 /// With fewer free bytes than this, deleted files go at once: the logs may need their space.
 pub const FREEING_ROOM: u64 = 4 << 30;

@@ -119,6 +119,14 @@ impl Pace {
         }
     }
 
+    /// Leaves the disk to the logs for so long, unless they do not use it.
+    pub(super) fn rest(&self, time: Duration) {
+        let is_idle = self.credit(Instant::now()).is_disk_idle();
+        if !is_idle {
+            sleep(time);
+        }
+    }
+
     /// The bytes that may be zeroed now, or else when to ask again.
     fn take_zeros(&self, now: Instant) -> Result<usize, Duration> {
         let (mut credit, slice) = (self.credit(now), ZERO_SLICE as u64);
