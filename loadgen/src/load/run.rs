@@ -143,7 +143,7 @@ pub struct RunArgs {
     #[arg(long, value_parser = whole(1024, MAX_BUFFER_BYTES))]
     pub max_batch_bytes: Option<usize>,
     /// With --library: the most batches that a producer has in flight [default: 32]
-    #[arg(long, value_parser = whole(1, CLIENT_IN_FLIGHT))]
+    #[arg(long, value_parser = whole(1, MAX_SHARDS))]
     pub max_in_flight: Option<usize>,
     /// Library readers for each log that is written, on a thread of their own
     #[arg(long, value_parser = whole(1_u32, 1000), conflicts_with_all = ["turns", "random_times"])]

@@ -732,6 +732,10 @@ macro_rules! followed {
 }
 
 const EVERYDAY: &str = followed!("--batch-records 1 --in-flight 256000 --rate 10000");
+const KEYED_FULL: &str = followed!("--in-flight 2560");
+/// With default segments, 100 shards on three nodes would reserve 60 GB.
+const SEGMENTS_100: &str = "log.segment_bytes=16777216";
+const FIFO_100: &str = "log.segment_bytes=16777216 log.retention=fifo log.retention_bytes=67108864";
 /// Each record is a block of its own, which is nearly all padding. More records in flight would
 /// share their blocks.
 const UNBATCHED: &str = "--batch-records 1 --connections 12 --in-flight 1";
@@ -749,6 +753,15 @@ fn steady_state() -> Vec<Case> {
     };
     let on = |name, shards, flags| {
         variant(name, &[Prepare(flags), Load(flags)]).shards(shards).watched(Watch::Files)
+    };
+    let journal = |name, about, shards, flags| {
+        case(name, about)
+            .with(on("off", shards, flags).set("log.journal=off"))
+            .with(on("on", shards, flags))
+            .ratio("on", "off", RecordsPerS)
+            .ratio("on", "off", P50Ms)
+            .ratio("on", "off", P99Ms)
+            .ratio("on", "off", DevicePerByte)
     };
     let full = "--library --key-count 20000 --connections 1 --in-flight 2560";
     let light = "--library --key-count 20000 --connections 1 --batch-records 1 --in-flight 256000 \
@@ -774,6 +787,12 @@ fn steady_state() -> Vec<Case> {
             .with(on("10k-12", 12, light))
             .with(on("10k-64", 64, light))
             .ratio("full-64", "full-3", RecordsPerS),
+        journal("journal-12", "10,000 records/s with keys on 12 shards", 12, EVERYDAY),
+        journal("journal-100", "10,000 records/s with keys on 100 shards", 100, EVERYDAY)
+            .set(SEGMENTS_100),
+        journal("journal-full-12", "full load with keys on 12 shards", 12, KEYED_FULL).set(FIFO),
+        journal("journal-full-100", "full load with keys on 100 shards", 100, KEYED_FULL)
+            .set(FIFO_100),
     ]
 }
 
@@ -791,7 +810,11 @@ macro_rules! kafka_full {
 #[rustfmt::skip]
 fn kafka() -> Vec<Case> {
     let beside = |name, about, millrace: Variant, load: KafkaLoad| {
-        let port = variant("port", &[Port(load)]).set("cluster.stream_shards=16");
+        let pool = match load.partitions {
+            ..=12 => "cluster.stream_shards=16",
+            _ => "cluster.stream_shards=104",
+        };
+        let port = variant("port", &[Port(load)]).set(pool);
         let mut case = case(name, about)
             .with(millrace.watched(Watch::Files))
             .with(port)
@@ -824,6 +847,8 @@ fn kafka() -> Vec<Case> {
     // whose buffer is too small for those sends its batches nearly empty.
     let settings = kafka_full!("producer.buffer.memory=134217728");
     let keyed = KafkaLoad { partitions: 12, key_count: 20_000, settings, ..batches };
+    let settings = "producer.batch.size=262144 producer.buffer.memory=134217728";
+    let wide = KafkaLoad { partitions: 100, settings, ..keyed };
     let at = |rate| KafkaLoad { rate: Some(rate), settings: "", ..keyed };
     let rare = followed!("--batch-records 1 --in-flight 256000 --rate 200");
     // The logs roll about once a minute.
@@ -833,13 +858,18 @@ fn kafka() -> Vec<Case> {
         full("kafka-1k", "full batches of 1 KiB on 3 shards", BULK_1K,
              KafkaLoad { record_bytes: 1024, ..batches }),
         full("kafka-keys", "full load of 100 B with keys on 12 shards",
-             followed!("--in-flight 2560"), keyed),
+             KEYED_FULL, keyed),
         beside("kafka-200", "200 records/s of 100 B with keys on 12 shards",
                ours(&[Prepare(rare), Load(rare)]).shards(12),
                // The default linger of 5 ms would only delay records that come 5 ms apart.
                KafkaLoad { settings: "producer.linger.ms=0", ..at(200) }),
         beside("kafka-10k", "10,000 records/s of 100 B with keys on 12 shards",
                ours(&everyday).untouched().lasting(180.0), at(10_000)),
+        beside("kafka-keys-100", "full load of 100 B with keys on 100 shards",
+               ours(&[Prepare(KEYED_FULL), Load(KEYED_FULL)]).shards(100), wide).set(FIFO_100),
+        beside("kafka-10k-100", "10,000 records/s of 100 B with keys on 100 shards",
+               ours(&[Prepare(EVERYDAY), Load(EVERYDAY)]).shards(100),
+               KafkaLoad { partitions: 100, ..at(10_000) }).set(SEGMENTS_100),
     ]
 }
 

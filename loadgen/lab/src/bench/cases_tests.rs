@@ -25,11 +25,12 @@ fn every_released_case_is_in_its_group() {
          rounds-64 rounds-full rounds-1 rounds-1000 rounds-wan core-tuning batch-tuning \
          size-tuning two-cores logs-32 loads headline bulk remote latency quarter keys-64 \
          keys-1024 fifo-1k fifo-16k packing zero-copy shards pool busy-shard memory cores \
-         idle-cores steady packing-full shard-count"
+         idle-cores steady packing-full shard-count journal-12 journal-100 journal-full-12 \
+         journal-full-100"
     );
     assert_eq!(
         names(Group::Kafka),
-        "kafka-100b kafka-1k kafka-keys kafka-200 kafka-10k"
+        "kafka-100b kafka-1k kafka-keys kafka-200 kafka-10k kafka-keys-100 kafka-10k-100"
     );
 }
 

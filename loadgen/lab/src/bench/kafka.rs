@@ -17,7 +17,7 @@ use loadgen::net::nodes::Process;
 use loadgen::records::payload::{Payload, PayloadMaker, Texts};
 use serde::Deserialize;
 
-use super::cases::{self, KafkaLoad, NODES};
+use super::cases::{Case, KafkaLoad, NODES};
 use super::figures::Figure::*;
 use super::figures::Figures;
 use super::limits::{device_bytes, flush};
@@ -25,8 +25,12 @@ use crate::cluster::Cluster;
 use crate::{require, retry, say};
 use java::{Broker, Client, Java};
 
-/// The longest load of the brokers' warm-up. In seven minutes, each of the ten loads runs twice.
+/// The longest load of the brokers' warm-up.
 const WARMING_S: f64 = 21.0;
+/// A load still gains from the warm-up if its p50 falls below this part of its lowest one so far.
+const GAINS_BELOW: f64 = 0.9;
+/// The warm-up ends at so many times its least time, even if a load still gains.
+const WARMUP_MOST: f64 = 3.0;
 /// The most warm-up of one run. The processes are warm, and a topic prepares no files.
 const RUN_WARMUP_S: f64 = 2.0;
 /// Bytes of the values that the client sends in turn: as many as loadgen's own texts have.
@@ -109,8 +113,13 @@ pub struct Kafka {
 }
 
 impl Kafka {
-    /// Starts the processes in a new folder of `work`, and loads them for `warmup_s` seconds.
-    pub fn start(jars: PathBuf, work: &Path, warmup_s: u32) -> Result<Kafka, Failure> {
+    /// Starts the processes in a new folder of `work`, and warms them up for these cases.
+    pub fn start(
+        jars: PathBuf,
+        work: &Path,
+        cases: &[Case],
+        warmup_s: u32,
+    ) -> Result<Kafka, Failure> {
         let dir = work.join("kafka");
         fs::create_dir(&dir).map_err(|error| Failure::at(&dir, error))?;
         let folder = Folder(dir.clone());
@@ -129,24 +138,30 @@ impl Kafka {
             _folder: folder,
         };
         kafka.client.answer(0.0, &mut kafka.brokers)?;
-        kafka.warm_up(warmup_s.into())?;
+        kafka.warm_up(cases, warmup_s.into())?;
         kafka.signal(libc::SIGSTOP);
         Ok(kafka)
     }
 
-    /// Runs the loads of all cases in turn, so that the JVM compiles the code of each.
-    fn warm_up(&mut self, seconds: f64) -> Result<(), Failure> {
-        let variants = cases::all().into_iter().flat_map(|case| case.variants);
-        let loads = Vec::from_iter(variants.filter_map(|it| it.kafka_load()));
-        for load in loads.iter().cycle() {
-            let load_s = WARMING_S.min(seconds - self.warmed_s);
-            if load_s <= 0.0 {
-                break;
+    /// Runs the loads in turn, so that the JVM compiles the code of each: for at least so many
+    /// seconds, and then until no load's p50 falls any more.
+    fn warm_up(&mut self, cases: &[Case], least_s: f64) -> Result<(), Failure> {
+        let variants = cases.iter().flat_map(|case| &case.variants);
+        let loads = variants.filter_map(|it| it.kafka_load().or(it.port_load()));
+        let mut loads = Vec::from_iter(loads.map(|load| (load, f64::INFINITY)));
+        // A case's port takes the same load as its brokers.
+        loads.dedup();
+        let (load_s, mut gains) = (WARMING_S.min(least_s), true);
+        while self.warmed_s < least_s || gains && self.warmed_s < WARMUP_MOST * least_s {
+            gains = false;
+            for (load, lowest_ms) in &mut loads {
+                let figures = self.load(load, 0.0, load_s)?;
+                self.warmed_s += load_s;
+                gains |= figures[&P50Ms] < GAINS_BELOW * *lowest_ms;
+                *lowest_ms = lowest_ms.min(figures[&P50Ms]);
+                let (so_far, line) = (self.warmed_s, line(&figures));
+                say(&format!("warming Kafka, {so_far} s: {line}"));
             }
-            let figures = self.load(load, 0.0, load_s)?;
-            self.warmed_s += load_s;
-            let (so_far, line) = (self.warmed_s, line(&figures));
-            say(&format!("warming Kafka, {so_far} of {seconds} s: {line}"));
         }
         Ok(())
     }

@@ -5,7 +5,7 @@ use loadgen::load::run::RunArgs;
 use loadgen::load::schedule::Rate;
 
 use super::*;
-use crate::bench::cases::{Group, Step};
+use crate::bench::cases::{self, Group, Step};
 
 fn cases() -> impl Iterator<Item = cases::Case> {
     cases::all()
@@ -20,7 +20,7 @@ fn both_systems_get_the_same_load() {
         #[command(flatten)]
         run: RunArgs,
     }
-    assert_eq!(cases().count(), 5);
+    assert_eq!(cases().count(), 7);
     for case in cases() {
         let [millrace, port, kafka, flushed] = &case.variants[..] else {
             panic!("{} has no four sides", case.name);
@@ -45,7 +45,7 @@ fn both_systems_get_the_same_load() {
             assert_eq!(load.key_count, ours.key_count.unwrap_or(0));
             let command = command(&load, "a", 1.0, 1.0);
             assert_eq!(command.contains(" topic.flush.messages=1"), is_flushed);
-            let has_large_batches = command.contains(" producer.batch.size=1000000");
+            let has_large_batches = command.contains(" producer.batch.size=");
             assert_eq!(has_large_batches, rate == Rate::Max);
             let limit = |settings: &str| settings.contains("bytes=268435456");
             assert_eq!(limit(&command), limit(millrace.settings));

@@ -81,8 +81,8 @@ pub struct BenchArgs {
     /// The folder with Kafka's jars, for the group kafka
     #[arg(long, value_name = "FOLDER")]
     kafka: Option<PathBuf>,
-    /// Seconds of load on Kafka before its first measurement. With less than the default, its code
-    /// is not yet compiled, and the comparison is unfair
+    /// The least seconds of load on Kafka before its first measurement. With less than the default,
+    /// its code is not yet compiled, and the comparison is unfair
     #[arg(long, default_value_t = 420, value_parser = whole(0_u32, 3600))]
     kafka_warmup: u32,
     /// Where to write all figures
@@ -135,7 +135,7 @@ pub fn bench(args: &BenchArgs) -> Result<bool, Failure> {
     );
     plan.extend(cases.iter().flat_map(|case| longer_runs(case, args)));
     if has_kafka {
-        plan += &format!("; Kafka warms up for {} s", args.kafka_warmup);
+        plan += &format!("; Kafka warms up for at least {} s", args.kafka_warmup);
     }
     say(&format!("before the first run: {plan}"));
     let own_command = || std::env::args().collect::<Vec<_>>().join(" ");
@@ -146,7 +146,7 @@ pub fn bench(args: &BenchArgs) -> Result<bool, Failure> {
         machine: Machine::measure(&paths.work)?,
         cases: Vec::new(),
     };
-    let kafka = jars.map(|jars| Kafka::start(jars, &paths.work, args.kafka_warmup));
+    let kafka = jars.map(|jars| Kafka::start(jars, &paths.work, &cases, args.kafka_warmup));
     let mut runner = Runner::new(args, paths, results.machine.clone(), kafka.transpose()?);
     for case in cases.iter().take_while(|_| go_on().is_ok()) {
         let outcome = Outcome::new(case, runner.run(case, &builds), args.noise / 100.0);
