@@ -1,11 +1,11 @@
 //! The journal: one file of a core, in which the small blocks of many logs share a write.
 //!
 //! The file is a mark, a ring of pages, and a second mark, each of 4096 bytes. Page `n` lies in
-//! slot `n` modulo the ring's length. A new file is full of sound, empty pages, so zeros are damage.
+//! slot `n` modulo the ring's length. A new file has sound, empty pages, so zeros are damage.
 //!
 //! | part | bytes |
 //! |---|---|
-//! | mark | `MRJM`, version (u32), CRC (u32), slots (u32), first live page (u64), durable end (u64) |
+//! | mark | `MRJM`, version (u32), CRC (u32), slots (u32), first live page and durable end (u64) |
 //! | page | `MRJP`, further pages of its write (u16), used (u16), CRC (u32), number (u64), pieces |
 //!
 //! A CRC covers its 4096 bytes, with itself as zero. `pieces.rs` has the pieces. The blocks of
@@ -17,7 +17,7 @@
 //! | found | replayed | hole |
 //! |---|---|---|
 //! | consecutive live pages, then sound old ones | all | no |
-//! | a page is missing below the durable end, before a later page, or within a write | the rest | yes |
+//! | a gap below the durable end, before a later page, or within a write | the rest | yes |
 //! | an unsound page within one write after the last live one | all | yes |
 //! | an unsound page elsewhere, or one unsound mark | all | no |
 //! | no sound mark, or a file of the wrong length | nothing | yes |

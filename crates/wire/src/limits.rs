@@ -633,7 +633,7 @@ pub const JOURNAL_PACE_US: u64 = 1000;
 /// See [`JOURNAL_PACE_US`].
 pub const JOURNAL_PACE_PAGES: usize = 4;
 
-/// Bytes that a write-back of the journal writes at once. An append waits for one such write at most.
+/// Bytes that a write-back of the journal writes at once. An append waits for one at most.
 pub const JOURNAL_SLICE: usize = 256 << 10;
 
 /// How long a generation of the journal takes blocks. A truncation, a stop and the next start wait

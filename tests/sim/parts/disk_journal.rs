@@ -1,7 +1,7 @@
 //! The core's journal under a simulated disk: the real `Journal`, its bytes, and their replay.
 //!
 //! The disk's files always show what a log reads. This remembers what they really hold where the
-//! journal has blocks. A crash brings those old pages back, and only the replay can undo that. Other
+//! journal has blocks. A crash brings those old pages back, and only the replay undoes that. Other
 //! logs fill the journal too. `../journal.rs` has the races between its own tasks.
 
 use super::disk::{Disk, InFlight, Node};

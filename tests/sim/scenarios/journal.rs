@@ -1,4 +1,4 @@
-//! Directed runs in which the newest blocks are only in their core's journal. Read `doubts.rs` first.
+//! Directed runs in which the newest blocks are only in a journal. Read `doubts.rs` first.
 
 use super::doubts::{Ran, idle, options};
 use super::{FIRST, LEADER, SECOND, Traced, leave_stale_blocks, world};

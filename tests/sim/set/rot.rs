@@ -496,7 +496,7 @@ impl World {
         self.may_lose_leader_acks(node);
     }
 
-    /// Damages the journal that a node's crash has just left. Returns how many pages its files lose.
+    /// Damages the journal that a node's crash has just left. Returns how many pages are lost.
     pub fn damage_journal(&mut self, node: usize, damage: Damage) -> usize {
         let is_origin = self.options.mesh && node == self.leader();
         if excuses::ORIGINS_TAIL.forbids(is_origin) {

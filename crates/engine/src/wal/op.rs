@@ -56,7 +56,7 @@ pub struct Kept {
 pub enum Sharing {
     /// It is large, or no write of blocks.
     Never,
-    /// It could, but its file has no name or space yet, or the checkpoint does not name the journal.
+    /// It could, but its file lacks a name or space, or the checkpoint does not name the journal.
     NotYet,
     /// It may.
     Allowed,

@@ -3,7 +3,7 @@
 //! | part | bytes |
 //! |---|---|
 //! | place | origin (u32), shard (u16), the segment's first block (u64), its page (u32) |
-//! | span | the first byte in that page (u16), and the length (u16); 32,768 more in its last piece |
+//! | span | the first byte in that page (u16), and the length (u16), plus 32,768 in a last piece |
 //! | mask | one bit for each of the first 256 bytes, the lowest bit first |
 //! | changed bytes | those of them whose bit is set |
 //! | rest | the bytes from the 257th on |

@@ -31,7 +31,7 @@ fn kafka_runs_only_if_it_is_named() {
         ("", 0),
         ("speed,used", 0),
         ("kafka/millrace", 0),
-        ("kafka", 10),
+        ("kafka", 14),
     ] {
         let variants = choose(names)
             .unwrap()

@@ -174,7 +174,7 @@ impl Scan {
         } = &mut self.layout;
         let votes_count = self.config.repairs && !self.config.is_mesh;
         let tail = found.index.tail();
-        // A hole in the journal leaves no trace in the files, and may have held any number of blocks.
+        // A hole in the journal leaves no trace in the files, and may cost any number of blocks.
         let had_hole = checkpoint.journal.take() == Some(Journalled::Lost)
             && !faults::active(Fault::JournalHoleVotes);
         let of_hole = had_hole.then(|| Doubt::of_whole_epoch(checkpoint.promised.max(tail.epoch)));
