@@ -56,14 +56,18 @@ fn read_natively(shell: Shell<'_>) -> String {
 /// `kcat` with the operator's token, at the node of the shell.
 #[track_caller]
 fn kcat(shell: Shell<'_>, words: &str) -> Command {
+    kcat_with(shell, "operator.token", words)
+}
+
+#[track_caller]
+fn kcat_with(shell: Shell<'_>, token: &str, words: &str) -> Command {
     let status = finish(shell("exec millrace status --json"));
     let status: Value = text(&status.stdout).parse().expect("the node answers");
     let broker = status["kafka"]["advertise"].as_str();
     let broker = broker.expect("the node has the Kafka port");
     let mut command = shell(&format!(
         "exec kcat -E -m 25 -b {broker} -X security.protocol=SASL_SSL -X sasl.mechanism=PLAIN \
-         -X ssl.ca.location=ca.pem -X sasl.username=any -X sasl.password=$(cat operator.token) \
-         {words}"
+         -X ssl.ca.location=ca.pem -X sasl.username=any -X sasl.password=$(cat {token}) {words}"
     ));
     // It would otherwise read the user's settings.
     command.env("KCAT_CONFIG", "/dev/null");
@@ -109,12 +113,29 @@ impl Flow {
     /// Returns once the group has read a record. The shell's machine must outlive the flow.
     #[track_caller]
     pub fn start(shell: Shell<'_>) -> Flow {
+        Flow::with_token(shell, "operator.token")
+    }
+
+    /// The same as an application, whose token stays valid when the secrets are replaced.
+    #[track_caller]
+    pub fn with_own_token(shell: Shell<'_>) -> Flow {
+        let new = "exec millrace token new flow --append --read --cursors --out flow.token";
+        succeeds(shell(new));
+        Flow::with_token(shell, "flow.token")
+    }
+
+    #[track_caller]
+    fn with_token(shell: Shell<'_>, token: &str) -> Flow {
         succeeds(shell("exec millrace stream create flow --shards 1"));
         let printed = tempfile::NamedTempFile::new().expect("a file");
-        let mut member = kcat(shell, "-G flow -u -q -X auto.offset.reset=earliest flow");
+        let mut member = kcat_with(
+            shell,
+            token,
+            "-G flow -u -q -X auto.offset.reset=earliest flow",
+        );
         die_with_us(member.stdout(printed.reopen().expect("it is there")));
         let (stop, stops) = channel();
-        let mut command = kcat(shell, FLOW_PRODUCER);
+        let mut command = kcat_with(shell, token, FLOW_PRODUCER);
         die_with_us(&mut command);
         let producer = thread::spawn(move || {
             let (mut process, mut input, _) = Process::start_piped(&mut command).expect("kcat");

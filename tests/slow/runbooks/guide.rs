@@ -26,7 +26,7 @@ fn three_machines_take_nine_commands_and_each_change_three() {
     );
     assert_eq!(room.enter("a", "millrace stream list"), streams);
     room.begin_payments();
-    let flow = Flow::start(&|line| room.shell("a", line));
+    let flow = Flow::with_own_token(&|line| room.shell("a", line));
     let loads = Vec::from_iter((1..12).map(|shard| room.load(shard)));
 
     let said = room.follow("operating/resize.md", "## Grow");

@@ -58,6 +58,16 @@ pub struct Running {
 }
 
 impl Running {
+    /// Waits until both members read, so that the faults meet a group at work.
+    pub fn wait_for_group(&self) -> Result<(), Failure> {
+        let reads = |name: &&str| !self.clients.text(name).is_empty();
+        let problem = || {
+            self.clients
+                .with_complaints("a Kafka consumer reads nothing")
+        };
+        retry(REST, || require(MEMBERS.iter().all(reads), problem))
+    }
+
     /// Call it once the load is over. Waits for the group, and returns a line for the report.
     pub fn finish(self, tail: Option<&Tail>) -> Result<String, Failure> {
         let (sent, reports) = self.producer.join().expect("a panic ends the process")?;
@@ -68,7 +78,8 @@ impl Running {
         check_acks(&sent, &reports, &kept, &named).map_err(Failure::Failed)?;
         let repeats = retry(REST, || {
             let printed = MEMBERS.map(|it| clients.text(it)).join("\n");
-            check_group(&kept, &named, &printed).map_err(Failure::Failed)
+            let failed = |why: String| Failure::Failed(clients.with_complaints(&why));
+            check_group(&kept, &named, &printed).map_err(failed)
         })?;
         let (sent, kept) = (sent.concat().len(), kept.concat().len());
         Ok(format!(
@@ -95,6 +106,12 @@ impl Clients {
 
     fn text(&self, name: &str) -> String {
         fs::read_to_string(self.work.join(name)).unwrap_or_default()
+    }
+
+    /// Adds what the members have last said.
+    fn with_complaints(&self, problem: &str) -> String {
+        let said = MEMBERS.map(|it| last_lines(&self.text(&format!("{it}.err")), 5));
+        format!("{problem}; the members say: {}", said.join("\n"))
     }
 
     /// The flags with which `kcat` uses TLS and the operator's token.
