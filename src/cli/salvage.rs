@@ -4,7 +4,7 @@ use super::sockets::Sockets;
 use super::{ConfigArguments, Failure};
 use clap::Args;
 use millrace::config::Config;
-use millrace::datadir::identity;
+use millrace::datadir::{identity, journal};
 use millrace::offline::salvage::tails::Tails;
 use millrace::offline::salvage::{self, GivenUp, Survey};
 use millrace::operator;
@@ -125,6 +125,10 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
         despite_secondaries,
         ..
     } = *arguments;
+    let data = &stopped.config.node.data_dir;
+    if yes && journal::give_up(data, arguments.log).map_err(|it| stopped.failed(&it))? {
+        eprintln!("the records that only the journal held are given up");
+    }
     let is_sound =
         operator::salvage::run(&mut Sockets::new(), &mut stopped, despite_secondaries, yes)?;
     Ok(ExitCode::from(u8::from(!is_sound)))

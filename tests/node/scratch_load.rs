@@ -95,8 +95,10 @@ fn tune_tries_each_setting_prints_the_best_and_leaves_nothing() {
     for line in ["Rust ", "Python ", "Kafka ", "cores       more would"] {
         assert!(best.contains(line), "{table}");
     }
-    let refusal = finish(load(&machine, "tune --record-bytes 3"));
-    assert_eq!(refusal.status.code(), Some(2), "{refusal:?}");
+    for flags in ["tune --record-bytes 3", "tune --rate 5"] {
+        let refusal = finish(load(&machine, flags));
+        assert_eq!(refusal.status.code(), Some(2), "{refusal:?}");
+    }
     assert_eq!(streams(&machine), before);
 }
 

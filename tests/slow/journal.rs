@@ -205,3 +205,36 @@ fn the_other_nodes_supply_what_a_lost_journal_held() {
     busy.append(1);
     busy.assert_holds_all();
 }
+
+#[test]
+fn a_single_node_goes_on_without_its_journal_only_at_the_operators_word() {
+    let mut busy = Busy::start(Busy::of(1));
+    busy.kill_with_full_journal();
+    let (data, aside) = (busy.cluster.data(1), busy.cluster.file("aside"));
+    let journal = journals(&data).remove(0);
+    fs::rename(&journal, &aside).unwrap();
+    let mut dump = busy.cluster.operator();
+    dump.arg("dump").arg(data.join(busy.log()));
+    let salvage = format!("salvage --log {}", busy.log());
+    for command in [dump, busy.cluster.command_on(1, &salvage)] {
+        let output = finish(command);
+        let names_fix = text(&output.stderr).contains(&format!("{salvage} --yes"));
+        assert!(!output.status.success() && names_fix, "{output:?}");
+    }
+    busy.cluster.start_all();
+    busy.cluster
+        .wait_until_logged(1, "the newest blocks are still in the file");
+    busy.cluster.kill_all();
+
+    fs::rename(&aside, &journal).unwrap();
+    busy.cluster.start_all();
+    busy.assert_holds_all();
+
+    busy.kill_with_full_journal();
+    journals(&data)
+        .iter()
+        .for_each(|it| fs::remove_file(it).unwrap());
+    let given_up = finish(busy.cluster.command_on(1, &format!("{salvage} --yes")));
+    assert!(text(&given_up.stderr).contains("given up"), "{given_up:?}");
+    succeeds(busy.cluster.command_on(1, &salvage));
+}

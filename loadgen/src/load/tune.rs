@@ -26,6 +26,7 @@ use crate::signals::INTERRUPTED;
 const GAIN: f64 = 1.1;
 /// The time is divided into so many trials, their pauses and the streams' creation included.
 const TRIALS: f64 = 20.0;
+const LEAST_RECORDS: f64 = 100.0;
 /// Records without an ack that a producer may have. With fewer, they would limit the rate.
 const UNANSWERED: usize = 256_000;
 
@@ -55,7 +56,7 @@ pub struct TuneArgs {
     /// Records a second: seek the lowest p99 at this rate. With max, seek the highest rate
     #[arg(long, default_value = "max")]
     rate: Rate,
-    /// Seconds that all trials may take together
+    /// Seconds that all trials may take together, at least 10
     #[arg(long, default_value_t = 110, value_parser = whole(10_u32, 86_400))]
     seconds: u32,
 }
@@ -178,7 +179,8 @@ impl Trials {
     }
 
     fn close(&mut self) -> Result<(), Failure> {
-        self.scratch.take().map_or(Ok(()), Scratch::delete)
+        let delete = |it: Scratch| it.delete().map(|()| note("deleted the scratch stream"));
+        self.scratch.take().map_or(Ok(()), delete)
     }
 
     fn measure(&mut self, settings: Settings) -> Result<Report, Failure> {
@@ -235,6 +237,12 @@ pub fn tune(args: &TuneArgs) -> Result<bool, Failure> {
         longest: Duration::ZERO,
         table: String::new(),
     };
+    if matches!(args.rate, Rate::Records(rate) if rate * trials.load.seconds < LEAST_RECORDS) {
+        return Err(Failure::BadInput(format!(
+            "--rate {}: a trial needs {LEAST_RECORDS} records for a p99; raise it, or --seconds",
+            args.rate
+        )));
+    }
     let best = trials.best();
     let deleted = trials.close().inspect_err(|failure| note(failure));
     if !trials.table.is_empty() {

@@ -3,7 +3,8 @@
 //!
 //! A journal serves one core of one process. A start replays each log that names one, saves the
 //! outcome in that log's checkpoint, and deletes the journal once no checkpoint names it. A crash
-//! at any step only repeats the replay. A log that cannot be replayed stays closed.
+//! at any step only repeats the replay. A log that cannot be replayed stays closed. So does a
+//! log without other replicas whose journal is *gone*: missing or ruined, which no crash explains.
 
 use super::checkpoint_file::{read_checkpoint, write_checkpoint};
 use super::files::{self, AlignedBytes, open_direct, parse_log_directory, sync_directory};
@@ -83,15 +84,48 @@ pub(crate) fn write_patch(
     Ok(())
 }
 
-/// What a journal holds. A missing or ruined file has nothing, and counts as one hole.
-fn read(data: &Path, number: u8) -> io::Result<Contents> {
+/// What a journal holds. None if it is gone.
+fn read(data: &Path, number: u8) -> io::Result<Option<Contents>> {
     let file = match File::open(path_of(data, number)) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Contents::default()),
+        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         opened => opened?,
     };
     let mut bytes = vec![0; file.metadata()?.len() as usize];
     read_at(&file, &mut bytes, 0)?;
-    Ok(Contents::of(&bytes).unwrap_or_default())
+    Ok(Contents::of(&bytes))
+}
+
+/// For a log with other replicas, a journal that is gone only counts as a hole.
+fn check_not_needed(number: u8, known: &Checkpoint) -> io::Result<()> {
+    match known.members.len() {
+        1 => Err(io::Error::other(format!(
+            "{number}.journal is missing or ruined, and no other node has the newest records in \
+             it; put it back, or give them up with `millrace salvage --log {} --yes`",
+            known.log
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Lets a log go on without its journal, if that is gone. Returns whether it was.
+pub fn give_up(data: &Path, log: LogId) -> io::Result<bool> {
+    let Some((number, known)) = named_by(&data.join(log.to_string())) else {
+        return Ok(false);
+    };
+    let is_gone = read(data, number)?.is_none();
+    if is_gone {
+        replay_log(data, log, known, &Contents::default())?;
+    }
+    Ok(is_gone)
+}
+
+/// The journal that the log in this directory names, and its checkpoint.
+fn named_by(directory: &Path) -> Option<(u8, Checkpoint)> {
+    let known = read_checkpoint(directory).ok()??;
+    match known.journal? {
+        Journalled::In(number) => Some((number, known)),
+        Journalled::Lost => None,
+    }
 }
 
 fn patches_of(contents: &Contents, log: LogId) -> impl Iterator<Item = (BlockNo, &Patch)> {
@@ -105,13 +139,14 @@ fn patches_of(contents: &Contents, log: LogId) -> impl Iterator<Item = (BlockNo,
 
 /// What a replay would write into the log in this directory, and the journal that has it.
 pub(crate) fn unreplayed(directory: &Path) -> io::Result<Option<(u8, LogPatches)>> {
-    let known = read_checkpoint(directory).ok().flatten();
-    let Some((Journalled::In(number), log)) = known.and_then(|it| Some((it.journal?, it.log)))
-    else {
+    let Some((number, known)) = named_by(directory) else {
         return Ok(None);
     };
-    let contents = read(&directory.join(".."), number)?;
-    let patches = patches_of(&contents, log).map(|(base, patch)| (base, patch.clone()));
+    let contents = match read(&directory.join(".."), number)? {
+        Some(contents) => contents,
+        None => check_not_needed(number, &known).map(|()| Contents::default())?,
+    };
+    let patches = patches_of(&contents, known.log).map(|(base, patch)| (base, patch.clone()));
     Ok(Some((number, patches.collect())))
 }
 
@@ -154,8 +189,8 @@ pub fn replay(data: &Path) -> io::Result<BTreeSet<u8>> {
     for (number, logs) in users.named {
         let path = path_of(data, number);
         let (path, fix) = (path.display(), "correct the cause, and start again");
-        let contents = match read(data, number) {
-            Ok(contents) => contents,
+        let (is_gone, contents) = match read(data, number) {
+            Ok(found) => (found.is_none(), found.unwrap_or_default()),
             Err(error) => {
                 tracing::error!(%path, %error, "the journal is not replayed; fix: {fix}");
                 continue;
@@ -164,9 +199,16 @@ pub fn replay(data: &Path) -> io::Result<BTreeSet<u8>> {
         if !contents.is_whole && !logs.is_empty() {
             tracing::warn!(%path, logs = logs.len(), "the journal is torn, damaged or missing, so \
                 its logs may lack their last blocks; only other replicas can supply them");
+        } else {
+            tracing::info!(%path, logs = logs.len(), "replaying the journal");
         }
         for (log, known) in logs {
-            if let Err(error) = replay_log(data, log, known, &contents) {
+            let allowed = if is_gone {
+                check_not_needed(number, &known)
+            } else {
+                Ok(())
+            };
+            if let Err(error) = allowed.and_then(|()| replay_log(data, log, known, &contents)) {
                 tracing::error!(%path, %log, %error, "the journal is not replayed; fix: {fix}");
             }
         }
