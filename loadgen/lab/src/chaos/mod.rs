@@ -318,8 +318,7 @@ fn disturbed(
     let kafka = kafka::Clients::start(setting.clone(), paths)?;
     let clients = Clients::start(&setting, PRODUCERS, rate)?;
     let (tenants, crew) = use_streams(args, paths, &setting)?;
-    rest(BEFORE)?;
-    kafka.wait_for_group()?;
+    rest(BEFORE).and_then(|()| kafka.wait_for_group())?;
     let mut faults = Faults::new(fleet, net, paths, star.as_ref(), &setting);
     let mover = Mover {
         paths,
