@@ -202,7 +202,14 @@ impl Disk {
         for written in begun.filter(|_| rng.flip()) {
             shared.old.remove(written);
         }
-        if is_torn {
+        // With a full ring the write went straight to its file, and the next slot is a live one.
+        let write = Append {
+            file: (OTHER, FileId(0)),
+            segment: segment(OTHER, BlockNo(0)),
+            position: 0,
+            ticket: Ticket(0),
+        };
+        if is_torn && shared.journal.append(shared.now, write, &[0; PAGE]) {
             shared.file[shared.next_position as usize + PAGE - 1] ^= 1;
         }
         let (file, old) = (shared.file, shared.old);
