@@ -23,7 +23,7 @@ from wire import (
 CASE, BROKERS, *ARGUMENTS = sys.argv[1:]
 ADDRESS = BROKERS.split(",")[0]
 MIB = 1 << 20
-GROUP_DENIED, POLICY_VIOLATION = 30, 44
+NOT_COORDINATOR, GROUP_DENIED, POLICY_VIOLATION, UNSTABLE = 16, 30, 44, 88
 
 
 def commit_body(offset: int, group: str = "billing", topic: str = "orders") -> Message:
@@ -56,6 +56,17 @@ def commit(first: str, last: str) -> None:
     to = Connection(ADDRESS)
     for offset in range(int(first), int(last) + 1):
         set_offset(to, offset)
+
+
+def elsewhere(offset: str) -> None:
+    found = succeeding(partial(Connection(ADDRESS).ask, "FindCoordinator", 3, Key="billing"))
+    address = f"{found['Host']}:{found['Port']}"
+    set_offset(Connection(address), int(offset))
+    other = Connection(next(it for it in BROKERS.split(",") if it != address))
+    topics = [{"Name": "orders", "PartitionIndexes": [0]}]
+    for version, codes in [(6, {NOT_COORDINATOR}), (7, {NOT_COORDINATOR, UNSTABLE})]:
+        answer = other.ask("OffsetFetch", version, GroupId="billing", Topics=topics)
+        assert (answer["ErrorCode"], error_codes(answer)) == (NOT_COORDINATOR, codes), answer
 
 
 def recreated() -> None:

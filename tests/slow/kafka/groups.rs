@@ -28,6 +28,12 @@ pub fn commit(brokers: &str, offset: u64) {
     run("commit", brokers, &[&offset, &offset]);
 }
 
+/// The same in a set. Every other node must tell librdkafka to ask again elsewhere.
+#[track_caller]
+pub fn commit_at_coordinator(brokers: &str, offset: u64) {
+    run("elsewhere", brokers, &[&offset.to_string()]);
+}
+
 fn reported(node: &Cluster, field: &str) -> Option<u64> {
     node.status(1)["kafka"]["groups"][0][field].as_u64()
 }
@@ -38,6 +44,8 @@ fn a_topic_that_another_node_has_made_anew_has_no_offset_and_keeps_commits() {
     set.let_anyone_control();
     set.start_all();
     run("recreated", &set.brokers(), &[]);
+    produce(&set.brokers(), "orders", "tea\n");
+    commit_at_coordinator(&set.brokers(), 1);
 }
 
 #[test]

@@ -5,8 +5,10 @@
 //! The second prints so many values as the group `billing`, and commits them.
 //! `scripts/setup --kafka-clients` fetches their libraries.
 
-use super::{consume, here, java_with, numbered, set_of, sites, tools};
-use crate::support::{Cluster, die_with_us, feed, succeeds, text};
+use super::{consume, groups, here, java_with, numbered, produce, set_of, sites, tools};
+use crate::support::{Cluster, die_with_us, feed, succeeds, text, wait_until};
+use lab::local::process::Process;
+use std::io::{BufRead, BufReader, Write};
 use std::process::Command;
 
 fn client(name: &str, cluster: &Cluster, words: &str) -> Command {
@@ -81,6 +83,26 @@ fn three_clients_in_go_work() {
 fn two_clients_in_python_work() {
     works("kafka-python", &ALL[..2]);
     works("confluent-kafka", ALL);
+}
+
+#[test]
+#[ignore = "scripts/check long runs it"]
+fn librdkafka_gets_its_offsets_although_the_coordinator_has_just_moved() {
+    let cluster = set_of(3).started();
+    produce(&cluster.brokers(), "orders", "tea\nmilk\n");
+    groups::commit_at_coordinator(&cluster.brokers(), 1);
+    let mut python = Command::new(tools("kafka-clients").join("python/bin/python"));
+    python.arg(here("clients/moved.py")).arg(cluster.brokers());
+    die_with_us(&mut python);
+    let (_process, mut input, output) = Process::start_piped(&mut python).unwrap();
+    let mut lines = BufReader::new(output).lines().map(Result::unwrap);
+    assert_eq!(lines.next().unwrap(), "ready");
+    let coordinates = |node: &usize| cluster.log(*node).contains("coordinates the Kafka groups");
+    let next = cluster.ids().find(|it| !coordinates(it)).unwrap();
+    succeeds(cluster.command(&format!("promote __kafka_groups/0 {next}")));
+    wait_until("the coordinator has moved", || coordinates(&next));
+    input.write_all(b"\n").unwrap();
+    assert_eq!(lines.next().as_deref(), Some("1"));
 }
 
 #[test]

@@ -30,6 +30,8 @@ use std::sync::Arc;
 
 /// The first version of OffsetFetch whose answer has an error for the whole group.
 const WITH_GROUP_ERROR: i16 = 2;
+/// The first version in which an offset may be called unstable.
+const WITH_UNSTABLE: i16 = 7;
 
 type Stored = BTreeMap<Place, (Commit, Standing)>;
 
@@ -127,20 +129,27 @@ pub async fn fetch(
             .map(|it| it.partition_indexes.len()),
     )?;
     let answer = OffsetFetchResponse::default();
-    Ok(match fetch_all(asked, &request).await {
-        Ok(topics) => answer.with_topics(topics),
-        Err(error) if asked.version >= WITH_GROUP_ERROR => answer.with_error_code(error.code()),
-        Err(error) => {
-            let topics = request.topics.iter().flatten().map(|wanted| {
-                let partitions = wanted
-                    .partition_indexes
-                    .iter()
-                    .map(|it| told(*it, Err(error)));
-                let topic = OffsetFetchResponseTopic::default().with_name(wanted.name.clone());
-                topic.with_partitions(partitions.collect())
-            });
-            answer.with_topics(topics.collect())
-        }
+    let error = match fetch_all(asked, &request).await {
+        Ok(topics) => return Ok(answer.with_topics(topics)),
+        Err(error) => error,
+    };
+    let each = |error: Error| {
+        let topics = request.topics.iter().flatten().map(|wanted| {
+            let partitions = wanted.partition_indexes.iter();
+            let partitions = partitions.map(|it| told(*it, Err(error)));
+            let topic = OffsetFetchResponseTopic::default().with_name(wanted.name.clone());
+            topic.with_partitions(partitions.collect())
+        });
+        Vec::from_iter(topics)
+    };
+    Ok(match (asked.version, error) {
+        (..WITH_GROUP_ERROR, _) => answer.with_topics(each(error)),
+        // librdkafka looks for the new coordinator, but asks again only for unstable offsets. It
+        // would never read these partitions.
+        (WITH_UNSTABLE.., Error::NotCoordinator) => answer
+            .with_error_code(error.code())
+            .with_topics(each(Error::UnstableOffsetCommit)),
+        _ => answer.with_error_code(error.code()),
     })
 }
 
