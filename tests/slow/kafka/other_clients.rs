@@ -99,7 +99,7 @@ fn librdkafka_gets_its_offsets_although_the_coordinator_has_just_moved() {
     assert_eq!(lines.next().unwrap(), "ready");
     let coordinates = |node: &usize| cluster.log(*node).contains("coordinates the Kafka groups");
     let next = cluster.ids().find(|it| !coordinates(it)).unwrap();
-    succeeds(cluster.command(&format!("promote __kafka_groups/0 {next}")));
+    succeeds(cluster.command(&format!("promote --stream __kafka_groups 0 {next}")));
     wait_until("the coordinator has moved", || coordinates(&next));
     input.write_all(b"\n").unwrap();
     assert_eq!(lines.next().as_deref(), Some("1"));
