@@ -140,7 +140,7 @@ async fn converse(
         }
         Err(Close::Quietly)
     };
-    let writing = write_answers(&worker.shared.memory, to, answers);
+    let writing = write_answers(&worker.memory, to, answers);
     or(or(reading.run(), writing), lacks_login).await
 }
 
@@ -332,7 +332,7 @@ impl Reading {
     async fn produce(&mut self, asked: Asked, head: Head, frame: Frame) -> Result<(), Close> {
         self.check_login()?;
         let (worker, Body { bytes, room }) = (&self.caller.worker, frame.body);
-        let (memory, len) = (&worker.shared.memory, frame.len);
+        let (memory, len) = (&worker.memory, frame.len);
         if len > OWN_REQUEST_BYTES {
             worker.await_turn().await;
         }
@@ -418,7 +418,7 @@ impl Reading {
         let mut fields = Reader(&start);
         let (len, key) = fields.i32().zip(fields.i16()).ok_or(Close::malformed())?;
         let is_produce = key == ApiKey::Produce as i16;
-        let memory = &self.caller.worker.shared.memory;
+        let memory = &self.caller.worker.memory;
         let most = match (self.caller.has(Need::Any), is_produce) {
             (false, _) => SMALL_BYTES,
             (true, true) => memory

@@ -10,9 +10,9 @@ pub const PRODUCE_BYTES: usize = 100 << 20;
 pub const REQUEST_BYTES: usize = 1 << 20;
 /// The largest request of a caller without rights. Such small requests have a reserve of memory.
 pub const SMALL_BYTES: usize = 16 << 10;
-/// The port takes one connection for each so many bytes of `kafka.memory_bytes`. Their buffers and
-/// the two sizes below then add at most about half of it.
-pub const BYTES_PER_SEAT: usize = 32 << 10;
+/// The port takes one connection for each so many bytes of `kafka.memory_bytes`. Their buffers,
+/// those of TLS and the two sizes below then add about half of it.
+pub const BYTES_PER_SEAT: usize = 64 << 10;
 /// A connection's own memory for a request other than Produce, and for an answer.
 pub const OWN_REQUEST_BYTES: usize = 4 << 10;
 /// Its own memory for decoding and answering. Bookings are worst cases, so about half is used.

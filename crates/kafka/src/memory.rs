@@ -1,4 +1,6 @@
-//! `kafka.memory_bytes` in its parts.
+//! One thread's share of `kafka.memory_bytes`, in its parts.
+//!
+//! Threads share no part, because the allocator keeps what a thread has freed for that thread.
 //!
 //! A request books its worst case before the port reads, decodes or answers it. It waits for the
 //! parts in the order of [`Memory`]'s fields, so no two requests wait for each other. A small
@@ -12,7 +14,7 @@ use crate::lock;
 use millrace_http::room::Room;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
-use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::{Notify, OwnedSemaphorePermit};
 
 pub struct Memory {
     /// Produce requests that arrive, and their batches until their cores have answered.
@@ -29,8 +31,6 @@ pub struct Memory {
     /// A Produce request and its translation exist together for a moment. This is for that moment,
     /// if the request's own part is full.
     pub translations: Room,
-    /// The size of a copy of many groups is not known before, so there is one at a time.
-    pub copy_of_groups: Semaphore,
     pub short_answers: Room,
     pub long_answers: Room,
     pub backlog: Backlog,
@@ -54,7 +54,6 @@ impl Memory {
             large_others: Room::new(part(2)),
             light_work: Room::new(part(1)),
             heavy_work: Room::new(heavy),
-            copy_of_groups: Semaphore::new(1),
             short_answers: Room::new(part(3)),
             long_answers: Room::new(long),
             backlog: Backlog::new(part(2)),

@@ -50,7 +50,8 @@ pub struct Shared {
     pub leaders: watch::Sender<Arc<Leaders>>,
     pub coordinator: Coordinator,
     pub failed: Mutex<FailedSequences>,
-    pub memory: Memory,
+    /// The size of a copy of many groups is not known before, so there is one at a time.
+    pub copy_of_groups: Semaphore,
     throttle: Mutex<Throttle>,
     /// The start, and the wall clock's milliseconds at that time.
     started: (Instant, u64),
@@ -59,6 +60,7 @@ pub struct Shared {
 /// What one thread keeps for its connections.
 pub struct Worker {
     pub shared: Arc<Shared>,
+    pub memory: Memory,
     pub lines: Lines,
     pub tails: Tails,
     pub translator: Mutex<Translator>,
@@ -151,7 +153,7 @@ pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<(), ConfigError> 
         .duration_since(UNIX_EPOCH)
         .unwrap_or_default();
     let shared = Arc::new(Shared {
-        memory: Memory::new(kafka.memory_bytes),
+        copy_of_groups: Semaphore::new(1),
         config: config.clone(),
         catalog: Arc::new(catalog),
         leaders: watch::Sender::default(),
@@ -196,6 +198,7 @@ fn start_thread(shared: &Arc<Shared>, name: &str) -> io::Result<(Handle, Arc<Wor
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().thread_name(&name).build()?;
     let worker = Arc::new(Worker {
+        memory: Memory::new(shared.kafka.memory_bytes / shared.kafka.threads),
         lines: Lines::new(shared.credentials.clone()),
         tails: Tails::default(),
         translator: Mutex::default(),
@@ -282,7 +285,7 @@ async fn accept(
             let most = shared.most_connections();
             shared.note_trouble(format!(
                 "it has {most} connections; fix: close some, or below 10,000 raise \
-                 kafka.memory_bytes (32 KiB for each) and the limit of open files (ulimit -Hn, or \
+                 kafka.memory_bytes (64 KiB for each) and the limit of open files (ulimit -Hn, or \
                  LimitNOFILE in the service)"
             ));
             continue;

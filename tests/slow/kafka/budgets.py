@@ -2,8 +2,9 @@
 
     budgets.py CASE ADDRESS PID SEED
 
-The node has kafka.memory_bytes = 64 MiB. Another client asks for Metadata all the time. The cases
-`mixed` and `known_floods` do not judge how long that takes, so they can run on a busy machine.
+The node has 64 MiB of kafka.memory_bytes for each of its THREADS. With CA_FILE the flood uses TLS.
+Another client asks for Metadata all the time. The cases `mixed` and `known_floods` do not judge how
+long that takes, so they can run on a busy machine.
 """
 
 import gzip
@@ -39,7 +40,8 @@ from wire import (
 
 CASE, ADDRESS, PID, SEED = sys.argv[1:]
 MIB = 1 << 20
-BUDGET = 64 * MIB
+THREADS = int(os.environ.get("THREADS", "1"))
+BUDGET = THREADS * 64 * MIB
 MOST_GROWTH = BUDGET * 3 // 2
 MOST_DELAY_S = 1
 POLICY_VIOLATION = 44
@@ -49,6 +51,15 @@ MANNERS = ["reads", "deaf", "stops"]
 SENDERS = MANNERS[:2]
 # Too long for a connection's own memory, as that of a client with many topics.
 OTHERS_METADATA: Message = {"Topics": [{"Name": TOPIC}] * 50}
+
+
+def tls() -> ssl.SSLContext:
+    context = ssl.create_default_context(cafile=os.environ["CA_FILE"])
+    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
+    return context
+
+
+TLS = tls() if "CA_FILE" in os.environ else None
 
 
 def memory(name: str) -> int:
@@ -81,6 +92,9 @@ def connect(manner: str) -> socket.socket:
         to.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 536)
     to.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
     to.connect((host, int(port)))
+    if TLS:
+        to.settimeout(PATIENCE_S)
+        to = TLS.wrap_socket(to, server_hostname=host)
     to.setblocking(False)
     return to
 
@@ -166,7 +180,9 @@ def step(selector: selectors.BaseSelector, key: selectors.SelectorKey, events: i
             wanted = 0
         elif events & selectors.EVENT_WRITE and not key.data.send(to):
             wanted &= ~selectors.EVENT_WRITE
-    except ConnectionError:
+    except (ssl.SSLWantReadError, ssl.SSLWantWriteError):
+        pass
+    except (ConnectionError, ssl.SSLError):
         wanted = 0
     if not wanted:
         selector.unregister(to)
@@ -233,24 +249,22 @@ def crowd() -> None:
     trial.fill_groups()
     forms = [form for it in offered(trial.other) for form in forms_of(*it)]
     clients = [Client(frame_of(it), draw.choice(MANNERS)) for it in draw.sample(forms, 300)]
-    small = draw.sample([it for it in forms if it.size == min(SIZES)], 165)
+    small = draw.sample([it for it in forms if it.size == min(SIZES)], 68)
     clients += [Client(it, draw.choice(MANNERS)) for it in [*map(frame_of, small)] * 10]
     body = produce_body("other", batch([(1, None, draw.randbytes(900_000), [])]))
     for _ in range(4):
         assert not error_codes(trial.other.ask("Produce", 9, **body))
     records = request("Fetch", 12, fetch_body("other", 0, PartitionMaxBytes=4 * MIB))
     clients += [Client(records, "deaf") for _ in range(30)]
+    clients = [Client(it.frame, it.manner) for it in clients for _ in range(THREADS)]
     trial.flood(f"seed {SEED}", clients, 10)
     trial.assert_serves()
 
 
 def deaf_stranger() -> None:
     """The node wants a login. This client asks for versions until the node's writes block."""
-    plain, frames = connect("deaf"), request("ApiVersions", 3, {}) * 500
-    plain.settimeout(PATIENCE_S)
-    context = ssl.create_default_context(cafile=os.environ["CA_FILE"])
-    context.verify_flags &= ~ssl.VERIFY_X509_STRICT
-    to = context.wrap_socket(plain, server_hostname=ADDRESS.rpartition(":")[0])
+    to, frames = connect("deaf"), request("ApiVersions", 3, {}) * 500
+    to.settimeout(PATIENCE_S)
     to.sendall(frames)
     assert to.recv(1), "the node answers"
     to.setblocking(False)

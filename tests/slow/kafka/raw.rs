@@ -122,11 +122,16 @@ mod timed {
     #[test]
     #[ignore = "scripts/check long runs it"]
     fn full_groups_and_a_crowd_on_several_threads_stay_within_the_budget() {
-        for threads in [1, 4] {
-            let node = set_of(1)
-                .pool(40)
-                .with(&format!("kafka.threads = {threads}"));
-            survives(node, "budgets.py", "crowd", 1);
+        for (threads, has_tls) in [(1, false), (1, true), (3, false), (3, true)] {
+            let bytes = threads << 26;
+            let keys = format!("kafka = {{ threads = {threads}, memory_bytes = {bytes} }}");
+            let node = set_of(1).pool(40).with(&keys).started();
+            let pid = node.node(1).pid().to_string();
+            let mut crowd = python("budgets.py", &["crowd", &node.brokers(), &pid, "1"]);
+            crowd.env("THREADS", threads.to_string());
+            crowd.envs(has_tls.then(|| ("CA_FILE", node.home(1).ca_file())));
+            print!("{threads} threads, TLS {has_tls}, {}", runs(crowd));
+            succeeds(node.command("status"));
         }
     }
 

@@ -113,7 +113,7 @@ pub async fn answer(asked: &Asked, head: Head, body: Body) -> Result<Answer, Clo
         shrink(room, needed);
     } else if needed > OWN_WORK_BYTES {
         drop(request);
-        room = Some(asked.shared().memory.fetches.take(needed as u64).await);
+        room = Some(asked.worker().memory.fetches.take(needed as u64).await);
         request = parse()?;
     }
     // No session is ever made, so a client has none to name.
@@ -196,7 +196,7 @@ async fn gather(
         }
         let left = until.saturating_duration_since(Instant::now());
         if gathered.is_final
-            || has_waited && is_booked && asked.shared().memory.fetches.is_wanted()
+            || has_waited && is_booked && asked.worker().memory.fetches.is_wanted()
             || gathered.bytes >= request.min_bytes.max(0) as usize
             || left.is_zero()
         {
@@ -232,7 +232,7 @@ async fn attempt(
         all.for_each(|(wanted, source)| gathered.add(asked, wanted, source, most));
         return (gathered, 0);
     }
-    let mut reserving = pin!(reserve(&asked.shared().memory, needed, wanted.len()));
+    let mut reserving = pin!(reserve(&asked.worker().memory, needed, wanted.len()));
     let ((room, share), sources) = match poll_once(&mut reserving).await {
         Some(reserved) => (reserved, sources),
         None => {

@@ -70,7 +70,7 @@ pub async fn begin(asked: Asked, body: Bytes, batches: &mut Batches) -> Result<B
                 let timeout_ms = u32::try_from(request.timeout_ms).ok();
                 let timeout_ms = timeout_ms.filter(|it| *it > 0 && request.acks < 0);
                 let timeout_ms = timeout_ms.unwrap_or(USUAL_TIMEOUT_MS);
-                let reserved = batches.cover(&shared.memory, batch.len());
+                let reserved = batches.cover(&asked.worker().memory, batch.len());
                 let sent = Sent {
                     shard,
                     batch,

@@ -70,7 +70,7 @@ pub async fn serve<T: Decodable, A: Encodable, F: Future<Output = Result<A, Clos
     weigh: fn(&mut T) -> Load,
     handle: impl Fn(T) -> F,
 ) -> Result<Answer, Close> {
-    let memory = &asked.shared().memory;
+    let memory = &asked.worker().memory;
     // Most Metadata requests wait for nothing, and then hold no memory while another request runs.
     let is_crowded = || {
         let most = body.bytes.len() * (FIELD_BYTES + ITEM_BYTES);
@@ -88,7 +88,7 @@ pub async fn serve<T: Decodable, A: Encodable, F: Future<Output = Result<A, Clos
     drop(body);
     let (load, mut room) = (booked.load, booked.room);
     let _only_copy = match load {
-        Load::Groups => memory.copy_of_groups.acquire().await.ok(),
+        Load::Groups => asked.shared().copy_of_groups.acquire().await.ok(),
         _ => None,
     };
     let giving_way = async {
@@ -130,7 +130,7 @@ async fn book<'a, T: Decodable>(
     body: &[u8],
     weigh: fn(&mut T) -> Load,
 ) -> Result<Booked<'a, T>, Close> {
-    let (memory, mut allowed) = (&asked.shared().memory, OWN_WORK_BYTES);
+    let (memory, mut allowed) = (&asked.worker().memory, OWN_WORK_BYTES);
     loop {
         let mut room = None;
         if allowed > OWN_WORK_BYTES {

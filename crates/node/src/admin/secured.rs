@@ -39,7 +39,8 @@ impl Secured {
             return Secured::Open(Box::new(tcp));
         };
         Secured::Opening(Box::pin(async move {
-            let mut tcp = BufReader::new(tcp);
+            // It only holds the first byte, because thousands of connections may be open.
+            let mut tcp = BufReader::with_capacity(1, tcp);
             if tcp.fill_buf().await?.first() != Some(&HANDSHAKE) {
                 return Ok(Box::new(tcp) as Box<dyn Io>);
             }

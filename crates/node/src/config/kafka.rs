@@ -10,10 +10,10 @@ use millrace_wire::limits::MAX_SHARDS;
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 
-/// The default of `kafka.memory_bytes`.
-pub(super) const MEMORY_BYTES: u64 = 256 << 20;
-/// Less would not hold one largest batch in each direction.
-const LEAST_MEMORY_BYTES: u64 = 64 << 20;
+/// The default of `kafka.memory_bytes` for each thread. A single thread gets twice as much.
+const THREAD_BYTES: u64 = 128 << 20;
+/// With less, a thread would not hold one largest batch in each direction.
+const LEAST_THREAD_BYTES: u64 = 64 << 20;
 /// A broker's id is its node's id, plus this many for each slot of a star.
 pub const IDS_PER_SITE: u32 = 1_000_000;
 
@@ -26,7 +26,7 @@ pub struct Kafka {
     pub advertise: String,
     /// The threads that serve its connections.
     pub threads: usize,
-    /// Memory for requests and answers.
+    /// Memory for requests, answers and groups.
     pub memory_bytes: usize,
     /// Shards of a topic that is created by its first use; 0 if none is.
     pub auto_create_shards: u16,
@@ -42,15 +42,32 @@ impl Kafka {
     }
 }
 
+/// The default of each follows from the other.
+fn threads_and_memory(file: &file::Kafka, cores: u64) -> Checked<(u64, u64)> {
+    let wanted = or("kafka.threads", &file.threads, cores, 1, 1024)?;
+    let (key, usual) = ("kafka.memory_bytes", wanted.max(2) * THREAD_BYTES);
+    let bytes = or(key, &file.memory_bytes, usual, LEAST_THREAD_BYTES, 1 << 40)?;
+    let fed = bytes / LEAST_THREAD_BYTES;
+    if file.threads.is_some() && wanted > fed {
+        let least = wanted * LEAST_THREAD_BYTES;
+        let fix = format!("set it to {least} or more, or set kafka.threads = {fed}");
+        return Err(ConfigError::new(
+            key,
+            bytes,
+            "each thread needs 64 MiB",
+            fix,
+        ));
+    }
+    Ok((wanted.min(fed), bytes))
+}
+
 pub(super) fn check(
     file: &file::Kafka,
     node: &Node,
     cluster: &Cluster,
     cores: usize,
 ) -> Checked<Option<Kafka>> {
-    let threads = or("kafka.threads", &file.threads, cores as u64, 1, 1024)?;
-    let (key, least) = ("kafka.memory_bytes", LEAST_MEMORY_BYTES);
-    let memory_bytes = or(key, &file.memory_bytes, MEMORY_BYTES, least, 1 << 40)?;
+    let (threads, memory_bytes) = threads_and_memory(file, cores as u64)?;
     let (key, most) = ("kafka.auto_create_shards", MAX_SHARDS as u64);
     let auto_create_shards = or(key, &file.auto_create_shards, 1, 0, most)?;
     let age = |age_s| number("kafka.retention_age_s", age_s, 1, 100 * 366 * 86_400);
@@ -125,4 +142,25 @@ fn can_serve(listen: &str, node: &Node, cluster: &Cluster) -> Checked<()> {
         format!("{listen} and {value}"),
     );
     Err(ConfigError::new(keys, values, rule, fix))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(keys: &str, cores: u64) -> Result<(u64, u64), String> {
+        let found = threads_and_memory(&toml::from_str(keys).unwrap(), cores);
+        found
+            .map(|it| (it.0, it.1 >> 20))
+            .map_err(|it| it.to_string())
+    }
+
+    #[test]
+    fn each_thread_gets_enough_memory() {
+        assert_eq!((of("", 1), of("", 12)), (Ok((1, 256)), Ok((12, 1536))));
+        assert_eq!(of("memory_bytes = 268435456", 12), Ok((4, 256)));
+        let refusal = of("threads = 5\nmemory_bytes = 268435456", 1).unwrap_err();
+        assert!(refusal.contains("335544320 or more"), "{refusal}");
+        assert_eq!(of("threads = 5\nmemory_bytes = 335544320", 1), Ok((5, 320)));
+    }
 }

@@ -106,7 +106,8 @@ keys! {
     "kafka.listen", "\"off\"", "host and port for Kafka's clients, or off";
     "kafka.advertise", "this node's host, with that port", "host and port that those clients dial";
     "kafka.threads", "cores.count", "threads that serve them";
-    "kafka.memory_bytes", super::kafka::MEMORY_BYTES, "bytes of their requests, answers and groups";
+    "kafka.memory_bytes", "128 MiB a thread, at least 256 MiB",
+        "bytes of their requests, answers and groups";
     "kafka.auto_create_shards", 1, "shards of a topic that its first use creates; 0: never";
     "kafka.retention_age_s", "no bound", "age limit of a new topic whose creator sets none";
 }

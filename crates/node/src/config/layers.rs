@@ -219,6 +219,7 @@ impl Layers {
             ("bucket.listen", config) if config.bucket.is_none() => Some("\"off\"".to_owned()),
             ("kafka.advertise", config) => Some(format!("{:?}", config.kafka.as_ref()?.advertise)),
             ("kafka.threads", config) => Some(config.kafka.as_ref()?.threads.to_string()),
+            ("kafka.memory_bytes", config) => Some(config.kafka.as_ref()?.memory_bytes.to_string()),
             (name, config) if NAMES_OF_ONE.contains(&name) => {
                 Some(config.log.max_block_records.to_string())
             }
