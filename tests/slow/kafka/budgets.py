@@ -45,6 +45,8 @@ BUDGET = THREADS * 64 * MIB
 MOST_GROWTH = BUDGET * 3 // 2
 MOST_DELAY_S = 1
 POLICY_VIOLATION = 44
+# What the node may open for itself during a flood: new segments, and connections to its core.
+OWN_FILES = 20
 # A client takes its answers, takes none, or stops before the end of its first request.
 MANNERS = ["reads", "deaf", "stops"]
 # A client that stops keeps the large requests of others out, and so hides what they cost.
@@ -128,10 +130,11 @@ class Trial:
             to.close()
 
     def flood(self, name: str, clients: list[Client], seconds: float) -> None:
+        files = len(os.listdir(f"/proc/{PID}/fd"))
         sockets = [connect(it.manner) for it in clients]
         # The node has taken them all once it answers a later connection.
         last = Connection(ADDRESS)
-        assert "ApiKeys" in last.ask("ApiVersions", 3), "clients that have gone keep their seats"
+        assert "ApiKeys" in last.ask("ApiVersions", 3), "the node has too few seats"
         last.close()
         with selectors.DefaultSelector() as selector:
             for to, client in zip(sockets, clients, strict=True):
@@ -145,6 +148,10 @@ class Trial:
         print(said, flush=True)
         assert growth <= MOST_GROWTH, said
         assert delay_s < MOST_DELAY_S or not self.is_timed, said
+        until = time.monotonic() + PATIENCE_S
+        while len(os.listdir(f"/proc/{PID}/fd")) > files + OWN_FILES:
+            assert time.monotonic() < until, "clients that have gone keep their seats"
+            time.sleep(0.05)
 
     def run(self, selector: selectors.BaseSelector, until: float) -> float:
         """Returns the longest wait for Metadata."""
