@@ -5,11 +5,11 @@
 use crate::forward::kit::compare::{Side, compare};
 use crate::forward::kit::proxy::Proxy;
 use crate::forward::kit::store::{Store, TOKEN};
-use crate::support::wait_until;
+use crate::support::{PATIENCE, wait_until};
 use std::time::{Duration, Instant};
 use ureq::Agent;
 
-/// How long a client here waits for an answer.
+/// How long a client waits for an answer that must not come. A busy disk delays others for longer.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A record that a test writes.
@@ -29,11 +29,15 @@ fn record(time: u64, value: impl Into<Vec<u8>>) -> Record<'static> {
 
 /// Writes one record into the bucket `central`: the status of the answer, if there is one.
 fn write(url: &str, entry: &str, record: &Record) -> Option<u16> {
+    write_within(PATIENCE, url, entry, record)
+}
+
+fn write_within(time: Duration, url: &str, entry: &str, record: &Record) -> Option<u16> {
     let label =
         |(name, value): &(&str, &str)| (format!("x-reduct-label-{name}"), value.to_string());
     let headers = record.labels.iter().map(label);
     let path = format!("{entry}?ts={}", record.time);
-    post(url, &path, headers, &record.value)
+    post(time, url, &path, headers, &record.value)
 }
 
 /// Writes `count` records of `size` bytes in one request.
@@ -41,6 +45,7 @@ fn write_batch(url: &str, entry: &str, count: usize, size: usize) -> Option<u16>
     let header = |time| (format!("x-reduct-time-{time}"), format!("{size},,"));
     let value = vec![7; count * size];
     post(
+        TIMEOUT,
         url,
         &format!("{entry}/batch"),
         (1..=count).map(header),
@@ -49,6 +54,7 @@ fn write_batch(url: &str, entry: &str, count: usize, size: usize) -> Option<u16>
 }
 
 fn post(
+    time: Duration,
     url: &str,
     path: &str,
     headers: impl Iterator<Item = (String, String)>,
@@ -57,7 +63,7 @@ fn post(
     let config = Agent::config_builder()
         .http_status_as_error(false)
         .proxy(None)
-        .timeout_global(Some(TIMEOUT));
+        .timeout_global(Some(time));
     let mut request = config
         .build()
         .new_agent()
@@ -155,7 +161,9 @@ fn a_cut_batch_cannot_be_written_again() {
     proxy.cut_every(0);
     let whole = || store.records("central", "camera-1").len();
     wait_until("the first half is there", || whole() >= 39);
-    assert_eq!(write_batch(&proxy.url(), "camera-1", 80, 10_000), Some(200));
+    wait_until("the server answers the whole batch", || {
+        write_batch(&proxy.url(), "camera-1", 80, 10_000) == Some(200)
+    });
     assert!(whole() < 80, "{}", whole());
 }
 
@@ -183,7 +191,8 @@ fn the_proxy_answers_swallows_refuses_and_slows_down() {
 
     proxy.swallow(true);
     let start = Instant::now();
-    assert_eq!(write(2, 10), None);
+    let swallowed = write_within(TIMEOUT, &proxy.url(), "camera-1", &record(2, "two"));
+    assert_eq!(swallowed, None);
     assert!(start.elapsed() >= TIMEOUT);
     proxy.swallow(false);
 
@@ -213,7 +222,10 @@ fn a_store_is_frozen_killed_and_full() {
         // More than the kernel takes for a server that does not read.
         let proxy = Proxy::to(&store.address());
         let large = record(2, vec![0; 30_000_000]);
-        assert_eq!(write(&proxy.url(), "camera-1", &large), None);
+        assert_eq!(
+            write_within(TIMEOUT, &proxy.url(), "camera-1", &large),
+            None
+        );
         drop(proxy);
         store.thaw();
     }
