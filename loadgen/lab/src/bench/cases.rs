@@ -847,7 +847,8 @@ fn kafka() -> Vec<Case> {
     // whose buffer is too small for those sends its batches nearly empty.
     let settings = kafka_full!("producer.buffer.memory=134217728");
     let keyed = KafkaLoad { partitions: 12, key_count: 20_000, settings, ..batches };
-    let settings = "producer.batch.size=262144 producer.buffer.memory=134217728";
+    // 100 partitions have up to 600.
+    let settings = "producer.batch.size=131072 producer.buffer.memory=134217728";
     let wide = KafkaLoad { partitions: 100, settings, ..keyed };
     let at = |rate| KafkaLoad { rate: Some(rate), settings: "", ..keyed };
     let rare = followed!("--batch-records 1 --in-flight 256000 --rate 200");
