@@ -3,15 +3,15 @@
 moved.py BROKERS
 """
 
+import importlib
 import sys
 
-from confluent_kafka import Consumer, TopicPartition
-
-consumer = Consumer({"bootstrap.servers": sys.argv[1], "group.id": "billing"})
-consumer.committed([TopicPartition("orders", 0)], timeout=30)
+kafka = importlib.import_module("confluent_kafka")
+consumer = kafka.Consumer({"bootstrap.servers": sys.argv[1], "group.id": "billing"})
+consumer.committed([kafka.TopicPartition("orders", 0)], timeout=30)
 print("ready", flush=True)
 input()
-consumer.assign([TopicPartition("orders", 0)])
+consumer.assign([kafka.TopicPartition("orders", 0)])
 record = consumer.poll(20)
 assert record, "the consumer has given up its partition"
 assert not record.error(), record.error()
