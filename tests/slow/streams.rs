@@ -209,6 +209,8 @@ mod counted {
                 rig.cluster.start_node(kills % 3 + 1);
                 kills += 1;
                 thread::sleep(Duration::from_millis(2_500));
+                // On a busy machine, the next kill could otherwise cost the majority.
+                rig.cluster.wait_until_led();
             }
             threads.into_iter().map(|it| it.join().unwrap()).sum()
         });

@@ -64,6 +64,22 @@ pub struct Cluster {
     has_credentials: bool,
 }
 
+/// The kernel closes the port of a node a moment after its exit, once its io_uring is gone.
+fn refuse_taken(base_port: u16, nodes: u16, patience: Duration) -> Result<(), Failure> {
+    let until = Instant::now() + patience;
+    for address in (1..=nodes).map(|node| address(base_port, node, 0)) {
+        while TcpStream::connect(&address).is_ok() {
+            if Instant::now() >= until {
+                let text =
+                    format!("{address} is taken by another process; name another --base-port");
+                return Err(Failure::BadInput(text));
+            }
+            std::thread::sleep(Duration::from_millis(50));
+        }
+    }
+    Ok(())
+}
+
 // Creation.
 impl Cluster {
     /// Writes the files of a cluster that runs `program`, and starts nothing. If `dir` exists, it
@@ -90,12 +106,8 @@ impl Cluster {
             Made::Founder
         };
         setup.check(base_port, made != Made::HandWritten)?;
-        let mut addresses = (1..=setup.nodes).map(|node| address(base_port, node, 0));
-        if let Some(taken) = addresses.find(|it| TcpStream::connect(it).is_ok()) {
-            return Err(Failure::BadInput(format!(
-                "{taken} is taken by another process; name another --base-port"
-            )));
-        }
+        let patience = Duration::from_secs(if is_new { 0 } else { 5 });
+        refuse_taken(base_port, setup.nodes, patience)?;
         let whole = fs::create_dir_all(dir).and_then(|()| dir.canonicalize());
         let cluster = Cluster {
             dir: whole.map_err(|error| Failure::at(dir, error))?,
