@@ -25,7 +25,7 @@ slow_tests_of() {
     case "$1" in
         slow) comm -23 <(echo "$every_slow_test") <(echo "$ignored_slow_tests") ;;
         sample) sed '/^#/d; /^$/d' tests/slow/sample.txt | sort ;;
-        trials) in_modules counted <<<"$every_slow_test" ;;
+        trials) in_modules 'counted|lengthy' <<<"$every_slow_test" ;;
         soak | timed | generated_clients) in_modules "$1" <<<"$every_slow_test" ;;
         kafka_clients) in_modules other_clients <<<"$every_slow_test" ;;
         kafka_programs) in_modules programs <<<"$every_slow_test" ;;

@@ -223,33 +223,6 @@ fn clients_that_hoard() {
     nodes::stop(nodes);
 }
 
-/// The attacks of a client and of a member inside TLS, and attacks on the handshake itself.
-#[test]
-fn clients_and_members_with_tls() {
-    let start = std::time::Instant::now();
-    let nodes = nodes::start(nodes::with_tls(nodes::set(3, 4)), 2);
-    for shard in 0..2 {
-        nodes::wait_until_open(&nodes, shard);
-    }
-    let held = Held::of(&nodes.data(1));
-    let before = nodes::end_offset(&nodes, 0);
-    let (mut tally, acked, unknown) = attack_port(&nodes, 1, 0, 0);
-    assert!((acked..=acked + unknown).contains(&(nodes::end_offset(&nodes, 0) - before)));
-    let mut witness = Witness::new(&nodes, 0);
-    handshakes::damaged(&nodes.address(1), &mut witness);
-    handshakes::stalled(&nodes, &mut witness);
-    handshakes::key_updates(&nodes, &mut witness);
-    clients::hoard(&nodes, &mut witness);
-    let mut dialing = Dialing::new(&nodes, 1, &mut witness);
-    dialing.hellos();
-    dialing.frames();
-    tally.add(dialing.tally);
-    held.assert_kept();
-    println!("with TLS, {:?}\n{tally}", start.elapsed());
-    assert_quiet(&nodes, 1, start.elapsed().as_secs());
-    nodes::stop(nodes);
-}
-
 /// Settings against each other, and the HTTP port.
 #[test]
 fn operators_and_those_who_play_them() {
@@ -261,4 +234,36 @@ fn operators_and_those_who_play_them() {
     served.waiters(&mut tally);
     served.stop();
     println!("settings and the HTTP port\n{tally}");
+}
+
+mod lengthy {
+    use super::*;
+
+    /// The attacks of a client and of a member inside TLS, and attacks on the handshake itself.
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn clients_and_members_with_tls() {
+        let start = std::time::Instant::now();
+        let nodes = nodes::start(nodes::with_tls(nodes::set(3, 4)), 2);
+        for shard in 0..2 {
+            nodes::wait_until_open(&nodes, shard);
+        }
+        let held = Held::of(&nodes.data(1));
+        let before = nodes::end_offset(&nodes, 0);
+        let (mut tally, acked, unknown) = attack_port(&nodes, 1, 0, 0);
+        assert!((acked..=acked + unknown).contains(&(nodes::end_offset(&nodes, 0) - before)));
+        let mut witness = Witness::new(&nodes, 0);
+        handshakes::damaged(&nodes.address(1), &mut witness);
+        handshakes::stalled(&nodes, &mut witness);
+        handshakes::key_updates(&nodes, &mut witness);
+        clients::hoard(&nodes, &mut witness);
+        let mut dialing = Dialing::new(&nodes, 1, &mut witness);
+        dialing.hellos();
+        dialing.frames();
+        tally.add(dialing.tally);
+        held.assert_kept();
+        println!("with TLS, {:?}\n{tally}", start.elapsed());
+        assert_quiet(&nodes, 1, start.elapsed().as_secs());
+        nodes::stop(nodes);
+    }
 }

@@ -9,6 +9,7 @@
 //! |---|---|---|
 //! | `alone`, `guide` | keep two CPUs busy | one at a time |
 //! | `counted` | take a count or a seed | again in `long`, in full; if ignored, only there |
+//! | `lengthy` | work for over a minute | ignored; in `long`, with the counted ones |
 //! | `soak` | wait for minutes | ignored; in `long`, all at once and beside the simulator |
 //! | `timed` | judge or measure a time | ignored; in `long`, one at a time |
 //! | `other_clients` | need Go and Kafka's other clients | ignored; in `long`, as `kafka_clients` |

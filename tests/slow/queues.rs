@@ -82,14 +82,6 @@ fn a_queue_drains_when_all_disks_of_a_set_are_full() {
 }
 
 #[test]
-fn a_queue_drains_when_only_the_followers_are_full() {
-    let set = Cluster::by_hand(3)
-        .for_star(1, 1)
-        .with("cluster.election = false");
-    fill_and_drain(set, &[2, 3]);
-}
-
-#[test]
 fn a_node_starts_on_a_disk_without_a_free_byte_and_its_queue_drains() {
     let disk = Mount::ext4(16 * MIB);
     let mut node = Cluster::of_star(1, 1, 1);
@@ -152,6 +144,7 @@ mod counted {
     use crate::support::counts::repeats;
 
     #[test]
+    #[ignore = "scripts/check long runs it"]
     fn a_consumer_that_commits_each_record_misses_none() {
         let records = repeats(25_000, 100_000);
         let fifo = "log = { retention = 'fifo', retention_bytes = 8388608 }";
@@ -181,5 +174,18 @@ mod counted {
         wait_until("the log is within its limit", || {
             set.ids().all(|node| file_bytes(&set, node) <= 11 * MIB)
         });
+    }
+}
+
+mod lengthy {
+    use super::*;
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn a_queue_drains_when_only_the_followers_are_full() {
+        let set = Cluster::by_hand(3)
+            .for_star(1, 1)
+            .with("cluster.election = false");
+        fill_and_drain(set, &[2, 3]);
     }
 }

@@ -161,37 +161,6 @@ fn patroni_3685_milvus_53512_rejoin_survives_a_kill_at_each_step() {
 }
 
 #[test]
-fn a_log_that_rejoin_leaves_half_cut_has_no_vote() {
-    need_strace();
-    let (mut a, b, _) = failed_over(1100);
-    a.start_all();
-    a.wait_state("diverged");
-    a.stop_all();
-    let has_vote = |a: &Cluster| {
-        let bytes = fs::read(a.data(1).join("1-0/checkpoint")).unwrap();
-        let copies = bytes.chunks(CHECKPOINT_COPY).filter_map(checkpoint::read);
-        copies.max_by_key(|it| it.sequence).unwrap().history == History::Whole
-    };
-    let (before, whole) = (copies::files(&a.data(1)), a.segments(1, "1-0"));
-    succeeds(a.rejoin_command(&b));
-    assert!(has_vote(&a), "it was cut in one run");
-    let (cut, mut half_cut) = (a.segments(1, "1-0"), 0);
-    for step in 1.. {
-        undo_rejoin(&mut a, &before);
-        if !is_killed_at(&a.rejoin_command(&b), step) {
-            break;
-        }
-        let left = a.segments(1, "1-0");
-        let is_half_cut = left != whole && left != cut;
-        assert!(!is_half_cut || !has_vote(&a), "step {step}");
-        succeeds(a.rejoin_command(&b));
-        assert!(!is_half_cut || !has_vote(&a), "step {step}, repeated");
-        half_cut += u32::from(is_half_cut);
-    }
-    assert!(half_cut > 0);
-}
-
-#[test]
 fn pgsql_hackers_pg_rewind_two_promotions_are_two_histories() {
     let [mut a, mut b, mut c] = star(1);
     a.append(0..10);
@@ -714,5 +683,41 @@ mod counted {
     #[ignore = "scripts/check long runs it"]
     fn redis_6062_a_hundred_switches() {
         switches_under_load(50);
+    }
+}
+
+mod lengthy {
+    use super::*;
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn a_log_that_rejoin_leaves_half_cut_has_no_vote() {
+        need_strace();
+        let (mut a, b, _) = failed_over(1100);
+        a.start_all();
+        a.wait_state("diverged");
+        a.stop_all();
+        let has_vote = |a: &Cluster| {
+            let bytes = fs::read(a.data(1).join("1-0/checkpoint")).unwrap();
+            let copies = bytes.chunks(CHECKPOINT_COPY).filter_map(checkpoint::read);
+            copies.max_by_key(|it| it.sequence).unwrap().history == History::Whole
+        };
+        let (before, whole) = (copies::files(&a.data(1)), a.segments(1, "1-0"));
+        succeeds(a.rejoin_command(&b));
+        assert!(has_vote(&a), "it was cut in one run");
+        let (cut, mut half_cut) = (a.segments(1, "1-0"), 0);
+        for step in 1.. {
+            undo_rejoin(&mut a, &before);
+            if !is_killed_at(&a.rejoin_command(&b), step) {
+                break;
+            }
+            let left = a.segments(1, "1-0");
+            let is_half_cut = left != whole && left != cut;
+            assert!(!is_half_cut || !has_vote(&a), "step {step}");
+            succeeds(a.rejoin_command(&b));
+            assert!(!is_half_cut || !has_vote(&a), "step {step}, repeated");
+            half_cut += u32::from(is_half_cut);
+        }
+        assert!(half_cut > 0);
     }
 }

@@ -157,12 +157,6 @@ fn assert_memory_is_bounded(retention: &str, timeout_ms: u32, status: u16) {
     drop(stalled);
 }
 
-#[test]
-fn the_gateway_stays_below_256_mib_until_the_log_is_full() {
-    // The bodies take turns, and each waits this long for the full log.
-    assert_memory_is_bounded("hard", 10_000, 503);
-}
-
 mod soak {
     use super::*;
 
@@ -188,5 +182,16 @@ mod counted {
     #[ignore = "scripts/check long runs it"]
     fn the_gateway_stays_below_256_mib_while_all_bodies_are_appended() {
         assert_memory_is_bounded("fifo", 60_000, 200);
+    }
+}
+
+mod lengthy {
+    use super::*;
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn the_gateway_stays_below_256_mib_until_the_log_is_full() {
+        // The bodies take turns, and each waits this long for the full log.
+        assert_memory_is_bounded("hard", 10_000, 503);
     }
 }

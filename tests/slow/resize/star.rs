@@ -113,52 +113,6 @@ fn a_primary_of_six_passes_resize_switch_replace_backup_and_restore() {
 }
 
 #[test]
-fn clusters_with_fewer_copies_than_nodes_are_promoted_and_rejoin() {
-    let mut primary = of_star(Cluster::by_hand(4), "cluster.copies = 3");
-    let mut secondary = add_secondary(&primary, 4, "cluster.copies = 3");
-    Load::start(&primary, 600).finish(&primary);
-    await_success(&primary, "star show");
-    assert_equal(&primary, &secondary);
-    secondary.assert_identical();
-    secondary.cluster.stop_all();
-    let lost = feed(
-        primary.command("append --shard 1"),
-        "not mirrored\n".to_owned(),
-    );
-    assert!(lost.status.success(), "{lost:?}");
-    primary.cluster.stop_all();
-
-    secondary.cluster.start_node(1);
-    secondary.cluster.start_node(2);
-    fails(
-        secondary.command("star promote --force --yes"),
-        &["cluster 2"],
-    );
-    secondary.cluster.start_node(3);
-    await_success(&secondary, "star promote --force --yes");
-    secondary.cluster.start_node(4);
-    Load::start(&secondary, 600).finish(&secondary);
-    for node in primary.cluster.ids() {
-        let words = format!("star rejoin --yes --node {}", secondary.cluster.address(1));
-        let mut command = primary.cluster.command_on(node, &words);
-        command
-            .arg("--dump")
-            .arg(primary.cluster.file(&format!("dump-{node}")));
-        let said = succeeds(command);
-        assert_eq!(
-            said.contains("dump-"),
-            said.contains("only this node's shards"),
-            "{said}"
-        );
-    }
-    primary.cluster.start_all();
-    await_success(&primary, "star show");
-    assert_equal(&primary, &secondary);
-    await_success(&primary, "star switch 1 --yes");
-    Load::start(&primary, 600).finish(&primary);
-}
-
-#[test]
 fn a_new_cluster_spreads_its_copies_over_racks() {
     let mut cluster = Cluster::by_hand(6).shards(SHARDS);
     let entry = |node: usize| {
@@ -184,4 +138,55 @@ fn a_new_cluster_spreads_its_copies_over_racks() {
     await_success(&rig, "status");
     assert!(succeeds(rig.command("scrub --now")).contains("this node holds no copy"));
     rig.assert_identical();
+}
+
+mod lengthy {
+    use super::*;
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn clusters_with_fewer_copies_than_nodes_are_promoted_and_rejoin() {
+        let mut primary = of_star(Cluster::by_hand(4), "cluster.copies = 3");
+        let mut secondary = add_secondary(&primary, 4, "cluster.copies = 3");
+        Load::start(&primary, 600).finish(&primary);
+        await_success(&primary, "star show");
+        assert_equal(&primary, &secondary);
+        secondary.assert_identical();
+        secondary.cluster.stop_all();
+        let lost = feed(
+            primary.command("append --shard 1"),
+            "not mirrored\n".to_owned(),
+        );
+        assert!(lost.status.success(), "{lost:?}");
+        primary.cluster.stop_all();
+
+        secondary.cluster.start_node(1);
+        secondary.cluster.start_node(2);
+        fails(
+            secondary.command("star promote --force --yes"),
+            &["cluster 2"],
+        );
+        secondary.cluster.start_node(3);
+        await_success(&secondary, "star promote --force --yes");
+        secondary.cluster.start_node(4);
+        Load::start(&secondary, 600).finish(&secondary);
+        for node in primary.cluster.ids() {
+            let words = format!("star rejoin --yes --node {}", secondary.cluster.address(1));
+            let mut command = primary.cluster.command_on(node, &words);
+            command
+                .arg("--dump")
+                .arg(primary.cluster.file(&format!("dump-{node}")));
+            let said = succeeds(command);
+            assert_eq!(
+                said.contains("dump-"),
+                said.contains("only this node's shards"),
+                "{said}"
+            );
+        }
+        primary.cluster.start_all();
+        await_success(&primary, "star show");
+        assert_equal(&primary, &secondary);
+        await_success(&primary, "star switch 1 --yes");
+        Load::start(&primary, 600).finish(&primary);
+    }
 }

@@ -200,63 +200,6 @@ fn a_torn_write_and_a_lost_machine_need_only_a_replacement() {
 }
 
 #[test]
-fn a_secondary_is_mended_and_its_primary_points_to_it() {
-    let [a, mut b, mut c] = cluster();
-    let [d, mut e, mut f] = a.second_site();
-    let with_id = |id| {
-        Machine::joining(&format!(
-            "{} --node-id {id}",
-            a.invitation().replace(&a.address, &d.address)
-        ))
-    };
-    f.kill();
-    let mut g = with_id(f.id());
-    succeeds(d.command(&format!("node replace {} {}", f.id(), g.address)));
-    e.kill();
-    g.kill();
-    let new = [e.id(), g.id()].map(with_id);
-    succeeds(d.command(&format!(
-        "recover {} {} --yes",
-        new[0].address, new[1].address
-    )));
-    append(&a, "two\n");
-    wait_until_holds(&new[1], "one\ntwo\n");
-    wait_until("the star is well", || {
-        finish(a.command("star show")).status.success()
-    });
-    for machine in [&mut b, &mut c] {
-        machine.kill();
-    }
-    status_with(&a, "no leader");
-    let refusal = refused(
-        a.command("recover --yes"),
-        "a secondary may hold more",
-        &[&a, &d],
-    );
-    let mut a = a;
-    a.stop();
-    succeeds(a.shell(&format!(
-        "{} --yes",
-        printed(&refusal, "millrace star promote")
-    )));
-    assert_works(&d, "one\ntwo\n");
-    // The former primary comes back as a secondary.
-    let site = [&a, &b, &c].map(|it| it.address.as_str()).join(",");
-    let flags = a.invitation().replace(
-        &format!("--join {}", a.address),
-        &format!("--mirror-of {}", d.address),
-    );
-    for machine in [&mut a, &mut b, &mut c] {
-        succeeds(machine.init(&format!("{flags} --site {site} --config new/millrace.toml")));
-        machine.start_with(machine.command("serve --config new/millrace.toml"));
-    }
-    wait_until_holds(&b, "one\ntwo\nmore\n");
-    wait_until("the star is well", || {
-        finish(d.command("star show")).status.success()
-    });
-}
-
-#[test]
 fn a_moved_node_serves_clients_that_keep_their_ca() {
     let [mut a, b, c] = cluster();
     a.stop();
@@ -286,33 +229,6 @@ fn a_moved_node_serves_clients_that_keep_their_ca() {
         "one\n"
     );
     assert_works(&b, "one\n");
-}
-
-#[test]
-fn a_killed_node_add_is_repeated_although_a_list_is_damaged() {
-    for (damaged, after_ms) in [
-        (1, 0),
-        (0, 0),
-        (0, 400),
-        (2, 400),
-        (0, 550),
-        (1, 700),
-        (0, 900),
-    ] {
-        let [founder] = cluster();
-        let [b, c] = [(); 2].map(|()| Machine::joining(&founder.invitation()));
-        let add = format!("node add {} {}", b.address, c.address);
-        let mut machines = [founder, b, c];
-        let adding = Process::start(machines[0].command(&add).stdout(Stdio::null())).unwrap();
-        // Any moment will do. These spread over the command's steps.
-        std::thread::sleep(std::time::Duration::from_millis(after_ms));
-        adding.signal(libc::SIGKILL);
-        machines[damaged].kill();
-        fs::write(machines[damaged].file("data/members.toml"), "damaged").unwrap();
-        machines[damaged].start();
-        succeeds(machines[0].command(&add));
-        assert_works(&machines[2], "one\n");
-    }
 }
 
 #[test]
@@ -370,4 +286,94 @@ fn a_blank_node_on_the_same_machine_does_not_expel_a_node_that_restarts() {
     });
     b.start();
     assert_works(&b, "one\n");
+}
+
+mod lengthy {
+    use super::*;
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn a_killed_node_add_is_repeated_although_a_list_is_damaged() {
+        for (damaged, after_ms) in [
+            (1, 0),
+            (0, 0),
+            (0, 400),
+            (2, 400),
+            (0, 550),
+            (1, 700),
+            (0, 900),
+        ] {
+            let [founder] = cluster();
+            let [b, c] = [(); 2].map(|()| Machine::joining(&founder.invitation()));
+            let add = format!("node add {} {}", b.address, c.address);
+            let mut machines = [founder, b, c];
+            let adding = Process::start(machines[0].command(&add).stdout(Stdio::null())).unwrap();
+            // Any moment will do. These spread over the command's steps.
+            std::thread::sleep(std::time::Duration::from_millis(after_ms));
+            adding.signal(libc::SIGKILL);
+            machines[damaged].kill();
+            fs::write(machines[damaged].file("data/members.toml"), "damaged").unwrap();
+            machines[damaged].start();
+            succeeds(machines[0].command(&add));
+            assert_works(&machines[2], "one\n");
+        }
+    }
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn a_secondary_is_mended_and_its_primary_points_to_it() {
+        let [a, mut b, mut c] = cluster();
+        let [d, mut e, mut f] = a.second_site();
+        let with_id = |id| {
+            Machine::joining(&format!(
+                "{} --node-id {id}",
+                a.invitation().replace(&a.address, &d.address)
+            ))
+        };
+        f.kill();
+        let mut g = with_id(f.id());
+        succeeds(d.command(&format!("node replace {} {}", f.id(), g.address)));
+        e.kill();
+        g.kill();
+        let new = [e.id(), g.id()].map(with_id);
+        succeeds(d.command(&format!(
+            "recover {} {} --yes",
+            new[0].address, new[1].address
+        )));
+        append(&a, "two\n");
+        wait_until_holds(&new[1], "one\ntwo\n");
+        wait_until("the star is well", || {
+            finish(a.command("star show")).status.success()
+        });
+        for machine in [&mut b, &mut c] {
+            machine.kill();
+        }
+        status_with(&a, "no leader");
+        let refusal = refused(
+            a.command("recover --yes"),
+            "a secondary may hold more",
+            &[&a, &d],
+        );
+        let mut a = a;
+        a.stop();
+        succeeds(a.shell(&format!(
+            "{} --yes",
+            printed(&refusal, "millrace star promote")
+        )));
+        assert_works(&d, "one\ntwo\n");
+        // The former primary comes back as a secondary.
+        let site = [&a, &b, &c].map(|it| it.address.as_str()).join(",");
+        let flags = a.invitation().replace(
+            &format!("--join {}", a.address),
+            &format!("--mirror-of {}", d.address),
+        );
+        for machine in [&mut a, &mut b, &mut c] {
+            succeeds(machine.init(&format!("{flags} --site {site} --config new/millrace.toml")));
+            machine.start_with(machine.command("serve --config new/millrace.toml"));
+        }
+        wait_until_holds(&b, "one\ntwo\nmore\n");
+        wait_until("the star is well", || {
+            finish(d.command("star show")).status.success()
+        });
+    }
 }

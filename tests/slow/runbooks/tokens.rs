@@ -50,41 +50,6 @@ fn change_tokens(worker: usize, configs: &[std::path::PathBuf]) -> Vec<(String, 
 }
 
 #[test]
-fn two_sites_keep_200_changes_under_kills_a_switch_and_a_promotion() {
-    let primary = cluster::<3>();
-    let secondary: [Machine; 3] = primary[0].second_site();
-    let mut all = Vec::from_iter(primary.into_iter().chain(secondary));
-    let configs = &Vec::from_iter(all.iter().map(|it| it.file("millrace.toml")));
-    let tokens = std::thread::scope(|scope| {
-        let workers =
-            Vec::from_iter((0..8).map(|it| scope.spawn(move || change_tokens(it, configs))));
-        for kill in (0..200).take_while(|_| !workers.iter().all(|it| it.is_finished())) {
-            all[kill * 5 % 6].kill();
-            all[kill * 5 % 6].start();
-            std::thread::sleep(Duration::from_secs(2));
-        }
-        Vec::from_iter(workers.into_iter().flat_map(|it| it.join().unwrap()))
-    });
-    let check = |machines: &[Machine]| {
-        for (token, works) in &tokens {
-            assert!(machines.iter().all(|it| admits(it, token) == *works));
-        }
-    };
-    status_with(&all[0], "all is well");
-    succeeds(all[0].command("star switch 2 --yes"));
-    check(&all);
-    status_with(&all[3], "all is well");
-    all.iter_mut().for_each(Machine::kill);
-    all[..3].iter_mut().for_each(Machine::start);
-    wait_until("the promotion", || {
-        finish(all[0].command("star promote --force --yes"))
-            .status
-            .success()
-    });
-    check(&all[..3]);
-}
-
-#[test]
 fn a_removed_machine_loses_all_access() {
     let [a, b, _c, d] = cluster();
     let mut e = Machine::new();
@@ -289,4 +254,44 @@ fn lost_rights_get_a_warning() {
     succeeds(a.command("token new shop --file access.toml --append=orders"));
     let narrowed = said(a.command("token new shop --file access.toml --append=mail"));
     assert!(narrowed.contains("they had append=orders"), "{narrowed}");
+}
+
+mod lengthy {
+    use super::*;
+
+    #[test]
+    #[ignore = "scripts/check long runs it"]
+    fn two_sites_keep_200_changes_under_kills_a_switch_and_a_promotion() {
+        let primary = cluster::<3>();
+        let secondary: [Machine; 3] = primary[0].second_site();
+        let mut all = Vec::from_iter(primary.into_iter().chain(secondary));
+        let configs = &Vec::from_iter(all.iter().map(|it| it.file("millrace.toml")));
+        let tokens = std::thread::scope(|scope| {
+            let workers =
+                Vec::from_iter((0..8).map(|it| scope.spawn(move || change_tokens(it, configs))));
+            for kill in (0..200).take_while(|_| !workers.iter().all(|it| it.is_finished())) {
+                all[kill * 5 % 6].kill();
+                all[kill * 5 % 6].start();
+                std::thread::sleep(Duration::from_secs(2));
+            }
+            Vec::from_iter(workers.into_iter().flat_map(|it| it.join().unwrap()))
+        });
+        let check = |machines: &[Machine]| {
+            for (token, works) in &tokens {
+                assert!(machines.iter().all(|it| admits(it, token) == *works));
+            }
+        };
+        status_with(&all[0], "all is well");
+        succeeds(all[0].command("star switch 2 --yes"));
+        check(&all);
+        status_with(&all[3], "all is well");
+        all.iter_mut().for_each(Machine::kill);
+        all[..3].iter_mut().for_each(Machine::start);
+        wait_until("the promotion", || {
+            finish(all[0].command("star promote --force --yes"))
+                .status
+                .success()
+        });
+        check(&all[..3]);
+    }
 }
