@@ -32,6 +32,8 @@ pub const LOGS: u16 = SHARDS + 1;
 const MEMBERS: [&str; 2] = ["member-1", "member-2"];
 /// How librdkafka says that it has ended at a gap in its sequence.
 const SEQUENCE_GAP: &str = "Fatal error: Broker: Broker received an out of order sequence number";
+/// What librdkafka reports if it concludes from a later batch's ack that a record is stored.
+const NO_OFFSET: i64 = -1001;
 const ROUND: Duration = Duration::from_millis(50);
 const RECORDS_EACH_ROUND: u64 = 20;
 
@@ -206,7 +208,7 @@ fn check_acks(
         let acked = reports
             .lines()
             .filter_map(|it| it.strip_prefix(&start)?.split_once(')'));
-        let acked = Vec::from_iter(acked.map(|it| it.0.parse::<usize>().ok()));
+        let acked = Vec::from_iter(acked.map(|it| it.0.parse::<i64>().ok()));
         if acked.len() > numbers.len() || acked.len() < numbers.len() && !may_have_ended {
             let (acked, sent) = (acked.len(), numbers.len());
             return Err(format!(
@@ -216,7 +218,8 @@ fn check_acks(
         let (mut offset, unanswered) = (0, &numbers[acked.len()..]);
         for (number, ack) in numbers.iter().zip(acked) {
             let found = kept.get(offset);
-            if found == Some(number) && ack == Some(offset) {
+            let fits = ack == Some(offset as i64) || ack == Some(NO_OFFSET);
+            if found == Some(number) && fits {
                 offset += 1;
             } else if found == Some(number) || !named.contains(number) {
                 return Err(format!(
@@ -258,7 +261,7 @@ mod tests {
     use super::*;
 
     /// Whether the records 7 and 9 may be acked at these offsets, with this result.
-    fn may_be(offsets: &[u64], kept: &[u64], named: &[u64]) -> bool {
+    fn may_be(offsets: &[i64], kept: &[u64], named: &[u64]) -> bool {
         let line = |it| format!("% Message delivered to partition 0 (offset {it}) on broker 1\n");
         let reports = String::from_iter(offsets.iter().map(line));
         let (sent, kept) = ([vec![7, 9], vec![]], [kept.to_vec(), vec![]]);
@@ -269,6 +272,8 @@ mod tests {
     fn a_wrong_ack_and_a_lost_or_doubled_record_are_found() {
         assert!(may_be(&[0, 1], &[7, 9], &[]));
         assert!(!may_be(&[0], &[7, 9], &[]));
+        assert!(may_be(&[NO_OFFSET, 1], &[7, 9], &[]));
+        assert!(!may_be(&[NO_OFFSET, 0], &[9], &[]));
         assert!(!may_be(&[0, 2], &[7, 9], &[]));
         assert!(!may_be(&[0, 1], &[7, 9, 9], &[]));
         assert!(!may_be(&[0, 0], &[9], &[]));
