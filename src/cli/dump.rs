@@ -149,10 +149,10 @@ pub(super) fn write_block(
     header: &BlockHeader,
     bytes: &[u8],
     tag: &Tag,
-    out: &mut dyn Write,
+    mut out: &mut dyn Write,
 ) -> io::Result<()> {
     for (bytes, prefix) in block::walk(bytes, header) {
-        if !write_batch(bytes, &prefix, tag, &(0..u64::MAX), out)? {
+        if !write_batch(bytes, &prefix, tag, &(0..u64::MAX), &mut out)? {
             return Err(io::Error::other(format!(
                 "{}; salvaged/ keeps its bytes; fix: for `star rejoin`, leave out --dump",
                 undecodable(&prefix)
@@ -168,7 +168,7 @@ fn write_batch(
     prefix: &BatchPrefix,
     tag: &Tag,
     wanted: &Range<u64>,
-    out: &mut dyn Write,
+    out: &mut impl Write,
 ) -> io::Result<bool> {
     // A dump is made to be appended again, and only the Kafka port may write its groups.
     let is_of_groups = tag.label.is_some_and(|it| it.name.as_str() == KAFKA_GROUPS);
@@ -189,12 +189,12 @@ fn write_batch(
             continue;
         }
         let mut line = Shown::new(&record, offset, half.flags & batch::FLAG_UPDATE != 0).json();
-        line["shard"] = prefix.log.shard.0.into();
+        line.shard = Some(prefix.log.shard.0);
         // The log may belong to another stream by now.
-        if let Some(label) = tag.label.filter(|it| it.id != DEFAULT_ID) {
-            (line["stream"], line["shard"]) = (label.name.as_str().into(), label.shard.into());
+        if let Some(label) = tag.label.as_ref().filter(|it| it.id != DEFAULT_ID) {
+            (line.stream, line.shard) = (Some(label.name.as_str()), Some(label.shard));
         }
-        writeln!(out, "{line}")?;
+        line.write_line(out)?;
     }
     Ok(true)
 }

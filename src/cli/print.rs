@@ -25,7 +25,7 @@ impl Format {
                 out.write_all(record.value)?;
                 out.write_all(b"\n")?;
             }
-            Format::Json => writeln!(out, "{}", record.json())?,
+            Format::Json => record.json().write_line(out)?,
         }
         Ok(true)
     }

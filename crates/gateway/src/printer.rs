@@ -70,11 +70,8 @@ pub(super) fn print_object(
     names_shard: bool,
 ) {
     let mut object = Shown::new(record, offset.0, batch.is_update()).json();
-    object["epoch"] = batch.epoch.0.into();
-    if names_shard {
-        object["shard"] = batch.shard.0.into();
-    }
-    serde_json::to_writer(out, &object).expect("a vector takes any bytes");
+    (object.epoch, object.shard) = (Some(batch.epoch.0), names_shard.then_some(batch.shard.0));
+    object.write(out).expect("a vector takes any bytes");
 }
 
 impl Style {

@@ -204,8 +204,8 @@ fn print_one(
         return arguments.format.print(shown, out);
     }
     let mut line = shown.json();
-    line["shard"] = shard.0.into();
-    writeln!(out, "{line}").map(|()| true)
+    line.shard = Some(shard.0);
+    line.write_line(out).map(|()| true)
 }
 
 /// Runs a shell command with this input. It fails unless the command exits with 0.

@@ -16,11 +16,11 @@ use millrace_wire::names::StreamName;
 use millrace_wire::record::{FIELD_MAX, Record};
 use millrace_wire::streams::DEFAULT;
 use millrace_wire::types::ShardId;
+use serde::Serialize;
 use serde::de::{self, Deserialize, Deserializer, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::value::RawValue;
-use serde_json::{Value, json};
 use std::borrow::Cow;
-use std::fmt;
+use std::{fmt, io};
 
 /// A record to be printed.
 #[derive(Clone, Debug)]
@@ -52,35 +52,75 @@ impl<'a> Shown<'a> {
         }
     }
 
-    /// The record as an object. Its `Display` is one line.
-    pub fn json(&self) -> Value {
-        let is_text = |bytes: &[u8]| str::from_utf8(bytes).is_ok();
-        let pairs = |show: fn(&[u8]) -> String| -> Vec<[String; 2]> {
-            let labels = self.labels.iter();
-            labels
-                .map(|(name, value)| [show(name), show(value)])
-                .collect()
-        };
-        let mut object = json!({
-            "offset": self.offset,
-            "timestamp": self.timestamp,
-            "key": text(self.key),
-            "labels": pairs(|bytes| text(bytes).into_owned()),
-            "value": text(self.value),
-        });
-        if self.is_update {
-            object["update"] = json!(true);
+    /// The record as an object, without the fields that say where it lies.
+    pub fn json(&self) -> Object<'a> {
+        let (key, key_base64) = spelled(self.key);
+        let (value, value_base64) = spelled(self.value);
+        let pairs = || self.labels.iter().map(|(name, value)| [*name, *value]);
+        let are_text = pairs().flatten().all(|it| str::from_utf8(it).is_ok());
+        let exactly = |pair: [&[u8]; 2]| pair.map(|it| STANDARD.encode(it));
+        Object {
+            epoch: None,
+            key,
+            key_base64,
+            labels: pairs().map(|it| it.map(text)).collect(),
+            labels_base64: (!are_text).then(|| pairs().map(exactly).collect()),
+            offset: self.offset,
+            shard: None,
+            stream: None,
+            timestamp: self.timestamp,
+            update: self.is_update.then_some(true),
+            value,
+            value_base64,
         }
-        let mut labels = self.labels.iter();
-        if !labels.all(|(name, value)| is_text(name) && is_text(value)) {
-            object["labels_base64"] = json!(pairs(|bytes| STANDARD.encode(bytes)));
-        }
-        for (name, bytes) in [("key_base64", self.key), ("value_base64", self.value)] {
-            if !is_text(bytes) {
-                object[name] = STANDARD.encode(bytes).into();
-            }
-        }
-        object
+    }
+}
+
+/// A record as it is printed. The fields are in the order of the alphabet.
+#[derive(Clone, Debug, Serialize)]
+pub struct Object<'a> {
+    /// The epoch of its batch.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<u32>,
+    key: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_base64: Option<String>,
+    labels: Vec<[Cow<'a, str>; 2]>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    labels_base64: Option<Vec<[String; 2]>>,
+    offset: u64,
+    /// Its shard.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub shard: Option<u16>,
+    /// Its stream.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub stream: Option<&'a str>,
+    timestamp: u64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    update: Option<bool>,
+    value: Cow<'a, str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    value_base64: Option<String>,
+}
+
+impl Object<'_> {
+    /// Writes it without a line end. It has none within it either.
+    pub fn write(&self, out: &mut impl io::Write) -> io::Result<()> {
+        Ok(serde_json::to_writer(out, self)?)
+    }
+
+    /// Writes it as a line.
+    pub fn write_line(&self, out: &mut impl io::Write) -> io::Result<()> {
+        self.write(out)?;
+        out.write_all(b"\n")
+    }
+}
+
+/// The bytes as text, and also in base64 if that text is not exact.
+fn spelled(bytes: &[u8]) -> (Cow<'_, str>, Option<String>) {
+    match str::from_utf8(bytes) {
+        Ok(text) => (text.into(), None),
+        Err(_) => (text(bytes), Some(STANDARD.encode(bytes))),
     }
 }
 
@@ -261,6 +301,10 @@ struct Fields {
     problem: Option<BadLine>,
 }
 
+/// The name of a field. It is copied only if it has escapes.
+#[derive(serde::Deserialize)]
+struct Name<'a>(#[serde(borrow)] Cow<'a, str>);
+
 impl<'de> Visitor<'de> for &mut Fields {
     type Value = ();
 
@@ -269,8 +313,8 @@ impl<'de> Visitor<'de> for &mut Fields {
     }
 
     fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<(), M::Error> {
-        let mut seen = Vec::new();
-        while let Some(name) = map.next_key::<String>()? {
+        let mut seen = Vec::with_capacity(8);
+        while let Some(Name(name)) = map.next_key()? {
             if seen.contains(&name) {
                 self.problem = Some(bad(format!("`{name}` occurs twice"), "remove one"));
                 return Err(de::Error::custom("duplicate field"));
@@ -359,6 +403,7 @@ impl<'de, const NESTED: bool> Deserialize<'de> for Text<NESTED> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Text<NESTED>, D::Error> {
         let spelled = <&RawValue>::deserialize(from)?.get();
         let text = match spelled.as_bytes() {
+            [b'"', ..] if !spelled.contains('\\') => Some(spelled[1..spelled.len() - 1].to_owned()),
             [b'"', ..] => serde_json::from_str(spelled).ok(),
             [b'{' | b'[' | b'n', ..] if !NESTED => None,
             _ => Some(spelled.to_owned()),

@@ -18,7 +18,7 @@ fn print(record: &NewRecord) -> String {
         value: &record.value,
         is_update: false,
     };
-    shown.json().to_string()
+    serde_json::to_string(&shown.json()).unwrap()
 }
 
 #[test]

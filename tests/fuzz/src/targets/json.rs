@@ -38,7 +38,9 @@ fn round_trip(mut record: NewRecord) {
         value: &record.value,
         is_update: false,
     };
-    let line = shown.json().to_string();
+    let mut line = Vec::new();
+    shown.json().write(&mut line).expect("a vector takes it");
+    let line = String::from_utf8(line).expect("JSON is text");
     assert!(!line.contains(['\n', '\r']), "{line:?}");
     assert!(line.len() <= max_line_bytes(BATCH_HEADER + record.encoded_len()));
     assert_eq!(parse(line.as_bytes()), Ok(Some(record)));
