@@ -119,6 +119,21 @@ fn readers_share_their_reads_of_the_disk_and_those_that_leave_hold_nothing() {
     }
 }
 
+/// The Kafka port reads like this.
+#[test]
+fn the_next_block_is_loaded_ahead_for_a_reader_that_names_no_epoch() {
+    let mut set = Cluster::new(1).shards(1).started();
+    fill(&set, 1, 8, 1_000_000);
+    set.stop(1);
+    set.start_all();
+    set.wait_until_led();
+    let (before, mut wire) = (disk_bytes(&set), Wire::open(&set.address(1)));
+    assert!(wire.send(&read(0, 0)));
+    wait_until("two blocks are read", || {
+        disk_bytes(&set) - before >= 2_000_000
+    });
+}
+
 #[test]
 fn readers_that_take_nothing_do_not_hold_up_another() {
     let set = Cluster::new(1).shards(1).started();

@@ -626,10 +626,10 @@ fn readable(cx: &Context, level: ReadLevel) -> (BlockNo, Offset) {
     }
 }
 
-/// Loads the committed blocks at `next` while the answer before them travels. A reader's first
-/// request, or a small one, may be all that it wants.
+/// Loads the committed blocks at `next` while the answer before them travels. A small request may be
+/// all that its reader wants.
 fn read_ahead(cx: &mut Context, read: &Read, next: Offset) {
-    let goes_on = read.last_epoch.0 > 0 && read.max_bytes as usize >= READ_AHEAD_FROM_BYTES;
+    let goes_on = read.max_bytes as usize >= READ_AHEAD_FROM_BYTES;
     let is_missing = next < cx.committed_offset && cx.log.in_memory(next).is_none();
     let has_room = cx.loads.len() < LOADS_AT_ONCE && !cx.stopping;
     if goes_on && is_missing && has_room && !cx.loads.begins_at(next) {
