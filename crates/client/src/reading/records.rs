@@ -47,6 +47,10 @@ impl RecordBatch {
     #[doc(hidden)]
     pub fn skip_to(&mut self, offset: Offset) {
         self.first = offset.clamp(self.first, self.end);
+        // Otherwise every later call of `records` would walk over them.
+        if self.base_offset < self.first {
+            self.drop_skipped();
+        }
     }
 
     /// Removes the first record, and returns what `convert` makes of it.
@@ -72,7 +76,7 @@ impl RecordBatch {
     }
 
     /// Lets the body begin with the first record.
-    #[cold]
+    #[inline(never)]
     fn drop_skipped(&mut self) {
         let mut records = record::read_body(&self.half, &self.body);
         let last = records.nth((self.first.0 - self.base_offset.0 - 1) as usize);

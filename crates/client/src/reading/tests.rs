@@ -186,6 +186,22 @@ fn a_reader_begins_at_a_time() {
     }
 }
 
+#[test]
+fn a_batch_forgets_the_records_that_it_skips_and_keeps_the_times_of_the_others() {
+    let mut run = Run::new(committed());
+    run.add(&[(7, "a"), (10, "b"), (9, "c")]);
+    let Next::Batch(mut batch) = run.next() else {
+        panic!("a batch is there");
+    };
+    for (first, times) in [(1, &[10, 9][..]), (2, &[9]), (3, &[])] {
+        let before = batch.body.len();
+        batch.skip_to(Offset(first));
+        let left = batch.records().map(|(at, it)| (at.0, it.timestamp));
+        assert!(left.eq((first..).zip(times.iter().copied())));
+        assert!(batch.body.len() < before);
+    }
+}
+
 /// A node that lost the reader's last batch says so; the reader does not go on by itself.
 #[test]
 fn a_reader_stands_still_where_its_records_were_cut() {

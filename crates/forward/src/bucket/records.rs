@@ -51,7 +51,14 @@ pub enum At {
 pub struct Records {
     node: String,
     credentials: Credentials,
-    readers: BTreeMap<u16, (Reader, Option<RecordBatch>)>,
+    readers: BTreeMap<u16, (Reader, Option<Held>)>,
+}
+
+/// The last batch of a shard.
+struct Held {
+    whole: RecordBatch,
+    /// From the record that was read last, so that the next one is found without a search.
+    rest: RecordBatch,
 }
 
 impl Records {
@@ -103,7 +110,7 @@ impl Records {
         Ok(At::There(all))
     }
 
-    /// The batch at a place; none if retention removed it, or it is not known to be committed.
+    /// The batch from a place on; none if retention removed it, or it is not known to be committed.
     pub(super) fn kept(
         &mut self,
         place: RecordPosition,
@@ -135,8 +142,7 @@ impl Records {
                 return Err(error);
             }
         };
-        let mut records = batch.records();
-        let record = records.find(|(offset, _)| offset.0 == place.offset);
+        let record = batch.records().next().filter(|it| it.0.0 == place.offset);
         let fits = |record: &Record<'_>| is_entry_of(entry, record.key) && record.timestamp <= time;
         Ok(match record {
             Some((_, record)) if fits(&record) => At::There(Found {
@@ -148,7 +154,7 @@ impl Records {
         })
     }
 
-    /// The batch that holds a place; none if the log ends before it.
+    /// The batch from a place on; none if the log ends before it.
     fn batch(&mut self, place: RecordPosition) -> Result<Option<&RecordBatch>, ClientError> {
         let RecordPosition { shard, offset } = place;
         if !self.readers.contains_key(&shard) {
@@ -164,14 +170,23 @@ impl Records {
         }
         let (reader, held) = self.readers.get_mut(&shard).expect("made above");
         let holds = |batch: &RecordBatch| (batch.first().0..batch.end().0).contains(&offset);
-        if !held.as_ref().is_some_and(holds) {
-            if held.as_ref().is_none_or(|batch| batch.end().0 != offset) {
+        if !held.as_ref().is_some_and(|it| holds(&it.whole)) {
+            if held.as_ref().is_none_or(|it| it.whole.end().0 != offset) {
                 reader.seek(Start::Offset(Offset(offset)));
             }
             *held = None;
-            *held = reader.next_batch()?;
+            *held = reader.next_batch()?.map(|whole| Held {
+                rest: whole.clone(),
+                whole,
+            });
         }
-        Ok(held.as_ref())
+        Ok(held.as_mut().map(|Held { whole, rest }| {
+            if !holds(rest) {
+                rest.clone_from(whole);
+            }
+            rest.skip_to(Offset(offset));
+            &*rest
+        }))
     }
 }
 

@@ -630,17 +630,13 @@ impl Sending<'_> {
     /// The index rows of a request's records. A time that is not in the index belongs to no record,
     /// which means that the ring is damaged.
     fn rows(&self, entry: &str, times: &[u64]) -> Result<Vec<(u64, Vec<Row>)>, Trouble> {
-        let found = self.store.index(|index| {
-            let snapshot = index.snapshot()?;
-            let times = times.iter();
-            let rows =
-                times.map(|time| Ok((*time, snapshot.rows(entry, *time, *time, usize::MAX)?)));
-            rows.collect::<super::index::Result<Vec<_>>>()
-        })?;
-        if found.iter().any(|(_, rows)| rows.is_empty()) {
+        let found = self
+            .store
+            .rows_at(times.iter().map(|time| (entry, *time)))?;
+        if found.iter().any(Vec::is_empty) {
             return Err(self.renew(&entry.into()));
         }
-        Ok(found)
+        Ok(times.iter().copied().zip(found).collect())
     }
 
     /// Labels and value of a record, or the labels that changed; none if retention removed it.

@@ -5,7 +5,7 @@
 //! and the counters since the start.
 
 use super::files::RingError;
-use super::index::{Gap, Index, RecordPosition};
+use super::index::{Gap, Index, RecordPosition, Row};
 use super::marks::Marks;
 use super::rebuild;
 use super::records::Records;
@@ -455,6 +455,18 @@ impl Store {
         let done = work(index);
         index.check()?;
         Ok(done?)
+    }
+
+    /// The index rows at each entry and time.
+    pub(super) fn rows_at<'a>(
+        &self,
+        records: impl Iterator<Item = (&'a str, u64)>,
+    ) -> Result<Vec<Vec<Row>>, Trouble> {
+        self.index(|index| {
+            let snapshot = index.snapshot()?;
+            let rows = records.map(|(entry, time)| snapshot.rows(entry, time, time, usize::MAX));
+            rows.collect()
+        })
     }
 
     /// Marks an entry's records at offsets `first..end` for requeuing. A ring has only one gap, so

@@ -13,7 +13,7 @@ use super::answer::{ApiError, ApiErrors};
 use super::incoming::{Incoming, Room};
 use super::request::Changes;
 use super::source::Source;
-use crate::bucket::index::RecordPosition;
+use crate::bucket::index::{RecordPosition, Row};
 use crate::bucket::is_entry;
 use crate::bucket::store::{LeftOut, Store, lock};
 use crate::rules::http::{Attempt, CONTENT_TYPE, Head};
@@ -99,10 +99,13 @@ impl Writer {
     /// Finds the records that are refused whatever their values are.
     fn check_all(&self, store: &Store, changes: &Changes) -> Result<ApiErrors, ApiError> {
         let (mut refusals, mut unwanted) = (ApiErrors::new(), 0u64);
-        for (place, (entry, head)) in changes.records().enumerate() {
+        for (entry, _) in changes.records() {
             self.check_late(store, store.shard_of(entry))?;
+        }
+        let are_there = self.has_each(store, changes)?;
+        for (place, (entry, head)) in changes.records().enumerate() {
             let bucket = self.source.check_bucket(&changes.bucket);
-            match bucket.and_then(|()| self.check(store, entry, head)) {
+            match bucket.and_then(|()| self.check(entry, head, are_there[place])) {
                 Ok(()) if unwanted > BUCKET_BODY_BYTES => {
                     let text = format!(
                         "record {} follows {unwanted} bytes of records that are too large; fix: \
@@ -183,9 +186,8 @@ impl Writer {
             acks.push(pending.await?);
         }
         self.wait(store, &acks).await?;
-        for ((place, entry, time), ack) in records.into_iter().zip(acks) {
-            let rows =
-                store.index(|index| index.snapshot()?.rows(entry, time, time, usize::MAX))?;
+        let rows = store.rows_at(records.iter().map(|&(_, entry, time)| (entry, time)))?;
+        for (((place, _, time), ack), rows) in records.into_iter().zip(acks).zip(rows) {
             let (shard, offset) = (ack.shard.0, ack.offset.0);
             let own = RecordPosition { shard, offset };
             if !rows.iter().any(|row| row.place == own) {
@@ -196,7 +198,7 @@ impl Writer {
     }
 
     /// Whether a record may be appended.
-    fn check(&self, store: &Store, entry: &str, head: &Head) -> Result<(), ApiError> {
+    fn check(&self, entry: &str, head: &Head, is_there: bool) -> Result<(), ApiError> {
         if !is_entry(entry) {
             let text = "Entry name can contain only letters, digits and [-,_,/] symbols, at most \
                         255";
@@ -212,16 +214,17 @@ impl Writer {
             );
             return Err(ApiError::new(413, text));
         }
-        if self.has(store, entry, head.time)? {
+        if is_there {
             return Err(taken(head.time));
         }
         Ok(())
     }
 
-    /// Whether the bucket has a record.
-    fn has(&self, store: &Store, entry: &str, time: u64) -> Result<bool, ApiError> {
-        let rows = store.index(|index| index.snapshot()?.rows(entry, time, time, usize::MAX))?;
-        Ok(rows.iter().any(|row| self.source.is_kept(row)))
+    /// For each record of a request, whether the bucket has it.
+    fn has_each(&self, store: &Store, changes: &Changes) -> Result<Vec<bool>, ApiError> {
+        let rows = store.rows_at(changes.records().map(|(entry, head)| (entry, head.time)))?;
+        let has = |rows: &Vec<Row>| rows.iter().any(|row| self.source.is_kept(row));
+        Ok(rows.iter().map(has).collect())
     }
 
     /// Waits until these appends are indexed. After a timeout, writes to their shards are refused
@@ -247,10 +250,11 @@ impl Writer {
         self.source.check_bucket(&changes.bucket)?;
         let producer = self.producer().await?;
         let (mut refusals, mut sent) = (ApiErrors::new(), Vec::new());
+        let are_there = self.has_each(store, changes)?;
         for (place, (entry, head)) in changes.records().enumerate() {
             if let Some(fault) = &head.fault {
                 refusals.insert(place, fault.clone().into());
-            } else if !self.has(store, entry, head.time)? {
+            } else if !are_there[place] {
                 refusals.insert(place, self.source.no_record(entry, head.time));
             } else {
                 let mut update = record(entry, head, Attempt::Update, Vec::new());
