@@ -207,6 +207,26 @@ fn the_other_nodes_supply_what_a_lost_journal_held() {
 }
 
 #[test]
+fn a_backup_has_the_records_that_only_the_journal_had() {
+    let mut busy = Busy::start(Busy::of(1));
+    busy.crowd();
+    busy.cluster.back_up();
+    busy.cluster.restore();
+    busy.assert_holds_all();
+}
+
+#[test]
+fn a_recovery_keeps_what_only_the_journal_of_the_last_node_has() {
+    let mut busy = Busy::start(Busy::of(3));
+    busy.kill_with_full_journal();
+    [2, 3].into_iter().for_each(|node| busy.cluster.erase(node));
+    busy.cluster.start_all();
+    succeeds(busy.cluster.command("recover --yes"));
+    busy.append(1);
+    busy.assert_holds_all();
+}
+
+#[test]
 fn a_single_node_goes_on_without_its_journal_only_at_the_operators_word() {
     let mut busy = Busy::start(Busy::of(1));
     busy.kill_with_full_journal();
