@@ -118,7 +118,7 @@ class Trial:
         ran = subprocess.run(
             [*command, "--format", "json"], cwd=self.folder / at, capture_output=True, check=False
         )
-        return int(json.loads(ran.stdout)["offset"]) + 1 if ran.stdout else 0
+        return max((json.loads(it)["offset"] + 1 for it in ran.stdout.splitlines()), default=0)
 
     @contextmanager
     def step(self, name: str, has_client: bool = True) -> Iterator[None]:
@@ -307,6 +307,6 @@ def found(trial: Trial) -> None:
 if __name__ == "__main__":
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
     small, large = [measure(size, max(count * PERCENT // 100, 1)) for size, count in SIZES]
-    print(f"{'CPU us for a record':22}{'100 B: client':>14}{'nodes':>8}{'16 KiB: client':>16}{'nodes':>8}")
+    print("CPU us for a record    100 B: client   nodes  16 KiB: client   nodes")
     for name, (client, nodes) in small.items():
         print(f"{name:22}{client:14.2f}{nodes:8.2f}{large[name][0]:16.1f}{large[name][1]:8.1f}")
