@@ -626,8 +626,8 @@ fn readable(cx: &Context, level: ReadLevel) -> (BlockNo, Offset) {
     }
 }
 
-/// Loads the committed blocks at `next` while the answer before them travels. A small request may be
-/// all that its reader wants.
+/// Loads the committed blocks at `next` while the answer before them travels. A small request may
+/// be all that its reader wants.
 fn read_ahead(cx: &mut Context, read: &Read, next: Offset) {
     let goes_on = read.max_bytes as usize >= READ_AHEAD_FROM_BYTES;
     let is_missing = next < cx.committed_offset && cx.log.in_memory(next).is_none();
