@@ -71,7 +71,7 @@ pub(super) fn print_object(
 ) {
     let mut object = Shown::new(record, offset.0, batch.is_update()).json();
     (object.epoch, object.shard) = (Some(batch.epoch.0), names_shard.then_some(batch.shard.0));
-    object.write(out).expect("a vector takes any bytes");
+    object.write(out);
 }
 
 impl Style {

@@ -104,15 +104,17 @@ pub struct Object<'a> {
 }
 
 impl Object<'_> {
-    /// Writes it without a line end. It has none within it either.
-    pub fn write(&self, out: &mut impl io::Write) -> io::Result<()> {
-        Ok(serde_json::to_writer(out, self)?)
+    /// Appends it without a line end. It has none within it either.
+    pub fn write(&self, out: &mut Vec<u8>) {
+        serde_json::to_writer(out, self).expect("a vector takes any bytes");
     }
 
-    /// Writes it as a line.
+    /// Writes it as a line, in one piece: its dozens of small parts are slow in other writers.
     pub fn write_line(&self, out: &mut impl io::Write) -> io::Result<()> {
-        self.write(out)?;
-        out.write_all(b"\n")
+        let mut line = Vec::with_capacity(256 + self.value.len());
+        self.write(&mut line);
+        line.push(b'\n');
+        out.write_all(&line)
     }
 }
 

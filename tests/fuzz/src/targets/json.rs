@@ -39,7 +39,7 @@ fn round_trip(mut record: NewRecord) {
         is_update: false,
     };
     let mut line = Vec::new();
-    shown.json().write(&mut line).expect("a vector takes it");
+    shown.json().write(&mut line);
     let line = String::from_utf8(line).expect("JSON is text");
     assert!(!line.contains(['\n', '\r']), "{line:?}");
     assert!(line.len() <= max_line_bytes(BATCH_HEADER + record.encoded_len()));
