@@ -420,8 +420,9 @@ fn a_busy_log_notices_that_writes_have_vanished() {
 
 /// All nodes lose power with many writes in flight, and again while they recover. Two return first.
 /// With every fourth seed, the third returns with a blank disk.
-fn deep_power_loss(seed: u64, trace: Traced) -> Ran {
+fn deep_power_loss<const HAS_JOURNAL: bool>(seed: u64, trace: Traced) -> Ran {
     let mut options = electing(seed, 3);
+    options.has_journal = HAS_JOURNAL;
     (options.write_depth, options.client_window) = (64, 32);
     (options.client_every_us, options.batch_timeout_us) = (200, 200);
     (options.disk.latency_us, options.disk.segment_bytes) = ((200, 5_000), 1 << 20);
@@ -458,10 +459,18 @@ fn deep_power_loss(seed: u64, trace: Traced) -> Ran {
 #[test]
 fn power_losses_at_a_write_depth_of_64_need_no_operator() {
     let seeds = crate::runs::number("SEEDS").unwrap_or(scaled(4, 40));
-    let sum = runs_exactly(deep_power_loss, "deep_power_loss", seeds);
+    let sum = runs_exactly(deep_power_loss::<false>, "deep_power_loss", seeds);
     print!("{seeds} seeds\n{}", sum.table_of(&AFTERMATH));
     assert!(
         sum.missing_among(&["torn_write", "reordered_write"])
             .is_empty()
     );
+}
+
+#[test]
+fn power_losses_with_journals_need_no_operator() {
+    let seeds = crate::runs::number("SEEDS").unwrap_or(scaled(4, 40));
+    let sum = runs_exactly(deep_power_loss::<true>, "journal_power_loss", seeds);
+    print!("{seeds} seeds\n{}", sum.table_of(&AFTERMATH));
+    assert!(sum.missing_among(&["journal"]).is_empty());
 }
