@@ -126,10 +126,10 @@ impl Room {
         String::new()
     }
 
-    /// Types the guide's commands for three machines, but with the Kafka port and the usual pool.
-    pub fn found_with_kafka(&mut self) -> Vec<String> {
+    /// Types the guide's commands for three machines, but with the Kafka port and such a pool.
+    pub fn found_with_kafka(&mut self, pool: u16) -> Vec<String> {
         let mut typed = printed("start/guide.md", "## Three machines");
-        typed[0].1 += " --kafka --set cluster.stream_shards=64";
+        typed[0].1 += &format!(" --kafka --set cluster.stream_shards={pool}");
         let typed = typed.iter();
         Vec::from_iter(typed.map(|(machine, line)| self.enter(machine, line)))
     }
@@ -153,7 +153,8 @@ impl Room {
     /// after a failure. The file `acked` lists its acknowledged records.
     pub fn under_load() -> Room {
         let mut room = Room::new();
-        room.found_with_kafka();
+        // Six unoptimised nodes with the usual pool would starve each other on two slow CPUs.
+        room.found_with_kafka(8);
         room.begin_payments();
         let load = "for n in $(seq 5000); do echo $n | millrace append --shard 1 --timeout-ms 1000 \
                     >/dev/null 2>&1 && echo $n; sleep 0.1; done >acked";

@@ -7,7 +7,7 @@ use crate::support::{succeeds, wait_until};
 #[test]
 fn three_machines_take_nine_commands_and_each_change_three() {
     let mut room = Room::new();
-    let said = room.found_with_kafka();
+    let said = room.found_with_kafka(64);
     assert_eq!((said.len(), &said[8][..]), (9, "1\n2\n3\n"));
     assert!(
         said[6].contains("holds 12 copies and leads 4 shards"),
