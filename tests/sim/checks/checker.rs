@@ -384,8 +384,8 @@ impl Checker {
         })
     }
 
-    /// Checks an idle node's producer table against the committed log.
-    pub fn producers_known(&self, node: usize, said: &[Producer]) -> Checked {
+    /// Checks an idle node's producer table against the committed log from this offset on.
+    pub fn producers_known(&self, node: usize, said: &[Producer], from: u64) -> Checked {
         let mut known: BTreeMap<u64, (u16, VecDeque<(u32, u64)>)> = BTreeMap::new();
         // A log forgets its producers with their stream.
         let (mut stream, mut stream_start) = (Tag::default().id(), 0);
@@ -396,7 +396,7 @@ impl Checker {
                 (stream, stream_start) = (tag.id(), block.base_offset);
             }
         }
-        for (_, batch) in self.by_offset.range(stream_start..) {
+        for (_, batch) in self.by_offset.range(stream_start.max(from)..) {
             let Some((id, epoch, sequence)) = batch.producer else {
                 continue;
             };

@@ -80,7 +80,7 @@ rules! {
     /// The operator rebuilds a mirror whose damaged block is on no other disk. Before the last
     /// scrub, the world undoes such damage on any node of a star. If a promotion has left that
     /// block behind, it need not be on any disk. If it was the only block after a gap, a promoted
-    /// log has no tag and no cursors.
+    /// log has no tag, no cursors and no producers.
     LAST_COPY_DAMAGED = "operating/star.md":
         "If the only copy of a block is damaged, that node keeps logging";
     /// Such a mirror rejoins, if it really holds a block that the primary lacks.

@@ -230,6 +230,10 @@ fn prolong_faults(it: &mut Operator, least_acked: u64) -> Checked {
             true if acked(it) > acked_before => LATE_CLIENT_EVERY_US,
             true => WAITING_CLIENT_EVERY_US,
         };
+        // Several new orders a second can leave no leader the time to acknowledge much.
+        if let Some(resizing) = &mut it.world.resizing {
+            resizing.draws &= !is_late;
+        }
         let (options, net) = (&mut it.world.options, &mut it.world.net);
         let rarer = |every_us: u64, longest_us: u64| (every_us + every_us / 4).min(longest_us);
         options.fault_every_us = rarer(options.fault_every_us, FAULT_EVERY_US);

@@ -193,7 +193,6 @@ impl World {
         let shard = self.nodes[node].shard;
         let image = &self.nodes[node].image;
         if image.start() == image.end()
-            && self.options.is_in_pool(shard)
             && self.nodes[node].harm.is_harmed()
             && self.nodes[node].version().is_forced()
         {

@@ -153,9 +153,20 @@ impl World {
         for node in self.holding().into_iter().map(|node| &self.nodes[node]) {
             let process = node.process.as_ref().expect("all are up at rest");
             let said = process.shard.producers();
-            self.checker
-                .current(node.shard)
-                .producers_known(node.index, &said)?;
+            let checker = self.checker.current(node.shard);
+            let all = checker.producers_known(node.index, &said, 0);
+            let mut emptied = self
+                .tenants
+                .promoted_empty
+                .iter()
+                .filter(|it| it.0 == node.shard);
+            let has_forgotten = emptied.any(|(_, start)| {
+                let from = checker.committed_block(*start).map(|it| it.base_offset);
+                from.is_some_and(|it| checker.producers_known(node.index, &said, it).is_ok())
+            });
+            if !excuses::LAST_COPY_DAMAGED.covers(all.is_err() && has_forgotten) {
+                all?;
+            }
         }
         Ok(())
     }
