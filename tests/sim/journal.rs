@@ -258,7 +258,7 @@ fn draw(rng: &mut Rng) -> Step {
         8..11 => Step::Truncate(log),
         11..13 => Step::Wait(JOURNAL_PACE_US),
         // Long enough for a generation, or for a new file after a failure.
-        13 => Step::Wait(*rng.pick(&[1_000_000, 100_000_000])),
+        13 => Step::Wait(*rng.pick(&[2_000_000, 100_000_000])),
         14..20 => Step::EndWrite { fails },
         _ => Step::WriteBack { fails },
     }
@@ -275,7 +275,7 @@ fn reads_and_replays_find_every_acknowledged_block_or_a_hole() {
             rig.check_replay(rng.next_u64(), Some(rng.index(rig.ring.len())))?;
         }
         for _ in 0..20 {
-            rig.take(&Step::Wait(1_000_000));
+            rig.take(&Step::Wait(2_000_000));
             rig.take(&Step::EndWrite { fails: false });
             rig.take(&Step::WriteBack { fails: false });
         }

@@ -2,6 +2,8 @@
 //!
 //! `tests/sim/journal.rs` and the swarm have the races. These tests have the real files.
 
+mod dense;
+
 use crate::mount::Mount;
 use crate::support::copies::{assert_unchanged, files, link_all};
 use crate::support::{Cluster, finish, succeeds, text, wait_until};
@@ -209,6 +211,7 @@ fn the_other_nodes_supply_what_a_lost_journal_held() {
 #[test]
 fn a_backup_has_the_records_that_only_the_journal_had() {
     let mut busy = Busy::start(Busy::of(1));
+    busy.fill_dense_part();
     busy.crowd();
     busy.cluster.back_up();
     busy.cluster.restore();
@@ -218,6 +221,7 @@ fn a_backup_has_the_records_that_only_the_journal_had() {
 #[test]
 fn a_recovery_keeps_what_only_the_journal_of_the_last_node_has() {
     let mut busy = Busy::start(Busy::of(3));
+    busy.fill_dense_part();
     busy.kill_with_full_journal();
     [2, 3].into_iter().for_each(|node| busy.cluster.erase(node));
     busy.cluster.start_all();

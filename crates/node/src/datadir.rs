@@ -7,6 +7,7 @@
 //! Start with `datadir/identity.rs` for the directory as a whole, and `files.rs` for one log.
 
 pub(crate) mod checkpoint_file;
+pub mod dense;
 pub mod disk_check;
 pub mod files;
 pub(crate) mod filesystem;

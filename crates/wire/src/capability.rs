@@ -84,6 +84,8 @@ capabilities! {
         "the node understands Held, and split records of Kafka's groups";
     LongNames "long_names" bit 19 since "0.5.0"
         "the node reads tags with any name of a stream: clients may create such streams";
+    DenseSegments "dense_segments" bit 20 since "0.5.0"
+        "the node reads the dense parts of segments, and its journal writes them";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.
@@ -225,9 +227,10 @@ mod tests {
             (17, "copy_checks", "0.4.0"),
             (18, "held_commits", "0.5.0"),
             (19, "long_names", "0.5.0"),
+            (20, "dense_segments", "0.5.0"),
         ];
         assert_eq!(rows, published);
-        assert_eq!(Capabilities::HERE.bits(), 0b1111_1111_1111_1111_1110);
+        assert_eq!(Capabilities::HERE.bits(), 0b1_1111_1111_1111_1111_1110);
         let released = published[..17].iter().map(|(_, name, _)| *name);
         assert_eq!(
             Capabilities::from_names(released),
@@ -277,6 +280,7 @@ mod tests {
                 "copy_checks",
                 "held_commits",
                 "long_names",
+                "dense_segments",
                 "resize",
                 "cursors",
                 "star",

@@ -462,6 +462,10 @@ pub enum Fault {
     JournalStopsAtGap,
     /// Take a damaged last page of the journal for a write that was never acknowledged.
     JournalTornIsEnd,
+    /// Write the trailer of a dense part's step together with its blocks.
+    DenseTrailerFirst,
+    /// Count the torn blocks after the last trailer of a dense part.
+    DenseTakesTorn,
     /// Write over pages of the journal whose blocks are not in their files yet.
     JournalOverwritesLive,
     /// Truncate blocks that the journal still holds.

@@ -573,7 +573,7 @@ pub const THIN_BLOCK_BYTES: u64 = 12 << 10;
 pub const THINNEST_RATIO: u64 = 15;
 
 /// Padded bytes of a frame of a packed segment, which is the least that a read fetches. This is a
-/// format constant: replicas must make identical files.
+/// format constant.
 pub const PACKED_FRAME_BYTES: u64 = 256 << 10;
 
 /// Sealed segments of a log that may wait to be packed. Retention does not count them, and the log
@@ -638,7 +638,10 @@ pub const JOURNAL_SLICE: usize = 256 << 10;
 
 /// How long a generation of the journal takes blocks. A truncation, a stop and the next start wait
 /// for the write-back of two.
-pub const JOURNAL_GENERATION_MS: u64 = 1000;
+pub const JOURNAL_GENERATION_MS: u64 = 2000;
+
+/// The least bytes of blocks by which a segment's dense part grows. Each step wastes about a page.
+pub const DENSE_STEP: usize = 16 << 10;
 
 /// A core whose journal has failed, or found no room, goes without one for so long.
 pub const JOURNAL_RETRY_S: u64 = 60;

@@ -10,15 +10,19 @@
 //!
 //! `end` is the padded position after the last block. The CRC covers table and trailer, with itself
 //! as zero. A *frame* is consecutive blocks: the next frame begins with the first block that starts
-//! at least 256 KiB later in the padded file. So all replicas make identical files.
+//! at least 256 KiB later in the padded file. A file that has grown step by step (`dense.rs`) also
+//! has the fill, table and trailer of each earlier step in its body, as the end of a frame.
 //!
 //! A [`Table`] reads the file as if it were padded, and [`pack`] and [`unpack`] copy it. The node,
 //! the offline commands and the simulated disk supply the I/O.
 
 mod copy;
+mod dense;
 mod frame;
 mod table;
 
+#[cfg(test)]
+mod dense_tests;
 #[cfg(test)]
 mod tests;
 
@@ -26,6 +30,7 @@ use crate::limits::{DISK_ALIGNMENT, THIN_BLOCK_BYTES};
 use crate::types::padded;
 pub use copy::{pack, retire, unpack};
 use core::ops::Range;
+pub use dense::{Dense, Step};
 use std::io;
 pub use table::{Fetched, Table};
 

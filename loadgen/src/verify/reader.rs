@@ -2,8 +2,8 @@
 //!
 //! Memory use is one window, whatever the file's size. A read past the end is short. Any other read
 //! error ends the verification. A packed segment reads as if it were padded. It is expanded from
-//! its block headers alone, without the table and the code that the node uses. The blocks that a
-//! killed node has left in its journal are laid over their files. Read `walk.rs` next.
+//! its block headers alone, without the table and the code that the node uses. A segment's dense
+//! part, and the blocks in the journal of a killed node, are laid over it. Read `walk.rs` next.
 
 use std::fs::File;
 use std::io::{self, Write};
@@ -16,6 +16,7 @@ use std::time::{Duration, Instant};
 use millrace_wire::checkpoint::Journalled;
 use millrace_wire::journal::{Contents, Patch, SegmentId};
 use millrace_wire::limits::{BLOCK_HEADER, SEGMENT_HEADER};
+use millrace_wire::packed::Dense;
 use millrace_wire::{block, segment};
 use rustix::fs::{SeekFrom, seek};
 use rustix::io::Errno;
@@ -70,6 +71,8 @@ pub struct Reader<'p> {
     /// None unless the file is a packed segment.
     packed: Option<Packed>,
     patch: Patch,
+    /// The bytes of the dense part, and what they hold.
+    dense: (Vec<u8>, Dense),
     progress: &'p Progress,
 }
 
@@ -81,13 +84,18 @@ impl<'p> Reader<'p> {
         let file = File::open(path).map_err(named)?;
         let len = file.metadata().map_err(named)?.len();
         let packed = Packed::of(&file);
+        // A running node moves blocks from its journal into the dense part, so this order finds all.
+        let patch = patch_of(path).filter(|_| packed.is_none());
+        let dense = match std::fs::read(Dense::path_of(path)) {
+            Ok(bytes) if packed.is_none() => bytes,
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(named(error)),
+            _ => Vec::new(),
+        };
         Ok(Reader {
             file,
+            dense: Dense::open(&dense).map(|found| (dense, found))?,
             len: packed.as_ref().map_or(len, |it| it.end),
-            patch: match packed {
-                None => patch_of(path).unwrap_or_default(),
-                Some(_) => Patch::default(),
-            },
+            patch: patch.unwrap_or_default(),
             packed,
             start: 0,
             bytes: Vec::new(),
@@ -114,6 +122,7 @@ impl<'p> Reader<'p> {
     pub fn is_hole_from(&self, position: u64) -> bool {
         self.packed.is_none()
             && self.patch.end() <= position
+            && (self.dense.1.is_empty() || self.dense.1.end() <= position)
             && seek(&self.file, SeekFrom::Data(position)) == Err(Errno::NXIO)
     }
 
@@ -130,6 +139,7 @@ impl<'p> Reader<'p> {
                 Some(_) => self.len,
                 None => seek(&self.file, SeekFrom::Hole(position)).unwrap_or(self.len),
             };
+            let hole = hole.max(self.dense.1.end());
             let load = end.max(hole.min(position + WINDOW).min(self.len)) - position;
             self.bytes.resize(load as usize, 0);
             match &mut self.packed {
@@ -137,6 +147,8 @@ impl<'p> Reader<'p> {
                 None => self.file.read_exact_at(&mut self.bytes, position)?,
             }
             self.patch.apply(position, &mut self.bytes);
+            let (file, dense) = &self.dense;
+            dense.apply(file, position, &mut self.bytes)?;
             self.start = position;
             self.progress.add(load);
         }
@@ -166,8 +178,8 @@ fn patch_of(path: &Path) -> Option<Patch> {
 struct Packed {
     header: segment::SegmentHeader,
     end: u64,
-    /// The boundaries of the blocks found so far: with padding, and in the file.
-    places: Vec<(u64, u64)>,
+    /// The blocks found so far, each with its position with padding, and in the file.
+    blocks: Vec<(u64, u64, block::BlockHeader)>,
 }
 
 impl Packed {
@@ -178,30 +190,41 @@ impl Packed {
         Some(Packed {
             header,
             end,
-            places: vec![(page.len() as u64, page.len() as u64)],
+            blocks: Vec::new(),
         })
+    }
+
+    /// The block after those found so far. It follows at once, or begins a page after a table.
+    fn next(&self, file: &File, size: u64) -> Option<(u64, u64, block::BlockHeader)> {
+        let (page, last) = (SEGMENT_HEADER as u64, self.blocks.last());
+        let padded = last.map_or(page, |(padded, _, it)| padded + it.padded_len() as u64);
+        let end = last.map_or(page, |(_, at, it)| at + u64::from(it.used_len));
+        let pages = ((end + 1).next_multiple_of(page)..size).step_by(SEGMENT_HEADER);
+        let header_at = |at| {
+            let mut head = [0; BLOCK_HEADER];
+            file.read_exact_at(&mut head, at).ok()?;
+            let header = block::read_header(&head).ok()?;
+            let follows = last.is_some_and(|it| it.2.header_crc == header.prev_header_crc);
+            let fits = at + u64::from(header.used_len) <= size;
+            (fits && (at == end || follows)).then_some((padded, at, header))
+        };
+        [end].into_iter().chain(pages).find_map(header_at)
     }
 
     /// Everything from the first damaged block header on reads as zeros.
     fn read(&mut self, file: &File, bytes: &mut [u8], position: u64) -> io::Result<()> {
         let (end, size) = (position + bytes.len() as u64, file.metadata()?.len());
-        let mut head = [0; BLOCK_HEADER];
-        while let Some(&(padded, at)) = self.places.last().filter(|(padded, _)| *padded < end)
-            && file.read_exact_at(&mut head, at).is_ok()
-            && let Ok(header) = block::read_header(&head)
-            && at + u64::from(header.used_len) <= size
+        while self.blocks.last().is_none_or(|(padded, ..)| *padded < end)
+            && let Some(found) = self.next(file, size)
         {
-            self.places.push((
-                padded + header.padded_len() as u64,
-                at + u64::from(header.used_len),
-            ));
+            self.blocks.push(found);
         }
         bytes.fill(0);
         if position == 0 {
             segment::write(bytes, &self.header);
         }
-        for pair in self.places.windows(2) {
-            let ((padded, at), used) = (pair[0], pair[1].1 - pair[0].1);
+        for &(padded, at, header) in &self.blocks {
+            let used = u64::from(header.used_len);
             let (from, to) = (padded.max(position), (padded + used).min(end));
             if from < to {
                 file.read_exact_at(

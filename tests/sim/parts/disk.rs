@@ -14,6 +14,7 @@
 
 use super::buffers::SimBuffers;
 use super::content::{Content, Pages, sectors};
+use super::disk_dense::DenseParts;
 use super::disk_journal::{Shared, Unreplayed};
 pub use super::disk_options::{DiskCounts, DiskFault, DiskOptions};
 use super::disk_packed::{PackedFile, require};
@@ -91,9 +92,12 @@ pub struct Disk {
     /// The folders of `salvaged/`, with their files as they are read.
     pub salvaged: Vec<(Kept, Vec<Pages>)>,
     pub(super) journal: Option<Box<Shared>>,
+    pub(super) dense: DenseParts,
     pub(super) unreplayed: Option<Box<Unreplayed>>,
     /// How many writes have gone by a journal.
     pub journalled: u64,
+    /// How many steps the dense parts have taken.
+    pub dense_steps: u64,
     next_node: u64,
     counts: DiskCounts,
 }
@@ -122,6 +126,8 @@ impl Disk {
             journal: None,
             unreplayed: None,
             journalled: 0,
+            dense: DenseParts::new(),
+            dense_steps: 0,
             next_node: 1,
             counts: DiskCounts::default(),
         }
@@ -229,7 +235,7 @@ impl Disk {
 
     /// Inverts a bit of a file, if it is there and long enough: the medium rots.
     pub fn flip_bit(&mut self, name: FileName, position: u64, bit: u8) -> bool {
-        self.empty_journal();
+        self.make_plain(name);
         let Some(node) = self.names.get(&name) else {
             return false;
         };
@@ -244,7 +250,7 @@ impl Disk {
 
     /// Durably overwrites whole pages of a file, bypassing the log.
     pub fn overwrite(&mut self, name: FileName, position: u64, bytes: &[u8]) {
-        self.empty_journal();
+        self.make_plain(name);
         let node = self.names[&name];
         let content = self.nodes.get_mut(&node).expect("named files are kept");
         content.write_durably(position, bytes);
@@ -253,7 +259,7 @@ impl Disk {
 
     /// Durably creates, replaces or removes a file, bypassing the log.
     pub fn put_file(&mut self, name: FileName, content: Option<Content>) {
-        self.empty_journal();
+        self.make_plain(name);
         self.unreplayed = None;
         self.names.remove(&name);
         if let Some(content) = content {
@@ -285,6 +291,7 @@ impl Disk {
         self.check_packing(&op, node);
         self.count(&op);
         self.wait_for_journal(&op);
+        self.cut_dense_part(&op, node);
         let is_reused = matches!(
             op,
             DiskOp::Provide {

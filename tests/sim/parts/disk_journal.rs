@@ -5,13 +5,14 @@
 //! logs fill the journal too. `../journal.rs` has the races between its own tasks.
 
 use super::disk::{Disk, InFlight, Node};
+use super::disk_dense::DenseParts;
 use super::rng::Rng;
 use millrace::journal::{Append, Journal, Switch, Task};
 use millrace::limits::{CHECKPOINT_COPY, CROWD_BEGINS, DISK_ALIGNMENT, JOURNAL_WRITE_PAGES};
 use millrace::types::{BlockNo, FileId, LogId, OriginId, Ticket, Time};
 use millrace::wal::op::{DiskOp, FileName, Sharing};
 use millrace::wire::checkpoint::{self, Journalled};
-use millrace::wire::journal::{Contents, Mark, SegmentId};
+use millrace::wire::journal::{Contents, Mark, Patch, SegmentId};
 use std::collections::BTreeMap;
 
 const PAGE: usize = DISK_ALIGNMENT;
@@ -21,7 +22,7 @@ const OWN: usize = 0;
 const OTHER: usize = 1;
 
 /// Pages as the files really hold them, by file and position.
-type OldPages = BTreeMap<(Node, u64), Vec<u8>>;
+pub(super) type OldPages = BTreeMap<(Node, u64), Vec<u8>>;
 
 #[derive(Clone, Debug)]
 pub(super) struct Shared {
@@ -33,8 +34,8 @@ pub(super) struct Shared {
     old: OldPages,
     /// The journal has taken a write of the own log, and not yet answered it.
     is_awaited: bool,
-    /// The write-back that is under way: its mark, and the pages that it covers.
-    writing_back: Option<(Mark, Vec<(Node, u64)>)>,
+    /// The write-back that is under way: its mark, and the patches of the own log.
+    writing_back: Option<(Mark, Vec<(Node, Patch)>)>,
 }
 
 /// What a crash has left, before the replay.
@@ -42,6 +43,7 @@ pub(super) struct Shared {
 pub(super) struct Unreplayed {
     file: Vec<u8>,
     old: OldPages,
+    dense: DenseParts,
 }
 
 fn segment(log: usize, base: BlockNo) -> SegmentId {
@@ -74,19 +76,19 @@ impl Shared {
                 }
                 Task::WriteBack(patches, mark) => {
                     let own = patches.iter().filter(|((log, _), _)| *log == OWN);
-                    let pages = own.flat_map(|((_, file), patch)| {
-                        let pages = patch.stretches(PAGE).into_iter();
-                        pages.map(|it| (open[file], it.start))
-                    });
-                    self.writing_back = Some((mark, pages.collect()));
+                    let own = own.map(|((_, file), patch)| (open[file], patch.clone()));
+                    self.writing_back = Some((mark, own.collect()));
                 }
             }
         }
     }
 
-    fn end_write_back(&mut self) {
-        if let Some((mark, pages)) = self.writing_back.take() {
-            pages.iter().for_each(|it| _ = self.old.remove(it));
+    fn end_write_back(&mut self, disk: &mut Disk) {
+        if let Some((mark, patches)) = self.writing_back.take() {
+            for (node, patch) in patches {
+                let own = (self.old).extract_if(.., |(own, at), _| *own == node && patch.has(*at));
+                disk.write_back(node, &patch, own.collect());
+            }
             for position in mark.positions() {
                 mark.write(&mut self.file[position as usize..][..PAGE]);
             }
@@ -125,11 +127,12 @@ impl Disk {
 
     /// Writes everything back, as the journal does before an operation that must wait.
     pub fn empty_journal(&mut self) {
-        while let Some(shared) = self.journal.as_mut().filter(|it| !it.journal.is_empty()) {
-            shared.end_write_back();
+        while let Some(mut shared) = self.journal.take_if(|it| !it.journal.is_empty()) {
+            shared.end_write_back(self);
             shared.journal.hurry();
             shared.pass(1_000);
             shared.poll(&self.open);
+            self.journal = Some(shared);
         }
     }
 
@@ -143,13 +146,18 @@ impl Disk {
 
     /// Call it before a write without a fault reaches its file.
     pub(super) fn offer_to_journal(&mut self, entry: &InFlight) {
-        let (Some(shared), DiskOp::Write { file, position, .. }) = (&mut self.journal, entry.op)
-        else {
-            return;
-        };
+        if let Some(mut shared) = self.journal.take() {
+            self.offer_to(&mut shared, entry);
+            self.journal = Some(shared);
+        }
+    }
+
+    fn offer_to(&mut self, shared: &mut Shared, entry: &InFlight) {
         let name = self.names.iter().find(|(_, node)| **node == entry.node);
         let (
             DiskOp::Write {
+                file,
+                position,
                 sharing: Sharing::Allowed,
                 ..
             },
@@ -182,9 +190,9 @@ impl Disk {
             shared.is_awaited = true;
         }
         if self.rng.below(6) == 0 {
-            shared.end_write_back();
+            shared.end_write_back(self);
         }
-        shared.pass(*self.rng.pick(&[1_000, 1_000, 1_000, 400_000]));
+        shared.pass(*self.rng.pick(&[1_000, 1_000, 1_000, 800_000]));
         shared.poll(&self.open);
         // At the end of the ring, a block takes two writes.
         while shared.is_awaited {
@@ -198,10 +206,13 @@ impl Disk {
         let Some(mut shared) = self.journal.take() else {
             return;
         };
-        let begun = shared.writing_back.iter().flat_map(|it| &it.1);
-        for written in begun.filter(|_| rng.flip()) {
-            shared.old.remove(written);
+        for (node, patch) in shared.writing_back.iter().flat_map(|it| &it.1) {
+            if !self.tear_dense_step(*node, patch, rng) {
+                let is_written = |(own, at): &(Node, u64)| own == node && patch.has(*at);
+                shared.old.retain(|at, _| !is_written(at) || rng.flip());
+            }
         }
+        self.reopen_dense_parts();
         // With a full ring the write went straight to its file, and the next slot is a live one.
         let write = Append {
             file: (OTHER, FileId(0)),
@@ -212,8 +223,8 @@ impl Disk {
         if is_torn && shared.journal.append(shared.now, write, &[0; PAGE]) {
             shared.file[shared.next_position as usize + PAGE - 1] ^= 1;
         }
-        let (file, old) = (shared.file, shared.old);
-        let unreplayed = Unreplayed { file, old };
+        let (file, old, dense) = (shared.file, shared.old, self.dense.clone());
+        let unreplayed = Unreplayed { file, old, dense };
         let is_named = self.names_journal();
         let contents = Contents::of(&unreplayed.file).filter(|_| is_named);
         let contents = contents.unwrap_or_default();
@@ -237,12 +248,15 @@ impl Disk {
                 self.nodes[node].current(),
                 contents.patches.get(&segment(OWN, base)),
             );
+            let part = left.dense.get(node);
             let old = left.old.range((*node, 0)..=(*node, u64::MAX));
+            let old = old.chain(part.iter().flat_map(|it| &it.hidden));
             let mut changed = BTreeMap::from_iter(old.map(|((_, at), it)| (*at, it.clone())));
             for stretch in patch.iter().flat_map(|it| it.stretches(PAGE)) {
                 let page = changed.entry(stretch.start).or_insert(vec![0; PAGE]);
                 patch.expect("it has pages").apply(stretch.start, page);
             }
+            changed.extend(part.iter().flat_map(|it| it.pages()));
             changed.retain(|at, page| file.read(*at, PAGE) != *page);
             pages.extend(changed.into_iter().map(|(at, page)| (*name, at, page)));
         }
@@ -275,14 +289,19 @@ impl Disk {
         }
     }
 
-    /// Repeats the replay after the last crash, but `spoil` first gets the journal's bytes. Returns
-    /// the pages that the files then have instead of their blocks. None if there was no journal.
+    /// Repeats the replay after the last crash, but `spoil` first gets the journal's bytes, or
+    /// those of the newest dense part. Returns the pages that the files then have instead of their
+    /// blocks. None if there was no such file.
     pub fn replay_damaged(
         &mut self,
+        in_dense_part: bool,
         spoil: impl FnOnce(&mut Vec<u8>),
     ) -> Option<Vec<(FileName, u64, Vec<u8>)>> {
         let mut left = self.unreplayed.take()?;
-        spoil(&mut left.file);
+        match in_dense_part {
+            true => left.dense.values_mut().next_back()?.spoil(spoil),
+            false => spoil(&mut left.file),
+        }
         let contents = Contents::of(&left.file).unwrap_or_default();
         if !contents.is_whole {
             self.set_journalled(Some(Journalled::Lost));

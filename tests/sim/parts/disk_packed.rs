@@ -11,7 +11,7 @@ use millrace::wire::packed::{self, Source, Table, Target};
 use std::io;
 use std::rc::Rc;
 
-const NO_ERROR: &str = "memory has no I/O errors";
+pub(super) const NO_ERROR: &str = "memory has no I/O errors";
 
 #[derive(Clone, Debug)]
 pub(super) struct PackedFile {
@@ -195,6 +195,11 @@ impl Disk {
             }
             DiskOp::Pack { header, next, .. } => {
                 failed(entry.fault)?;
+                if let Some(copy) = self.sealed_dense_part(entry.node, &header, &next) {
+                    let len = copy.current().len() as usize;
+                    self.copy = Some((entry.node, copy));
+                    return Ok(len);
+                }
                 let mut copy = Content::zeros(0);
                 if let Some(table) =
                     packed::pack(&self.nodes[&entry.node], &header, &next, &mut copy)

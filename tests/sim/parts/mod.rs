@@ -7,6 +7,7 @@ pub mod buffers;
 pub mod content;
 pub mod disk;
 pub mod disk_crash;
+mod disk_dense;
 mod disk_journal;
 pub mod disk_options;
 mod disk_packed;

@@ -170,7 +170,12 @@ pub const OF_HANDLERS: [&str; 3] = ["failing_handler", "slow_handler", "ended_wi
 pub const HELD_COMMIT: &str = "held_commit";
 
 /// What happens only if small blocks go by a journal.
-pub const OF_JOURNALS: [&str; 2] = ["journal", "damaged_journal"];
+pub const OF_JOURNALS: [&str; 4] = [
+    "journal",
+    "damaged_journal",
+    "dense_step",
+    "damaged_dense_part",
+];
 
 /// The fault kind that needs a set of five.
 const OF_FIVE: &str = "two_harmed_at_once";

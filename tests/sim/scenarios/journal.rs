@@ -24,7 +24,7 @@ fn hole(seed: u64, trace: Traced) -> Ran {
     world.nodes[FIRST].disk.empty_journal();
     world.commit_blocks(1)?;
     world.crash(&[LEADER, FIRST]);
-    let lost = world.damage_journal(FIRST, Damage::Missing);
+    let lost = world.damage_journal(FIRST, Damage::Missing, false);
     ensure(lost > 0, Name::Stuck, || "no block is lost".to_owned())?;
     world.start_all(&[FIRST, SECOND])?;
     world.waits_then_rests()
@@ -58,6 +58,21 @@ fn first_block(seed: u64, trace: Traced) -> Ran {
         world.run_for(100_000)?;
     }
     world.start_all(&[SECOND])?;
+    world.rests()
+}
+
+/// A follower is ended again and again, at times while its dense part takes a step.
+fn torn_step(seed: u64, trace: Traced) -> Ran {
+    let mut world = idle(seed, journalling(seed), trace)?;
+    for round in 0..10 {
+        world.commit_blocks(8 + (seed + round) % 8)?;
+        let end = world.nodes[FIRST].image.end();
+        world.crash(&[FIRST]);
+        let is_kept = world.nodes[FIRST].image.end() >= end;
+        ensure(is_kept, Name::AckedLost, || "a block is gone".to_owned())?;
+        world.start_all(&[FIRST])?;
+        world.run_for(300_000)?;
+    }
     world.rests()
 }
 
@@ -101,6 +116,12 @@ fn a_kill_costs_no_block_in_the_journal_and_no_vote() {
 #[test]
 fn the_checkpoint_names_the_journal_before_its_first_block() {
     runs_exactly(first_block, "journal_first_block", 8);
+}
+
+#[test]
+fn a_loss_of_power_in_a_step_of_a_dense_part_damages_no_block() {
+    let report = runs_exactly(torn_step, "dense_torn_step", 6);
+    assert!(report.faults.contains_key("dense_step"));
 }
 
 #[test]

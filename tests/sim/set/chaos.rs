@@ -381,7 +381,8 @@ impl World {
         }
         match Damage::ALL.get(what) {
             Some(damage) if self.options.has_journal && self.chaos.rng.flip() => {
-                self.damage_journal(node, *damage);
+                let in_dense_part = self.chaos.rng.flip();
+                self.damage_journal(node, *damage, in_dense_part);
             }
             Some(damage) => self.rot(*damage, node),
             None => self.lose_checkpoint(node),
@@ -672,6 +673,8 @@ impl World {
             }
             let journalled = std::mem::take(&mut at.disk.journalled);
             self.report.count("journal", journalled);
+            let steps = std::mem::take(&mut at.disk.dense_steps);
+            self.report.count("dense_step", steps);
             self.report.count("lost_write", cut.lost);
             self.report.count("torn_write", cut.torn);
             self.report.count("reordered_write", cut.reordered);

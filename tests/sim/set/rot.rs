@@ -496,13 +496,15 @@ impl World {
         self.may_lose_leader_acks(node);
     }
 
-    /// Damages the journal that a node's crash has just left. Returns how many pages are lost.
-    pub fn damage_journal(&mut self, node: usize, damage: Damage) -> usize {
+    /// Damages the journal that a node's crash has just left, or else its newest dense part.
+    /// Returns how many pages are lost.
+    pub fn damage_journal(&mut self, node: usize, damage: Damage, in_dense_part: bool) -> usize {
         let is_origin = self.options.mesh && node == self.leader();
         if excuses::ORIGINS_TAIL.forbids(is_origin) {
             return 0;
         }
-        self.note(format_args!("n{node}: {damage:?} in the journal"));
+        let what = ["damaged_journal", "damaged_dense_part"][usize::from(in_dense_part)];
+        self.note(format_args!("n{node}: {what}: {damage:?}"));
         let (rng, at) = (&mut self.chaos.rng, &mut self.nodes[node]);
         let spoil = |file: &mut Vec<u8>| {
             let position = rng.index(file.len());
@@ -521,7 +523,7 @@ impl World {
                 Damage::Missing => file.clear(),
             }
         };
-        let Some(lost) = at.disk.replay_damaged(spoil) else {
+        let Some(lost) = at.disk.replay_damaged(in_dense_part, spoil) else {
             return 0;
         };
         let count = lost.len();
@@ -532,7 +534,12 @@ impl World {
             at.rot.spoil(&mut at.disk, name, position / PAGE, bytes);
         }
         at.harm.lacks_file |= at.rot.has_header_and_more();
-        self.report.count("damaged_journal", 1);
+        at.harm.is_traceless |= in_dense_part
+            && matches!(
+                damage,
+                Damage::Vanished | Damage::Shortened | Damage::Missing
+            );
+        self.report.count(what, 1);
         self.may_lose_leader_acks(node);
         count
     }

@@ -7,6 +7,8 @@
 //! name exists. The one exception is in `hard_links.rs`, which replaces a hard-linked file with a
 //! copy. Read `runtime/logs/disk.rs` next.
 
+use super::checkpoint_file::read_checkpoint;
+use super::dense;
 use super::filesystem::{check_same_mount, settled_bytes, write_in_place};
 use super::hard_links::{is_linked, replace_by_copy};
 use super::spares::Spares;
@@ -14,6 +16,7 @@ use super::unreadable::is_unreadable;
 use crate::config::ConfigError;
 use millrace_engine::shard::{DiskError, FileEntry, FileName, Kept};
 use millrace_wire::limits::{CHECKPOINT_COPY, DISK_ALIGNMENT};
+use millrace_wire::packed::Dense;
 use millrace_wire::segment;
 use millrace_wire::types::{BlockNo, LogId, OriginId, ShardId};
 use rustix::fs::{CWD, FallocateFlags, RenameFlags, renameat_with};
@@ -56,6 +59,15 @@ pub(crate) struct LogDirectory {
 }
 
 impl Job {
+    /// The name of the file that the job opens, if it opens one.
+    pub(crate) fn opened(self) -> FileName {
+        match self {
+            Job::Open(name) | Job::Separate(name) => name,
+            Job::Create(header) => FileName::Segment(header.base_block),
+            _ => FileName::Next,
+        }
+    }
+
     /// The name of the job's file in the log's directory. Empty for the directory itself.
     fn file(self) -> String {
         match self {
@@ -120,7 +132,10 @@ impl LogDirectory {
                 answer = had_holes.into();
                 None
             }),
-            Job::Free(name, is_reusable) => self.free(name, is_reusable, spares).map(|()| None),
+            Job::Free(name, is_reusable) => self
+                .free(name, is_reusable, spares)
+                .and_then(|()| dense::remove(&self.path(name)))
+                .map(|()| None),
             Job::Name(base) => self.name(base).map(|()| None),
             Job::Separate(name) => self.separate(name, spares).map(Some),
             Job::Create(header) => self.create(&header, spares).map(Some),
@@ -173,6 +188,7 @@ impl LogDirectory {
         let target = self.path(FileName::Segment(header.base_block));
         let mut page = AlignedBytes::zeroed(DISK_ALIGNMENT);
         segment::write(page.bytes_mut(), header);
+        dense::remove(&target)?;
         spares.provide_sparse(&target, page.bytes())?;
         open_direct(&target, false, self.dsync)
     }
@@ -237,6 +253,8 @@ impl LogDirectory {
         // lack of a file descriptor.
         let directory = File::open(&self.directory)?;
         let (from, to) = (FileName::Next, FileName::Segment(base));
+        // A crash may have left the dense part of an earlier segment of this name.
+        dense::remove(&self.path(to))?;
         rename_new(&self.path(from), &self.path(to))?;
         directory.sync_all()
     }
@@ -262,7 +280,22 @@ impl LogDirectory {
             file.sync_all()?;
             sync_directory(&self.directory)?;
         }
+        self.remove_trimmed_dense_parts()?;
         self.list()
+    }
+
+    /// A crash in a trim can leave a dense part without its segment. Any other such part stays,
+    /// because an operator may put its segment back.
+    fn remove_trimmed_dense_parts(&self) -> io::Result<()> {
+        for base in dense::bases(&self.directory)? {
+            let path = self.path(FileName::Segment(base));
+            if !path.try_exists()?
+                && read_checkpoint(&self.directory)?.is_some_and(|it| base < it.log_start.block)
+            {
+                dense::remove(&path)?;
+            }
+        }
+        Ok(())
     }
 
     /// Lists the files of a log that was open. A directory without its `checkpoint` is refused: a
@@ -282,11 +315,13 @@ impl LogDirectory {
         let mut found = Vec::new();
         for entry in fs::read_dir(&self.directory)? {
             let entry = entry?;
-            match parse_name(&entry.file_name().to_string_lossy()) {
+            let name = entry.file_name().to_string_lossy().into_owned();
+            match parse_name(&name) {
                 Some(name) => found.push(FileEntry {
                     name,
                     len: entry.metadata()?.len(),
                 }),
+                None if Dense::base_of(&name).is_some() => {}
                 None => {
                     let path = entry.path();
                     tracing::warn!(path = %path.display(), "not a file of a log: left alone");

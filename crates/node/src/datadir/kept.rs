@@ -8,6 +8,7 @@
 use super::files::{create_directory, disk_error, parse_log_directory, sync_directory};
 use millrace_engine::shard::{DiskError, Kept};
 use millrace_wire::limits::SALVAGE_RESERVE_PERCENT;
+use millrace_wire::packed::Dense;
 use millrace_wire::segment;
 use millrace_wire::types::LogId;
 use std::fs;
@@ -84,7 +85,8 @@ pub(super) fn link(directory: &Path, kept: Kept, is_forced: bool) -> io::Result<
     let mut missing = Vec::new();
     for entry in fs::read_dir(directory)? {
         let name = entry?.file_name();
-        let is_kept = name.to_str().and_then(segment::base_of) >= Some(kept.segment);
+        let base_of = |name| segment::base_of(name).or(Dense::base_of(name));
+        let is_kept = name.to_str().and_then(base_of) >= Some(kept.segment);
         if is_kept && !folder.join(&name).try_exists()? {
             missing.push(name);
         }

@@ -3,6 +3,7 @@
 //! `wire/src/packed.rs` has the format and the copying, and `wal/packing.rs` decides when. A start
 //! deletes every copy that has not been swapped in. These functions block.
 
+use super::dense::{self, DensePart};
 use super::files::{AlignedBytes, LogDirectory, allocate, open_direct};
 use super::hard_links::is_linked;
 use super::pace::BURST;
@@ -62,7 +63,7 @@ impl Target for Pages<'_> {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        self.file.sync_all()
+        self.file.sync_data()
     }
 }
 
@@ -138,19 +139,39 @@ impl PackedCopy {
     /// Carries out `DiskOp::Pack`. Returns none if a block is damaged.
     pub(crate) fn of(
         from: &File,
+        part: Option<&DensePart>,
         header: &SegmentHeader,
         next: &SegmentHeader,
         spares: &Spares,
     ) -> io::Result<Option<PackedCopy>> {
         let name = Scratch(spares.scratch(true)?);
-        let file = open_direct(&name.0, true, false)?;
         let paced = |file, bytes_per_credit| Paced {
             pages: Pages::of(file),
             spares,
             bytes_per_credit,
         };
+        let state = part.map(DensePart::state);
+        let dense = state
+            .as_ref()
+            .map(|it| it.dense.clone())
+            .unwrap_or_default();
+        let own = state.as_ref().and_then(|it| it.file.as_deref());
+        let (own, padded) = (paced(own.unwrap_or(from), 1), paced(from, 1));
+        if let Some((part, state)) = part.zip(state.as_ref())
+            && dense.is_whole(&own, header, next)?
+            && let Some(table) = part.seal(state, header, &name.0)?
+        {
+            let file = open_direct(&name.0, false, false)?;
+            return Ok(Some(PackedCopy { name, file, table }));
+        }
+        let file = open_direct(&name.0, true, false)?;
         // A copy may be nearly as long as its segment, and reading it back must fit the same share.
-        let table = packed::pack(&paced(from, 1), header, next, &mut paced(&file, 4))?;
+        let table = packed::pack(
+            &dense.over(&own, &padded),
+            header,
+            next,
+            &mut paced(&file, 4),
+        )?;
         Ok(table.map(|table| PackedCopy { name, file, table }))
     }
 
@@ -171,6 +192,7 @@ impl PackedCopy {
             // If that fails, the old file is deleted with its name.
             let _ = spares.reclaim(&self.name.0, is_reusable);
         }
+        dense::remove(path).map_err(io::Error::other)?;
         Ok((self.file, self.table))
     }
 }

@@ -1,13 +1,14 @@
 //! Reads the segment file of a stopped node or a backup in its padded form, even if it is packed.
-//! The blocks that a killed node still has in its journal are there too.
+//! The blocks of its dense part are there too, and those in the journal of a killed node.
 
 use crate::atomic_file;
+use crate::datadir::dense;
 use crate::datadir::files::allocate;
 use crate::datadir::packed::Pages;
 use crate::datadir::unreadable::read_at;
 use millrace_wire::journal::Patch;
 use millrace_wire::limits::DISK_ALIGNMENT;
-use millrace_wire::packed::{self, Table};
+use millrace_wire::packed::{self, Dense, Table};
 use millrace_wire::segment::{self, SegmentHeader};
 use std::fs::File;
 use std::io;
@@ -20,6 +21,7 @@ const PIECE: u64 = 1 << 20;
 pub(super) struct Padded {
     file: File,
     table: Option<Table>,
+    dense: Option<(File, Dense)>,
     patch: Patch,
     len: u64,
     /// The bytes that `view` has read last, and their position.
@@ -43,6 +45,11 @@ impl Padded {
         let len = table.as_ref().map_or(file.metadata()?.len(), Table::end);
         Ok(Padded {
             file,
+            dense: if table.is_none() {
+                dense::find(path)?
+            } else {
+                None
+            },
             table,
             patch: patch.clone(),
             len,
@@ -53,14 +60,11 @@ impl Padded {
 
     /// The file's own bytes, even if it is packed.
     pub(super) fn raw(path: &Path, patch: &Patch) -> io::Result<Padded> {
-        let file = File::open(path)?;
+        let whole = Padded::open(path, patch)?;
         Ok(Padded {
-            len: file.metadata()?.len(),
-            file,
+            len: whole.file.metadata()?.len(),
             table: None,
-            patch: patch.clone(),
-            window: Vec::new(),
-            start: 0,
+            ..whole
         })
     }
 
@@ -74,11 +78,14 @@ impl Padded {
 
     /// Fills `bytes`. Unreadable pages read as 0xFF.
     pub(super) fn read(&self, position: u64, bytes: &mut [u8]) -> io::Result<()> {
-        match &self.table {
-            Some(table) => table.read(&Pages::of(&self.file), position, bytes),
-            None => {
-                read_at(&self.file, bytes, position).map(|()| self.patch.apply(position, bytes))
-            }
+        if let Some(table) = &self.table {
+            return table.read(&Pages::of(&self.file), position, bytes);
+        }
+        read_at(&self.file, bytes, position)?;
+        self.patch.apply(position, bytes);
+        match &self.dense {
+            Some((file, dense)) => dense.apply(&Pages::of(file), position, bytes),
+            None => Ok(()),
         }
     }
 

@@ -17,6 +17,7 @@ pub use super::scan::Damage;
 use super::scan::{Headers, Segment, dry_run, header_at, search, segments, walk};
 use crate::atomic_file;
 use crate::datadir::checkpoint_file::{read_checkpoint, write_checkpoint};
+use crate::datadir::dense;
 use crate::datadir::files::{create_directory, rename_new, sync_directory};
 use crate::datadir::hard_links::open_unshared;
 use crate::datadir::unreadable::read_at;
@@ -201,6 +202,7 @@ fn cut(
         let text = format!("blocks are sound below {end} only; block {from} cannot be the end");
         return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
     }
+    dense::empty_all(directory)?;
     create_directory(aside.parent().expect("it lies in salvaged/"))?;
     create_directory(aside)?;
     let cut = segments

@@ -33,6 +33,16 @@ impl Patch {
         self.0.len() * PAGE
     }
 
+    /// Those bytes without the zeros at the end of each page.
+    pub fn used_bytes(&self) -> usize {
+        self.0.values().map(|it| it.len()).sum()
+    }
+
+    /// Whether it has the page at this position.
+    pub fn has(&self, position: u64) -> bool {
+        self.0.contains_key(&position)
+    }
+
     /// Corrects `bytes`, which were read from the file at `position`.
     pub fn apply(&self, position: u64, bytes: &mut [u8]) {
         let (first, end) = (

@@ -16,29 +16,49 @@ pub fn pack(
     next: &SegmentHeader,
     to: &mut dyn Target,
 ) -> io::Result<Option<Table>> {
-    let (mut window, mut body) = (Window::new(from, PIECE)?, Body::new(to));
-    let (mut table, mut last_crc) = (Table::new(), header.prev_crc);
-    for _ in header.base_block.0..next.base_block.0 {
-        let Ok(block) = block::read_header(window.get(table.end(), BLOCK_HEADER)?) else {
-            return Ok(None);
-        };
-        let used = window.get(table.end(), block.used_len as usize)?;
-        let is_sound = block::check_batches(used, &block).is_ok() || active(Fault::PackUnchecked);
-        if !is_sound || block.prev_header_crc != last_crc {
-            return Ok(None);
-        }
-        body.add(used)?;
-        table.push(used.len());
-        last_crc = block.header_crc;
-    }
-    if last_crc != next.prev_crc || table.end() == PAGE {
+    let mut body = Body::new(to);
+    let Some(table) = walk_segment(from, header, next, |used| body.add(used))? else {
         return Ok(None);
-    }
+    };
     body.add(&table.tail())?;
     let mut page = [0; SEGMENT_HEADER];
     segment::write_packed(&mut page, header, table.end());
     body.finish(&page)?;
     Ok(Some(table))
+}
+
+/// Visits the used bytes of each block of a padded segment. Answers as [`pack`].
+pub(super) fn walk_segment(
+    from: &dyn Source,
+    header: &SegmentHeader,
+    next: &SegmentHeader,
+    mut visit: impl FnMut(&[u8]) -> io::Result<()>,
+) -> io::Result<Option<Table>> {
+    let mut window = Window::new(from, PIECE)?;
+    let (mut table, mut last_crc) = (Table::new(), Some(header.prev_crc));
+    for _ in header.base_block.0..next.base_block.0 {
+        let Some(used) = next_block(&mut window, table.end(), &mut last_crc)? else {
+            return Ok(None);
+        };
+        visit(used)?;
+        table.push(used.len());
+    }
+    Ok((last_crc == Some(next.prev_crc) && table.end() > PAGE).then_some(table))
+}
+
+/// The used bytes of the block at `position`, if it is sound and continues the chain of CRCs.
+pub(super) fn next_block<'a>(
+    window: &'a mut Window<'_>,
+    position: u64,
+    last_crc: &mut Option<u32>,
+) -> io::Result<Option<&'a [u8]>> {
+    let Ok(block) = block::read_header(window.get(position, BLOCK_HEADER)?) else {
+        return Ok(None);
+    };
+    let used = window.get(position, block.used_len as usize)?;
+    let is_sound = block::check_batches(used, &block).is_ok() || active(Fault::PackUnchecked);
+    let before = last_crc.replace(block.header_crc);
+    Ok((is_sound && before.is_none_or(|crc| crc == block.prev_header_crc)).then_some(used))
 }
 
 /// Writes the padded form of a packed file to `to`, under a sound `header`. Damaged blocks stay

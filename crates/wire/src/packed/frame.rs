@@ -1,8 +1,8 @@
 //! Finds the blocks of one frame, and their places in the padded file.
 //!
-//! Each header tells where the next block begins. After a damaged header, the blocks that lead to
-//! the frame's end are placed backwards from there. So one damaged spot costs only its own blocks,
-//! as in a padded file. Between two damaged headers of a frame, all blocks are lost.
+//! Each header tells where the next block begins. After a damaged header, the frame's last blocks
+//! are placed backwards from its end. So one damaged spot costs only its own blocks, as in a padded
+//! file. Between two damaged headers of a frame, all blocks are lost.
 
 use crate::block;
 use crate::types::padded;
@@ -11,20 +11,17 @@ use crate::types::padded;
 /// bytes. Ascending.
 pub(super) fn blocks(frame: &[u8], padded_len: u64) -> Vec<(u64, &[u8])> {
     let mut first = Chain::follow(frame, padded_len);
-    let mut at = first.used + 1;
-    while at < frame.len() {
+    let (mut at, mut last) = (first.used + 1, Chain::default());
+    while first.padded < padded_len && at < frame.len() {
         let later = Chain::follow(&frame[at..], padded_len - first.padded);
-        if at + later.used == frame.len() {
-            let start = padded_len - later.padded;
-            let placed = later
-                .blocks
-                .iter()
-                .map(|(position, bytes)| (start + position, *bytes));
-            first.blocks.extend(placed);
-            break;
-        }
         at += later.used.max(1);
+        if later.used > 0 {
+            last = later;
+        }
     }
+    let start = padded_len - last.padded;
+    let placed = last.blocks.iter().map(|(at, bytes)| (start + at, *bytes));
+    first.blocks.extend(placed);
     first.blocks
 }
 

@@ -12,6 +12,7 @@
 //! | nothing: the bytes past `end` | zeros |
 
 use super::{LOST, PAGE, PIECE, Source, Window, frame};
+use crate::block::BlockHeader;
 use crate::bytes::{all_zero, crc_with_zeroed, put, u32_at, u64_at};
 use crate::limits::{BLOCK_HEADER, PACKED_FRAME_BYTES, SEGMENT_HEADER, WRITE_WINDOW};
 use crate::types::padded;
@@ -21,7 +22,7 @@ use std::io;
 
 const MAGIC: [u8; 4] = *b"MRPK";
 const ENTRY: usize = 12;
-const TRAILER: usize = 32;
+pub(super) const TRAILER: usize = 32;
 
 /// A boundary between blocks, as a position in each form of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -64,7 +65,8 @@ impl Table {
         if end.is_none() && segment::is_of_any_version(page) {
             return Ok(None);
         }
-        let stored = Table::stored(&mut window)?;
+        let size = window.size;
+        let stored = Table::stored(&mut window, size)?;
         match end {
             Some(end) if stored.as_ref().map(Table::end) != Some(end) => {
                 Table::rebuilt(file, end).map(Some)
@@ -73,8 +75,8 @@ impl Table {
         }
     }
 
-    fn stored(window: &mut Window<'_>) -> io::Result<Option<Table>> {
-        let size = window.size;
+    /// The table whose trailer ends at `size`.
+    pub(super) fn stored(window: &mut Window<'_>, size: u64) -> io::Result<Option<Table>> {
         if size < 2 * PAGE {
             return Ok(None);
         }
@@ -105,8 +107,7 @@ impl Table {
         let is_frame = |at| {
             let (start, end) = (self.boundary(at), self.boundary(at + 1));
             let padded = end.padded.saturating_sub(start.padded);
-            let packed = end.packed.saturating_sub(start.packed);
-            (1..=padded).contains(&packed) && padded <= PACKED_FRAME_BYTES + WRITE_WINDOW
+            start.packed < end.packed && (1..=PACKED_FRAME_BYTES + WRITE_WINDOW).contains(&padded)
         };
         self.starts.first() == Some(&FIRST)
             && self.end.padded.is_multiple_of(PAGE)
@@ -116,16 +117,44 @@ impl Table {
     /// The blocks from the first damaged header up to `end` are lost.
     fn rebuilt(file: &dyn Source, end: u64) -> io::Result<Table> {
         let (mut window, mut table) = (Window::new(file, PIECE)?, Table::new());
-        while let Ok(header) = block::read_header(window.get(table.end.packed, BLOCK_HEADER)?)
-            && table.end.padded + header.padded_len() as u64 <= end
-        {
-            table.push(header.used_len as usize);
-        }
+        table.walk(&mut window, PAGE, |position, header, _| {
+            position + header.padded_len() as u64 <= end
+        })?;
         if table.end.padded < end {
             table.starts.push(table.end);
             table.end.padded = end;
         }
         Ok(table)
+    }
+
+    /// Adds the blocks from `at` on, while `takes` accepts the padded position, the header and the
+    /// bytes of each. Where no header follows, the next step may begin at any later page.
+    pub(super) fn walk(
+        &mut self,
+        window: &mut Window<'_>,
+        mut at: u64,
+        takes: impl Fn(u64, &BlockHeader, &[u8]) -> bool,
+    ) -> io::Result<()> {
+        let mut last_crc = None;
+        while at < window.size {
+            let found = block::read_header(window.get(at, BLOCK_HEADER)?).ok();
+            match found.filter(|it| last_crc.is_none_or(|crc| crc == it.prev_header_crc)) {
+                Some(header) => {
+                    let used = window.get(at, header.used_len as usize)?;
+                    if !takes(self.end.padded, &header, used) {
+                        break;
+                    }
+                    if at > self.end.packed {
+                        self.begin_frame(at);
+                    }
+                    self.push(used.len());
+                    (at, last_crc) = (self.end.packed, Some(header.header_crc));
+                }
+                None if last_crc.is_some() => at = (at + 1).next_multiple_of(PAGE),
+                None => break,
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn new() -> Table {
@@ -143,6 +172,30 @@ impl Table {
         }
         self.end.padded += padded(used_len) as u64;
         self.end.packed += used_len as u64;
+    }
+
+    /// Lets the next block begin a frame at this position.
+    pub(super) fn begin_frame(&mut self, packed: u64) {
+        self.end.packed = packed;
+        self.starts.push(self.end);
+    }
+
+    /// Ends at the last frame that begins a page, and not after this padded position.
+    pub(super) fn cut(&mut self, position: u64) {
+        let is_end = |it: &Place| it.padded <= position && it.packed.is_multiple_of(PAGE);
+        let frames = self.starts.iter().rposition(is_end).unwrap_or(0);
+        self.end = self.boundary(frames);
+        self.starts.truncate(frames);
+    }
+
+    /// The position after the last block in this file.
+    pub(super) fn body_end(&self) -> u64 {
+        self.end.packed
+    }
+
+    /// Whether the end of this page could be taken for a trailer.
+    pub(super) fn may_end_with(page: &[u8]) -> bool {
+        page[page.len() - TRAILER..].starts_with(&MAGIC)
     }
 
     /// What follows the body: fill, table and trailer.
@@ -165,7 +218,7 @@ impl Table {
         bytes
     }
 
-    fn encoded_len(&self) -> usize {
+    pub(super) fn encoded_len(&self) -> usize {
         self.starts.len() * ENTRY + TRAILER
     }
 
@@ -223,11 +276,16 @@ impl Table {
         let Some((header, _)) = segment::read_packed(&page) else {
             return Ok(vec![LOST; SEGMENT_HEADER]);
         };
-        let tail = self.tail();
-        if window.size == self.file_bytes() && window.get(self.end.packed, tail.len())? == tail {
+        if self.ends(window)? {
             segment::write(&mut page, &header);
         }
         Ok(page)
+    }
+
+    /// Whether a file ends with this table, without damage.
+    pub(super) fn ends(&self, window: &mut Window<'_>) -> io::Result<bool> {
+        let tail = self.tail();
+        Ok(window.size == self.file_bytes() && window.get(self.end.packed, tail.len())? == tail)
     }
 
     /// The second half of [`Table::read`].

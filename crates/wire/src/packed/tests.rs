@@ -10,21 +10,26 @@ use core::ops::Range;
 use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
-struct Sample {
-    padded: Vec<u8>,
-    next: SegmentHeader,
+pub(super) struct Sample {
+    pub(super) padded: Vec<u8>,
+    pub(super) next: SegmentHeader,
     /// The bytes of each block in the padded file, and in the packed one.
-    blocks: Vec<(Range<usize>, Range<usize>)>,
+    pub(super) blocks: Vec<(Range<usize>, Range<usize>)>,
 }
 
 impl Sample {
-    fn of(body_lens: &[usize]) -> Sample {
+    pub(super) fn of(body_lens: &[usize]) -> Sample {
+        let bodies = body_lens.iter().map(|len| vec![*len as u8; *len]);
+        Sample::with(&Vec::from_iter(bodies))
+    }
+
+    pub(super) fn with(bodies: &[Vec<u8>]) -> Sample {
         let (mut file, mut next, mut blocks) =
             (vec![0; 4096], SegmentHeader::default(), Vec::new());
         segment::write(&mut file, &next);
         let mut packed_at = 4096;
-        for &len in body_lens {
-            let mut bytes = vec![len as u8; 256 + len];
+        for body in bodies {
+            let (mut bytes, len) = ([&[0; 256], &body[..]].concat(), body.len());
             let half = ClientHalf {
                 stored_len: len as u32,
                 raw_len: len as u32,

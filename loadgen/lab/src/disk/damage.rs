@@ -13,6 +13,7 @@ use std::path::{Path, PathBuf};
 use loadgen::random::Random;
 use loadgen::verify::walk;
 use millrace_wire::limits::SEGMENT_HEADER;
+use millrace_wire::packed::Dense;
 use millrace_wire::{block, segment};
 
 const SECTOR: usize = 512;
@@ -63,12 +64,20 @@ fn recent(blocks: &[Range<usize>], random: &mut Random) -> Range<usize> {
     blocks[blocks.len() - 1 - random.below(among as u64) as usize].clone()
 }
 
-/// The newest segment, and the bytes of each of its blocks that may be damaged.
+/// The newest segment, and the bytes of each of its blocks that may be damaged. If it has a dense
+/// part, that file and its pages instead.
 fn newest_blocks(folder: &Path) -> io::Result<Option<(PathBuf, Vec<Range<usize>>)>> {
     let Some(&base) = walk::segment_bases(folder)?.last() else {
         return Ok(None);
     };
     let path = folder.join(segment::file_name(base));
+    if let Ok(dense) = fs::metadata(Dense::path_of(&path))
+        && dense.len() > SEGMENT_HEADER as u64
+    {
+        let starts = (SEGMENT_HEADER..dense.len() as usize).step_by(SEGMENT_HEADER);
+        let pages = starts.map(|at| at..at + SEGMENT_HEADER);
+        return Ok(Some((Dense::path_of(&path), pages.collect())));
+    }
     let bytes = fs::read(&path)?;
     let (mut blocks, mut at) = (Vec::new(), SEGMENT_HEADER);
     // In a reused file, blocks with lower numbers follow.

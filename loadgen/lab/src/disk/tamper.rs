@@ -201,6 +201,7 @@ fn value_of(batch: &[u8], record: usize) -> (usize, usize) {
 
 /// Gives the packed segments from `first` on their padding back, because positions count it.
 fn unpack_from(folder: &Path, first: &Path) -> io::Result<()> {
+    millrace_node::datadir::dense::empty_all(folder)?;
     let paths = walk::segment_bases(folder)?
         .into_iter()
         .map(|base| folder.join(segment::file_name(base)));

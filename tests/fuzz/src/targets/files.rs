@@ -16,7 +16,7 @@ use millrace::types::{BlockNo, Epoch};
 use millrace::wal::op::FileName;
 use millrace::wire::batch::ClientHalf;
 use millrace::wire::journal::{Contents, Mark};
-use millrace::wire::packed::Table;
+use millrace::wire::packed::{Dense, Table};
 use millrace::wire::{checkpoint, crc_with_zeroed, sealed, segment, summary};
 use std::collections::BTreeMap;
 
@@ -114,6 +114,11 @@ fn packed_file(bytes: &[u8]) {
             table.read(&file, from as u64, &mut part).unwrap();
             assert!(whole[from..] == part);
         }
+        let dense = Dense::open(&file).unwrap();
+        let (mut whole, mut part) = (vec![1; end], vec![1; end - from]);
+        dense.apply(&file, 0, &mut whole).unwrap();
+        dense.apply(&file, from as u64, &mut part).unwrap();
+        assert!(whole[from..] == part);
     }
 }
 

@@ -4,7 +4,7 @@ use super::driver::Core;
 use crate::config::Kind;
 use millrace_engine::shard::Event;
 use millrace_engine::star::NodeView;
-use millrace_wire::capability::Capabilities;
+use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::membership::facts::TrimLimits;
 use std::cell::{Cell, RefCell};
 
@@ -28,6 +28,9 @@ pub(crate) fn tell(core: &Core) -> bool {
     if core.told.finalized.replace(finalized) != finalized {
         core.deliver_to_all(|| Event::Finalized(finalized));
     }
+    // A dense part lasts only until its segment is packed.
+    let is_dense = core.node.packs() && finalized.has(Capability::DenseSegments);
+    core.disk.borrow_mut().allow_dense(is_dense);
     let changes = Some(members.changes());
     if core.told.changes.replace(changes) == changes {
         return false;

@@ -4,12 +4,15 @@
 //! blocking threads (`datadir/files.rs`). An operation holds its file and buffer until it
 //! completes. A file with a hard link is copied before it is written (`datadir/hard_links.rs`).
 //! Only reads are retried, to get around bad sectors (`datadir/unreadable.rs`). Packed segments
-//! take another way: see `disk/packing.rs`. So may small writes of blocks: see `disk/journal.rs`.
+//! and dense parts take another way: see `disk/packing.rs`. So may small writes of blocks: see
+//! `disk/journal.rs`. A write into a dense part waits for its cut, as one waits for a copy.
 
 mod journal;
 mod packing;
+mod write_back;
 
 use super::headroom::Share;
+use crate::datadir::dense::{self, DensePart};
 use crate::datadir::files::{Job, LogDirectory, disk_error, file_name};
 use crate::datadir::hard_links::{Change, ChangeQueue, OwnedWrite, is_linked};
 use crate::datadir::packed::{PackedCopy, Pages};
@@ -65,6 +68,8 @@ pub(crate) struct Request {
     write: Option<OwnedWrite>,
     /// The file that the job frees.
     freed: Option<Arc<File>>,
+    /// The dense part of the file that it writes to.
+    dense: Option<Arc<DensePart>>,
     spares: Arc<Spares>,
 }
 
@@ -75,9 +80,7 @@ pub(crate) struct Outcome {
     ticket: Ticket,
     file: FileId,
     job: Job,
-    opened: Result<Option<File>, DiskError>,
-    settled: u64,
-    table: Option<Table>,
+    opened: Result<Option<OpenFile>, DiskError>,
     written: DiskResult,
     write_began: Option<Instant>,
 }
@@ -89,7 +92,7 @@ impl Request {
     }
 
     /// Runs the job, blocking the calling thread. `share` limits a growing log.
-    pub(crate) fn carry_out(self, share: Option<Share>) -> Outcome {
+    pub(crate) fn carry_out(mut self, share: Option<Share>) -> Outcome {
         let segment_bytes = self.spares.segment_bytes();
         let floor = |room| share.map_or(0, |it| it.floor_bytes(room, segment_bytes));
         let directory = &self.log_dir.directory;
@@ -98,35 +101,21 @@ impl Request {
         } else {
             self.log_dir.carry_out(self.job, &self.spares)
         };
-        if let Some(file) = self.freed {
+        if let Some(file) = self.freed.take() {
             self.spares.freeing.close(file);
         }
-        let answer = done.as_ref().map_or(0, |(_, answer)| *answer);
-        let mut table = None;
-        let opened = done.map(|(file, _)| file);
-        let written = match (&opened, &self.write) {
-            (Ok(Some(file)), Some(write)) => {
-                let written = file.write_at(write.bytes.bytes(), write.position);
-                written.map_err(|error| disk_error(&error))
-            }
-            (Ok(Some(file)), None) if matches!(self.job, Job::Open(FileName::Segment(_))) => {
-                Table::open(&Pages::of(file))
-                    .map_err(|error| disk_error(&error))
-                    .map(|found| {
-                        table = found;
-                        table.as_ref().map_or(0, Table::end) as usize
-                    })
-            }
-            _ => Ok(answer),
-        };
-        let settled = match &opened {
-            Ok(Some(file)) => self.log_dir.settled(file),
-            _ => 0,
-        };
+        let mut written = Ok(done.as_ref().map_or(0, |(_, answer)| *answer));
+        let opened = done.map(|(file, answer)| {
+            let mut open = OpenFile::new(file?, self.job.opened(), 0, None);
+            written = self
+                .work_on(&mut open, answer)
+                .map_err(|it| disk_error(&it));
+            open.settled = self.log_dir.settled(&open.file);
+            open.dense_end = open.dense.as_ref().map_or(0, |it| it.end());
+            Some(open)
+        });
         Outcome {
             opened,
-            settled,
-            table,
             written,
             write_began: self.write.map(|write| write.began),
             log: self.log,
@@ -134,6 +123,28 @@ impl Request {
             file: self.file,
             job: self.job,
         }
+    }
+
+    /// Does the rest of a job that has opened a file, and returns the answer for the log.
+    fn work_on(&self, open: &mut OpenFile, answer: usize) -> std::io::Result<usize> {
+        open.dense = self.dense.clone();
+        if let Some(write) = &self.write {
+            if let Some(part) = &open.dense {
+                part.cut(write.position, open.file.clone())?;
+            }
+            return open.file.write_at(write.bytes.bytes(), write.position);
+        }
+        let Job::Open(FileName::Segment(_)) = self.job else {
+            return Ok(answer);
+        };
+        let path = self.log_dir.path(open.name);
+        let Some(table) = Table::open(&Pages::of(&open.file))? else {
+            open.dense = DensePart::open(&path, open.file.clone())?.map(Arc::new);
+            return Ok(0);
+        };
+        // A crash in the swap may have left it.
+        dense::remove(&path)?;
+        Ok(open.table.insert(Arc::new(table)).end() as usize)
     }
 }
 
@@ -208,7 +219,7 @@ struct Log {
     unlinked: Option<(FileId, Instant)>,
 }
 
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 struct OpenFile {
     file: Arc<File>,
     name: FileName,
@@ -216,6 +227,9 @@ struct OpenFile {
     settled: u64,
     /// None unless the file is packed.
     table: Option<Arc<Table>>,
+    dense: Option<Arc<DensePart>>,
+    /// The end of the dense part after the last write-back or cut; 0 without one.
+    dense_end: u64,
 }
 
 impl OpenFile {
@@ -225,6 +239,8 @@ impl OpenFile {
             name,
             settled,
             table: table.map(Arc::new),
+            dense: None,
+            dense_end: 0,
         }
     }
 }
@@ -368,8 +384,17 @@ impl Disk {
     }
 
     fn start_errand(&mut self, log: usize, operation: DiskOp) {
-        self.errands
-            .start(log, &mut self.logs[log], operation, self.spares.clone());
+        let patch = match operation {
+            DiskOp::Read {
+                file,
+                position,
+                len,
+                ..
+            } => (self.journal.decider).patch_for((log, file), position..position + len as u64),
+            _ => Patch::default(),
+        };
+        let (state, spares) = (&mut self.logs[log], self.spares.clone());
+        self.errands.start(log, state, operation, patch, spares);
     }
 
     pub(crate) fn end_errand(&mut self, finished: Finished, pool: &mut Pool) -> Done {
@@ -443,7 +468,8 @@ impl Disk {
                 assert!(open.table.is_none(), "a packed file takes no write");
                 // A link that is newer than the check in `offer` counts once the journal is done.
                 let is_journalled = || self.journal.decider.end_in((log, file)) > 0;
-                if self.logs[log].needs_copy(file) && !is_journalled() {
+                let needs_cut = position < open.dense_end;
+                if needs_cut || self.logs[log].needs_copy(file) && !is_journalled() {
                     let bytes = &pool.bytes(buffer)[start..start + len];
                     let write = OwnedWrite::new(bytes, position);
                     self.logs[log].change_queues.entry(file).or_default();
@@ -473,7 +499,7 @@ impl Disk {
                 let to = pool.bytes_mut(buffer)[..len].as_mut_ptr();
                 pool.hold(buffer);
                 let open = self.open_file(log, file);
-                if open.table.is_some() {
+                if open.table.is_some() || position < open.dense_end {
                     return self.start_errand(log, operation);
                 }
                 let transfer = Transfer::Read {
@@ -567,6 +593,7 @@ impl Disk {
         let freed = matches!(job, Job::Free(..)).then(|| self.logs[log].files.remove(&file));
         let request = Request {
             freed: freed.flatten().map(|open| open.file),
+            dense: (self.logs[log].files.get(&file)).and_then(|it| it.dense.clone()),
             log,
             ticket,
             file,
@@ -680,7 +707,7 @@ impl Disk {
         let (log, file) = (outcome.log, outcome.file);
         let is_copied = outcome.opened.is_ok();
         let result = outcome.opened.and_then(|opened| {
-            self.logs[log].apply(file, outcome.job, opened, outcome.settled, outcome.table);
+            self.logs[log].apply(file, outcome.job, opened);
             outcome.written
         });
         let state = &mut self.logs[log];
@@ -776,42 +803,16 @@ impl Log {
     }
 
     /// Updates the table of open files after a successful job.
-    fn apply(
-        &mut self,
-        id: FileId,
-        job: Job,
-        opened: Option<File>,
-        settled: u64,
-        table: Option<Table>,
-    ) {
-        let name = match job {
-            Job::Open(name) | Job::Separate(name) => name,
-            Job::Provide { .. } => FileName::Next,
-            Job::Create(header) => FileName::Segment(header.base_block),
-            Job::Name(base) => {
-                let open = self.files.get_mut(&id).expect("a named file is open");
-                open.name = FileName::Segment(base);
-                return;
-            }
-            Job::Free(..)
-            | Job::Allocate(..)
-            | Job::Keep { .. }
-            | Job::Unkeep(_)
-            | Job::SyncDirectory => return,
-        };
-        let open = OpenFile::new(
-            opened.expect("these jobs open a file"),
-            name,
-            settled,
-            table,
-        );
-        let before = self.files.insert(id, open);
-        let replaces = matches!(job, Job::Separate(_));
-        assert!(
-            before.is_some() == replaces,
-            "{} opened twice",
-            file_name(name)
-        );
+    fn apply(&mut self, id: FileId, job: Job, opened: Option<OpenFile>) {
+        if let Job::Name(base) = job {
+            let open = self.files.get_mut(&id).expect("a named file is open");
+            open.name = FileName::Segment(base);
+        }
+        if let Some(open) = opened {
+            let (name, replaces) = (open.name, matches!(job, Job::Separate(_)));
+            let was_open = self.files.insert(id, open).is_some();
+            assert!(was_open == replaces, "{} opened twice", file_name(name));
+        }
     }
 }
 

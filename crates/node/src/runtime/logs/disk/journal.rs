@@ -1,37 +1,34 @@
 //! Carries out what a core's journal decides (`engine/src/journal.rs`).
 //!
 //! Its pages go to io_uring, like any write of blocks. A blocking thread makes its file and writes
-//! its generations back (`datadir/journal.rs`). That thread spreads a write-back over half a
-//! generation, unless an operation waits or the ring is filling.
+//! its generations back (`write_back.rs`).
 
+use super::write_back::{Target, WriteBack};
 use super::{Disk, Done, result_of};
+use crate::datadir::dense::DensePart;
 use crate::datadir::files::{AlignedBytes, disk_error};
 use crate::datadir::hard_links::is_linked;
-use crate::datadir::journal::{create, write_patch};
-use crate::datadir::spares::Spares;
+use crate::datadir::journal::create;
 use crate::reactor::buffers::Pool;
 use crate::reactor::local::Signal;
 use crate::reactor::ring::Transfer;
 use crate::reactor::turn_clock;
 use millrace_engine::buffers::Buffers;
-use millrace_engine::journal::{Append, Journal, Patches, Switch, Task};
+use millrace_engine::journal::{Append, Journal, OpenFile, Patches, Switch, Task};
 use millrace_engine::shard::{DiskError, DiskOp, FileName, Sharing};
-use millrace_wire::journal::{Mark, Patch, SegmentId};
-use millrace_wire::limits::{
-    DISK_ALIGNMENT, JOURNAL_GENERATION_MS, JOURNAL_SLICE, JOURNAL_WRITE_PAGES, LINK_CHECK_MS,
-};
+use millrace_wire::journal::{Mark, SegmentId};
+use millrace_wire::limits::{DISK_ALIGNMENT, JOURNAL_WRITE_PAGES, LINK_CHECK_MS};
 use millrace_wire::types::{LogId, Time};
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::fs::File;
 use std::io;
 use std::os::fd::AsRawFd;
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 /// The name of the journal's write in the ring. No other operation has such a high one.
 pub(super) const WRITE: u64 = u32::MAX as u64;
@@ -39,7 +36,8 @@ pub(super) const WRITE: u64 = u32::MAX as u64;
 /// What a blocking thread has done.
 pub(crate) enum Finished {
     Created(io::Result<File>),
-    WrittenBack(io::Result<()>),
+    /// With the new end of each dense part.
+    WrittenBack(io::Result<Vec<(OpenFile, u64)>>),
 }
 
 type Job = Box<dyn FnOnce() -> Finished + Send>;
@@ -85,6 +83,8 @@ pub(crate) struct CoreJournal {
     /// The operations that wait for a write-back, with their logs. Their buffers are held.
     waiting: Vec<(usize, DiskOp)>,
     is_urgent: Arc<AtomicBool>,
+    /// Whether write-backs may go into dense parts.
+    is_dense: bool,
     jobs: Rc<Jobs>,
 }
 
@@ -108,6 +108,7 @@ impl CoreJournal {
             direct_writes: 0,
             waiting: Vec::new(),
             is_urgent: Arc::default(),
+            is_dense: false,
             jobs: Rc::default(),
         }
     }
@@ -142,6 +143,11 @@ impl Disk {
         self.journal.jobs.clone()
     }
 
+    /// Lets write-backs go into dense parts, or not.
+    pub(crate) fn allow_dense(&mut self, is_allowed: bool) {
+        self.journal.is_dense = is_allowed;
+    }
+
     /// Whether the files of a log lack any of its blocks.
     pub(crate) fn is_in_journal(&self, log: usize) -> bool {
         self.journal.decider.holds(log)
@@ -171,8 +177,11 @@ impl Disk {
             return false;
         };
         let (journal, state) = (&mut self.journal, &mut self.logs[log]);
+        // New blocks in the journal would make a repair of their file wait again and again.
+        let is_write = |(own, op): &(usize, DiskOp)| *own == log && buffer_of(*op).is_some();
         if !journal.decider.note_write(now, log, journal.direct_writes)
             || sharing != Sharing::Allowed
+            || journal.waiting.iter().any(is_write)
             || state.needs_copy(file)
         {
             return false;
@@ -239,12 +248,22 @@ impl Disk {
         self.journal.decider.timeout()
     }
 
-    fn start_write_back(&self, patches: Arc<Patches>, mark: Mark) {
-        let files = patches
-            .keys()
-            .map(|(log, file)| self.open_file(*log, *file).file);
+    fn start_write_back(&mut self, patches: Arc<Patches>, mark: Mark) {
+        let target = |(log, file): &OpenFile| {
+            let log = &mut self.logs[*log];
+            let open = log.files.get_mut(file).expect("the file is open");
+            if self.journal.is_dense && open.dense.is_none() {
+                let part = DensePart::empty(&log.log_dir.path(open.name), open.file.clone());
+                open.dense = Some(Arc::new(part));
+            }
+            Target {
+                padded: open.file.clone(),
+                dense: open.dense.clone(),
+            }
+        };
         let write_back = WriteBack {
-            files: files.collect(),
+            targets: patches.keys().map(target).collect(),
+            is_dense: self.journal.is_dense,
             patches,
             mark,
             journal: self.journal.file.clone().expect("it is in use"),
@@ -297,6 +316,10 @@ impl Disk {
                         blocks, and tries again");
                 }
                 journal.decider.on_retired(now, result.is_err());
+                for ((log, file), end) in result.iter().flatten() {
+                    let open = self.logs[*log].files.get_mut(file);
+                    open.expect("the file is open").dense_end = *end;
+                }
                 self.resume(now, result.err().map(|it| disk_error(&it)), pool);
             }
         }
@@ -319,52 +342,5 @@ impl Disk {
         if self.logs.iter().any(|it| it.is_packing_urgent) {
             self.journal.hurry();
         }
-    }
-}
-
-struct WriteBack {
-    patches: Arc<Patches>,
-    /// The file of each patch.
-    files: Vec<Arc<File>>,
-    mark: Mark,
-    journal: Arc<File>,
-    /// Whether each write to those files is durable by itself.
-    dsync: bool,
-    is_urgent: Arc<AtomicBool>,
-    spares: Arc<Spares>,
-}
-
-impl WriteBack {
-    fn carry_out(self) -> io::Result<()> {
-        let all_bytes: usize = self.patches.values().map(Patch::covered_bytes).sum();
-        let (began, whole) = (
-            Instant::now(),
-            Duration::from_millis(JOURNAL_GENERATION_MS / 2),
-        );
-        let (mut slice, mut done_bytes) = (AlignedBytes::zeroed(JOURNAL_SLICE), 0);
-        let mut paced = |len: usize, write: &dyn Fn() -> io::Result<()>| {
-            let due = began + whole.mul_f64(done_bytes as f64 / all_bytes as f64);
-            while Instant::now() < due && !self.is_urgent.load(Relaxed) {
-                let left = due.saturating_duration_since(Instant::now());
-                std::thread::sleep(left.min(whole / 100));
-            }
-            done_bytes += len;
-            self.spares.pace.write_begins(len);
-            let written = write();
-            self.spares.pace.write_ends();
-            written
-        };
-        for (patch, file) in self.patches.values().zip(&self.files) {
-            write_patch(patch, file, &mut slice, &mut paced)?;
-        }
-        let sync = |file: &File| if self.dsync { Ok(()) } else { file.sync_data() };
-        self.files.iter().try_for_each(|it| sync(it))?;
-        let page = &mut slice.bytes_mut()[..DISK_ALIGNMENT];
-        self.mark.write(page);
-        for position in self.mark.positions() {
-            self.journal.write_all_at(page, position)?;
-            sync(&self.journal)?;
-        }
-        Ok(())
     }
 }

@@ -1,4 +1,4 @@
-//! Runs a core's operations on packed segments on other threads.
+//! Runs a core's operations on packed segments and dense parts on other threads.
 //!
 //! Acknowledgements wait for the core's file threads, so these operations have threads of their
 //! own. One makes the packed copies, which takes long. The others read and swap. A read fetches its
@@ -6,14 +6,14 @@
 //! `datadir/packed.rs` has the file operations.
 
 use super::{Done, Log, OpenFile};
-use crate::datadir::files::{disk_error, is_out_of_descriptors};
+use crate::datadir::files::{AlignedBytes, disk_error, is_out_of_descriptors};
 use crate::datadir::packed::{PackedCopy, Pages, unpack};
 use crate::datadir::spares::Spares;
 use crate::reactor::buffers::Pool;
 use crate::reactor::local::Signal;
 use millrace_engine::shard::{DiskError, DiskOp};
+use millrace_wire::journal::Patch;
 use millrace_wire::packed::{Fetched, Table};
-use millrace_wire::types::FileId;
 use std::cell::RefCell;
 use std::collections::VecDeque;
 use std::future::poll_fn;
@@ -24,6 +24,8 @@ use std::task::Poll;
 /// What an operation has brought about.
 enum Made {
     Frames(Arc<Table>, Fetched),
+    /// What a read of a dense part has found, and its length.
+    Bytes(AlignedBytes, usize),
     Copy(Option<PackedCopy>),
     File(OpenFile),
     /// A swap has failed, and hands back the old file.
@@ -82,14 +84,30 @@ pub(crate) struct Errands {
 }
 
 impl Errands {
-    /// Queues an operation of the log with this index. The buffer of a read must be held.
-    pub(super) fn start(&self, index: usize, log: &mut Log, op: DiskOp, spares: Arc<Spares>) {
+    /// Queues an operation of the log with this index. The buffer of a read must be held, and
+    /// `patch` is what the journal has for it.
+    pub(super) fn start(
+        &self,
+        index: usize,
+        log: &mut Log,
+        op: DiskOp,
+        patch: Patch,
+        spares: Arc<Spares>,
+    ) {
         let queue = if let DiskOp::Pack { .. } = op {
             &self.copies
         } else {
             &self.others
         };
-        let work = work_of(op, log, spares);
+        let work = match op {
+            DiskOp::Read {
+                file,
+                position,
+                len,
+                ..
+            } => read(log.files[&file].clone(), position, len, patch),
+            _ => work_of(op, log, spares),
+        };
         queue.errands.borrow_mut().push_back(Errand {
             log: index,
             op,
@@ -99,32 +117,34 @@ impl Errands {
     }
 }
 
-fn work_of(op: DiskOp, log: &mut Log, spares: Arc<Spares>) -> Work {
-    let packed = |id: FileId| {
-        let open = log.files[&id].clone();
-        (open.table.clone().expect("the file is packed"), open)
-    };
-    match op {
-        DiskOp::Read {
-            file,
-            position,
-            len,
-            ..
-        } => {
-            let (table, open) = packed(file);
-            Box::new(move || {
-                let fetched = table.fetch(&Pages::of(&open.file), position, len)?;
-                Ok(Made::Frames(table, fetched))
-            })
+fn read(open: OpenFile, position: u64, len: usize, patch: Patch) -> Work {
+    Box::new(move || {
+        if let Some(table) = open.table {
+            let fetched = table.fetch(&Pages::of(&open.file), position, len)?;
+            return Ok(Made::Frames(table, fetched));
         }
+        let part = open.dense.expect("the file has a dense part");
+        let mut bytes = AlignedBytes::zeroed(len);
+        let len = part.read(position, bytes.bytes_mut())?;
+        patch.apply(position, &mut bytes.bytes_mut()[..len]);
+        Ok(Made::Bytes(bytes, len))
+    })
+}
+
+fn work_of(op: DiskOp, log: &mut Log, spares: Arc<Spares>) -> Work {
+    match op {
         DiskOp::Pack {
             file, header, next, ..
         } => {
             // A file that is freed while this waits in the queue must give its space back.
             let from = Arc::downgrade(&log.files[&file].file);
-            Box::new(move || match from.upgrade() {
-                Some(from) => PackedCopy::of(&from, &header, &next, &spares).map(Made::Copy),
-                None => Ok(Made::Copy(None)),
+            let part = log.files[&file].dense.as_ref().map(Arc::downgrade);
+            Box::new(move || {
+                let Some(from) = from.upgrade() else {
+                    return Ok(Made::Copy(None));
+                };
+                let part = part.and_then(|it| it.upgrade());
+                PackedCopy::of(&from, part.as_deref(), &header, &next, &spares).map(Made::Copy)
             })
         }
         DiskOp::Swap {
@@ -137,6 +157,7 @@ fn work_of(op: DiskOp, log: &mut Log, spares: Arc<Spares>) -> Work {
             Box::new(move || {
                 Ok(match copy.swap(&path, &old.file, is_reusable, &spares) {
                     Ok((new, table)) => {
+                        drop(old.dense);
                         spares.freeing.close(old.file);
                         Made::File(OpenFile::new(new, old.name, 0, Some(table)))
                     }
@@ -152,7 +173,8 @@ fn work_of(op: DiskOp, log: &mut Log, spares: Arc<Spares>) -> Work {
             })
         }
         DiskOp::Unpack { file, header, .. } => {
-            let ((table, old), log_dir) = (packed(file), log.log_dir.clone());
+            let (old, log_dir) = (log.files[&file].clone(), log.log_dir.clone());
+            let table = old.table.expect("the file is packed");
             Box::new(move || {
                 let new = unpack(&log_dir, &old.file, &table, &header, &spares)?;
                 let settled = log_dir.settled(&new);
@@ -169,6 +191,10 @@ impl Finished {
         let result = self.made.and_then(|made| match (made, op) {
             (Made::Frames(table, fetched), DiskOp::Read { buffer, len, .. }) => {
                 table.expand(&fetched, &mut pool.held_bytes_mut(buffer)[..len]);
+                Ok(len)
+            }
+            (Made::Bytes(bytes, len), DiskOp::Read { buffer, .. }) => {
+                pool.held_bytes_mut(buffer)[..len].copy_from_slice(&bytes.bytes()[..len]);
                 Ok(len)
             }
             (Made::Copy(copy), _) => {

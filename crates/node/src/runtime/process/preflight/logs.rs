@@ -146,7 +146,7 @@ fn directory_of(config: &Config, log: LogId) -> PathBuf {
 /// A node leaves other files alone.
 fn is_of_node(path: &Path) -> bool {
     let has_end = |end: &&str| path.extension().is_some_and(|it| it == *end);
-    path.ends_with("checkpoint") || ["seg", "ready", "dirty"].iter().any(has_end)
+    path.ends_with("checkpoint") || ["seg", "dense", "ready", "dirty"].iter().any(has_end)
 }
 
 fn may_change(path: &Path) -> io::Result<()> {

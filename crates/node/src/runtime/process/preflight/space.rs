@@ -141,7 +141,7 @@ fn segment_sizes(directory: &Path) -> Vec<u64> {
     let is_segment = |file: &fs::DirEntry| {
         let path = file.path();
         let has_end = |end: &&str| path.extension().is_some_and(|it| it == *end);
-        ["seg", "ready", "dirty"].iter().any(has_end)
+        ["seg", "dense", "ready", "dirty"].iter().any(has_end)
     };
     let sizes = files.filter(is_segment).map(|file| file.metadata());
     sizes
