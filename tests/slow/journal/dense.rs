@@ -96,7 +96,9 @@ fn dense_parts_outlast_a_kill_and_a_stop_and_a_link_to_one_never_changes() {
 fn dense_parts_become_packed_segments_and_go_with_a_trim() {
     let mut busy = Busy::start(Busy::of(3));
     wait_until("a packed segment is the file of a dense part", || {
-        busy.append(20);
+        // So slowly that a segment lasts for more than one generation.
+        busy.append(10);
+        std::thread::sleep(std::time::Duration::from_millis(150));
         let has_steps = |it: &PathBuf| fs::read(it).is_ok_and(|it| steps(&it) > 1);
         busy.files("seg").iter().any(has_steps)
     });
