@@ -9,7 +9,7 @@ use super::disk::{Disk, Purpose, Work};
 use super::job::reader::Reader;
 use super::job::steps::{Step, Steps};
 use super::job::walk::Walk;
-use super::op::{DEVICE_FIX, Kept, Sharing};
+use super::op::{DEVICE_FIX, DiskOp, Kept, Sharing};
 use super::output::{Health, Loaded, Output, SaveId};
 use super::read::index::{Index, Tail};
 use super::read::recent::Recent;
@@ -168,6 +168,12 @@ impl Files {
         self.index
             .forget_oldest(self.config.held_blocks, self.committed_end());
         self.relieve(0);
+    }
+
+    /// Whether this write is one for the journal, and that is in use.
+    pub(crate) fn is_journalled(&self, op: DiskOp) -> bool {
+        matches!(op, DiskOp::Write { sharing, .. } if sharing == Sharing::Allowed)
+            && self.config.journal.as_ref().is_some_and(|it| it.is_on())
     }
 
     /// Starts the queued writes of blocks.

@@ -173,7 +173,9 @@ impl Log {
             Some((_, Err(error))) => return self.fail_at(purpose, error),
             Some((Purpose::Write(number), Ok(_))) => {
                 files.writer.on_written(number);
-                self.hints.on_written();
+                if !files.is_journalled(op) {
+                    self.hints.on_written();
+                }
             }
             Some((Purpose::Save, Ok(_))) => files.saver.on_written(&mut files.disk),
             Some((Purpose::SegmentHeader, Ok(_))) => files.segments.on_done(true),

@@ -121,7 +121,7 @@ impl DensePart {
     /// would miss them.
     pub(crate) fn undo_step(&self) -> io::Result<()> {
         let State { file, dense, .. } = self.state();
-        match file {
+        match file.filter(|it| !is_linked(it)) {
             Some(file) if file.metadata()?.len() > dense.file_bytes() => {
                 file.set_len(dense.file_bytes())?;
                 file.sync_all()

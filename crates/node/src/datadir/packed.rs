@@ -10,7 +10,7 @@ use super::pace::BURST;
 use super::spares::Spares;
 use super::unreadable::read_at;
 use millrace_engine::shard::FileName;
-use millrace_wire::limits::{BACKGROUND_SLICE, DISK_ALIGNMENT};
+use millrace_wire::limits::{BACKGROUND_SLICE, DISK_ALIGNMENT, JOURNAL_SLICE};
 use millrace_wire::packed::{self, Source, Table, Target};
 use millrace_wire::segment::SegmentHeader;
 
@@ -57,9 +57,14 @@ impl Source for Pages<'_> {
 
 impl Target for Pages<'_> {
     fn write(&mut self, position: u64, bytes: &[u8]) -> io::Result<()> {
-        let mut aligned = AlignedBytes::zeroed(bytes.len());
-        aligned.bytes_mut().copy_from_slice(bytes);
-        self.file.write_all_at(aligned.bytes(), position)
+        let mut aligned = AlignedBytes::zeroed(bytes.len().min(JOURNAL_SLICE));
+        let positions = (position..).step_by(JOURNAL_SLICE);
+        for (position, slice) in positions.zip(bytes.chunks(JOURNAL_SLICE)) {
+            let aligned = &mut aligned.bytes_mut()[..slice.len()];
+            aligned.copy_from_slice(slice);
+            self.file.write_all_at(aligned, position)?;
+        }
+        Ok(())
     }
 
     fn sync(&mut self) -> io::Result<()> {

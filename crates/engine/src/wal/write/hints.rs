@@ -30,7 +30,7 @@ impl HintBudget {
 #[derive(Debug, Default)]
 pub(crate) struct HintTimer {
     lags_since: Option<Time>,
-    /// Block writes since then.
+    /// Block writes since then. Those of a journal do not count, because it notices their loss.
     writes: u32,
     /// The turn that the log has reserved.
     turn: Option<Time>,
