@@ -126,7 +126,8 @@ fn the_backup_of_each_release_is_restored_and_extended() {
         succeeds(single.command("cursor delete restore-hold --stream default --all"));
         assert_appended(&feed(single.command("append"), "new\n"));
         lines += "new\n";
-        succeeds(single.command(&format!("backup --to {backup} --keep 1d")));
+        // The backups were made on a fixed day, and their deleted stream must not expire.
+        succeeds(single.command(&format!("backup --to {backup} --keep 36500d")));
         prints(&["backup", "--verify", &backup], 0);
         single.restore();
         assert!(
