@@ -22,7 +22,7 @@ use std::time::Duration;
 /// Arguments of `dump`.
 #[derive(Args, Debug)]
 pub(super) struct Arguments {
-    /// A backup, one log's folder in it, or a folder in salvaged/ of a node. The node may run.
+    /// A backup, one log's folder in it or in a stopped node, or a folder in salvaged/ of any node.
     folder: PathBuf,
     /// Only this stream of a backup, which may be deleted; default: all streams. The offsets of
     /// Kafka's groups are never printed.
@@ -101,8 +101,8 @@ fn read(
         ErrorKind::NotFound | ErrorKind::InvalidInput | ErrorKind::NotADirectory => {
             Failure::Input(format!(
                 "{path} is no folder of salvaged/ and no backup on this machine; fix: name a \
-                 backup, or a folder that `millrace status` lists, under the name that the node \
-                 gave it"
+                 backup, a log's folder, or a folder that `millrace status` lists, under the name \
+                 that the node gave it"
             ))
         }
         _ => Failure::Failed(format!("{path}: {error}")),

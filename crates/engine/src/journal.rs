@@ -5,8 +5,8 @@
 //! * A small write of blocks is complete once the journal has it. One write of the journal is in
 //!   flight, always on fresh pages. `crowd.rs` decides whether the journal is used at all.
 //! * Those blocks stay in memory, in a *generation*, and correct every read of their file.
-//! * A generation ends after two seconds, or at half of the ring. It is then *written back* into the
-//!   segment files, and both marks *retire* it. Only then are its slots used again.
+//! * A generation ends after two seconds, or at half of the ring. It is then *written back* into
+//!   the segments, and both marks *retire* it. Only then are its slots used again.
 //! * Any other operation on those bytes waits for that. So a replay never undoes a truncation, and
 //!   never writes into another file of the same name.
 //!

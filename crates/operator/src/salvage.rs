@@ -74,13 +74,19 @@ pub fn run(
         damage.position,
         damage.rule
     )?;
-    say!(
-        world,
-        "after the damage: {} sound blocks with {} records, the last below block {}",
-        behind.blocks,
-        behind.records,
-        behind.end
-    )?;
+    let (blocks, records, end) = (behind.blocks, behind.records, behind.end);
+    match blocks {
+        0 => say!(
+            world,
+            "after the damage: no sound block is left, so what was there is lost, unless a copy \
+             has it. Is a .seg or .dense file missing?"
+        )?,
+        _ => say!(
+            world,
+            "after the damage: {blocks} sound blocks with {records} records, the last below block \
+             {end}"
+        )?,
+    }
     if facts.has_peers {
         say!(
             world,

@@ -84,7 +84,7 @@ impl<'p> Reader<'p> {
         let file = File::open(path).map_err(named)?;
         let len = file.metadata().map_err(named)?.len();
         let packed = Packed::of(&file);
-        // A running node moves blocks from its journal into the dense part, so this order finds all.
+        // A running node moves blocks from the journal to the dense part, so this order finds all.
         let patch = patch_of(path).filter(|_| packed.is_none());
         let dense = match std::fs::read(Dense::path_of(path)) {
             Ok(bytes) if packed.is_none() => bytes,

@@ -233,8 +233,9 @@ problems! {
         OnlyCopyDamaged { log: LogId, first: BlockNo } => Unhealthy about log,
             text("log {log} is damaged at block {first}, and no other node holds it; a read of \
                   that block closes the log"),
-            fix("stop the node, and replace the file that its log line `DamageFound` names with \
-                 that of a backup; else see what `millrace salvage --log {log}` can keep");
+            fix("stop the node. Unless its log line `DamageFound` names the newest segment, \
+                 replace that file with the one in a backup, and remove any .dense file of that \
+                 name; else see what `millrace salvage --log {log}` can keep");
         ScrubOverdue { node: u32, seconds: u64 } => Warning,
             text("the scrub of node {node} has run for {seconds} s, longer than \
                   log.scrub_interval_s, so damage is found late"),

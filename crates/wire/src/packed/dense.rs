@@ -10,7 +10,7 @@
 //! | after the last sound trailer | cause | counts |
 //! |---|---|---|
 //! | nothing | | |
-//! | blocks, perhaps torn | a crash; the replay has put them into the padded file | the sound ones |
+//! | blocks, perhaps torn | a crash; the padded file has them too | the sound ones |
 //! | blocks and a bad table | damage | the sound ones |
 //!
 //! Before a write below its end, the dense part is *cut*: its blocks from there on go into the
@@ -163,8 +163,8 @@ impl Dense {
             table.push(block.len());
         }
         // After a crash, a record must not pass for the last trailer.
-        let mut pages = bytes.chunks_exact(PAGE as usize);
-        if 2 * bytes.len() > span || pages.any(Table::may_end_with) {
+        let mut pages = bytes.as_chunks::<{ PAGE as usize }>().0.iter();
+        if 2 * bytes.len() > span || pages.any(|it| Table::may_end_with(it)) {
             return Ok(None);
         }
         bytes.extend(table.tail());

@@ -16,11 +16,13 @@ use millrace_wire::segment::{SegmentHeader, file_name};
 use millrace_wire::types::{BlockNo, Epoch, FileId};
 
 /// The fix for a file that a replicated log cannot repair by itself.
-pub const DAMAGE_FIX: &str = "restore the file from a copy; or stop the node and see `millrace \
+pub const DAMAGE_FIX: &str = "restore the file from a copy, with the .dense file of its name if \
+    the copy has one, and else without; or stop the node and see `millrace \
     salvage --config FILE --log ORIGIN-SHARD`, after which the others send the rest";
 
 /// The fix for damage in a log that no other node holds.
-pub const ALONE_FIX: &str = "restore the file from a copy; or stop the node and see what \
+pub const ALONE_FIX: &str = "restore the file from a copy, with the .dense file of its name if \
+    the copy has one, and else without; or stop the node and see what \
     `millrace salvage --config FILE --log ORIGIN-SHARD` can keep; no other node has this log, \
     unless this cluster is in a star: then promote a secondary if this is the primary";
 
