@@ -300,6 +300,7 @@ impl World {
         let leader = newest.unwrap_or_else(|| self.preferred(site, shard));
         if excuses::LEADERS_DISK.covers(node == leader) {
             self.checker_of_mut(node).leader_lost_history();
+            self.may_lose_held_commits(node);
         }
     }
 }

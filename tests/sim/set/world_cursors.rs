@@ -300,6 +300,13 @@ impl World {
         self.cursors.entry(key).or_default()
     }
 
+    /// The world has harmed the leader's disk. In a mesh, no other disk owed its held commits.
+    pub fn may_lose_held_commits(&mut self, node: usize) {
+        if excuses::CURSOR_IN_MESH.covers(self.options.mesh) {
+            self.cursors_of(node).promised = Promised::default();
+        }
+    }
+
     /// A node answers a request about cursors.
     pub fn cursor_answered(&mut self, node: usize, body: &Body) -> Checked {
         let status = self.observe(node)?;
