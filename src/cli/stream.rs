@@ -280,20 +280,19 @@ fn list(streams: &Streams, place: &Place) -> Result<Result<Copies, String>, Fail
         Duration::from_millis(place.timeout_ms),
     );
     let mut lines = vec![
-        ["stream", "shards", "keeps", "size"]
+        ["stream", "shards", "keeps", "size", "disk"]
             .map(str::to_owned)
             .to_vec(),
     ];
     for it in &all {
-        let size = copies
-            .as_ref()
-            .ok()
-            .and_then(|copies| copies.size(&it.logs));
+        let known = copies.as_ref().ok();
+        let shown = |size: Option<u64>| size.map_or("?".to_owned(), bytes);
         lines.push(vec![
             cell(&it.name),
             cell(it.shards),
             keeps(it),
-            size.map_or("?".to_owned(), bytes),
+            shown(known.and_then(|copies| copies.size(&it.logs))),
+            shown(known.and_then(|copies| copies.disk_bytes(&it.logs))),
         ]);
     }
     aligned(&lines)?;
@@ -337,6 +336,7 @@ fn list_as_json(place: &Place) -> Result<(), Failure> {
             "retention_bytes": it.retention_bytes,
             "retention_age_s": it.retention_age.map(|it| it.as_secs()),
             "bytes": copies.as_ref().and_then(|copies| copies.size(&it.logs)),
+            "disk_bytes": copies.as_ref().and_then(|copies| copies.disk_bytes(&it.logs)),
             "is_deleting": it.is_deleting,
         });
         say(format_args!("{line}"))?;

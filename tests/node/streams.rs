@@ -5,6 +5,7 @@ mod handlers;
 mod http_workers;
 mod inputs;
 mod receiving;
+mod sizes;
 mod tags;
 mod workers;
 

@@ -124,8 +124,9 @@ fn replicas_and_their_backup_have_the_same_small_files() {
         let said = succeeds(cluster.command(words));
         let line = said.lines().find(|it| it.starts_with("default ")).unwrap();
         let kib: u64 = line
-            .strip_suffix(" KiB")
+            .split_once(" KiB")
             .unwrap()
+            .0
             .rsplit(' ')
             .next()
             .unwrap()
@@ -280,7 +281,7 @@ fn segments_are_packed_while_any_node_has_the_setting() {
 }
 
 #[test]
-fn a_log_takes_space_from_its_first_record_on() {
+fn a_log_takes_three_files_once_it_is_busy() {
     let cluster = Cluster::new(1)
         .shards(12)
         .with("log.segment_bytes = 16777216")
@@ -289,6 +290,8 @@ fn a_log_takes_space_from_its_first_record_on() {
     cluster.wait_until_equal();
     assert!(space(&cluster.data(1)) < 4 << 20);
     assert_appended(&feed(cluster.command("append --stream orders"), "one\n"));
+    assert!(space(&cluster.data(1)) < 4 << 20);
+    cluster.fill_mib("orders", 2);
     wait_until("it has three files", || {
         cluster.status(1)["counters"]["segments_ready"] == 1
     });

@@ -406,6 +406,7 @@ impl ReplicatedLog {
             unpacked_segments: log.unpacked_segments() as u64,
             since_packing_wait_us: log.waited_for_packing_at().map(|at| now.since_us(at)),
             is_sparse: log.is_sparse(),
+            disk_bytes: log.disk_bytes(),
         }
     }
 

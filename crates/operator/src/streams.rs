@@ -141,7 +141,13 @@ impl Copies {
         !self.0.is_empty() && self.0.values().all(is_final)
     }
 
-    /// What one copy of these logs takes on a disk; none if a shard has no copy that answers.
+    /// The space that one copy of these logs takes, with what is prepared ahead.
+    pub fn disk_bytes(&self, logs: &[Option<u16>]) -> Option<u64> {
+        let of_log = |log| self.0.get(log)?.size?.disk_bytes;
+        logs.iter().flatten().map(of_log).sum()
+    }
+
+    /// The bytes of blocks in one copy of these logs; none if a shard has no copy that answers.
     pub fn size(&self, logs: &[Option<u16>]) -> Option<u64> {
         logs.iter()
             .flatten()

@@ -324,7 +324,7 @@ codes! {
     EndUnconfirmed 107 Later "records may be missing, because the end of the log is not confirmed",
         "see `millrace status`; to accept an end that may be stale, read at one node with level \
          committed, or in a mesh with level local";
-    StreamTooLarge 110 Final "a node's disk has no room for the segment files of the new stream",
+    StreamTooLarge 110 Final "a node's disk has no room for the new shards",
         "create it with fewer shards, delete a stream, or free space on that node";
     ShutOut 111 Later "the cluster was recovered without this node",
         "stop this node, and name only nodes of the recovered cluster";

@@ -83,6 +83,19 @@ pub const FIRST_SCRUB_S: u64 = 3_600;
 /// segment). On a full disk they hold sixteen control blocks, such as those that open an epoch.
 pub const CONTROL_ROOM: u64 = 16 * DISK_ALIGNMENT as u64;
 
+/// A log is busy once it writes this part of a segment within [`BUSY_WITHIN_S`]: by default 4 MiB,
+/// or 17 lone appends a second. It then gets whole files.
+pub const BUSY_PART: u64 = 16;
+/// See [`BUSY_PART`].
+pub const BUSY_WITHIN_S: u64 = 60;
+
+/// The space that a quiet log keeps ahead: a quarter of what its segment holds, within this range.
+/// It has up to three times as much.
+pub const QUIET_ROOM: core::ops::RangeInclusive<u64> = (2 * CONTROL_ROOM)..=(1 << 20);
+
+/// The space that is planned for a quiet log beside its records.
+pub const QUIET_LOG_BYTES: u64 = 1 << 20;
+
 /// Bytes of the file system left free for new checkpoints, directory entries and the operator.
 pub const SPACE_RESERVE: u64 = 4 << 20;
 

@@ -17,12 +17,13 @@ fn the_commands_change_nothing_without_yes_and_name_each_fix() {
         node.command("append --stream orders --shard 2"),
         "a\nb\n",
     ));
-    // A repair writes blocks, so the sizes in the last column may grow.
+    // A repair writes blocks, so the sizes in the last two columns may grow.
     let without_sizes = |said: String| {
-        Vec::from_iter(
-            said.lines()
-                .map(|it| it.rsplit_once("  ").map_or(it, |(rest, _)| rest).to_owned()),
-        )
+        let first_cells = |line: &str| {
+            let cells = line.split("  ").map(str::trim).filter(|it| !it.is_empty());
+            Vec::from_iter(cells.take(3).map(str::to_owned))
+        };
+        Vec::from_iter(said.lines().map(first_cells))
     };
     let list = without_sizes(says("stream list"));
     says("stream delete orders");

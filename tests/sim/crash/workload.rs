@@ -71,6 +71,7 @@ pub fn run(seed: u64, length: Length) -> Done {
     let mut rng = Rng::new(seed);
     let mut config = Rig::small_config(SEGMENT_BYTES);
     (config.packs, config.prepares_late) = (seed % 4 != 2, seed % 4 != 2);
+    config.quiet_bytes = if seed % 3 == 1 { u64::MAX } else { 0 };
     let mut disk = Disk::new(DiskOptions::sound(SEGMENT_BYTES), rng.next_u64());
     let mut model = Model::default();
     let mut now = Time(1_700_000_000_000_000);

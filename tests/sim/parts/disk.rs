@@ -566,9 +566,11 @@ impl Disk {
                 let files = self.segments().count() + usize::from(leaves_room);
                 full || !is_sparse && most_files.is_some_and(|most| files >= most)
             }
-            DiskOp::Allocate { file, len, .. } => {
-                full && len == u64::MAX && self.sparse.contains(&self.open[&file])
-            }
+            DiskOp::Allocate {
+                file,
+                is_for_records,
+                ..
+            } => full && is_for_records && self.sparse.contains(&self.open[&file]),
             // A packed copy may fit where a segment does not.
             DiskOp::Pack { .. } => full && self.rng.flip(),
             DiskOp::Unpack { .. } => full,
@@ -653,10 +655,13 @@ impl Disk {
                 })
             }
             _ if entry.fault == Some(DiskFault::NoSpace) => Err(DiskError::NoSpace),
-            DiskOp::Allocate { len: u64::MAX, .. } => {
-                failed(entry.fault).map(|()| self.sparse.remove(&entry.node).into())
+            DiskOp::Allocate { len, .. } if len < u64::MAX && self.sparse.contains(&entry.node) => {
+                failed(entry.fault).map(|()| len as usize)
             }
-            _ => failed(entry.fault).map(|()| 0),
+            _ => failed(entry.fault).map(|()| {
+                self.sparse.remove(&entry.node);
+                usize::MAX
+            }),
         }
     }
 

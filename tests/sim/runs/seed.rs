@@ -156,6 +156,8 @@ pub fn run(wanted: Wanted, seed: u64, trace: Traced) -> Result<Report, Verdict> 
 fn draw_files(options: &mut Options, wanted: Wanted, is_like_init: bool, rng: &mut Rng) {
     if rng.below(4) > 0 || is_like_init {
         options.prepares_late = true;
+        // Simulated logs are all busy by the usual measure.
+        options.quiet_bytes = [0, 64 << 10, u64::MAX][(rng.clone().below(3)) as usize];
         options.packs_from_us =
             *rng.pick(&[None, Some(1_000_000), Some(0), Some(0), Some(0), Some(0)]);
     }

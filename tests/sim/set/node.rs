@@ -476,6 +476,7 @@ impl Node {
         config.wal.batch_timeout_us = options.batch_timeout_us;
         config.wal.boot_id = [self.boot & 0x3F; 16];
         config.wal.prepares_late = options.prepares_late;
+        config.wal.quiet_bytes = options.quiet_bytes;
         config.wal.retention = options.retention;
         config.wal.shortest_segment_us = options.shortest_segment_us;
         config.wal.bookkeeping_allowance = options.bookkeeping_allowance;

@@ -160,6 +160,8 @@ pub struct Options {
     pub packs_from_us: Option<u64>,
     /// Whether the logs get whole files only with their first record.
     pub prepares_late: bool,
+    /// A log that writes less within a minute gets its space in steps.
+    pub quiet_bytes: u64,
     /// Whether small blocks go by their core's journal.
     pub has_journal: bool,
     /// Each start of a machine draws one of these sizes. If empty, all have the size of `disk`.
@@ -259,6 +261,7 @@ impl Options {
             marks: false,
             packs_from_us: None,
             prepares_late: false,
+            quiet_bytes: 0,
             has_journal: false,
             segment_sizes: Vec::new(),
             shortest_segment_us: millrace::wire::limits::SHORTEST_SEGMENT_S * 1_000_000,

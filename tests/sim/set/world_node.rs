@@ -406,7 +406,9 @@ impl World {
             (DiskOp::Create { .. }, Ok(_)) => self.report.count("file_replaced", 1),
             (DiskOp::Swap { .. }, Ok(_)) => self.report.count("packing", 1),
             (DiskOp::Unpack { .. }, Ok(_)) => self.report.count("unpacked", 1),
-            (DiskOp::Allocate { .. }, Ok(1)) => self.report.count("late_files", 1),
+            (DiskOp::Allocate { is_for_records, .. }, Ok(_)) if *is_for_records => {
+                self.report.count("late_files", 1);
+            }
             (_, Ok(_)) => {}
             (DiskOp::Provide { .. }, Err(DiskError::NoSpace)) => self.report.count("full_disk", 1),
             (_, Err(DiskError::NoSpace)) => self.report.count("no_space", 1),

@@ -9,11 +9,11 @@ use std::os::unix::fs::{FileExt, symlink};
 use std::path::PathBuf;
 
 /// No segment of this size ends during a test.
-const LONG_SEGMENTS: &str = "log.segment_bytes = 33554432";
+pub(super) const LONG_SEGMENTS: &str = "log.segment_bytes = 33554432";
 
 impl Busy {
     /// The files of shard 0 on node 1 with this extension.
-    fn files(&self, extension: &str) -> Vec<PathBuf> {
+    pub(super) fn files(&self, extension: &str) -> Vec<PathBuf> {
         let entries = fs::read_dir(self.cluster.data(1).join(self.log())).unwrap();
         let paths = entries.map(|it| it.unwrap().path());
         Vec::from_iter(paths.filter(|it| it.extension().is_some_and(|it| it == extension)))
@@ -160,6 +160,8 @@ fn on_a_full_disk_blocks_go_into_the_space_of_their_segment() {
     fs::create_dir(disk.directory.join("data")).unwrap();
     symlink(disk.directory.join("data"), cluster.data(1)).unwrap();
     let mut busy = Busy::start(cluster);
+    // So much makes a shard busy, and only then it has the space of its whole segment.
+    busy.append(520);
     busy.fill_dense_part();
     let ballast = fs::File::create(disk.directory.join("ballast")).unwrap();
     let (mut end, flags) = (0, rustix::fs::FallocateFlags::empty());

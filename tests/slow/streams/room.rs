@@ -21,7 +21,11 @@ fn with_small_disk(nodes: usize) -> (Mount, Cluster) {
 
 #[test]
 fn a_stream_that_does_not_fit_one_disk_is_refused_first() {
-    let (_mount, set) = with_small_disk(2);
+    let (mount, set) = with_small_disk(2);
+    let filler = std::fs::File::create(mount.directory.join("filler")).unwrap();
+    let disk = rustix::fs::fstatvfs(&filler).unwrap();
+    let taken = disk.f_bavail * disk.f_frsize - (22 << 20);
+    rustix::fs::fallocate(&filler, rustix::fs::FallocateFlags::empty(), 0, taken).unwrap();
     let create = set.command("stream create wide --shards 16");
     fails(create, &["node: 2, shards that fit: "]);
     let streams = set.streams();
@@ -127,6 +131,33 @@ fn near_a_full_disk_the_largest_stream_without_a_limit_is_refused_first() {
         wait_until("it takes records again", || takes_megabyte(&set, stream));
     }
     set.wait_until_status_says("all is well");
+}
+
+#[test]
+fn quiet_shards_that_fill_the_disk_lose_nothing_and_still_commit() {
+    let (_mount, mut set) = with_small_disk(1);
+    let wide = set.create("wide", 16);
+    set.fill(&wide, 0..160);
+    // Whole files would be twice the disk.
+    assert!(set.pool_bytes(1) < 8 << 20, "{}", set.pool_bytes(1));
+    let mut acked = 0;
+    while feed(
+        set.command("append --stream wide --timeout-ms 4000"),
+        megabyte(),
+    )
+    .status
+    .success()
+    {
+        acked += 10;
+        assert!(acked < 1000, "the disk is smaller");
+    }
+    set.kill_all();
+    set.start_all();
+    let mut reader = set.reader(ReaderConfig::all().stream("wide").cursor("c").confirmed());
+    assert!(rest_of(&mut reader).len() >= 160 + acked && acked >= 100);
+    reader.commit().unwrap();
+    succeeds(set.command("stream delete wide --yes"));
+    set.fill(&set.create("next", 16), 0..160);
 }
 
 /// Every commit needs node 2, whichever node leads.

@@ -150,8 +150,10 @@ pub struct Size {
     pub unpacked_segments: u64,
     /// Time since blocks last waited for their file because packing was behind.
     pub since_packing_wait_us: Option<u64>,
-    /// Whether the log has yet to get whole files, because it has no records.
+    /// Whether the log gets no whole files, because it is quiet or has no records.
     pub is_sparse: bool,
+    /// The space that its segment files take, also their unused parts and the next file.
+    pub disk_bytes: u64,
 }
 
 /// Damage in the files of a log. Times in microseconds.

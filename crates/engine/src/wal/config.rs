@@ -60,8 +60,10 @@ pub struct Config {
     pub packs: bool,
     /// An age limit ends no segment sooner than this, µs.
     pub shortest_segment_us: u64,
-    /// Whether the log gets whole files only once it has records (`write/prepare.rs`).
+    /// Whether the log gets whole files only once it needs them (`write/prepare.rs`).
     pub prepares_late: bool,
+    /// Such a log needs them once it writes so much within a minute (`write/load.rs`).
+    pub quiet_bytes: u64,
     /// Whether other nodes hold the log too, so that damage can be repaired from them. Otherwise
     /// recovery refuses a damaged log, and a read that finds damage closes the log.
     pub repairs: bool,
@@ -130,6 +132,7 @@ impl Config {
             packs: false,
             shortest_segment_us: limits::SHORTEST_SEGMENT_S * 1_000_000,
             prepares_late: false,
+            quiet_bytes: 0,
             repairs: false,
             is_mesh: false,
             scrub_bytes_per_s: limits::SCRUB_BYTES_PER_S,

@@ -18,7 +18,8 @@ use super::retention::{self, bookkeeping};
 use super::scrub::damage::Damages;
 use super::write::arrivals::Arrivals;
 use super::write::journalling::Journalling;
-use super::write::prepare::Preparer;
+use super::write::load::Load;
+use super::write::prepare::{Preparer, Room};
 use super::write::producers::Producers;
 use super::write::saver::Saver;
 use super::write::segments::{NextFile, Segment, Segments, Wish};
@@ -29,10 +30,11 @@ use millrace_wire::batch;
 use millrace_wire::block::BlockHeader;
 use millrace_wire::checkpoint::{Checkpoint, History, LogStart};
 use millrace_wire::limits::{
-    BLOCK_HEADER, CATALOG_ROOM, CONTROL_ROOM, FREE_LOG_ROOM, JOURNAL_BELOW, SEGMENT_HEADER,
+    BLOCK_HEADER, BUSY_PART, CATALOG_ROOM, CONTROL_ROOM, FREE_LOG_ROOM, JOURNAL_BELOW,
+    SEGMENT_HEADER,
 };
 use millrace_wire::segment::SegmentHeader;
-use millrace_wire::streams::LogKind;
+use millrace_wire::streams::{LogKind, Tag};
 use millrace_wire::types::{BlockNo, BufferId, FileId, Tick, Time};
 
 /// The block with which a mirror continues after a gap. It begins its buffer.
@@ -71,8 +73,7 @@ pub(crate) struct Files {
     pub(crate) dropped: Option<(Kept, BlockNo)>,
     committed: BlockNo,
     journalling: Journalling,
-    /// Whether the log holds records, or has had any since it was started or last free.
-    has_load: bool,
+    load: Load,
     /// The leftovers in the files that this log has given away lie below this block.
     given_end: BlockNo,
     /// The checkpoint save that lists the newest damage. The durable end does not advance until
@@ -106,7 +107,7 @@ impl Files {
             sizes: Sizes::default(),
             preparer: Preparer::default(),
             swapping: None,
-            has_load: false,
+            load: Load::default(),
             given_end: BlockNo(0),
             damage_save: SaveId(0),
             reuse_save: None,
@@ -133,6 +134,7 @@ impl Files {
                     // A quiet log has too few events to zero the rest of a reused file in time.
                     ended.is_reusable &= 2 * ended.end > ended.len;
                 }
+                self.load.note_roll(now);
                 self.segments.roll(tail.segment(self.config.log), tick, now);
                 let first_batch = &bytes[start + BLOCK_HEADER..];
                 self.index
@@ -154,7 +156,9 @@ impl Files {
                 done: false,
             });
             placed.push((*header, start));
-            self.has_load |= header.record_count > 0;
+            if header.record_count > 0 || self.load.has_records() {
+                self.load.note(now, len, self.config.quiet_bytes);
+            }
             start += len;
         }
         let switch = self.config.journal.as_ref();
@@ -418,29 +422,59 @@ impl Files {
         }
     }
 
-    /// Whether the log rolls into sparse files, and keeps none ahead.
-    pub(crate) fn is_sparse(&self) -> bool {
+    /// Whether blocks are written without waiting for their space: they are few, or make room.
+    pub(crate) fn awaits_no_space(&self) -> bool {
         self.is_light()
-            || self.config.prepares_late && !self.has_load
+            || self.config.prepares_late && !self.load.has_records()
             || self.after_gap.is_some_and(|it| it.lacks_space)
     }
 
-    /// The log needs whole files from now on.
-    pub(crate) fn note_load(&mut self) {
-        self.has_load = true;
+    /// Whether the log has records, and gets their space in steps.
+    ///
+    /// A block of records begins a segment only in a whole file, so the end of a segment counts as
+    /// busy. So do Kafka's groups, whose commits drain a full disk and need their space beforehand.
+    pub(crate) fn is_quiet_log(&self) -> bool {
+        let (config, segments) = (&self.config, &self.segments);
+        let margin = config.block_bytes() + (config.segment_bytes / BUSY_PART) as usize;
+        !self.load.is_busy()
+            && config.prepares_late
+            && !self.awaits_no_space()
+            && (segments.is_empty() || segments.fits(margin + segments.reserved_bytes()))
+            && !self.producers.tag().is_some_and(Tag::holds_kafka_groups)
     }
 
-    /// Prepares the newest file. Returns whether it still lacks its space.
-    pub(crate) fn prepare(&mut self, buffers: &mut dyn Buffers) -> bool {
+    /// Whether the log rolls into sparse files, and keeps none ahead.
+    pub(crate) fn is_sparse(&self) -> bool {
+        self.awaits_no_space() || self.is_quiet_log()
+    }
+
+    /// Whether a full disk still has the space for so many more bytes in the newest file.
+    pub(crate) fn has_room(&self, padded: usize) -> bool {
+        self.segments.fits(padded) && (self.awaits_no_space() || self.segments.is_allocated(padded))
+    }
+
+    /// The log needs space for records from now on.
+    pub(crate) fn note_load(&mut self) {
+        self.load
+            .note(self.disk.clock(), 0, self.config.quiet_bytes);
+    }
+
+    /// Prepares the newest file, also for an open block of `open_bytes`. Returns whether it still
+    /// lacks its space.
+    pub(crate) fn prepare(&mut self, open_bytes: usize, buffers: &mut dyn Buffers) -> bool {
         let is_light = self.is_light();
-        self.has_load &= !is_light;
+        if is_light {
+            self.load = Load::default();
+        }
         if is_light && faults::active(Fault::LightWithoutReserve) {
             return false;
         }
         let room = match self.config.kind {
-            LogKind::Catalog => Some(CATALOG_ROOM),
-            _ if is_light => Some(FREE_LOG_ROOM),
-            _ => (!self.has_load).then_some(CONTROL_ROOM),
+            LogKind::Catalog => Room::Control(CATALOG_ROOM),
+            _ if is_light => Room::Control(FREE_LOG_ROOM),
+            _ if !self.load.has_records() => Room::Control(CONTROL_ROOM),
+            _ if self.is_quiet_log() => Room::Step(open_bytes as u64),
+            _ => Room::Whole,
         };
         if let Some(bound) = retention::leftovers_bound(self) {
             self.preparer
@@ -455,14 +489,18 @@ impl Files {
         self.preparer.on_zeroed(had_space, &mut self.segments);
     }
 
-    /// `Allocate` has ended, with none for lack of space.
-    pub(crate) fn on_allocated(&mut self, mut had_holes: Option<bool>) {
+    /// `Allocate` has ended, and so many bytes have their space.
+    pub(crate) fn on_allocated(&mut self, mut allocated: u64) {
+        let asked = self.preparer.asked();
         if self.is_light() && !faults::active(Fault::LightWithoutReserve) {
             // This is what its room is for. It asks again after its next step.
-            had_holes.get_or_insert(false);
+            allocated = allocated.max(asked);
         }
-        self.preparer.on_allocated(had_holes, &mut self.segments);
-        if had_holes.is_none() {
+        if self.preparer.on_allocated(allocated, &mut self.segments) {
+            // It was busy before the start.
+            self.load.note_busy(self.disk.clock());
+        }
+        if allocated < asked {
             self.disk.found_no_space();
             // The file in use comes first. And only a new next file ends a full disk.
             let next = self.segments.take_next();
@@ -607,7 +645,8 @@ impl Files {
         );
         self.index.trim(start);
         self.damage.keep(start.block..self.index.tail().next);
-        let reuses = self.reuses_files();
+        // After a crash, the search for leftovers would fill a quiet log's sparse file with zeros.
+        let reuses = self.reuses_files() && !self.is_quiet_log();
         self.given_end = self.given_end.max(start.block);
         self.saver.save(|saved| {
             saved.log_start = start;

@@ -181,7 +181,7 @@ impl Log {
             Some((Purpose::SegmentHeader, Ok(_))) => files.segments.on_done(true),
             Some((Purpose::Leftovers, Ok(_))) => files.segments.on_zeroed(),
             Some((Purpose::ZeroAhead, Ok(_))) => files.on_zeroed(true),
-            Some((Purpose::Allocate, Ok(holes))) => files.on_allocated(Some(holes > 0)),
+            Some((Purpose::Allocate, Ok(bytes))) => files.on_allocated(bytes as u64),
             Some((Purpose::Provide | Purpose::Name, Ok(answer))) => {
                 files.segments.on_done(true);
                 files.disk.found_space();
@@ -237,7 +237,7 @@ impl Log {
                 files.segments.on_done(false);
                 files.disk.found_no_space();
             }
-            (Purpose::Allocate, _) => files.on_allocated(None),
+            (Purpose::Allocate, _) => files.on_allocated(0),
             (Purpose::ZeroAhead, _) => files.on_zeroed(false),
             (Purpose::Background(work), DiskOp::Unpack { header, .. }) => {
                 files.steps.give_up(work, &mut files.disk);
@@ -388,7 +388,8 @@ impl Log {
             return NextFile::Any;
         }
         // A stopping log needs space only for the block that is still open.
-        if (self.is_ready() || self.open.is_some()) && self.files.prepare(buffers) {
+        let open_bytes = self.open.as_ref().map_or(0, |it| it.header().padded_len());
+        if (self.is_ready() || self.open.is_some()) && self.files.prepare(open_bytes, buffers) {
             return NextFile::Waits;
         }
         let files = &self.files;
@@ -697,7 +698,7 @@ impl Log {
         if self.is_full() && reserve != Reserve::None {
             let kept =
                 self.files.segments.reserved_bytes() / if reserve == Reserve::Half { 2 } else { 1 };
-            if self.waits_for_space() || !self.files.segments.fits(DISK_ALIGNMENT + kept) {
+            if self.waits_for_space() || !self.files.has_room(DISK_ALIGNMENT + kept) {
                 return Err(AppendRefusal::NoSpace);
             }
             let mut open = self.small_block(now, epoch, buffers)?;
@@ -805,7 +806,7 @@ impl Log {
         let tag = make(block, self.open_end_offset());
         let frees = tag.label.is_none() && tag.start.block == block;
         let kept = self.files.segments.reserved_bytes() / 2;
-        let has_room = !self.waits_for_space() && self.files.segments.fits(DISK_ALIGNMENT + kept);
+        let has_room = !self.waits_for_space() && self.files.has_room(DISK_ALIGNMENT + kept);
         if is_full && !frees && !has_room {
             return Err(AppendRefusal::NoSpace);
         }
@@ -828,9 +829,10 @@ impl Log {
     pub fn end_segment(&mut self, now: Time, epoch: Epoch, buffers: &mut dyn Buffers) {
         let (size, news) = (BlockSize::ONE_PAGE, Some(News::Segment));
         let whole = self.files.config.segment_bytes as usize;
+        let segments = &self.files.segments;
         if self.is_ready()
             && self.open.is_none()
-            && self.files.segments.takes_records(whole)
+            && (segments.takes_records(whole) || self.files.is_quiet_log() && segments.is_quiet())
             && self.files.writer.may_write(self.files.config.block_bytes())
             && let Some(open) = OpenBlock::new(now, epoch, size, news, &mut self.files, buffers)
         {
@@ -1341,7 +1343,7 @@ impl Log {
         self.is_full() && (self.open.is_some() || segments.needs_file() || lacks_space())
     }
 
-    /// Whether the log has yet to get whole files.
+    /// Whether the log gets no whole files, because it is quiet or has no records.
     pub fn is_sparse(&self) -> bool {
         self.files.is_sparse()
     }
@@ -1488,6 +1490,11 @@ impl Log {
     /// Total size of the segment files. Only the used part of the newest file counts.
     pub fn bytes(&self) -> u64 {
         self.files.sizes.stored() + self.files.newest_bytes()
+    }
+
+    /// The space that the segment files take, with what is prepared ahead.
+    pub fn disk_bytes(&self) -> u64 {
+        self.files.sizes.stored() + self.files.segments.space_in_use()
     }
 
     /// The checkpoint as it will be after every save asked for so far.

@@ -100,7 +100,8 @@ pub enum DiskOp {
         /// The header, which also gives the name.
         header: SegmentHeader,
     },
-    /// Gives the start of a file its space, and changes no byte. Completes with 1 if it lacked any.
+    /// Gives the start of a file its space, and changes no byte. Completes with the bytes that have
+    /// their space, which may be fewer on a full disk, or with `usize::MAX` if all of them have.
     Allocate {
         /// Names the operation.
         ticket: Ticket,
@@ -108,6 +109,8 @@ pub enum DiskOp {
         file: FileId,
         /// How many bytes, or more than the file has for all of it.
         len: u64,
+        /// Space for records is refused wherever a new file would be. Any other may take the last.
+        is_for_records: bool,
     },
     /// Makes a durable, packed copy of a sealed segment, outside the log's directory. Completes
     /// with its length, or with 0 if a block is damaged. The file may be freed meanwhile. A log has

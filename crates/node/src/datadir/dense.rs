@@ -25,6 +25,13 @@ pub(crate) struct DensePart {
     state: Mutex<State>,
 }
 
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct DenseSize {
+    /// The padded position after the last block.
+    pub(crate) end: u64,
+    pub(crate) file_bytes: u64,
+}
+
 /// A segment's files at one moment.
 #[derive(Clone, Debug)]
 pub(crate) struct State {
@@ -69,9 +76,12 @@ impl DensePart {
         self.lock().clone()
     }
 
-    /// The padded position after its last block.
-    pub(crate) fn end(&self) -> u64 {
-        self.lock().dense.end()
+    pub(crate) fn size(&self) -> DenseSize {
+        let dense = &self.lock().dense;
+        DenseSize {
+            end: dense.end(),
+            file_bytes: dense.file_bytes(),
+        }
     }
 
     /// Reads the segment, and returns fewer bytes at its end.

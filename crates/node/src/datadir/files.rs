@@ -36,7 +36,11 @@ pub(crate) enum Job {
         is_sparse: bool,
         leaves_room: bool,
     },
-    Allocate(FileName, u64),
+    Allocate {
+        name: FileName,
+        len: u64,
+        is_for_records: bool,
+    },
     Name(BlockNo),
     /// Frees a file, which may be reused as it is if the flag is set.
     Free(FileName, bool),
@@ -71,9 +75,10 @@ impl Job {
     /// The name of the job's file in the log's directory. Empty for the directory itself.
     fn file(self) -> String {
         match self {
-            Job::Open(name) | Job::Free(name, _) | Job::Allocate(name, _) | Job::Separate(name) => {
-                file_name(name)
-            }
+            Job::Open(name)
+            | Job::Free(name, _)
+            | Job::Allocate { name, .. }
+            | Job::Separate(name) => file_name(name),
             Job::Provide { .. } | Job::Name(_) => file_name(FileName::Next),
             Job::Create(header) => segment::file_name(header.base_block),
             Job::Keep { .. } | Job::Unkeep(_) | Job::SyncDirectory => String::new(),
@@ -115,7 +120,7 @@ impl LogDirectory {
                     spares.provide_sparse(&target, &[]).map(|()| 0)
                 } else if leaves_room {
                     spares
-                        .check_room_for_two()
+                        .check_room(2 * spares.segment_bytes())
                         .and_then(|()| spares.provide(&target, may_reuse))
                 } else {
                     spares.provide(&target, may_reuse)
@@ -128,8 +133,12 @@ impl LogDirectory {
                         .map(Some)
                 })
             }
-            Job::Allocate(name, len) => self.allocate(name, len, spares).map(|had_holes| {
-                answer = had_holes.into();
+            Job::Allocate {
+                name,
+                len,
+                is_for_records,
+            } => (self.allocate(name, len, is_for_records, spares)).map(|bytes| {
+                answer = bytes as usize;
                 None
             }),
             Job::Free(name, is_reusable) => self
@@ -152,7 +161,7 @@ impl LogDirectory {
         };
         let can_wait = matches!(
             job,
-            Job::Provide { .. } | Job::Name(_) | Job::Separate(_) | Job::Allocate(..)
+            Job::Provide { .. } | Job::Name(_) | Job::Separate(_) | Job::Allocate { .. }
         );
         if done.is_ok() && can_wait {
             spares.out_of_descriptors.store(false, Ordering::Relaxed);
@@ -193,21 +202,28 @@ impl LogDirectory {
         open_direct(&target, false, self.dsync)
     }
 
-    /// Carries out `DiskOp::Allocate`. Only a part of a file may take the space that is reserved.
-    fn allocate(&self, name: FileName, len: u64, spares: &Spares) -> io::Result<bool> {
+    /// Carries out `DiskOp::Allocate`.
+    fn allocate(
+        &self,
+        name: FileName,
+        len: u64,
+        is_for_records: bool,
+        spares: &Spares,
+    ) -> io::Result<u64> {
         let found = fs::metadata(self.path(name))?;
-        let missing = len.min(found.len()).saturating_sub(found.blocks() * 512);
-        if missing == 0 {
-            return Ok(false);
+        let (had, len) = (found.blocks() * 512, len.min(found.len()));
+        if had < len {
+            if is_for_records {
+                spares.check_room(found.len() - had)?;
+                spares.make_room(len - had)?;
+            }
+            match allocate(&open_direct(&self.path(name), false, false)?, len) {
+                Err(error) if disk_error(&error) == DiskError::NoSpace => return Ok(had),
+                allocated => allocated?,
+            }
         }
-        if len >= found.len() {
-            spares.make_room(missing)?;
-        }
-        allocate(
-            &open_direct(&self.path(name), false, false)?,
-            len.min(found.len()),
-        )?;
-        Ok(true)
+        let has = had.max(len);
+        Ok(if has < found.len() { has } else { u64::MAX })
     }
 
     /// Reclaims a file. A foreign file that is only named like a segment is renamed and kept.

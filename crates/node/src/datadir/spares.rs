@@ -1,4 +1,4 @@
-//! Keeps zeroed segment files ready in `data/spare/`, for the logs that have records.
+//! Keeps zeroed segment files ready in `data/spare/`, for the busy logs.
 //!
 //! Overwriting written space changes no metadata, so a small write is up to four times faster than
 //! in space that is only allocated. One thread zeroes new files and *dirty* files (freed segments).
@@ -257,16 +257,16 @@ impl Spares {
         Ok(free + spares as u64 * self.segment_bytes)
     }
 
-    /// Whether spares and free space are enough for two more segments.
-    pub(super) fn check_room_for_two(&self) -> io::Result<()> {
-        if self.room_bytes()? < 2 * self.segment_bytes {
+    /// Whether spares and free space are enough for so many bytes.
+    pub(super) fn check_room(&self, bytes: u64) -> io::Result<()> {
+        if self.room_bytes()? < bytes {
             return Err(Errno::NOSPC.into());
         }
         Ok(())
     }
 
-    /// Whether the log in `directory` gets no file although there is room for one, because less is
-    /// left than its floor. `floor_bytes` takes the room.
+    /// Whether the log in `directory` gets no space although there is room for a file, because
+    /// less is left than its floor. `floor_bytes` takes the room.
     pub(crate) fn withholds(&self, directory: &Path, floor_bytes: impl Fn(u64) -> u64) -> bool {
         let is_low = |room| (self.segment_bytes..floor_bytes(room)).contains(&room);
         let withholds = self.room_bytes().is_ok_and(is_low);

@@ -206,6 +206,7 @@ fn shard_config(node: &Node, log: LogId, logs: usize) -> LogSettings {
         writes_survive: config.log.dsync,
         packs: node.packs(),
         prepares_late: true,
+        quiet_bytes: config.log.segment_bytes / limits::BUSY_PART,
         ..WalConfig::with_defaults(log, config.cluster.first_voters())
     };
     LogSettings {

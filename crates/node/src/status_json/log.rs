@@ -133,8 +133,10 @@ pub struct Size {
     pub refuse_bytes: Option<u64>,
     /// Sealed segments that wait to be packed.
     pub unpacked_segments: u64,
-    /// Whether the log has yet to get whole files, because it has no records.
+    /// Whether the log gets no whole files, because it is quiet or has no records.
     pub sparse: bool,
+    /// The space that its segment files take, also their unused parts and the next file.
+    pub disk_bytes: Option<u64>,
 }
 
 /// A named read position in a log.
@@ -355,11 +357,6 @@ impl Log {
     pub fn stored_bytes(&self) -> Option<u64> {
         (!matches!(self.role, Role::Recovering | Role::Idle | Role::Failed))
             .then_some(self.damage.bytes)
-    }
-
-    /// Whether this copy has yet to get whole files.
-    pub fn is_sparse(&self) -> bool {
-        self.size.is_some_and(|it| it.sparse)
     }
 
     /// Whether this is the log that holds the table of streams.

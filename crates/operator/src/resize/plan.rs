@@ -10,7 +10,9 @@ use millrace_node::plans::cluster::{Node, Wanted};
 use millrace_node::status::cluster::{AskedNode, Cluster};
 use millrace_node::status::problems::Problem;
 use millrace_node::status_json::{Log, Status};
-use millrace_wire::limits::{SPACE_RESERVE, THINNEST_RATIO, UNPACKED_SEGMENTS};
+use millrace_wire::limits::{
+    BUSY_PART, QUIET_LOG_BYTES, SPACE_RESERVE, THINNEST_RATIO, UNPACKED_SEGMENTS,
+};
 use millrace_wire::membership::roster::{Group, Roster};
 use millrace_wire::topology;
 use millrace_wire::types::{NodeId, OriginId, ShardId};
@@ -268,20 +270,20 @@ impl Plan {
         }
     }
 
-    /// The space that a node needs for the copies that it gains, and for its logs without records.
+    /// The space that a node needs for the copies that it gains.
     fn needed_bytes(&self, status: &Status, segment: u64, packs: bool) -> u64 {
         let id = status.node;
         let held = |shard: usize| {
-            status
-                .shard(shard as u16)
-                .filter(|it| !it.is_sparse())
-                .map_or(0, |it| it.damage.bytes)
+            let size = status.shard(shard as u16).and_then(|it| it.size);
+            size.and_then(|it| it.disk_bytes).unwrap_or(0)
         };
         let shards = self.shards.iter().enumerate();
         let lacking = shards.filter(|(_, it)| !it.is_light && it.gains().any(|to| to == id));
-        // A log takes whole segment files, and makes the next one in advance.
-        let on_disk = |bytes: u64| (bytes.div_ceil(segment).max(1) + 1) * segment;
-        let taken = |bytes: u64| if bytes == 0 { 0 } else { on_disk(bytes) };
+        // A busy log takes whole segment files, and makes the next one in advance.
+        let on_disk = |bytes: u64| match bytes < segment / BUSY_PART {
+            true => bytes + QUIET_LOG_BYTES,
+            false => (bytes.div_ceil(segment) + 1) * segment,
+        };
         // A copy arrives with its padding, and is packed a few segments later.
         let for_packing = |bytes: u64| {
             if packs {
@@ -290,25 +292,9 @@ impl Plan {
                 0
             }
         };
-        let mut needed: u64 = lacking
-            .map(|(at, it)| {
-                (on_disk(it.bytes) + for_packing(it.bytes)).saturating_sub(taken(held(at)))
-            })
-            .sum();
-        if needed > 0 {
-            let stays = |log: &&Log| {
-                self.shards
-                    .get(usize::from(log.shard))
-                    .is_some_and(|it| it.from.has(NodeId(id)) && it.to.has(NodeId(id)))
-            };
-            let unused = status
-                .shards
-                .iter()
-                .filter(stays)
-                .filter(|it| it.is_sparse() && !it.is_light());
-            needed += unused.count() as u64 * on_disk(0);
-        }
-        needed
+        lacking
+            .map(|(at, it)| (on_disk(it.bytes) + for_packing(it.bytes)).saturating_sub(held(at)))
+            .sum()
     }
 
     pub(super) fn summary(&self) -> String {

@@ -22,7 +22,7 @@ pub enum Step {
     /// Creates a stream of 12 shards, which takes the variant's loads. If it `trims`, its age limit
     /// is half of the measured time, and a run without a trim fails.
     Stream { trims: bool },
-    /// A load of one second that gives the logs their files. Then waits until those are prepared.
+    /// A load of four seconds, which makes the logs busy. Then waits until their files are ready.
     Prepare(&'static str),
     /// A closed loop that finds the highest rate.
     HighestRate(&'static str),

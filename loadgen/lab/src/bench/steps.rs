@@ -135,7 +135,7 @@ impl Steps<'_> {
                 workers::create_stream(cluster, Retention::new().age(age))?;
             }
             Step::Prepare(flags) => {
-                self.measure(cluster, Load::new(flags, 0.0, 1.0))?;
+                self.measure(cluster, Load::new(flags, 0.0, 4.0))?;
                 wait_until_quiet(&cluster.node_pids()?)?;
             }
             Step::BriefLoad(flags) => {

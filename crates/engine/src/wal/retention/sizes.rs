@@ -85,7 +85,7 @@ impl Sizes {
             sizes.stored += if is_packed {
                 one.least_len()
             } else {
-                one.file_len()
+                one.space().unwrap_or(one.file_len())
             };
             let counted = sizes.of_one(one, next, files);
             sizes.counted.all += counted.all;
@@ -131,7 +131,7 @@ impl Sizes {
         self.is_full
     }
 
-    /// The length of all sealed files.
+    /// The space that all sealed files take.
     pub(crate) fn stored(&self) -> u64 {
         self.stored
     }

@@ -316,7 +316,8 @@ impl OpenBlock {
         } else {
             len
         };
-        files.writer.may_write(len) && (files.segments.takes_records(needed) || files.is_sparse())
+        files.writer.may_write(len)
+            && (files.segments.takes_records(needed) || files.awaits_no_space())
     }
 
     pub(crate) fn seal(self, files: &mut Files, buffers: &mut dyn Buffers) {

@@ -1,31 +1,33 @@
 //! Prepares the newest segment file while it is in use, if nobody did so before.
 //!
 //! A log without records has a sparse file, and only a little of it is allocated: enough to open
-//! epochs on a full disk. The first record has the whole file allocated.
+//! epochs on a full disk. A quiet log's file gets its space in steps, ahead of its records. A busy
+//! log has the whole file allocated (`load.rs`).
 //!
 //! A small write is much faster over zeros than in space that is only allocated. So in such a
 //! *cold* file, small writes earn writes of zeros that run ahead of them. Those lie past every
 //! block, and a later block waits until they have ended. They replace zeros, so no crash shows
-//! them. A quiet log earns no zeros, because they would triple the wear of its flash memory.
+//! them. Rare writes earn no zeros, because those would triple the wear of flash memory.
 //!
 //! The leftovers at the end of a reused file must be zeroed before the next segment begins
 //! (`segments.rs`). In a segment that will end by age they are many. So they are zeroed backwards
 //! while the segment is in use, and appends hardly wait at the roll.
 
-use super::segments::{Segments, ZERO_BYTES};
+use super::segments::{Segment, Segments, ZERO_BYTES};
 use crate::buffers::Buffers;
 use crate::wal::disk::{Disk, Purpose};
 use crate::wal::op::DiskOp;
 use core::ops::Range;
 use millrace_wire::limits::{
-    BACKGROUND_SLICE, DISK_ALIGNMENT, ZERO_FOR_WRITES_BELOW, ZERO_PAUSE_MS, ZERO_SHARE,
+    BACKGROUND_SLICE, CONTROL_ROOM, DISK_ALIGNMENT, QUIET_ROOM, ZERO_FOR_WRITES_BELOW,
+    ZERO_PAUSE_MS, ZERO_SHARE,
 };
 use millrace_wire::types::{FileId, Time};
 
 /// How far a file is prepared.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Prepared {
-    /// The bytes before this position are known to have their space.
+    /// The bytes before this position are known to have their space. 0 until the disk was asked.
     pub(crate) allocated: u64,
     /// In a cold file, the end of the zeros that were written ahead.
     pub(crate) zeroed: Option<u64>,
@@ -44,6 +46,34 @@ impl Prepared {
         allocated: 0,
         zeroed: None,
     };
+}
+
+/// The space that the newest file needs ahead of its blocks.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Room {
+    /// So many bytes, for blocks without records.
+    Control(u64),
+    /// A step, which also holds an open block of this length.
+    Step(u64),
+    Whole,
+}
+
+impl Room {
+    /// Up to where the file is to have its space, and whether that is for records.
+    fn in_file(self, newest: &Segment) -> (u64, bool) {
+        let ahead = |room: u64| (newest.end + room).next_multiple_of(2 * room);
+        let (least, most) = QUIET_ROOM.into_inner();
+        match self {
+            Room::Control(room) => (ahead(room), false),
+            // Elections come first, because the space for records may be refused.
+            _ if newest.prepared.allocated == 0 => (newest.end + CONTROL_ROOM, false),
+            Room::Step(open) => {
+                let room = (newest.end / 4).clamp(least, most).max(open + CONTROL_ROOM);
+                (ahead(room.next_power_of_two()), true)
+            }
+            Room::Whole => (u64::MAX, true),
+        }
+    }
 }
 
 #[derive(Debug, Default)]
@@ -68,11 +98,10 @@ impl Preparer {
         }
     }
 
-    /// Starts the next operation. The newest file needs `room` bytes ahead, or else all its space.
-    /// Returns whether it still lacks that.
+    /// Starts the next operation. Returns whether the newest file still lacks its room.
     pub(crate) fn poll(
         &mut self,
-        room: Option<u64>,
+        room: Room,
         segments: &mut Segments,
         disk: &mut Disk,
         buffers: &mut dyn Buffers,
@@ -82,9 +111,7 @@ impl Preparer {
             return false;
         };
         let file = newest.place().file;
-        let len = room.map_or(u64::MAX, |room| {
-            (newest.end + room).next_multiple_of(2 * room)
-        });
+        let (len, is_for_records) = room.in_file(newest);
         if newest.prepared.allocated < len {
             if self.allocating.is_none() && disk.retry_at().is_none() {
                 self.allocating = Some((file, len));
@@ -92,11 +119,12 @@ impl Preparer {
                     ticket,
                     file,
                     len,
+                    is_for_records,
                 });
             }
             return true;
         }
-        if room.is_none()
+        if is_for_records
             && self.zeroing.is_none()
             && let Some(zeroed) = &mut newest.prepared.zeroed
         {
@@ -104,7 +132,8 @@ impl Preparer {
             // enough of a lead, they only keep pace.
             let start = newest.end.max(*zeroed);
             let lead = start - newest.end;
-            let len = lead.clamp(least_zeros, ZERO_BYTES).min(newest.len - start);
+            let left = (newest.len.min(newest.prepared.allocated)).saturating_sub(start);
+            let len = lead.clamp(least_zeros, ZERO_BYTES).min(left);
             if lead <= ZERO_BYTES
                 && (1..=self.earned).contains(&len)
                 && let Some(buffer) = buffers.take(len as usize)
@@ -147,17 +176,24 @@ impl Preparer {
         }
     }
 
-    /// `had_holes` is none if the file found no space.
-    pub(crate) fn on_allocated(&mut self, had_holes: Option<bool>, segments: &mut Segments) {
-        let (file, allocated) = self.allocating.take().expect("it was in flight");
-        if let Some(had_holes) = had_holes
-            && let Some(newest) = segments.last_mut().filter(|one| one.file == Some(file))
-        {
-            newest.prepared.allocated = allocated;
-            if had_holes {
-                newest.prepared.zeroed.get_or_insert(0);
-            }
+    /// Up to where the `Allocate` in flight is to give its file space.
+    pub(crate) fn asked(&self) -> u64 {
+        self.allocating.expect("it is in flight").1
+    }
+
+    /// So many bytes have their space. Returns whether the file has turned out to be whole.
+    pub(crate) fn on_allocated(&mut self, allocated: u64, segments: &mut Segments) -> bool {
+        let (file, _) = self.allocating.take().expect("it was in flight");
+        let Some(newest) = segments.last_mut().filter(|one| one.file == Some(file)) else {
+            return false;
+        };
+        let prepared = &mut newest.prepared;
+        let was_unknown = prepared.allocated == 0;
+        prepared.allocated = prepared.allocated.max(allocated);
+        if was_unknown && (1..u64::MAX).contains(&allocated) {
+            prepared.zeroed.get_or_insert(0);
         }
+        was_unknown && allocated == u64::MAX
     }
 
     pub(crate) fn on_zeroed(&mut self, had_space: bool, segments: &mut Segments) {

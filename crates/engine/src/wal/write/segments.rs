@@ -14,7 +14,8 @@
 //! below the first block of their new segment.
 //!
 //! A *light* log (the catalog, or a free log of the pool) keeps no `next.seg`, and rolls into
-//! sparse files. So does any log until its first record (`prepare.rs`). Read `writer.rs` next.
+//! sparse files. So does a quiet log, until its segment is nearly full (`load.rs`). Read
+//! `writer.rs` next.
 
 use super::prepare::Prepared;
 use crate::buffers::Buffers;
@@ -73,6 +74,12 @@ impl Segment {
     /// Length of the file, with padding.
     pub(crate) fn file_len(&self) -> u64 {
         self.first_len.max(self.end)
+    }
+
+    /// The space that the padded file takes, if that is known.
+    pub(crate) fn space(&self) -> Option<u64> {
+        let allocated = self.prepared.allocated;
+        (allocated > 0).then(|| allocated.clamp(self.end, self.file_len()))
     }
 
     /// Whether a later write of the bytes before `end` will find the file, and cannot lack space.
@@ -461,6 +468,13 @@ impl Segments {
             COLD => Prepared::COLD,
             _ => Prepared::WHOLLY,
         };
+    }
+
+    /// The space that the newest file and the next one take.
+    pub(crate) fn space_in_use(&self) -> u64 {
+        let has_next = self.fit_next(false).is_some();
+        let newest = self.last().map_or(0, |it| it.space().unwrap_or(it.end));
+        newest + self.segment_bytes * u64::from(has_next)
     }
 
     /// Whether the log has yet to ask for its next file.

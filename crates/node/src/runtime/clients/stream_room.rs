@@ -1,8 +1,8 @@
 //! Tells a client whether a new stream fits this node's disk, before the client creates it.
 //!
-//! A log takes no space until its first record. The new logs must find their files then, and so
-//! must every log in use, with one file more. The client has not chosen its logs yet, so a node
-//! that holds a part of the pool expects that part of the stream.
+//! A quiet log takes little space. The new logs must find that, after each busy log has got one
+//! more file, and with a file to spare. The client has not chosen its logs yet, so a node that
+//! holds a part of the pool expects that part of the stream.
 
 use crate::datadir::files::available;
 use crate::runtime::logs::driver::Core;
@@ -10,12 +10,9 @@ use crate::runtime::logs::snapshots;
 use crate::status::{Role, Slot};
 use millrace_wire::catalog::shards_in_question;
 use millrace_wire::code::Code;
-use millrace_wire::limits::SPACE_RESERVE;
+use millrace_wire::limits::{QUIET_LOG_BYTES, SPACE_RESERVE};
 use millrace_wire::streams::LogKind;
 use millrace_wire::types::LogId;
-
-/// The file in use, and the next one.
-const FILES_OF_NEW_SHARD: u64 = 2;
 
 /// The refusal, if a `Metadata` request asks about a stream that does not fit.
 pub(super) async fn refusal(core: &Core, question: LogId) -> Option<(Code, [u64; 2])> {
@@ -27,7 +24,8 @@ pub(super) async fn refusal(core: &Core, question: LogId) -> Option<(Code, [u64;
 
     snapshots::publish(core);
     let published = Vec::from_iter(node.published.iter().map(Slot::read));
-    let (mut needed, mut free_here, mut elsewhere) = (0, 0, 0);
+    let segment_bytes = config.log.segment_bytes;
+    let (mut needed, mut free_here, mut elsewhere) = (segment_bytes, 0, 0);
     for status in published.iter().flat_map(|logs| logs.iter()) {
         let is_here = status.role != Role::Idle;
         match config.cluster.kind_of(status.log) {
@@ -35,12 +33,14 @@ pub(super) async fn refusal(core: &Core, question: LogId) -> Option<(Code, [u64;
             LogKind::Pool if !is_here => elsewhere += 1,
             LogKind::Pool if status.stream().is_none() => free_here += 1,
             _ if !is_here => {}
-            _ if status.size.is_sparse => needed += FILES_OF_NEW_SHARD + 1,
-            _ => needed += 1,
+            _ if status.size.is_sparse => {
+                needed += QUIET_LOG_BYTES.saturating_sub(status.size.disk_bytes);
+            }
+            _ => needed += segment_bytes,
         }
     }
-    let files = free_bytes / config.log.segment_bytes + node.spares.ready() as u64;
-    let fit_here = files.saturating_sub(needed) / FILES_OF_NEW_SHARD;
+    let room_bytes = free_bytes + node.spares.ready() as u64 * segment_bytes;
+    let fit_here = room_bytes.saturating_sub(needed) / QUIET_LOG_BYTES;
     if fit_here >= free_here {
         return None;
     }

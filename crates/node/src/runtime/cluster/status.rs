@@ -264,6 +264,7 @@ fn log(status: &LogStatus, kind: LogKind, usage: Option<&ShardUsage>) -> json::L
             refuse_bytes: status.size.refuse_bytes,
             unpacked_segments: status.size.unpacked_segments,
             sparse: status.size.is_sparse,
+            disk_bytes: Some(status.size.disk_bytes),
         }),
         cursors: cursors(status),
         roster: super::resize::roster(status),

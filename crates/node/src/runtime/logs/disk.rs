@@ -12,7 +12,7 @@ mod packing;
 mod write_back;
 
 use super::headroom::Share;
-use crate::datadir::dense::{self, DensePart};
+use crate::datadir::dense::{self, DensePart, DenseSize};
 use crate::datadir::files::{Job, LogDirectory, disk_error, file_name};
 use crate::datadir::hard_links::{Change, ChangeQueue, OwnedWrite, is_linked};
 use crate::datadir::packed::{PackedCopy, Pages};
@@ -86,9 +86,13 @@ pub(crate) struct Outcome {
 }
 
 impl Request {
-    /// The log, if the job gives it a whole new file.
+    /// The log, if the job gives it space for records.
     pub(crate) fn growing_log(&self) -> Option<usize> {
-        matches!(self.job, Job::Provide { is_sparse, .. } if !is_sparse).then_some(self.log)
+        match self.job {
+            Job::Provide { is_sparse, .. } => (!is_sparse).then_some(self.log),
+            Job::Allocate { is_for_records, .. } => is_for_records.then_some(self.log),
+            _ => None,
+        }
     }
 
     /// Runs the job, blocking the calling thread. `share` limits a growing log.
@@ -111,7 +115,7 @@ impl Request {
                 .work_on(&mut open, answer)
                 .map_err(|it| disk_error(&it));
             open.settled = self.log_dir.settled(&open.file);
-            open.dense_end = open.dense.as_ref().map_or(0, |it| it.end());
+            open.dense_size = open.dense.as_ref().map(|it| it.size()).unwrap_or_default();
             Some(open)
         });
         Outcome {
@@ -228,8 +232,8 @@ struct OpenFile {
     /// None unless the file is packed.
     table: Option<Arc<Table>>,
     dense: Option<Arc<DensePart>>,
-    /// The end of the dense part after the last write-back or cut; 0 without one.
-    dense_end: u64,
+    /// That of the dense part after the last write-back or cut; 0 without one.
+    dense_size: DenseSize,
 }
 
 impl OpenFile {
@@ -240,7 +244,7 @@ impl OpenFile {
             settled,
             table: table.map(Arc::new),
             dense: None,
-            dense_end: 0,
+            dense_size: DenseSize::default(),
         }
     }
 }
@@ -424,8 +428,17 @@ impl Disk {
                 };
                 self.queue_job(log, ticket, file, job);
             }
-            DiskOp::Allocate { file, len, .. } => {
-                let job = Job::Allocate(self.open_file(log, file).name, len);
+            DiskOp::Allocate {
+                file,
+                len,
+                is_for_records,
+                ..
+            } => {
+                let job = Job::Allocate {
+                    name: self.open_file(log, file).name,
+                    len,
+                    is_for_records,
+                };
                 self.queue_job(log, ticket, NO_FILE, job);
             }
             DiskOp::Pack { .. }
@@ -468,7 +481,7 @@ impl Disk {
                 assert!(open.table.is_none(), "a packed file takes no write");
                 // A link that is newer than the check in `offer` counts once the journal is done.
                 let is_journalled = || self.journal.decider.end_in((log, file)) > 0;
-                let needs_cut = position < open.dense_end;
+                let needs_cut = position < open.dense_size.end;
                 if needs_cut || self.logs[log].needs_copy(file) && !is_journalled() {
                     let bytes = &pool.bytes(buffer)[start..start + len];
                     let write = OwnedWrite::new(bytes, position);
@@ -499,7 +512,7 @@ impl Disk {
                 let to = pool.bytes_mut(buffer)[..len].as_mut_ptr();
                 pool.hold(buffer);
                 let open = self.open_file(log, file);
-                if open.table.is_some() || position < open.dense_end {
+                if open.table.is_some() || position < open.dense_size.end {
                     return self.start_errand(log, operation);
                 }
                 let transfer = Transfer::Read {

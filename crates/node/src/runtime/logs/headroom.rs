@@ -1,6 +1,6 @@
 //! Keeps the last space of a disk for the streams that are small or have a limit.
 //!
-//! Each log has a *floor*: it gets a new segment file only while the node has at least that much
+//! Each log has a *floor*: it gets more space for records only while the node has at least so much
 //! room. Below its floor the disk is full for that log alone, with all that follows from a full
 //! disk, on leaders, followers and mirrors. Nothing is deleted.
 //!

@@ -21,13 +21,13 @@ use std::time::Instant;
 pub(crate) fn publish(core: &Core) {
     resources::watch(&core.node.config.node.data_dir);
     core.logs.clear_news();
-    let statuses = core.logs.statuses(core.clock.now());
-    let now = Instant::now();
-    for (log, status) in statuses.iter().enumerate() {
+    let mut statuses = core.logs.statuses(core.clock.now());
+    let (now, disk) = (Instant::now(), core.disk.borrow());
+    for (log, status) in statuses.iter_mut().enumerate() {
+        status.size.disk_bytes += disk.dense_bytes(log);
         core.usage.note_lag(log, now, &core.logs.get(log), status);
     }
     core.node.published[core.index].put(statuses);
-    let disk = core.disk.borrow();
     let of = |log: usize| ShardUsage {
         disk_writes: disk.writes(log),
         ..core.usage.of(log)

@@ -5,7 +5,7 @@
 
 use super::write_back::{Target, WriteBack};
 use super::{Disk, Done, result_of};
-use crate::datadir::dense::DensePart;
+use crate::datadir::dense::{DensePart, DenseSize};
 use crate::datadir::files::{AlignedBytes, disk_error};
 use crate::datadir::hard_links::is_linked;
 use crate::datadir::journal::create;
@@ -36,8 +36,8 @@ pub(super) const WRITE: u64 = u32::MAX as u64;
 /// What a blocking thread has done.
 pub(crate) enum Finished {
     Created(io::Result<File>),
-    /// With the new end of each dense part.
-    WrittenBack(io::Result<Vec<(OpenFile, u64)>>),
+    /// With the new size of each dense part.
+    WrittenBack(io::Result<Vec<(OpenFile, DenseSize)>>),
 }
 
 type Job = Box<dyn FnOnce() -> Finished + Send>;
@@ -141,6 +141,12 @@ fn buffer_of(op: DiskOp) -> Option<millrace_wire::types::BufferId> {
 impl Disk {
     pub(crate) fn journal_jobs(&self) -> Rc<Jobs> {
         self.journal.jobs.clone()
+    }
+
+    /// The space that a log's dense parts take. The log itself knows nothing of them.
+    pub(crate) fn dense_bytes(&self, log: usize) -> u64 {
+        let files = self.logs[log].files.values();
+        files.map(|it| it.dense_size.file_bytes).sum()
     }
 
     /// Lets write-backs go into dense parts, or not.
@@ -316,9 +322,9 @@ impl Disk {
                         blocks, and tries again");
                 }
                 journal.decider.on_retired(now, result.is_err());
-                for ((log, file), end) in result.iter().flatten() {
+                for ((log, file), size) in result.iter().flatten() {
                     let open = self.logs[*log].files.get_mut(file);
-                    open.expect("the file is open").dense_end = *end;
+                    open.expect("the file is open").dense_size = *size;
                 }
                 self.resume(now, result.err().map(|it| disk_error(&it)), pool);
             }

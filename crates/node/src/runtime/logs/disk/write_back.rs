@@ -5,7 +5,7 @@
 //! operation waits or the ring is filling. All files are synced at the end, so that they share the
 //! file system's commit.
 
-use crate::datadir::dense::DensePart;
+use crate::datadir::dense::{DensePart, DenseSize};
 use crate::datadir::files::AlignedBytes;
 use crate::datadir::journal::write_patch;
 use crate::datadir::spares::Spares;
@@ -48,8 +48,8 @@ struct Progress {
 }
 
 impl WriteBack {
-    /// Returns the end of each dense part.
-    pub(super) fn carry_out(self) -> io::Result<Vec<(OpenFile, u64)>> {
+    /// Returns the size of each dense part.
+    pub(super) fn carry_out(self) -> io::Result<Vec<(OpenFile, DenseSize)>> {
         let mut progress = Progress {
             began: Instant::now(),
             done: 0,
@@ -89,8 +89,8 @@ impl WriteBack {
             self.sync(&self.journal)?;
         }
         let files = self.patches.keys().zip(&self.targets);
-        let ends = files.filter_map(|(file, it)| Some((*file, it.dense.as_ref()?.end())));
-        Ok(ends.collect())
+        let sizes = files.filter_map(|(file, it)| Some((*file, it.dense.as_ref()?.size())));
+        Ok(sizes.collect())
     }
 
     fn wait_for_turn(&self, progress: &Progress) {
