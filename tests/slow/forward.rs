@@ -16,7 +16,7 @@ mod kit_checks;
 mod others;
 mod pairs;
 mod released;
-mod site;
+pub mod site;
 mod soak;
 mod state;
 mod timed;

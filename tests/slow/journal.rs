@@ -3,6 +3,7 @@
 //! `tests/sim/journal.rs` and the swarm have the races. These tests have the real files.
 
 mod dense;
+mod features;
 
 use crate::mount::Mount;
 use crate::support::copies::{assert_unchanged, files, link_all};

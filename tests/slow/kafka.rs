@@ -40,7 +40,7 @@ pub fn free_address() -> String {
 
 impl Cluster {
     /// Gives every node a Kafka port, before its first start.
-    fn with_kafka(mut self) -> Cluster {
+    pub fn with_kafka(mut self) -> Cluster {
         self.ids().for_each(|node| self.give_kafka_port(node));
         self
     }
@@ -50,7 +50,7 @@ impl Cluster {
     }
 
     /// The Kafka ports of the running nodes, once they are open.
-    fn brokers(&self) -> String {
+    pub fn brokers(&self) -> String {
         let open_port = |node| {
             wait_until("the Kafka port is open", || {
                 self.status(node)["kafka"]["listening"] == true
