@@ -34,6 +34,8 @@ use std::sync::{Arc, LazyLock};
 use std::thread;
 use std::time::{Duration, Instant};
 
+/// How often the command asks its producers for the number of shards.
+const COUNT_EVERY: Duration = Duration::from_millis(500);
 /// Poll interval for outcomes while no input arrives.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// How often a signal is looked for while nothing is in flight.
@@ -159,7 +161,9 @@ struct Router<'a> {
 
 struct Target {
     producer: Producer,
+    /// The command divides keys among so many shards.
     shards: usize,
+    counted_at: Instant,
 }
 
 impl Target {
@@ -167,27 +171,45 @@ impl Target {
         let config = config(arguments)?.stream(stream);
         let producer = Producer::connect(arguments.nodes.addresses.clone(), &config)?;
         let shards = producer.cluster().leaders.len();
-        Ok(Target { producer, shards })
+        Ok(Target {
+            producer,
+            shards,
+            counted_at: Instant::now(),
+        })
     }
 
-    /// The shard of a record that `Arguments::completed` has returned.
-    fn shard_of(&self, record: &NewRecord) -> u16 {
-        let of_key = || shard_of_key(&record.key, self.shards);
-        record.shard.unwrap_or_else(of_key).0
+    /// Takes the shards that the stream has gained. All earlier lines get their outcome first, so
+    /// that `--resume` can tell each shard's lines by one division of the keys.
+    fn follow_growth(&mut self) {
+        if self.counted_at.elapsed() >= COUNT_EVERY {
+            let shards = self.producer.cluster().leaders.len();
+            if shards > self.shards {
+                self.producer.flush_within(Duration::MAX);
+            }
+            (self.shards, self.counted_at) = (shards, Instant::now());
+        }
     }
+}
+
+/// The shard of a record that `Arguments::completed` has returned, among so many.
+fn shard_of(record: &NewRecord, shards: usize) -> u16 {
+    let of_key = || shard_of_key(&record.key, shards);
+    record.shard.unwrap_or_else(of_key).0
 }
 
 /// A line that waits for its outcome.
 struct Sent {
     pending: Pending,
     before: Prefix,
-    /// The stream that the line names.
-    stream: Option<String>,
+    goal: Goal,
 }
 
-/// What the producer said to a line, and the stream that the line names. A blank line of JSON is
-/// not sent, and neither is a line that an earlier run has appended.
-type Offered = Option<(Result<Pending, ClientError>, Option<String>)>;
+/// The stream that a line names, if any, and the number of its stream's shards.
+type Goal = (Option<String>, usize);
+
+/// What the producer said to a line. A blank line of JSON is not sent, and neither is a line that
+/// an earlier run has appended.
+type Offered = Option<(Result<Pending, ClientError>, Goal)>;
 
 impl Router<'_> {
     fn new(arguments: &Arguments, own: Target) -> Router<'_> {
@@ -204,11 +226,13 @@ impl Router<'_> {
         let arguments = self.arguments;
         let line = arguments.cleaned(line)?;
         if arguments.format == Format::Raw {
-            if progress.has(arguments.stream(), || self.own.shard_of(&self.template)) {
+            if progress.has(arguments.stream(), |of| shard_of(&self.template, of.into())) {
                 return Ok(None);
             }
-            let record = RecordRef::from(&self.template).value(line);
-            return Ok(Some((self.own.producer.send_ref(record), None)));
+            self.own.follow_growth();
+            let (shards, record) = (self.own.shards, RecordRef::from(&self.template).value(line));
+            let record = record.shard(shard_of(&self.template, shards));
+            return Ok(Some((self.own.producer.send_ref(record), (None, shards))));
         }
         let Some(parsed) = json::parse_any(line).map_err(|error| error.to_string())? else {
             return Ok(None);
@@ -217,23 +241,34 @@ impl Router<'_> {
             parsed.check_stream(stream).map_err(|it| it.to_string())?;
         }
         let (mut record, stream) = (arguments.completed(parsed.record), parsed.stream);
-        let shards = self.target(stream.as_deref())?.shards;
+        let name = stream.as_deref().unwrap_or(arguments.stream());
+        let shard_among = |of: u16| match arguments.by_key {
+            true => {
+                let mut routed = record.clone();
+                json::route_by_key(&mut routed, of.into());
+                shard_of(&routed, of.into())
+            }
+            false => shard_of(&record, of.into()),
+        };
+        if progress.has(name, shard_among) {
+            return Ok(None);
+        }
+        let target = self.target(stream.as_deref())?;
+        target.follow_growth();
+        let shards = target.shards;
         if arguments.by_key {
             json::route_by_key(&mut record, shards);
         } else if arguments.shard.is_none() {
             self.check_shard(number, &record, shards)?;
         }
+        record.shard = Some(ShardId(shard_of(&record, shards)));
         let target = self.target(stream.as_deref())?;
-        let name = stream.as_deref().unwrap_or(arguments.stream());
-        if progress.has(name, || target.shard_of(&record)) {
-            return Ok(None);
-        }
         let sent = if parsed.is_update {
             target.producer.update(record)
         } else {
             target.producer.send_ref(&record)
         };
-        Ok(Some((sent, stream)))
+        Ok(Some((sent, (stream, shards))))
     }
 
     /// Notices lines that come from a stream with another number of shards.
@@ -260,16 +295,16 @@ impl Router<'_> {
         Ok(())
     }
 
-    fn target(&mut self, stream: Option<&str>) -> Result<&Target, String> {
+    fn target(&mut self, stream: Option<&str>) -> Result<&mut Target, String> {
         let Some(stream) = stream.filter(|it| *it != self.arguments.stream()) else {
-            return Ok(&self.own);
+            return Ok(&mut self.own);
         };
         if !self.others.contains_key(stream) {
             let target = Target::connect(self.arguments, stream)
                 .map_err(|(Failure::Failed(why) | Failure::Input(why))| why)?;
             self.others.insert(stream.to_owned(), target);
         }
-        Ok(&self.others[stream])
+        Ok(self.others.get_mut(stream).expect("it is connected"))
     }
 
     /// Closes the producers, which resolves all pending appends.
@@ -348,13 +383,14 @@ struct Counts {
 }
 
 impl Counts {
-    /// Counts the outcome of the line after `before`, which may name a stream.
-    fn take(&mut self, before: Prefix, stream: Option<&str>, outcome: Result<Ack, ClientError>) {
+    /// Counts the outcome of the line after `before`.
+    fn take(&mut self, before: Prefix, (stream, shards): &Goal, outcome: Result<Ack, ClientError>) {
         match outcome {
             Ok(ack) => {
                 self.records += 1;
-                let stream = stream.unwrap_or(&self.stream);
-                self.progress.appended(before, stream, ack.shard.0);
+                let stream = stream.as_ref().unwrap_or(&self.stream);
+                let part = (ack.shard.0, *shards as u16);
+                self.progress.appended(before, stream, part);
                 if ack.offset == ack.batch {
                     self.print(&ack);
                 }
@@ -390,7 +426,7 @@ impl Counts {
     fn take_arrived(&mut self, waiting: &mut VecDeque<Sent>) {
         while let Some(outcome) = waiting.front().and_then(|it| it.pending.poll()) {
             let sent = waiting.pop_front().expect("it has an outcome");
-            self.take(sent.before, sent.stream.as_deref(), outcome);
+            self.take(sent.before, &sent.goal, outcome);
         }
     }
 
@@ -519,7 +555,7 @@ fn wait_for_rest(mut waiting: VecDeque<Sent>, counts: &mut Counts) {
     // Other shards may have gone on while the first line waited.
     for sent in waiting {
         if let Some(outcome) = sent.pending.poll() {
-            counts.take(sent.before, sent.stream.as_deref(), outcome);
+            counts.take(sent.before, &sent.goal, outcome);
         } else {
             counts.unknown += 1;
             counts.progress.missing(sent.before);
@@ -641,7 +677,7 @@ fn send_lines(router: &mut Router<'_>, lines: &mut Lines, counts: &mut Counts) -
             Next::End => return waiting,
         };
         counts.progress.read(line);
-        let (sent, stream) = match router.send(number, line, &counts.progress) {
+        let (sent, goal) = match router.send(number, line, &counts.progress) {
             Ok(Some(offered)) => offered,
             Ok(None) => continue,
             Err(error) => {
@@ -653,7 +689,7 @@ fn send_lines(router: &mut Router<'_>, lines: &mut Lines, counts: &mut Counts) -
             Ok(pending) => waiting.push_back(Sent {
                 pending,
                 before,
-                stream,
+                goal,
             }),
             Err(error @ ClientError::Failed(Refused::TooLarge { .. })) => {
                 let len = line.len();
@@ -665,7 +701,7 @@ fn send_lines(router: &mut Router<'_>, lines: &mut Lines, counts: &mut Counts) -
             Err(error @ ClientError::Setting(..)) => {
                 counts.refuse(before, format!("line {number}: {error}"));
             }
-            Err(error) => counts.take(before, None, Err(error)),
+            Err(error) => counts.take(before, &goal, Err(error)),
         }
     }
 }

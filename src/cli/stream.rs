@@ -1,6 +1,6 @@
-//! `millrace stream`: creates, lists, changes, deletes and repairs streams.
+//! `millrace stream`: creates, lists, grows, changes, deletes and repairs streams.
 //!
-//! The library does the work. A change that can delete records needs `--yes`.
+//! The library does the work. A change that can delete records or move keys needs `--yes`.
 
 pub(super) mod in_force;
 
@@ -48,6 +48,8 @@ enum Action {
         #[arg(long)]
         json: bool,
     },
+    /// Add shards to a stream. Most keys then go to another shard.
+    Grow(Grow),
     /// Change what a stream keeps. For `default`, this overrules the nodes' files from now on.
     Set(Set),
     /// Delete a stream with its records and cursors.
@@ -86,11 +88,20 @@ struct Create {
     name: String,
     #[command(flatten)]
     place: Place,
-    /// Its number of shards, which is fixed. That many workers of a group can share the stream.
+    /// Its number of shards. That many workers of a group can share the stream.
     #[arg(long, default_value_t = 1, value_parser = whole(1, MAX_SHARDS as u16))]
     shards: u16,
     #[command(flatten)]
     limits: Limits,
+}
+
+#[derive(Args, Debug)]
+struct Grow {
+    #[command(flatten)]
+    stream: Change,
+    /// How many shards it is to have in all.
+    #[arg(long, value_parser = whole(1, MAX_SHARDS as u16))]
+    shards: u16,
 }
 
 #[derive(Args, Debug)]
@@ -182,6 +193,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
                 say(format_args!("{problem}"))?;
             }
         }
+        Action::Grow(it) => grow(&it.stream, it.shards)?,
         Action::Set(it) => set(&it.stream, &it.limits)?,
         Action::Delete(it) => delete(it)?,
         Action::Repair(place) => {
@@ -229,6 +241,26 @@ fn unfinished(error: Error) -> Failure {
             "{error}; then repeat this command, which may be half done"
         )),
     }
+}
+
+fn grow(Change { name, place, yes }: &Change, wanted: u16) -> Result<(), Failure> {
+    let streams = place.connect(StreamsConfig::new())?;
+    if *yes {
+        let grown = shards(&streams.grow(name, wanted).map_err(unfinished)?);
+        return Ok(say(format_args!(
+            "stream {name} has {grown}\nclients of millrace 0.4 or older need a restart to see them"
+        ))?);
+    }
+    let now = streams.check_growth(name, wanted).map_err(unfinished)?;
+    if now.shards == wanted {
+        return Ok(say(format_args!("stream {name} has {}", shards(&now)))?);
+    }
+    say(format_args!(
+        "stream {name} has {}, and would have {wanted} for good\nmost keys would move, so a key's \
+         new records may be read before its older ones",
+        shards(&now)
+    ))?;
+    end_preview()
 }
 
 fn set(Change { name, place, yes }: &Change, limits: &Limits) -> Result<(), Failure> {
@@ -301,6 +333,7 @@ fn list(streams: &Streams, place: &Place) -> Result<Result<Copies, String>, Fail
     say(format_args!("free logs for streams: {free}"))?;
     for StreamInfo {
         name,
+        shards,
         is_deleting,
         logs,
         ..
@@ -310,6 +343,9 @@ fn list(streams: &Streams, place: &Place) -> Result<Result<Copies, String>, Fail
             say(format_args!(
                 "{name} is half deleted; fix: millrace stream delete {name} --yes"
             ))?;
+        } else if usize::from(*shards) < logs.len() {
+            let fix = format!("millrace stream grow {name} --shards {} --yes", logs.len());
+            say(format_args!("{name} is half grown; fix: {fix}"))?;
         } else if let Some(shard) = logs.iter().position(Option::is_none) {
             let fix =
                 "delete a stream or raise cluster.stream_shards, then `millrace stream repair`";

@@ -166,7 +166,7 @@ fn a_resumed_append_skips_the_lines_of_a_shard_that_was_ahead() {
     let words = "append --format json --timeout-ms 5000 --linger-ms 200";
     let place = place_of(&feed(cluster.command(words), lines.clone()));
     assert!(
-        place.starts_with("1-") && place.ends_with(",default:1:5"),
+        place.starts_with("1-") && place.ends_with(",default:1/2:5"),
         "{place}"
     );
     cluster.stop_all();

@@ -1,6 +1,7 @@
 //! Streams on real nodes. Tests that name a thread repeat what went wrong in another log.
 
 mod fronts;
+mod growth;
 mod handlers;
 mod http_workers;
 mod inputs;

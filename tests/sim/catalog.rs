@@ -98,6 +98,8 @@ struct Cluster {
     created: Vec<Entry>,
     /// The logs that have had one stream ever since the last cut.
     survivors: BTreeSet<u16>,
+    /// The logs that have got the cursors of a stream, with its id.
+    with_cursors: BTreeSet<(u64, Option<u16>)>,
 }
 
 impl Cluster {
@@ -229,11 +231,26 @@ impl Cluster {
             .iter()
             .filter(|it| !self.condemned.contains(&it.key.id))
         {
-            let facts = |it: &Entry| (it.key.name, it.key.id, it.logs.clone());
-            self.ensure(
-                self.entries().any(|it| facts(it) == facts(made)),
-                "stream_unlisted",
-            );
+            let is_it = |it: &Entry| {
+                (it.key.name, it.key.id) == (made.key.name, made.key.id)
+                    && it.logs.starts_with(&made.logs)
+                    && it.shown_shards() >= made.shown_shards()
+            };
+            self.ensure(self.entries().any(is_it), "stream_unlisted");
+        }
+    }
+
+    /// A group would skip the first records of a shard that clients see before it has its cursor.
+    fn check_shown(&self, next: &Table) {
+        for before in self.entries() {
+            let Some(after) = next.get(before.key.name) else {
+                continue;
+            };
+            let shown = after.logs.iter().take(after.shown_shards().into());
+            let mut added = shown.skip(before.shown_shards().into());
+            let has_cursors = |log: &Option<u16>| self.with_cursors.contains(&(after.key.id, *log));
+            let is_other = after.key.id != before.key.id || after.growth().shown_at_ms == 0;
+            self.ensure(is_other || added.all(has_cursors), "acked_lost");
         }
     }
 
@@ -281,7 +298,8 @@ impl Cluster {
                     .label
                     .map(|it| (it.name, it.shard, it.retention));
                 let wanted = (entry.name, shard, entry.retention);
-                self.ensure(found == Some(wanted) && !entry.is_deleting, "tags_differ");
+                let is_settled = !entry.is_deleting && !entry.is_growing();
+                self.ensure(found == Some(wanted) && is_settled, "tags_differ");
             }
         }
     }
@@ -322,6 +340,17 @@ impl Logs for Caller<'_> {
         self.cluster.borrow().ids
     }
 
+    fn now_ms(&self) -> u64 {
+        1 + self.cluster.borrow().now_s * 1000
+    }
+
+    async fn extend_cursors(&self, entry: &Entry) -> Result<(), Failure> {
+        for log in &entry.logs[entry.shown_shards().into()..] {
+            self.turn().await.with_cursors.insert((entry.key.id, *log));
+        }
+        Ok(())
+    }
+
     async fn mirrored(&self) -> Result<u16, Failure> {
         Ok(LOGS)
     }
@@ -344,7 +373,10 @@ impl Logs for Caller<'_> {
         if at != end && at != (end.0, Epoch(0)) {
             return Ok(false);
         }
-        let stored = Table::decode(&table.encode()).expect("a command writes sound tables");
+        let stored = Table::decode(&table.encode());
+        let stored = stored.and_then(|it| it.with_details(&table.encode_details()));
+        let stored = stored.expect("a command writes sound tables");
+        cluster.check_shown(&stored);
         let epoch = Epoch(cluster.cuts + 1);
         cluster.tables.push((stored, epoch));
         if let Some(entry) = table.get(self.name) {
@@ -380,6 +412,7 @@ impl Logs for Caller<'_> {
 #[derive(Clone, Copy)]
 enum Verb {
     Create(u16),
+    Grow(u16),
     Set,
     Delete,
     Repair,
@@ -410,6 +443,15 @@ async fn command(cluster: &RefCell<Cluster>, verb: Verb, name: &str, typed: Type
                 && !made.logs.contains(&None)
             {
                 cluster.borrow_mut().created.push(made);
+            }
+        }
+        Verb::Grow(shards) => {
+            if let Ok(grown) = streams::grow(logs, name, shards).await
+                && cluster.borrow().cuts == cuts
+                && !grown.logs.contains(&None)
+            {
+                assert_eq!(grown.shown_shards(), shards);
+                cluster.borrow_mut().created.push(grown);
             }
         }
         Verb::Set => _ = streams::set(logs, name, |old| applied(typed, old)).await,
@@ -443,6 +485,23 @@ fn creates_and_deletes(rng: &mut Rng) -> (Verb, &'static str, Typed) {
     let verb = *rng.pick(&[Create(1), Create(2), Create(2), Set, Delete, Delete, Repair]);
     let bytes = matches!(verb, Set).then_some(Some(7));
     (verb, *rng.pick(&["a", "a", "b"]), [bytes, None])
+}
+
+fn grows(rng: &mut Rng) -> (Verb, &'static str, Typed) {
+    use Verb::{Create, Delete, Grow, Repair, Set};
+    let verbs = [
+        Create(1),
+        Create(1),
+        Grow(2),
+        Grow(2),
+        Grow(3),
+        Set,
+        Delete,
+        Repair,
+    ];
+    let verb = *rng.pick(&verbs);
+    let bytes = matches!(verb, Set).then_some(Some(7));
+    (verb, *rng.pick(&["a", "a", "a", "b"]), [bytes, None])
 }
 
 fn changes_limits(rng: &mut Rng) -> (Verb, &'static str, Typed) {
@@ -521,6 +580,11 @@ fn concurrent_commands_keep_table_and_tags_together() {
 #[test]
 fn no_forced_promotion_lets_a_command_drop_another_stream() {
     seeds().for_each(|seed| repair_and_check(&run(seed, 1 + seed % 2, creates_and_deletes)));
+}
+
+#[test]
+fn a_stream_grows_through_kills_and_promotions() {
+    seeds().for_each(|seed| repair_and_check(&run(seed, seed % 3, grows)));
 }
 
 #[test]

@@ -87,6 +87,13 @@ impl Streams {
         })
     }
 
+    fn grow(&self, py: Python<'_>, name: &Any<'_>, shards: &Any<'_>) -> Step {
+        let (name, shards) = (text("name", name)?, number("shards", shards)?);
+        self.request(py, move |it| async move {
+            it.grow(&name, shards).await.map(fields)
+        })
+    }
+
     fn delete(&self, py: Python<'_>, name: &Any<'_>) -> Step {
         let name = text("name", name)?;
         self.request(py, |it| async move { it.delete(&name).await })

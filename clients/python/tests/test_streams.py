@@ -28,11 +28,12 @@ def test_a_stream_is_created_changed_and_deleted(
             streams.create("short", 3)
         changed = streams.set("short", retention_bytes=1 << 30, retention_age="none")
         assert (changed.retention_bytes, changed.retention_age) == (1 << 30, None)
+        assert streams.grow("short", 3).shards == 3
         with api.Reader(nodes, stream="short") as reader:
             streams.delete("short")
             with pytest.raises(millrace.NotFound) as raised:
                 reader.read()
-            assert raised.value.shard in (0, 1)
+            assert raised.value.shard in (0, 1, 2)
 
 
 def test_keys_go_to_their_shards_and_a_commit_covers_what_was_returned(

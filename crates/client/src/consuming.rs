@@ -36,6 +36,7 @@ use crate::reading::{Ends, Start};
 use group::{Calls, Worker};
 use holding::{Ask, Context, CursorRequests, Holding};
 use millrace_wire::body::MetadataOk;
+use millrace_wire::catalog::Entry;
 use millrace_wire::code::Code;
 use millrace_wire::record::Record;
 use millrace_wire::types::{ConnectionId, Offset, ShardId, Time};
@@ -154,7 +155,9 @@ impl Consuming {
             ..Calls::default()
         };
         self.pace = Pace::default();
-        if let Some(saved) = self.plan.saved.take() {
+        if let Some(mut saved) = self.plan.saved.take() {
+            self.plan.added_from = Some(ShardId(saved.shards() as u16));
+            saved.shards.resize(count, Default::default());
             self.hold(now, |it, cx| it.restore(cx, &saved, cx.plan.only_renews));
             self.pace = saved.pace;
             self.pace.adapt(now);
@@ -166,15 +169,35 @@ impl Consuming {
         Ok(())
     }
 
-    fn checked_shards(&self) -> Result<usize, Failure> {
-        let (plan, ShardId(shard)) = (&self.plan, self.plan.last_named());
-        let cluster = self.reading.cluster().expect("the cluster is known");
+    /// The cluster that has the cursors, and how many shards both it and the reads know.
+    fn known(&self) -> Option<(&MetadataOk, usize)> {
+        let cluster = self.reading.cluster()?;
         let primary = self
             .requests
             .as_ref()
-            .and_then(Session::cluster)
-            .unwrap_or(cluster);
-        let shards = cluster.leaders.len().min(primary.leaders.len());
+            .map_or(Some(cluster), Session::cluster)?;
+        Some((primary, cluster.leaders.len().min(primary.leaders.len())))
+    }
+
+    /// Reads the shards that the stream has gained too, from their start.
+    fn take_added_shards(&mut self, now: Time) {
+        let is_reading = matches!(self.stage, Stage::Starting(..) | Stage::Running);
+        let known = self.known().filter(|_| is_reading && self.plan.is_all);
+        for shard in self.shards.len()..known.map_or(0, |it| it.1) {
+            let shard = ShardId(shard as u16);
+            self.plan.added_from.get_or_insert(shard);
+            self.shards.push(shard);
+            match &mut self.holding {
+                Some(holding) => holding.add(now, shard),
+                None => self.reading.insert(shard, self.plan.place_of(shard), 0),
+            }
+        }
+    }
+
+    fn checked_shards(&self) -> Result<usize, Failure> {
+        let (plan, ShardId(shard)) = (&self.plan, self.plan.last_named());
+        let cluster = self.reading.cluster().expect("the cluster is known");
+        let (primary, shards) = self.known().unwrap_or((cluster, cluster.leaders.len()));
         // A plain reader of one shard of `default` has always connected, and failed when it reads.
         let is_plain =
             !plan.is_all && plan.cursor.is_none() && *self.reading.scope() == Scope::Default;
@@ -191,7 +214,7 @@ impl Consuming {
         {
             return Err(Failure::refused(Code::UnknownLog));
         }
-        if plan.saved.as_ref().is_some_and(|it| it.shards() != shards) {
+        if plan.saved.as_ref().is_some_and(|it| it.shards() > shards) {
             return Err(Failure::refused(Code::NoSuchStream));
         }
         Ok(shards)
@@ -859,6 +882,7 @@ impl Session for Consuming {
             let requests = requests.within(self.reading.scope().clone());
             self.requests.insert(requests).handle(now, Event::Tick);
         }
+        self.take_added_shards(now);
         self.advance(now);
     }
 
@@ -907,5 +931,19 @@ impl Session for Consuming {
         self.requests
             .as_ref()
             .map_or(self.reading.problem(), Session::problem)
+    }
+
+    fn outgrown(&self) -> Option<&Entry> {
+        let of_cursors = || self.requests.as_ref()?.outgrown();
+        let outgrown = self.reading.outgrown().or_else(of_cursors);
+        outgrown.filter(|_| self.plan.is_all)
+    }
+
+    fn grow(&mut self, now: Time, entry: Entry) {
+        if let Some(requests) = &mut self.requests {
+            requests.grow(now, entry.clone());
+        }
+        self.reading.grow(now, entry);
+        self.advance(now);
     }
 }

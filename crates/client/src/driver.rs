@@ -12,6 +12,7 @@ mod error;
 mod failures;
 #[doc(hidden)]
 pub mod frames;
+mod growth;
 #[doc(hidden)]
 pub mod handle;
 mod opening;

@@ -7,6 +7,7 @@
 use bytes::Bytes;
 use core::fmt;
 use millrace_wire::body::{Body, MetadataOk};
+use millrace_wire::catalog::Entry;
 use millrace_wire::code::Code;
 use millrace_wire::types::{ConnectionId, Time};
 
@@ -78,6 +79,16 @@ pub trait Session {
 
     /// The latest connection problem, for error messages. May be empty.
     fn problem(&self) -> &str;
+
+    /// The session's stream, if it has gained shards that the session lacks.
+    #[doc(hidden)]
+    fn outgrown(&self) -> Option<&Entry> {
+        None
+    }
+
+    /// Takes that stream's newer entry. The new shards follow with the next metadata.
+    #[doc(hidden)]
+    fn grow(&mut self, _now: Time, _entry: Entry) {}
 }
 
 /// Why a request failed, with the details of each case.

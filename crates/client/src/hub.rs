@@ -24,6 +24,7 @@ use super::event::{Action, Event, Failure};
 use bytes::Bytes;
 use millrace_wire::body::{Body, Error, Metadata, MetadataOk, PROTOCOL, Progress, Star};
 use millrace_wire::capability::{Capabilities, Capability};
+use millrace_wire::catalog::Entry;
 use millrace_wire::code::{Code, Retry};
 use millrace_wire::limits::CLIENT_PROGRESS_MS;
 use millrace_wire::membership::number::{self, UNASKED, WATCH};
@@ -31,6 +32,7 @@ use millrace_wire::types::{ConnectionId, Epoch, LogId, NodeId, OriginId, ShardId
 use outbox::Outbox;
 use pauses::{BACKOFF_MOST_US, OPEN_US, SEARCH_MOST_US, backoff_us};
 use routes::{Refusal, Routes};
+use scope::Scope;
 use scouts::{Moves, Scouts};
 use std::collections::BTreeMap;
 use twins::{Kin, Twins};
@@ -128,6 +130,8 @@ pub(super) struct Hub {
     pub(super) problem: String,
     /// A node has refused the token, and none has accepted it since.
     is_token_refused: bool,
+    /// The stream has more shards than the scope shows.
+    is_outgrown: bool,
     /// How many shards the stream `default` has, whatever the scope.
     pub(super) default_shards: usize,
     /// The node that answered first.
@@ -163,6 +167,7 @@ impl Hub {
             fatal: None,
             problem: String::new(),
             is_token_refused: false,
+            is_outgrown: false,
             default_shards: 0,
             first_node: None,
             switched_on: Capabilities::NONE,
@@ -196,6 +201,23 @@ impl Hub {
         hub.routes.scope = self.routes.scope.clone();
         hub.tick(now);
         hub
+    }
+
+    /// The session's stream, if it has gained shards that the session lacks.
+    pub(super) fn outgrown(&self) -> Option<&Entry> {
+        match &self.routes.scope {
+            Scope::Stream(entry) if self.is_outgrown => Some(entry),
+            _ => None,
+        }
+    }
+
+    /// Takes the stream's newer entry. The next tick ends all connections, because they name the
+    /// older one: a new log that lags would deny the stream to them.
+    pub(super) fn grow(&mut self, now: Time, entry: Entry) {
+        (self.routes.scope, self.is_outgrown) = (Scope::Stream(entry.into()), false);
+        for link in self.links.values_mut() {
+            link.deadline = Some(now);
+        }
     }
 
     /// Why the session cannot reach a node: the last error, or else what the session waits for.
@@ -640,6 +662,10 @@ impl Hub {
             self.routes
                 .scope
                 .show(known, &payload, self.routes.shards());
+            if let Scope::Stream(entry) = &self.routes.scope {
+                let told = number::shards_from_payload(&payload);
+                self.is_outgrown |= entry.is_growing() || told > Some(entry.shown_shards());
+            }
         }
         let Some(link) = self.links.get_mut(&connection) else {
             return self.scout_frame(now, connection, body, &payload);

@@ -32,6 +32,7 @@ use gates::Gates;
 use lane::{Condition, Done, Lane};
 use load::Load;
 use millrace_wire::body::{Append, AppendIf, Body, MetadataOk, RETRY};
+use millrace_wire::catalog::Entry;
 use millrace_wire::code::Code;
 use millrace_wire::limits::{
     BATCH_HEADER, CONNECTION_APPEND_BYTES, HELD_BATCH_BYTES, HELD_TOKEN_BYTES, MAX_BATCH_BYTES,
@@ -118,6 +119,8 @@ pub struct Producing<T> {
     limits: Limits,
     packer: Packer,
     lanes: Vec<Lane<T>>,
+    /// How many lanes it has had before its stream grew.
+    former_shards: Vec<usize>,
     /// The shard of each append in flight, by correlation id.
     appends: BTreeMap<u64, ShardId>,
     /// Where the next batch of records without key and shard goes.
@@ -176,6 +179,7 @@ impl<T> Producing<T> {
             gates: Gates::new(options.timeout_us),
             options,
             lanes: Vec::new(),
+            former_shards: Vec::new(),
             appends: BTreeMap::new(),
             turn: 0,
             has_skipped: false,
@@ -834,6 +838,9 @@ impl<T> Session for Producing<T> {
             // Otherwise all short-lived producers would write to shard 0.
             self.turn = (id >> 32) as usize % self.hub.routes.shards().max(1);
         }
+        if (1..self.hub.routes.shards()).contains(&self.lanes.len()) {
+            self.former_shards.push(self.lanes.len());
+        }
         for shard in self.lanes.len()..self.hub.routes.shards() {
             self.lanes.push(Lane::new(ShardId(shard as u16), id));
             self.stamps.set_shards(self.lanes.len());
@@ -878,5 +885,14 @@ impl<T> Session for Producing<T> {
 
     fn problem(&self) -> &str {
         self.hub.problem()
+    }
+
+    fn outgrown(&self) -> Option<&Entry> {
+        self.hub.outgrown()
+    }
+
+    fn grow(&mut self, now: Time, entry: Entry) {
+        self.hub.grow(now, entry);
+        self.handle(now, Event::Tick);
     }
 }

@@ -14,6 +14,7 @@ use super::hub::{Answer, Hub, News};
 use bytes::Bytes;
 use millrace_wire::body::{AppendIf, Body, Claim, Cursor, CursorIf, MetadataOk, Tag};
 use millrace_wire::capability::Capabilities;
+use millrace_wire::catalog::Entry;
 use millrace_wire::code::{Code, Retry};
 use millrace_wire::cursors::{Marking, Name, Operation, Position, Stamp};
 use millrace_wire::types::{Epoch, NodeId, Offset, OriginId, ShardId, Time};
@@ -346,5 +347,14 @@ impl<T> Session for Requests<T> {
 
     fn problem(&self) -> &str {
         self.hub.problem()
+    }
+
+    fn outgrown(&self) -> Option<&Entry> {
+        self.hub.outgrown()
+    }
+
+    fn grow(&mut self, now: Time, entry: Entry) {
+        self.hub.grow(now, entry);
+        self.handle(now, Event::Tick);
     }
 }

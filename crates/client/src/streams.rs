@@ -1,4 +1,4 @@
-//! The commands that create, change, delete and repair streams. There is no controller.
+//! The commands that create, grow, change, delete and repair streams. There is no controller.
 //!
 //! A command first appends the table with the next stamp, on the condition that no other command
 //! came between. That one commit decides. Then it tags the logs, which any later command can do as
@@ -9,15 +9,17 @@
 //! `streams/differences.rs` compares the two.
 
 mod differences;
+mod growth;
 mod repair;
 
 pub use differences::{Difference, InForce, differences};
+pub use growth::grow;
 pub use repair::{Raised, repair};
 
 use crate::Failure;
 use millrace_wire::body::TagOk;
 use millrace_wire::catalog::{
-    Entry, FIRST_DETAILED, Former, RETENTION_BYTES, RETENTION_MS, Settings, Table,
+    Entry, FIRST_DETAILED, Former, GROWTH, RETENTION_BYTES, RETENTION_MS, Settings, Table,
 };
 use millrace_wire::code::Code;
 use millrace_wire::cursors::Name;
@@ -40,6 +42,10 @@ pub trait Logs {
     fn leaders(&self) -> Vec<Option<(NodeId, u16)>>;
     /// A random number that is not 0.
     fn random_id(&self) -> u64;
+    /// Milliseconds since the Unix epoch.
+    fn now_ms(&self) -> u64;
+    /// Gives an entry's hidden shards the cursors that all its other shards have.
+    async fn extend_cursors(&self, entry: &Entry) -> Result<(), Failure>;
     /// How many logs, counted from 0, the other clusters of a star have too.
     async fn mirrored(&self) -> Result<u16, Failure>;
     /// The newest table, and where the catalog ends. Fails with [`Failure::OutOfRange`] only if the
@@ -155,7 +161,7 @@ pub async fn configure(
     logs: &impl Logs,
     key: StreamKey,
     retention: TrimLimits,
-    settings: Settings,
+    mut settings: Settings,
 ) -> Result<bool, Failure> {
     let (table, at) = logs.table().await?;
     let usual = default_entry(logs.catalog());
@@ -163,6 +169,7 @@ pub async fn configure(
     if found.key != key || found.is_deleting {
         return Ok(false);
     }
+    settings.set(GROWTH, found.settings.get(GROWTH).map(str::to_owned));
     let entry = Entry {
         retention,
         settings,

@@ -153,6 +153,7 @@ fn is_same(one: &Scope, other: &Scope) -> bool {
     match (one, other) {
         (Scope::Stream(one), Scope::Stream(other)) => {
             (one.key.id, &one.logs) == (other.key.id, &other.logs)
+                && one.shown_shards() == other.shown_shards()
         }
         _ => one == other,
     }

@@ -64,7 +64,8 @@ impl Readers {
     }
 
     pub(super) fn lent(&self) -> usize {
-        GATEWAY_READS - self.places.available_permits()
+        let free = self.places.available_permits() + self.whole_reads.available_permits();
+        GATEWAY_READS + GATEWAY_WHOLE_READS - free
     }
 
     pub(super) fn has_free_turn(&self) -> bool {

@@ -130,7 +130,7 @@ pub fn settings(body: &[u8]) -> Result<(Option<u16>, Retention), HttpError> {
     let bad = |why: &str| {
         HttpError::bad(format!(
             "{why}; fix: send for example {{\"retention_age_s\": 604800, \
-             \"retention_bytes\": null}}; PUT also takes \"shards\""
+             \"retention_bytes\": null}}, or {{\"shards\": 4}}"
         ))
     };
     let fields: Map<String, Value> = match body
@@ -177,13 +177,22 @@ pub(super) async fn create(
 }
 
 pub(super) async fn set(gateway: &Gateway, name: &str, body: &[u8]) -> Result<Response, HttpError> {
-    let (None, retention) = settings(body)? else {
+    let (shards, retention) = settings(body)?;
+    if shards.is_some() && retention != Retention::new() {
         return Err(HttpError::bad(
-            "a stream's shards are fixed; fix: leave `shards` out",
+            "one request changes either the shards or the retention; fix: send two",
         ));
-    };
+    }
     let streams = connect(gateway, StreamsConfig::new()).await?;
-    Ok(json_answer(described(&streams.set(name, retention).await?)))
+    let changed = match shards {
+        Some(shards) => streams.grow(name, shards).await?,
+        None => streams.set(name, retention).await?,
+    };
+    if shards.is_some() {
+        // Every caller's next request then finds the new shards.
+        gateway.callers.forget_stream(name);
+    }
+    Ok(json_answer(described(&changed)))
 }
 
 pub(super) async fn delete(gateway: &Gateway, name: &str) -> Result<Response, HttpError> {

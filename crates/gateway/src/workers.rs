@@ -95,11 +95,21 @@ async fn tokens(
         .answered_at(Time(order::now_us())),
     };
     let sent = Token::in_body(&upload.receive(gateway, clients, None).await?.bytes)?;
-    let whose = |it: &Token| (it.stream, it.group, it.worker.shards());
+    let whose = |it: &Token| (it.stream, it.group);
     if sent.as_ref().is_some_and(|it| whose(it) != whose(&new)) {
         return Err(HttpError::not_found(
             "the token is of another group or stream, or its stream was deleted; fix: correct the \
              path, or begin again without a token",
+        ));
+    }
+    if let Scope::Stream(entry) = &gateway.scope
+        && sent
+            .as_ref()
+            .is_some_and(|it| it.worker.shards() > new.worker.shards())
+    {
+        super::streams::doubt(gateway, entry.name.as_str());
+        return Err(HttpError::unavailable(
+            "the stream has gained shards that this gateway has yet to find; fix: try again",
         ));
     }
     Ok((new, sent))

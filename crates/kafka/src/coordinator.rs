@@ -127,6 +127,10 @@ fn surroundings(shared: &Shared, seen: &(Arc<Leaders>, Arc<Topics>), own_log: u1
             .collect(),
         own_log,
         streams: topics.by_stream_id().into_keys().collect(),
+        grown: (topics.by_stream.values())
+            .filter(|it| it.growth.shown_at_ms > 0)
+            .map(|it| (it.key.id, (it.growth.shown_at_ms, it.added())))
+            .collect(),
         is_mirrored: leaders.sites > 1,
         allows_pieces: leaders.allows_pieces,
         batch_bytes: shared.config.log.max_batch_bytes,

@@ -1,7 +1,7 @@
 //! The requests that the port offers, and the way from each one's bytes to those of its answer.
 //!
 //! A request that is not offered ends its connection, as in Kafka. Clients ask first, so only a
-//! broken one sends it. Two are offered only to be refused by name (`refused.rs`).
+//! broken one sends it. One is offered only to be refused by name (`refused.rs`).
 
 mod admin;
 mod configs;
@@ -254,7 +254,7 @@ pub async fn answer(asked: &Asked, head: Head, body: Body) -> Result<Answer, Clo
         AlterConfigs => configs::alter,
         IncrementalAlterConfigs => configs::alter_some,
         ConsumerGroupHeartbeat => refused::new_group_protocol,
-        CreatePartitions => refused::more_partitions,
+        CreatePartitions => admin::grow,
         DeleteRecords => deletion::delete_records,
         DescribeLogDirs => log_dirs::describe,
     }

@@ -38,6 +38,9 @@ pub const RETENTION_BYTES: &str = "retention.bytes";
 /// The same for its age.
 pub const RETENTION_MS: &str = "retention.ms";
 
+/// The setting that holds a stream's [`Growth`]. Kafka's clients never see it.
+pub const GROWTH: &str = "millrace.growth";
+
 /// No log has a shard with this bit.
 const ROOM_QUESTION: u16 = 0x8000;
 
@@ -138,6 +141,61 @@ pub struct Entry {
     pub logs: Vec<Option<u16>>,
     /// A delete has begun.
     pub is_deleting: bool,
+}
+
+/// How a stream has gained shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Growth {
+    /// How many it was created with.
+    pub first_shards: u16,
+    /// How many its clients see. The others are still being added.
+    pub shown_shards: u16,
+    /// When the last ones were shown, milliseconds since the Unix epoch; 0 if none were added.
+    pub shown_at_ms: u64,
+}
+
+impl Entry {
+    /// See [`Growth`].
+    pub fn growth(&self) -> Growth {
+        let all = self.logs.len() as u16;
+        let stored = || {
+            let mut numbers = self.settings.get(GROWTH)?.split(' ');
+            let mut shards = || Some(numbers.next()?.parse::<u16>().ok()?.min(all).max(1));
+            Some(Growth {
+                first_shards: shards()?,
+                shown_shards: shards()?,
+                shown_at_ms: numbers.next()?.parse().ok()?,
+            })
+        };
+        stored().unwrap_or(Growth {
+            first_shards: all,
+            shown_shards: all,
+            shown_at_ms: 0,
+        })
+    }
+
+    /// See [`Growth`].
+    pub fn set_growth(&mut self, growth: Growth) {
+        let (first, shown) = (growth.first_shards, growth.shown_shards);
+        let value = format!("{first} {shown} {}", growth.shown_at_ms);
+        self.settings.set(GROWTH, Some(value));
+    }
+
+    /// How many shards its clients see.
+    pub fn shown_shards(&self) -> u16 {
+        self.growth().shown_shards
+    }
+
+    /// Whether it has shards that its clients do not see yet.
+    pub fn is_growing(&self) -> bool {
+        usize::from(self.shown_shards()) < self.logs.len()
+    }
+
+    /// Adds such shards.
+    pub fn add_hidden(&mut self, logs: impl IntoIterator<Item = Option<u16>>) {
+        self.set_growth(self.growth());
+        self.logs.extend(logs);
+    }
 }
 
 /// All streams. The default is the table of an empty catalog.

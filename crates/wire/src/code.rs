@@ -301,7 +301,7 @@ codes! {
          created anew, connect again";
     StreamExists 88 Final "a stream of this name exists with other settings",
         "compare shards and retention in `millrace stream list`; `millrace stream set` changes the \
-         retention, and another number of shards needs another name";
+         retention, `millrace stream grow` adds shards, and fewer shards need another name";
     PoolFull 89 Final "the cluster has too few free logs for streams",
         "delete a stream, or raise cluster.stream_shards on every node and restart them one at a \
          time";

@@ -430,6 +430,8 @@ pub enum Fault {
     TrimLargeSegment,
     /// Seal a segment although blocks that recovery has dropped still lie behind its end.
     SealDroppedBlocks,
+    /// Show a stream's new shards without the cursors of its other shards.
+    GrowWithoutCursors,
     /// Allocate no space ahead for the catalog and for free logs.
     LightWithoutReserve,
     /// Keep the election timeout, however often the node stalls or loses its majority.

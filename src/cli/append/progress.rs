@@ -2,8 +2,8 @@
 //!
 //! Each shard has its lines without gaps, but one shard may be ahead of another that has failed.
 //! So a [`Place`] has the lines before the first missing one, and the last line of each shard that
-//! is ahead. As text it is `300-9f3ac2d1,orders:2:350`: 300 lines with that checksum, and in shard
-//! 2 of `orders` all lines up to 350.
+//! is ahead. As text it is `300-9f3ac2d1,orders:2/4:350`: 300 lines with that checksum, and all
+//! lines up to 350 that go to shard 2 of `orders` when that stream has 4 shards.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -24,19 +24,24 @@ impl Prefix {
     }
 }
 
+/// A shard, and the number of shards among which its keys were divided.
+pub(super) type Part = (u16, u16);
+
+/// The last appended line of each part, by stream.
+type Ahead = BTreeMap<(String, Part), u64>;
+
 /// The value of `--resume`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Place {
     appended: Prefix,
-    /// The last appended line, by stream and shard.
-    ahead: BTreeMap<(String, u16), u64>,
+    ahead: Ahead,
 }
 
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}-{:08x}", self.appended.lines, self.appended.checksum)?;
-        for ((stream, shard), line) in &self.ahead {
-            write!(f, ",{stream}:{shard}:{line}")?;
+        for ((stream, (shard, of)), line) in &self.ahead {
+            write!(f, ",{stream}:{shard}/{of}:{line}")?;
         }
         Ok(())
     }
@@ -60,7 +65,9 @@ fn parse(text: &str) -> Option<Place> {
     let shard = |part: &str| {
         let (stream, rest) = part.split_once(':')?;
         let (shard, line) = rest.split_once(':')?;
-        Some(((stream.to_owned(), shard.parse().ok()?), line.parse().ok()?))
+        let (shard, of) = shard.split_once('/')?;
+        let part = (shard.parse().ok()?, of.parse().ok().filter(|it| *it > 0)?);
+        Some(((stream.to_owned(), part), line.parse().ok()?))
     };
     let ahead = parts.map(shard).collect::<Option<_>>()?;
     Some(Place { appended, ahead })
@@ -74,7 +81,7 @@ pub(super) struct Progress {
     /// The lines before the first one that has failed, or whose outcome is unknown.
     before_missing: Option<Prefix>,
     /// As in [`Place`], from this run and from the one before.
-    ahead: BTreeMap<(String, u16), u64>,
+    ahead: Ahead,
 }
 
 impl Progress {
@@ -113,19 +120,21 @@ impl Progress {
         self.prefix() == place.appended
     }
 
-    /// Whether an earlier run has appended the line that was read last. `shard` finds its shard.
-    pub(super) fn has(&self, stream: &str, shard: impl FnOnce() -> u16) -> bool {
-        !self.ahead.is_empty()
-            && (self.ahead.get(&(stream.to_owned(), shard()))).is_some_and(|it| self.lines <= *it)
+    /// Whether an earlier run has appended the line that was read last. `shard_among` finds its
+    /// shard among so many.
+    pub(super) fn has(&self, stream: &str, shard_among: impl Fn(u16) -> u16) -> bool {
+        self.ahead.iter().any(|((name, (shard, of)), last)| {
+            self.lines <= *last && name == stream && shard_among(*of) == *shard
+        })
     }
 
     /// Notes that the line after `before` is appended. Outcomes come in the order of the lines.
-    pub(super) fn appended(&mut self, before: Prefix, stream: &str, shard: u16) {
+    pub(super) fn appended(&mut self, before: Prefix, stream: &str, part: Part) {
         if self
             .before_missing
             .is_some_and(|it| it.lines < before.lines)
         {
-            let key = (stream.to_owned(), shard);
+            let key = (stream.to_owned(), part);
             self.ahead.insert(key, before.next_line());
         }
     }
@@ -155,23 +164,25 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..Default::default() })]
 
-        /// Each line names its shard. In each run, a shard fails after so many lines.
+        /// Each line is a key. In each run, a shard fails after so many lines. The stream grows.
         #[test]
         fn runs_that_fail_anywhere_append_each_line_once(
-            input in prop::collection::vec(0..3_u8, 0..30),
+            input in prop::collection::vec(0..12_u8, 0..30),
             failures in prop::collection::vec([0..8_u32, 0..8, 0..8], 0..5),
         ) {
-            let (mut logs, mut place) = (<[Vec<u64>; 3]>::default(), Place::default());
-            for mut left in failures.into_iter().chain([[u32::MAX; 3]]) {
+            let (mut appended, mut place) = (Vec::new(), Place::default());
+            let runs = failures.into_iter().chain([[u32::MAX; 3]]);
+            for (mut left, shards) in runs.zip([2, 2, 3, 3, 3]) {
                 let (mut progress, mut lines) = (Progress::default(), input.iter());
                 while progress.is_before(&place) {
                     progress.read(&[*lines.next().unwrap()]);
                 }
                 assert!(progress.resume(&place));
-                for &shard in lines {
-                    let (before, at) = (progress.prefix(), usize::from(shard));
-                    progress.read(&[shard]);
-                    if progress.has("orders", || shard.into()) {
+                for &key in lines {
+                    let (before, shard) = (progress.prefix(), u16::from(key) % shards);
+                    let at = usize::from(shard);
+                    progress.read(&[key]);
+                    if progress.has("orders", |of| u16::from(key) % of) {
                         continue;
                     }
                     if left[at] == 0 {
@@ -179,15 +190,15 @@ mod tests {
                         continue;
                     }
                     left[at] -= 1;
-                    logs[at].push(before.next_line());
-                    progress.appended(before, "orders", shard.into());
+                    appended.push((key, before.next_line()));
+                    progress.appended(before, "orders", (shard, shards));
                 }
                 place = progress.place().unwrap_or_default().to_string().parse().unwrap();
             }
-            for (shard, log) in (0..3).zip(logs) {
-                let own = input.iter().zip(1..).filter(|it| *it.0 == shard);
-                assert_eq!(log, Vec::from_iter(own.map(|it| it.1)));
-            }
+            let mut lines = Vec::from_iter(input.into_iter().zip(1..));
+            lines.sort_by_key(|it| it.0);
+            appended.sort_by_key(|it| it.0);
+            assert_eq!(appended, lines);
         }
     }
 }

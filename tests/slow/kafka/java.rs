@@ -178,9 +178,10 @@ mod counted {
             "PartitionCount: 2 ReplicationFactor: 3",
         );
         says("TopicCommand --list", "a.b default");
+        says(&format!("{topics} --alter --partitions 3"), "");
         says(
             &format!("{topics} --alter --partitions 3"),
-            "keeps its number of partitions",
+            "the topic has 3 partitions",
         );
         says(
             "TopicCommand --topic c --create --config remote.storage.enable=true",

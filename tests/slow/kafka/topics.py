@@ -22,7 +22,7 @@ from wire import (
 )
 
 UNKNOWN, TOO_LARGE, BAD_NAME, BAD_TIME, EXISTS, BAD_SETTING = 3, 10, 17, 32, 36, 40
-NO_ROOM, BAD_RECORD = 44, 87
+BAD_COUNT, NO_ROOM, BAD_RECORD = 37, 44, 87
 TO = Connection(sys.argv[2])
 
 
@@ -54,6 +54,30 @@ def delete(name: str) -> None:
 def spellings() -> None:
     assert make("orders_-v1") == use("orders_-v2") == BAD_NAME
     assert make("a" * 250) == make("__consumer_offsets") == use("__consumer_offsets") == BAD_NAME
+
+
+def growth() -> None:
+    def grow(name: str, count: int, trial: bool = False) -> Any:
+        topics = [{"Name": name, "Count": count, "Assignments": None}]
+        answer = TO.ask("CreatePartitions", 3, Topics=topics, TimeoutMs=30_000, ValidateOnly=trial)
+        return answer["Results"][0]["ErrorCode"]
+
+    def shape() -> Any:
+        topic = TO.ask("Metadata", 12, Topics=[{"Name": "orders"}])["Topics"][0]
+        return topic["TopicId"], len(topic["Partitions"])
+
+    assert make("orders", 1, cleanup_policy="delete") == 0
+    first, _ = shape()
+    topics = [{"Name": "orders", "Partitions": [{"PartitionIndex": 0, "CommittedOffset": 0}]}]
+    succeeding(partial(TO.ask, "OffsetCommit", 8, GroupId="billing", Topics=topics))
+    assert (grow("orders", 1), grow("orders", 99), grow("none", 2)) == (BAD_COUNT, NO_ROOM, UNKNOWN)
+    assert (grow("orders", 3, trial=True), shape()) == (0, (first, 1))
+    assert (grow("orders", 3), shape()) == (0, (first, 3))
+    resource = {"ResourceType": 2, "ResourceName": "orders", "Configs": []}
+    assert not error_codes(TO.ask("AlterConfigs", 2, Resources=[resource]))
+    assert shape() == (first, 3)
+    body = produce_body("orders", batch([(0, None, b"tea", [])]), partition=2)
+    succeeding(partial(TO.ask, "Produce", 9, **body))
 
 
 def enforced() -> None:

@@ -97,6 +97,16 @@ fn a_setting_is_enforced_and_outlives_other_changes() {
 }
 
 #[test]
+fn a_topic_gains_partitions_keeps_its_id_and_its_groups_skip_nothing() {
+    let cluster = controlled(set_of(1));
+    asks(&cluster, "growth");
+    // The group begins at the end of a partition without an offset.
+    let group = "-G billing -e -q -X auto.offset.reset=latest orders";
+    assert_eq!(succeeds(kcat(&cluster.brokers(), group)), "tea\n");
+    assert_eq!(succeeds(cluster.command("read --stream orders")), "tea\n");
+}
+
+#[test]
 fn a_limit_in_bytes_keeps_at_least_so_many() {
     let cluster = controlled(set_of(1).with("log.segment_bytes = 4194304"));
     asks(&cluster, "floor");

@@ -105,6 +105,7 @@ fn streams_survive_replace_resize_backup_and_restore() {
     use_stream(&rig.cluster, &orders, 1);
     rig.add(1);
     rig.resize(&[1, 3, 4], 3);
+    rig.cluster.streams().grow("orders", 5).unwrap();
     use_stream(&rig.cluster, &orders, 2);
     load.finish(&rig);
     rig.cluster.back_up();
@@ -118,6 +119,34 @@ fn streams_survive_replace_resize_backup_and_restore() {
     let node = node.started();
     assert!(!succeeds(node.command("stream repair")).contains("gone"));
     use_stream(&node, &orders, 3);
+}
+
+#[test]
+fn a_reader_at_a_secondary_takes_new_shards_which_outlive_a_switch() {
+    let [primary, secondary] = star_of([1, 1], "cluster.stream_shards = 4");
+    let orders = primary.create("orders", 1);
+    primary.fill(&orders, 0..100);
+    primary.assert_reads(&orders, "old", 0..100);
+    wait_until("the stream is mirrored", || {
+        succeeds(secondary.command("stream list")).contains("orders")
+    });
+    let mut reader = secondary.reader(ReaderConfig::all().stream("orders").follow());
+    primary.streams().grow("orders", 4).unwrap();
+    use_stream(&primary, &orders, 1);
+    let mut found = BTreeSet::new();
+    wait_until("the reader has all records", || {
+        let batch = reader
+            .next_batch_within(Duration::from_millis(100))
+            .unwrap();
+        let records = batch.iter().flat_map(|it| it.records());
+        found.extend(records.map(|(_, it)| text(it.value)));
+        found == values(&orders, 0..200)
+    });
+    wait_until("the switch", || {
+        let switch = primary.command("star switch 2 --yes");
+        finish(switch).status.success()
+    });
+    use_stream(&secondary, &orders, 2);
 }
 
 #[test]

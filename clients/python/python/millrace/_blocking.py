@@ -294,6 +294,10 @@ class Streams(_base.Streams, _Client):
         limits = {"retention_bytes": retention_bytes, "retention_age": retention_age}
         return Stream(*_wait(self._native.set(name, **limits)))
 
+    def grow(self, name: str, shards: int) -> Stream:
+        """Adds shards until the stream has so many. Most keys then go to another shard."""
+        return Stream(*_wait(self._native.grow(name, shards)))
+
     def delete(self, name: str) -> None:
         """DELETES a stream with its records and cursors. Raises `NotFound` if there is none."""
         _wait(self._native.delete(name))

@@ -385,6 +385,10 @@ class Streams(_base.Streams, _Client):
         limits = {"retention_bytes": retention_bytes, "retention_age": retention_age}
         return Stream(*await _wait(self._native.set(name, **limits)))
 
+    async def grow(self, name: str, shards: int) -> Stream:
+        """Adds shards until the stream has so many. Most keys then go to another shard."""
+        return Stream(*await _wait(self._native.grow(name, shards)))
+
     async def delete(self, name: str) -> None:
         """DELETES a stream with its records and cursors. Raises `NotFound` if there is none."""
         await _wait(self._native.delete(name))

@@ -100,6 +100,17 @@ struct Shard {
 }
 
 impl Shard {
+    fn new(kept: SavedShard) -> Shard {
+        Shard {
+            kept,
+            state: kept.given.map_or(State::Foreign, |_| State::Doubted),
+            is_attending: false,
+            listed: Listed::default(),
+            checked_in: 0,
+            heard: (0, Time(0)),
+        }
+    }
+
     fn is_read(&self) -> bool {
         matches!(self.state, State::Held { .. } | State::Doubted)
     }
@@ -155,22 +166,13 @@ pub(super) struct Worker {
 impl Worker {
     /// A saved worker renews its shards before it reads them. Another clock has set its timers.
     pub fn new(now: Time, saved: &Saved, only_renews: bool) -> Worker {
-        let shard = |kept: &SavedShard| Shard {
-            kept: SavedShard {
+        let shard = |kept: &SavedShard| {
+            Shard::new(SavedShard {
                 check_at: kept.check_at.min(now.plus_us(CALM_CHECK_US)),
                 free_since: kept.free_since.map(|at| at.min(now)),
                 avoid_until: kept.avoid_until.min(now.plus_us(AVOID_US)),
                 ..*kept
-            },
-            state: if kept.given.is_some() {
-                State::Doubted
-            } else {
-                State::Foreign
-            },
-            is_attending: false,
-            listed: Listed::default(),
-            checked_in: 0,
-            heard: (0, Time(0)),
+            })
         };
         Worker {
             id: saved.worker,
@@ -217,6 +219,11 @@ impl Worker {
             shards: (0..).zip(self.shards.iter().copied()).map(shard).collect(),
             ..Saved::new(self.id, 0)
         }
+    }
+
+    /// The stream has gained its next shard.
+    pub fn add_shard(&mut self) {
+        self.shards.push(Shard::new(SavedShard::default()));
     }
 
     pub fn poll_step(&mut self) -> Option<(ShardId, Step)> {

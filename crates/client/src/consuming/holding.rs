@@ -181,6 +181,15 @@ impl Holding {
         (self.id, self.worker, self.is_restored) = (saved.worker, Some(worker), true);
     }
 
+    /// The stream has gained its next shard.
+    pub fn add(&mut self, now: Time, shard: ShardId) {
+        match &mut self.worker {
+            Some(worker) => worker.add_shard(),
+            None => _ = self.unopened.insert(shard, now),
+        }
+        self.wake();
+    }
+
     pub fn worker(&self) -> Option<&Worker> {
         self.worker.as_ref()
     }

@@ -39,6 +39,8 @@ pub struct Plan {
     pub lease_s: Option<u32>,
     /// How far a shard may get ahead of its first unhandled record.
     pub window_records: u64,
+    /// The stream has gained the shards from this one on during the read.
+    pub(super) added_from: Option<ShardId>,
 }
 
 impl Plan {
@@ -62,6 +64,7 @@ impl Plan {
             only_renews: false,
             lease_s: None,
             window_records: UNHANDLED_WINDOW_RECORDS,
+            added_from: None,
         }
     }
 
@@ -74,6 +77,7 @@ impl Plan {
             .or(self.is_from_zero.then(Mark::default));
         match resumed.map_or_else(|| Place::of(&self.begin, shard), Place::Named) {
             Place::Named(mark) if self.is_all && mark.1.0 > 0 => Place::Reached(mark),
+            Place::Last(_) if self.added_from.is_some_and(|it| shard >= it) => Place::First,
             place => place,
         }
     }

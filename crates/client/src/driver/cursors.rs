@@ -204,7 +204,11 @@ impl Cursors {
             .stream
             .find(&seeds, config.connect_timeout, &config.credentials)
             .await?;
-        Cursors::start(seeds, config, config.plan.options.origin, scope).await
+        let cursors = Cursors::start(seeds, config, config.plan.options.origin, scope).await?;
+        if config.stream.is_named() {
+            cursors.0.0.follow_growth();
+        }
+        Ok(cursors)
     }
 
     pub(super) async fn run(
@@ -215,6 +219,10 @@ impl Cursors {
         let names = seeds.join(", ");
         let engine = Engine::start(session, &names, config.connect_timeout, &config.credentials);
         Ok(Cursors(Arc::new(Closer(engine.await?))))
+    }
+
+    pub(super) fn runtime(&self) -> &tokio::runtime::Handle {
+        &self.0.0.runtime
     }
 
     pub(super) fn default_shards(&self) -> u16 {

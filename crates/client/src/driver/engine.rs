@@ -53,6 +53,8 @@ pub(super) struct Core<S> {
     pub(super) outcomes: Outcomes,
     /// The application dropped its last handle. The session ends once no outcome is pending.
     pub(super) dropped: bool,
+    /// Whether to look for the shards that the session lacks. False while `growth.rs` does so.
+    pub(super) may_look: bool,
     closed: bool,
 }
 
@@ -65,9 +67,9 @@ pub(super) struct Engine<S> {
     pub(super) clock: Clock,
     /// The addresses that the application gave.
     pub(super) seeds: String,
-    credentials: Credentials,
+    pub(super) credentials: Credentials,
     /// Where tasks run. The blocking client calls from threads outside this runtime.
-    runtime: Handle,
+    pub(super) runtime: Handle,
     /// See `Handle::open`.
     pub(super) turns: OnceLock<Arc<Semaphore>>,
 }
@@ -108,6 +110,7 @@ impl<S: Machine> Engine<S> {
             timer_at: None,
             outcomes: Outcomes::default(),
             dropped: false,
+            may_look: false,
             closed: false,
         };
         let engine = Arc::new(Engine {
@@ -158,6 +161,13 @@ impl<S: Machine> Engine<S> {
         let value = call(&mut core.session, self.clock.now());
         self.act(&mut core);
         value
+    }
+
+    /// From now on, the session gets the shards that its stream gains.
+    pub(super) fn follow_growth(self: &Arc<Self>) {
+        let mut core = self.lock();
+        core.may_look = true;
+        self.act(&mut core);
     }
 
     /// Lets all callers look again. It does not take the session's lock.
@@ -235,6 +245,10 @@ impl<S: Machine> Engine<S> {
         core.settle();
         if core.dropped && core.session.is_idle() {
             self.shut(core);
+        }
+        if core.may_look && core.session.outgrown().is_some() && !core.closed {
+            core.may_look = false;
+            self.runtime.spawn(super::growth::follow(Arc::clone(self)));
         }
         let at = core.session.poll_timeout();
         if at.is_some_and(|at| core.timer_at.is_none_or(|before| at < before)) {

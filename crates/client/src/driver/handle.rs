@@ -105,6 +105,7 @@ impl Handle {
         if let Some(turns) = turns {
             engine.turns.get_or_init(|| turns);
         }
+        engine.follow_growth();
         let handle = Handle {
             engine,
             is_all,

@@ -74,6 +74,9 @@ impl Producer {
         if let Some(handler) = &config.on_failure {
             engine.lock().outcomes.handler = handler.clone();
         }
+        if config.stream.is_named() {
+            engine.follow_growth();
+        }
         let _closer = Arc::new(Closer(Arc::clone(&engine)));
         Ok(Producer { engine, _closer })
     }

@@ -1,4 +1,4 @@
-//! Asks the nodes whether a new stream fits their disks, before anything is changed.
+//! Asks the nodes whether new shards fit their disks, before anything is changed.
 //!
 //! Each node judges its own disk. A node that cannot be asked does not object, because a create
 //! must work while a minority is down. `streams.rs` then creates the stream.
@@ -6,10 +6,8 @@
 use super::Credentials;
 use super::blocking::Client;
 use crate::Failure;
-use crate::streams::Logs;
 use millrace_wire::body::MetadataOk;
 use millrace_wire::code::Code;
-use millrace_wire::cursors::Name;
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -18,14 +16,12 @@ use tokio::sync::oneshot;
 /// How long to wait for the nodes that lead no log. Such a node may be gone.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// Fails if the stream is new, and a node has no room for it.
-pub(super) async fn check(
-    catalog: &impl Logs,
+/// The refusal of a node that has no room for so many more shards.
+pub(super) async fn refusal(
     cluster: MetadataOk,
     credentials: Credentials,
-    name: Name,
     shards: u16,
-) -> Result<(), Failure> {
+) -> Option<Failure> {
     let (sender, answer) = oneshot::channel();
     let ask = move || {
         sender
@@ -34,11 +30,7 @@ pub(super) async fn check(
     };
     // The blocking client polls this outside a runtime. Without a thread, no node can be asked.
     let _ = thread::Builder::new().spawn(ask);
-    match answer.await.ok().flatten() {
-        // A repeated create needs no further space, and must finish the first one.
-        Some(refusal) if catalog.table().await?.0.get(name).is_none() => Err(refusal),
-        _ => Ok(()),
-    }
+    answer.await.ok().flatten()
 }
 
 /// Asks all nodes at once, and blocks.

@@ -1,4 +1,4 @@
-//! Streams for applications: create, list, change and delete them, and look one up for a client.
+//! Streams for applications: create, list, grow, change and delete them, and look one up.
 //!
 //! `../streams.rs` has the commands. This file gives them the catalog and the logs.
 
@@ -116,7 +116,7 @@ pub struct StreamInfo {
     pub name: String,
     /// Tells it from earlier and later streams of that name; 0 for `default`.
     pub id: u64,
-    /// How many shards it has.
+    /// How many shards it has. If `logs` has more, a `grow` was not finished. Repeat it.
     pub shards: u16,
     /// See [`Retention::bytes`].
     pub retention_bytes: Option<u64>,
@@ -139,7 +139,7 @@ impl From<Entry> for StreamInfo {
         StreamInfo {
             name: entry.name.to_string(),
             id: entry.key.id,
-            shards: entry.logs.len() as u16,
+            shards: entry.shown_shards(),
             retention_bytes: entry.retention.bytes,
             retention_age: entry.retention.age_s.map(Duration::from_secs),
             has_own_retention: entry.key.stamp > 0,
@@ -211,7 +211,8 @@ pub struct Streams {
     logs: Cursors,
     only_lists: bool,
     timeout: Duration,
-    credentials: Credentials,
+    seeds: Vec<String>,
+    connection: ReaderConfig,
 }
 
 /// The catalog and the logs, for one command.
@@ -241,7 +242,8 @@ impl Streams {
             logs,
             only_lists,
             timeout: Duration::from_micros(timeout_us),
-            credentials: config.connection.credentials.clone(),
+            seeds,
+            connection: config.connection.clone(),
         })
     }
 
@@ -287,8 +289,8 @@ impl Streams {
         found.ok_or_else(|| refused(Code::NoSuchStream).in_stream(name))
     }
 
-    /// Creates a stream. Its number of shards is fixed, because keys would move. Repeating the call
-    /// is safe. If the stream exists with other settings, the error's kind is `AlreadyExists`.
+    /// Creates a stream. Repeating the call is safe. If the stream exists with other settings, the
+    /// error's kind is `AlreadyExists`.
     pub async fn create(
         &self,
         name: &str,
@@ -330,24 +332,23 @@ impl Streams {
             let rule = "`default`, and `found-` with a number, are reserved";
             return Err(Error::Setting("stream", rule, "choose another name"));
         }
-        if !(1..=MAX_SHARDS).contains(&plan.shards.into()) {
-            let fix = "name as many as workers may share the stream";
-            return Err(Error::Setting("shards", "must be from 1 to 1024", fix));
-        }
+        check_shards(plan.shards)?;
         if !plan.name.is_short() && !self.logs.finalized().has(Capability::LongNames) {
             let rule = "a long name, or a number, needs the capability `long_names`";
             let fix = "upgrade all nodes, then run `millrace finalize --yes` once";
             return Err(Error::Setting("stream", rule, fix));
         }
-        let (cluster, credentials) = (self.logs.cluster(), self.credentials.clone());
-        let room = super::stream_room::check(
-            catalog,
-            cluster,
-            credentials,
-            plan.name.stored(),
-            plan.shards,
-        );
-        named(name, room.await)
+        let Some(refusal) = self.lack_of_room(plan.shards).await else {
+            return Ok(());
+        };
+        // A repeated create needs no further space, and must finish the first one.
+        let (table, _) = named(name, catalog.table().await)?;
+        named(name, table.get(plan.name.stored()).map(drop).ok_or(refusal))
+    }
+
+    async fn lack_of_room(&self, shards: u16) -> Option<Failure> {
+        let credentials = self.connection.credentials.clone();
+        super::stream_room::refusal(self.logs.cluster(), credentials, shards).await
     }
 
     /// As [`Streams::create`], with the settings of Kafka's clients.
@@ -356,7 +357,71 @@ impl Streams {
         let (catalog, name) = (self.begin(), plan.name.as_str());
         self.check_plan(&catalog, plan).await?;
         let created = commands::create(&catalog, plan).await;
-        if let Err(full @ Failure::Refused { code, .. }) = &created
+        self.explain_pool(&catalog, name, created).map(Into::into)
+    }
+
+    /// Adds shards to a stream until it has `shards`. Repeating the call is safe.
+    ///
+    /// **Most keys then go to another shard**, so a key's new records may be read before its older
+    /// ones. Running producers, readers and groups take the new shards within seconds. Each cursor
+    /// that all shards have begins the new ones at their start, so the caller also needs the rights
+    /// to read the stream and to change its cursors.
+    pub async fn grow(&self, name: &str, shards: u16) -> Result<StreamInfo, Error> {
+        self.check_growth(name, shards).await?;
+        let catalog = self.begin();
+        let grown = commands::grow(&catalog, checked_name(name)?, shards).await;
+        self.explain_pool(&catalog, name, grown).map(Into::into)
+    }
+
+    /// Fails as [`Streams::grow`] would, and changes nothing. Returns the stream as it is.
+    #[doc(hidden)]
+    pub async fn check_growth(&self, name: &str, shards: u16) -> Result<StreamInfo, Error> {
+        check_shards(shards)?;
+        if name == DEFAULT || KAFKAS_OWN.contains(&name) {
+            let rule = "`default` and Kafka's own streams keep their shards";
+            return Err(Error::Setting("stream", rule, "create another stream"));
+        }
+        let stream = self.get(name).await?;
+        let Some(more) = shards.checked_sub(stream.logs.len() as u16) else {
+            let rule = "a stream cannot lose any, not even those of an unfinished grow";
+            let fix = "name at least the number that `millrace stream list` shows or suggests";
+            return Err(Error::Setting("shards", rule, fix));
+        };
+        if more > 0 {
+            named(name, self.lack_of_room(more).await.map_or(Ok(()), Err))?;
+            let catalog = self.begin();
+            let fits = commands::check_pool(&catalog, more).await;
+            self.explain_pool(&catalog, name, fits)?;
+            if let Scope::Stream(entry) = self.scope(name).await? {
+                let (seeds, config) = (self.seeds.clone(), self.connection.clone());
+                let task = super::growth::check_rights(seeds, config, *entry);
+                named(name, self.in_runtime(task).await)?;
+            }
+        }
+        Ok(stream)
+    }
+
+    /// Runs a task that starts a session. The blocking client polls its caller outside a runtime.
+    async fn in_runtime(
+        &self,
+        task: impl Future<Output = Result<(), Error>> + Send + 'static,
+    ) -> Result<(), Failure> {
+        let ended = self.logs.runtime().spawn(task).await;
+        let outcome = ended.map_err(|error| timed_out(&error.to_string()))?;
+        outcome.map_err(|error| match error.failure() {
+            Some(failure) => failure.clone(),
+            None => timed_out(&error.to_string()),
+        })
+    }
+
+    /// Names the secondary, if its smaller pool is why too few logs are free.
+    fn explain_pool<T>(
+        &self,
+        catalog: &Catalog<'_>,
+        name: &str,
+        outcome: Result<T, Failure>,
+    ) -> Result<T, Error> {
+        if let Err(full @ Failure::Refused { code, .. }) = &outcome
             && *code == Some(Code::PoolFull)
             && let Some(Pool {
                 cluster,
@@ -371,7 +436,7 @@ impl Streams {
             );
             return Err(Error::from(full.clone()).placed_in(place, None));
         }
-        named(name, created).map(Into::into)
+        named(name, outcome)
     }
 
     /// Changes what a stream keeps. **A lower limit deletes records at once.** For `default`, the
@@ -470,6 +535,14 @@ impl Streams {
     }
 }
 
+fn check_shards(shards: u16) -> Result<(), Error> {
+    if (1..=MAX_SHARDS).contains(&shards.into()) {
+        return Ok(());
+    }
+    let fix = "name one shard for each worker that may share the stream";
+    Err(Error::Setting("shards", "must be from 1 to 1024", fix))
+}
+
 fn typed_name(name: &str) -> Result<StreamName, Error> {
     StreamName::new(name).ok_or(Error::Setting(
         "stream",
@@ -517,6 +590,11 @@ impl Default for Wanted {
 }
 
 impl Wanted {
+    /// Whoever has looked a stream up also looks for its new shards.
+    pub(super) fn is_named(&self) -> bool {
+        matches!(self, Wanted::Named(_))
+    }
+
     /// Looks the stream up in the catalog, if that is needed.
     pub(super) async fn find(
         &self,
@@ -632,6 +710,16 @@ impl Logs for Catalog<'_> {
         random_id()
     }
 
+    fn now_ms(&self) -> u64 {
+        wall_clock_us() / 1000
+    }
+
+    async fn extend_cursors(&self, entry: &Entry) -> Result<(), Failure> {
+        let (seeds, config) = (self.streams.seeds.clone(), self.streams.connection.clone());
+        let task = super::growth::extend_cursors(seeds, config, entry.clone());
+        self.streams.in_runtime(task).await
+    }
+
     async fn mirrored(&self) -> Result<u16, Failure> {
         let own = self.logs.cluster().leaders.len() as u16;
         let Body::StarOk(ok) = self.logs.ask(self.catalog(), Star {}.into()).await.0? else {
@@ -642,7 +730,8 @@ impl Logs for Catalog<'_> {
         };
         // A site that is cut off must leave the command most of its time.
         let patience = self.streams.timeout / 4;
-        match pools::smallest(star, self.streams.credentials.clone(), patience).await {
+        let credentials = self.streams.connection.credentials.clone();
+        match pools::smallest(star, credentials, patience).await {
             Some(pool) if pool.logs < own => Ok(self.smaller_pool.get_or_init(|| pool).logs),
             _ => Ok(own),
         }

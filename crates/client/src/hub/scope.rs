@@ -50,7 +50,7 @@ impl Scope {
         known.leaders.extend(pool.leaders);
         known.epochs.extend(pool.epochs);
         let shards = match self {
-            Scope::Stream(entry) => entry.logs.len(),
+            Scope::Stream(entry) => entry.shown_shards().into(),
             _ => known.leaders.len().max(least),
         };
         known.leaders = self.pick(&known.leaders, shards);

@@ -97,7 +97,7 @@ impl Stamps {
         self.last_keyed_us
     }
 
-    /// Call it before the first record.
+    /// Call it before the first record, and when the stream has grown.
     pub(crate) fn set_shards(&mut self, shards: usize) {
         self.shards = shards;
         self.last_keyed_us = self

@@ -45,10 +45,11 @@ impl<T> Producing<T> {
     ) -> Result<Vec<u8>, Failure> {
         self.check_running()?;
         bulk.check(self.limits.most)?;
-        if bulk
-            .keyed
-            .piles()
-            .any(|(shard, pile)| !self.limits.allows(pile) || self.stamps.is_crowded(shard))
+        if bulk.limits.shards != self.limits.shards
+            || bulk
+                .keyed
+                .piles()
+                .any(|(shard, pile)| !self.limits.allows(pile) || self.stamps.is_crowded(shard))
         {
             return Ok(Vec::new());
         }
@@ -64,9 +65,9 @@ impl<T> Producing<T> {
         Ok(bulk.keyed.clear())
     }
 
-    /// Whether the shards that a bulk has chosen for its keys are right for this cluster.
+    /// Whether the shards that a bulk has chosen for its keys are right for this stream, or were.
     pub(crate) fn can_route(&self, bulk: &Bulk) -> bool {
-        bulk.limits.shards == self.limits.shards
+        bulk.limits.shards == self.limits.shards || self.former_shards.contains(&bulk.limits.shards)
     }
 
     fn take_chunk(&mut self, now: Time, chunk: &mut Chunk, mut join: impl FnMut(&mut Vec<T>, u32)) {

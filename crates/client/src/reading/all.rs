@@ -20,6 +20,7 @@ use crate::hub::scope::Scope;
 use crate::hub::scouts::Moves;
 use crate::hub::{Answer, Hub, News};
 use millrace_wire::body::MetadataOk;
+use millrace_wire::catalog::Entry;
 use millrace_wire::faults::{self, Fault};
 use millrace_wire::limits::READ_AHEAD_ANSWERS;
 use millrace_wire::types::{ConnectionId, Epoch, Offset, ShardId, Time};
@@ -845,5 +846,14 @@ impl Session for ReadingAll {
 
     fn problem(&self) -> &str {
         self.hubs.home.problem()
+    }
+
+    fn outgrown(&self) -> Option<&Entry> {
+        self.hubs.home.outgrown()
+    }
+
+    fn grow(&mut self, now: Time, entry: Entry) {
+        self.hubs.grow(now, entry);
+        self.handle(now, Event::Tick);
     }
 }

@@ -4,6 +4,7 @@
 
 use crate::event::{Action, Event};
 use crate::hub::{Hub, News, OF_PRIMARY};
+use millrace_wire::catalog::Entry;
 use millrace_wire::types::{ConnectionId, Time};
 
 /// See the module. The two hubs never use the same connection or correlation id.
@@ -58,6 +59,13 @@ impl Hubs {
             | Event::Frame { connection, .. } => self.of(connection).handle(now, event),
             Event::Tick => News::None,
         }
+    }
+
+    pub fn grow(&mut self, now: Time, entry: Entry) {
+        if let Some(primary) = &mut self.primary {
+            primary.grow(now, entry.clone());
+        }
+        self.home.grow(now, entry);
     }
 
     pub fn tick(&mut self, now: Time) -> Vec<u64> {

@@ -6,6 +6,7 @@
 //! Probes raise every stamp, so no stamp tells which retention is the newest. A stream gets the
 //! largest limits of its entry and its tags: **a repair never lowers a limit.**
 
+use super::growth::show_added;
 use super::{Logs, default_entry, epoch_floor, probe, replace, tag_logs};
 use crate::Failure;
 use millrace_wire::body::TagOk;
@@ -30,7 +31,7 @@ pub struct Raised {
     pub to: TrimLimits,
 }
 
-/// Makes the table and the tags agree, and finishes the deletes that have begun.
+/// Makes the table and the tags agree, and finishes the deletes and growths that have begun.
 pub async fn repair(logs: &impl Logs) -> Result<Vec<Raised>, Failure> {
     let mut raised = Vec::new();
     let catalog = logs.catalog();
@@ -59,6 +60,10 @@ pub async fn repair(logs: &impl Logs) -> Result<Vec<Raised>, Failure> {
                 || !logs.table().await?.0.entries.contains(entry);
         }
         if agrees && is_current(logs, epoch).await? {
+            let is_growing = |it: &&Entry| it.is_growing() && !it.is_deleting;
+            for entry in next.entries.iter().filter(is_growing) {
+                show_added(logs, entry).await?;
+            }
             // Another command may have overtaken an earlier round.
             raised.retain(|it| {
                 next.get(it.name.stored())
@@ -131,8 +136,15 @@ fn rebuilt(table: &Table, answers: &[TagOk], catalog: u16) -> Table {
     }
     let listed = BTreeSet::from_iter(entries.values().flat_map(|it| it.logs.clone()).flatten());
     let pool = catalog + 1..answers.len() as u16;
-    for log in pool.clone().filter(|it| !listed.contains(it)) {
-        if let Some(label) = label(log) {
+    for (log, label) in pool.clone().filter_map(|it| Some((it, label(it)?))) {
+        // A stream has as many shards as any of its tags says.
+        if let Some(entry) = entries.get_mut(&label.name.stored())
+            && entry.key.id == label.id
+            && let more @ 1.. = usize::from(label.shards).saturating_sub(entry.logs.len())
+        {
+            entry.add_hidden(vec![None; more]);
+        }
+        if !listed.contains(&log) {
             adopt(&mut entries, log, label);
         }
     }

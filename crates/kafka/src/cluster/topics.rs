@@ -13,7 +13,7 @@ use millrace_client::Failure;
 use millrace_client::driver::{ClientError, Credentials, ErrorKind, Streams, StreamsConfig};
 use millrace_client::streams::{Plan, default_entry};
 use millrace_node::status::Role;
-use millrace_wire::catalog::{Entry, Former};
+use millrace_wire::catalog::{Entry, Former, GROWTH, Growth};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::Name;
 use millrace_wire::names::{StreamName, stable_hash};
@@ -32,20 +32,22 @@ const UNTAGGED_TIME: Duration = Duration::from_secs(2);
 #[derive(Debug, PartialEq, Eq)]
 pub struct Topic {
     pub name: String,
-    /// Some clients fail every record once it changes, so only other logs may change it.
+    /// Some clients fail every record once it changes, so it stays while the first logs do.
     pub id: Uuid,
     pub key: StreamKey,
     pub logs: Vec<Option<u16>>,
+    pub growth: Growth,
     pub setup: Setup,
     pub rules: Rules,
 }
 
 impl Topic {
-    fn of(entry: Entry) -> Topic {
-        let numbers = entry
-            .logs
-            .iter()
-            .map(|it| u64::from(it.unwrap_or(u16::MAX)));
+    fn of(mut entry: Entry) -> Topic {
+        let growth = entry.growth();
+        entry.logs.truncate(growth.shown_shards.into());
+        entry.settings.set(GROWTH, None);
+        let first = entry.logs.iter().take(growth.first_shards.into());
+        let numbers = first.map(|it| u64::from(it.unwrap_or(u16::MAX)));
         // Kafka reserves small ids.
         let hash = stable_hash(numbers) | 1 << 63;
         let (limits, settings) = (entry.retention, entry.settings);
@@ -55,6 +57,7 @@ impl Topic {
             id: Uuid::from_u64_pair(entry.key.id, hash),
             key: entry.key,
             logs: entry.logs,
+            growth,
             rules: setup.rules(),
             setup,
         }
@@ -78,6 +81,12 @@ impl Topic {
             stream: self.key.id,
             log: log.ok_or(Error::NotLeaderOrFollower)?,
         })
+    }
+
+    /// The partitions that it has gained.
+    pub fn added(&self) -> Vec<Place> {
+        let partitions = i32::from(self.growth.first_shards)..self.logs.len() as i32;
+        partitions.filter_map(|it| self.place(it).ok()).collect()
     }
 
     pub fn partition_of(&self, place: Place) -> Option<i32> {
@@ -276,6 +285,8 @@ impl Catalog {
                 plan.shards += u16::from(before.groups.is_none());
                 streams.try_out(&plan).await
             }
+            Change::Grow(name, shards) => streams.grow(&name, shards).await.map(drop),
+            Change::TryGrowth(name, shards) => streams.check_growth(&name, shards).await.map(drop),
             Change::NoteRefused(name) => streams.note_refused(name).await,
             Change::Finish(key) => streams.finish(key).await,
             Change::Configure(key, it) => streams
@@ -332,6 +343,9 @@ pub enum Change {
     Create(Box<Plan>),
     /// Fails as `Create` would.
     TryOut(Box<Plan>),
+    Grow(String, u16),
+    /// Fails as `Grow` would.
+    TryGrowth(String, u16),
     NoteRefused(Name),
     Finish(StreamKey),
     /// Does nothing if the topic has changed since it had this key.

@@ -6,6 +6,9 @@
 //! An offset must not outlive its records. A promotion, a restore, a recovery or a salvage gives a
 //! log a new *branch*: the upper 16 bits of its epochs. The table then expels the members, so that
 //! they ask for their offsets again, and calls the older commits stale until they are capped.
+//!
+//! A group that is older than a topic's added partitions stands at their start. In Kafka it would
+//! have no offset there, and by default skip the records that came before its next rebalance.
 
 use super::members::{Members, Turn};
 use super::offsets::Offsets;
@@ -21,6 +24,9 @@ use std::ops::Bound;
 const ENTRY_BYTES: usize = 256;
 /// How often a full table looks for expired groups while none is due, milliseconds.
 const EXPIRY_SEARCH_MS: u64 = 1_000;
+/// A group counts as older than a partition for so much longer. That allows for wrong clocks, and
+/// for the time until the coordinator hears of the partition.
+const GROWTH_SLACK_MS: u64 = 60_000;
 
 /// A partition. A topic that is created again has another stream id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,6 +44,8 @@ pub struct Surroundings {
     pub own_log: u16,
     /// The ids of all streams.
     pub streams: BTreeSet<u64>,
+    /// For each stream that has gained partitions: when it last did, and all that it has gained.
+    pub grown: BTreeMap<u64, (u64, Vec<Place>)>,
     /// Whether a star has further sites.
     pub is_mirrored: bool,
     /// Whether a group's entry may exceed a batch (`pieces.rs`).
@@ -354,7 +362,12 @@ impl Table {
         if self.bytes() >= self.around.memory_bytes && offsets.iter().any(grows) {
             self.make_room(name)?;
         }
-        let commits = offsets.into_iter().map(|(place, offset, text)| {
+        // This commit may replace the last one that shows the group's age.
+        let starts = self
+            .unbegun(name)
+            .into_iter()
+            .map(|it| (it, 0, String::new()));
+        let commits = starts.chain(offsets).map(|(place, offset, text)| {
             let old = self.commit_at(name, place);
             let epoch = self
                 .epochs
@@ -406,7 +419,24 @@ impl Table {
     fn offsets(&self, name: &str) -> Reply {
         let all = self.commits(name).iter();
         let all = all.map(|(place, it)| (*place, it.clone(), self.standing(*place, it)));
-        Reply::Offsets(all.collect())
+        let starts = self.unbegun(name).into_iter();
+        let starts = starts.map(|it| (it, Commit::default(), Standing::Sound));
+        Reply::Offsets(all.chain(starts).collect())
+    }
+
+    /// The partitions without a commit that the group's topics have gained since it began them.
+    fn unbegun(&self, name: &str) -> Vec<Place> {
+        let of_streams = self
+            .commits(name)
+            .chunk_by(|one, next| one.0.stream == next.0.stream);
+        let added = of_streams.filter_map(|commits| {
+            let (at_ms, added) = self.around.grown.get(&commits[0].0.stream)?;
+            let is_older =
+                |it: &(Place, Commit)| it.1.at_ms < at_ms.saturating_add(GROWTH_SLACK_MS);
+            commits.iter().any(is_older).then_some(added)
+        });
+        let lacks = |place: &Place| self.commit_at(name, *place).is_none();
+        added.flatten().copied().filter(lacks).collect()
     }
 
     fn describe(&self, name: &str) -> Description {

@@ -14,6 +14,7 @@ pub fn surroundings() -> Surroundings {
         epochs: [(3, 1), (4, 1)].into(),
         own_log: 3,
         streams: [1].into(),
+        grown: BTreeMap::new(),
         is_mirrored: false,
         allows_pieces: true,
         batch_bytes: 1 << 20,
@@ -362,6 +363,36 @@ fn without_space_members_go_on_and_their_commits_are_stored_later() {
     rig.pass(1_000);
     rig.take_over(surroundings());
     assert_eq!((rig.offset().0.offset, rig.beat("c")), (7, None));
+}
+
+#[test]
+fn only_a_group_that_is_older_than_a_partition_stands_at_its_start() {
+    let (mut rig, added) = (Rig::new(), Place { stream: 1, log: 5 });
+    let commit = |rig: &mut Rig, group| {
+        let request = Request::Commit(claim_of("", -1), vec![(PLACE, 7, String::new())]);
+        assert_eq!(rig.ask_of(group, request), Ok(Reply::Done));
+    };
+    commit(&mut rig, "stopped");
+    commit(&mut rig, "running");
+    let grown = Surroundings {
+        grown: [(1, (rig.now_ms, vec![added]))].into(),
+        ..surroundings()
+    };
+    rig.tenure.set_surroundings(grown.clone());
+    rig.pass(3_600_000);
+    commit(&mut rig, "running");
+    commit(&mut rig, "new");
+    rig.take_over(grown);
+    for (group, offsets) in [
+        ("stopped", &[7, 0][..]),
+        ("running", &[7, 0]),
+        ("new", &[7]),
+    ] {
+        let Ok(Reply::Offsets(found)) = rig.ask_of(group, Request::Offsets) else {
+            panic!("no offsets of {group}");
+        };
+        assert!(found.iter().map(|it| &it.1.offset).eq(offsets), "{group}");
+    }
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! CreateTopics and DeleteTopics.
+//! CreateTopics, CreatePartitions and DeleteTopics.
 //!
 //! While topics are created by their first use, whoever may append to a name may create it.
 //! Everything else needs the right `control`.
@@ -8,6 +8,8 @@ use crate::caller::{Asked, Right};
 use crate::cluster::topics::{Change, Finder, Topic, Topics, check_is_new, stream_of};
 use crate::errors::{Error, Refusal};
 use crate::settings::Setup;
+use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
 use kafka_protocol::messages::create_topics_response::{
     CreatableTopicConfigs, CreatableTopicResult,
@@ -15,7 +17,8 @@ use kafka_protocol::messages::create_topics_response::{
 use kafka_protocol::messages::delete_topics_request::DeleteTopicState;
 use kafka_protocol::messages::delete_topics_response::DeletableTopicResult;
 use kafka_protocol::messages::{
-    CreateTopicsRequest, CreateTopicsResponse, DeleteTopicsRequest, DeleteTopicsResponse,
+    CreatePartitionsRequest, CreatePartitionsResponse, CreateTopicsRequest, CreateTopicsResponse,
+    DeleteTopicsRequest, DeleteTopicsResponse,
 };
 use millrace_client::streams::Plan;
 use millrace_node::security::Need;
@@ -148,8 +151,7 @@ fn judged(asked: &Asked, wanted: &CreatableTopic) -> Result<(u16, Setup), Refusa
     );
     let refused = |error, why: String| asked.refuse(Refusal::new(error, why));
     if !wanted.assignments.is_empty() {
-        let why = "millrace places partitions itself; fix: name only their number";
-        return Err(refused(Error::InvalidReplicaAssignment, why.to_owned()));
+        return Err(asked.refuse(placed_by_hand()));
     }
     let shards = match wanted.num_partitions {
         -1 => usual.max(1),
@@ -170,6 +172,62 @@ fn judged(asked: &Asked, wanted: &CreatableTopic) -> Result<(u16, Setup), Refusa
         .map(|it| (&*it.name, it.value.as_deref()));
     let setup = Setup::usual(promises).changed(changes, promises);
     Ok((shards, setup.map_err(|it| asked.refuse(it))?))
+}
+
+pub async fn grow(
+    asked: &Asked,
+    request: CreatePartitionsRequest,
+) -> Result<CreatePartitionsResponse, Close> {
+    check_items([request.topics.len()])?;
+    let (mut counts, mut answer) = (BTreeMap::new(), CreatePartitionsResponse::default());
+    for wanted in &request.topics {
+        *counts.entry(&wanted.name).or_insert(0) += 1;
+    }
+    let mut finder = asked.shared().catalog.finder();
+    for wanted in &request.topics {
+        let grown = match counts.remove(&wanted.name) {
+            None => continue,
+            Some(1) => grow_one(asked, &mut finder, wanted, request.validate_only).await,
+            Some(_) => Err(Refusal::new(Error::InvalidRequest, "Duplicate topic name.")),
+        };
+        let mut one = CreatePartitionsTopicResult::default().with_name(wanted.name.clone());
+        (one.error_code, one.error_message) = told(&grown);
+        answer.results.push(one);
+    }
+    Ok(answer)
+}
+
+async fn grow_one(
+    asked: &Asked,
+    finder: &mut Finder<'_>,
+    wanted: &CreatePartitionsTopic,
+    is_trial: bool,
+) -> Result<(), Refusal> {
+    needs_control(asked)?;
+    finder.confirm().await;
+    let topic = asked.topic(finder, &wanted.name, Right::See).await?;
+    let has = topic.logs.len();
+    if !(has as i32 + 1..=MAX_SHARDS as i32).contains(&wanted.count) {
+        let why = format!(
+            "the topic has {has} partitions; fix: ask for more than that, and at most {MAX_SHARDS}"
+        );
+        return Err(Refusal::new(Error::InvalidPartitions, why));
+    }
+    if wanted.assignments.as_ref().is_some_and(|it| !it.is_empty()) {
+        return Err(asked.refuse(placed_by_hand()));
+    }
+    let kind = if is_trial {
+        Change::TryGrowth
+    } else {
+        Change::Grow
+    };
+    let order = kind(topic.name.clone(), wanted.count as u16);
+    change(asked, order).await.map(drop)
+}
+
+fn placed_by_hand() -> Refusal {
+    let why = "millrace places partitions itself; fix: name only their number";
+    Refusal::new(Error::InvalidReplicaAssignment, why)
 }
 
 pub async fn delete(

@@ -2,7 +2,7 @@
 //!
 //! A client *watches* by naming the log [`WATCH`] in its `Metadata` request. The answer's payload
 //! then has the cluster's random number, and the node repeats the answer whenever its node list
-//! changes.
+//! changes, or the client's stream has gained shards.
 
 use crate::capability::Capabilities;
 use crate::catalog::PoolLeaders;
@@ -36,14 +36,24 @@ pub fn from_payload(payload: &[u8]) -> Option<u64> {
 const POOL_AT: usize = 2 * size_of::<u64>();
 
 /// Appends the numbers that the cluster had before its recoveries, after the leaders of the pool.
-pub fn add_formers(payload: &mut Vec<u8>, formers: &[u64]) {
-    if formers.is_empty() {
+/// Then follows the number of `shards` of the client's stream, if that is told.
+pub fn add_rest(payload: &mut Vec<u8>, formers: &[u64], shards: Option<u16>) {
+    if formers.is_empty() && shards.is_none() {
         return;
     }
     if payload.len() == POOL_AT {
         PoolLeaders::default().put(payload);
     }
     formers.to_vec().put(payload);
+    shards.inspect(|it| it.put(payload));
+}
+
+/// How many shards the client's stream has, if the node tells that.
+pub fn shards_from_payload(payload: &[u8]) -> Option<u16> {
+    let mut rest = payload.get(POOL_AT..)?;
+    PoolLeaders::take(&mut rest).ok()?;
+    Vec::<u64>::take(&mut rest).ok()?;
+    u16::take(&mut rest).ok()
 }
 
 /// The numbers that the cluster had before its recoveries.
@@ -67,7 +77,11 @@ mod tests {
             };
             let mut payload = to_payload(Capabilities::HERE, Some(9));
             pool.add_to(&mut payload);
-            add_formers(&mut payload, &[7, 8]);
+            let mut grown = payload.clone();
+            add_rest(&mut grown, &[], Some(6));
+            add_rest(&mut payload, &[7, 8], None);
+            let shards = [&payload, &grown].map(|it| shards_from_payload(it));
+            assert_eq!(shards, [None, Some(6)]);
             assert_eq!(formers_from_payload(&payload), [7, 8]);
             assert_eq!(PoolLeaders::from_payload(&payload), pool);
             assert!((0..payload.len()).all(|len| formers_from_payload(&payload[..len]).is_empty()));

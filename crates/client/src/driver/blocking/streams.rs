@@ -51,6 +51,17 @@ impl Streams {
         wait(self.inner.create(name, shards, retention))
     }
 
+    /// Adds shards until a stream has `shards`. **Most keys then go to another shard.**
+    pub fn grow(&self, name: &str, shards: u16) -> Result<StreamInfo, Error> {
+        wait(self.inner.grow(name, shards))
+    }
+
+    /// Fails as `grow` would, and changes nothing. Returns the stream as it is.
+    #[doc(hidden)]
+    pub fn check_growth(&self, name: &str, shards: u16) -> Result<StreamInfo, Error> {
+        wait(self.inner.check_growth(name, shards))
+    }
+
     /// Changes what a stream keeps. **A lower limit deletes records at once.**
     pub fn set(&self, name: &str, retention: Retention) -> Result<StreamInfo, Error> {
         wait(self.inner.set(name, retention))

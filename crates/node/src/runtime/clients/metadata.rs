@@ -19,7 +19,7 @@ use std::collections::BTreeMap;
 /// Answers `Metadata`.
 pub(super) fn answer(core: &Core, connection: &Connection, correlation: u64, log: LogId) {
     connection.watches_nodes.set(log == WATCH);
-    connection.send(frame(core, correlation, log));
+    connection.send(frame(core, correlation, log, None));
 }
 
 /// Tells the clients that watch of a changed node list. An idle client would otherwise know only
@@ -29,14 +29,44 @@ pub(crate) fn announce(core: &Core) {
     let mut made = None;
     for connection in connections.values().filter(|it| it.watches_nodes.get()) {
         connection.send(
-            made.get_or_insert_with(|| frame(core, UNASKED, WATCH))
+            made.get_or_insert_with(|| frame(core, UNASKED, WATCH, None))
                 .clone(),
         );
     }
 }
 
+/// Tells the clients that watch how many shards their stream has, if it has changed since they have
+/// looked it up. So an idle client asks for nothing.
+pub(crate) fn announce_shards(core: &Core) {
+    let connections = core.net.connections.all();
+    let mut streams = None;
+    for connection in connections.values().filter(|it| it.watches_nodes.get()) {
+        if let Some(key) = connection.using.key()
+            && let Some(&(stamp, shards)) = streams.get_or_insert_with(|| tags(core)).get(&key.id)
+            && stamp > key.stamp
+            && connection.using.is_news(shards)
+        {
+            connection.send(frame(core, UNASKED, WATCH, Some(shards)));
+        }
+    }
+}
+
+/// The stamp and the number of shards in the newest tag of each stream on this node, by its id.
+fn tags(core: &Core) -> BTreeMap<u64, (u64, u16)> {
+    let mut newest = BTreeMap::<u64, (u64, u16)>::new();
+    for published in core.node.published.iter().map(Slot::read) {
+        for tag in published.iter().filter_map(|it| it.tag.as_ref()) {
+            if let Some(label) = &tag.label {
+                let known = newest.entry(label.id).or_default();
+                *known = (*known).max((tag.stamp, label.shards));
+            }
+        }
+    }
+    newest
+}
+
 /// Newer facts are in the payload, because clients skip a payload but refuse a longer body.
-fn frame(core: &Core, correlation: u64, log: LogId) -> Vec<u8> {
+fn frame(core: &Core, correlation: u64, log: LogId, stream_shards: Option<u16>) -> Vec<u8> {
     let members = &core.node.members;
     let (mut known, shards) = (cluster(core), usize::from(core.node.config.cluster.shards));
     let pool = PoolLeaders {
@@ -48,7 +78,8 @@ fn frame(core: &Core, correlation: u64, log: LogId) -> Vec<u8> {
         let number = members.cluster_number(&core.node.config);
         payload = number::to_payload(members.finalized(), number);
         pool.add_to(&mut payload);
-        number::add_formers(&mut payload, &members.membership().recoveries.formers);
+        let membership = members.membership();
+        number::add_rest(&mut payload, &membership.recoveries.formers, stream_shards);
     }
     let head = Body::from(known).encode(correlation, log, payload.len());
     [head, payload].concat()

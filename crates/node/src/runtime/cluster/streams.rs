@@ -15,7 +15,7 @@ use millrace_wire::code::Code;
 use millrace_wire::limits::{MAX_SHARDS, POSITION_MAX};
 use millrace_wire::streams::{DEFAULT, DEFAULT_ID, LogKind, StreamKey, TagChange, TagOrder};
 use millrace_wire::types::{LogId, ShardId};
-use std::cell::{OnceCell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
 
 /// What one connection has named.
@@ -24,6 +24,8 @@ pub(crate) struct Using {
     named: OnceCell<Option<Box<StreamKey>>>,
     /// The logs that know the connection's stream.
     told: RefCell<BTreeSet<ShardId>>,
+    /// The number of the stream's shards that the client was told last.
+    shards: Cell<u16>,
 }
 
 impl Using {
@@ -49,6 +51,11 @@ impl Using {
             .borrow_mut()
             .insert(log.shard)
             .then(|| Box::new(*key))
+    }
+
+    /// Whether the client must be told that its stream has so many shards. It then counts as told.
+    pub(crate) fn is_news(&self, shards: u16) -> bool {
+        self.shards.replace(shards) != shards
     }
 
     /// The right that a request for a log needs, or why no right is enough.

@@ -7,7 +7,7 @@
 use super::orders;
 use crate::reactor::stopwatch;
 use crate::reactor::timer::sleep;
-use crate::runtime::clients::access;
+use crate::runtime::clients::{access, metadata};
 use crate::runtime::logs::catch_up;
 use crate::runtime::logs::driver::Core;
 use crate::runtime::logs::memory;
@@ -55,6 +55,7 @@ pub(crate) async fn run(core: Rc<Core>, settings: reopen::Settings) {
         if now >= check_at {
             check_connections(&core, now);
             memory::empty_idle_caches(&core, now);
+            metadata::announce_shards(&core);
             check_at = now.plus_us(limits::PROGRESS_MS * 1000);
         }
         if now >= trim_at {
