@@ -104,6 +104,8 @@ pub enum Fault {
     HeldUntold,
     /// As a new leader, take a held change although the log has a later one.
     HeldOverridesLog,
+    /// Hold a commit of records that a crash may still take out of the log.
+    HoldPastSettled,
     /// On a full disk, trim by an answered commit although the cursor was set back since.
     TrimPastSetback,
     /// Carry out a cursor request whatever its stamp says.

@@ -271,6 +271,30 @@ fn drained_then_leader_lost(seed: u64, trace: Traced) -> Result<Report, Verdict>
     Ok(world.finish())
 }
 
+/// A consumer commits records that only the leader has, because the other disks are full.
+fn commit_past_the_majority(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut world = world(seed, holding(), trace)?;
+    world.wait_for_leader()?;
+    world.order_cursor(&request(Operation::Open, 0, 7), None)?;
+    world.fill_to(20)?;
+    world.fill_disks(&[FIRST, SECOND])?;
+    world.clients_active = true;
+    world.run_for(300_000)?;
+    world.clients_active = false;
+    world.run_for(100_000)?;
+    let status = world.observe(LEADER)?;
+    let (committed, own) = (status.committed_offset.0, status.durable_offset.0);
+    assert!(committed < own, "the leader is not ahead");
+    let answer = world.ask_leader(&request(Operation::Commit, own, 7), None)?;
+    let is_refused = code_of(&answer) == Some(Code::NoSpace);
+    ensure(is_refused, Name::AckedBeforeDurable, || {
+        format!("a majority has {committed} records, and a commit of {own} gets {answer:?}")
+    })?;
+    world.order_cursor(&request(Operation::Commit, committed, 7), None)?;
+    world.come_to_rest()?;
+    Ok(world.finish())
+}
+
 /// A held commit is still in the checkpoints when the cursor is set back in the log.
 fn set_back_after_a_held_commit(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     let mut world = world(seed, holding(), trace)?;
@@ -376,6 +400,11 @@ fn a_queue_drains_on_full_disks() {
 #[test]
 fn a_held_commit_outlives_its_leader() {
     runs_exactly(drained_then_leader_lost, "drained", scaled(4, 16));
+}
+
+#[test]
+fn no_commit_is_held_past_the_records_of_a_majority() {
+    runs_exactly(commit_past_the_majority, "commit_past", scaled(1, 4));
 }
 
 #[test]

@@ -23,7 +23,7 @@ use millrace_wire::cursors::{Entry, Name};
 use millrace_wire::held::{HeldEntry, HeldTable};
 use millrace_wire::limits::{HELD_PAUSE_MS, HELD_PAUSE_STEPS};
 use millrace_wire::message::Message;
-use millrace_wire::types::{BlockNo, Epoch, Time};
+use millrace_wire::types::{BlockNo, Epoch, Offset, Time};
 use std::collections::BTreeMap;
 
 /// The changes that the leader of one epoch has not written yet.
@@ -162,6 +162,15 @@ fn settled_end(cx: &Context) -> BlockNo {
     }
 }
 
+/// The offset that goes with [`settled_end`].
+fn settled_offset(cx: &Context) -> Offset {
+    if cx.replica.config().mesh {
+        cx.log.durable_offset()
+    } else {
+        cx.committed_offset
+    }
+}
+
 /// The table that this leader would make now, if `new` were held too.
 fn next_table(cx: &Context, new: Option<Entry>) -> HeldTable {
     let (cursors, end, decided_in) = (cx.log.cursors(), settled_end(cx), cx.replica.epoch());
@@ -270,11 +279,15 @@ pub(super) fn store(
     // The next change may be long in coming after these two.
     let is_last = entry.offset >= cx.committed_offset || entry.holder != written.holder;
     let is_favoured = is_last && excess(cx).is_none_or(|steps| steps < HELD_PAUSE_STEPS / 2);
-    let fits = |cx: &Context| cx.log.checkpoint().has_room_for(&next_table(cx, after));
-    if frees || is_favoured || is_due(cx, now) || !fits(cx) {
+    // The next leader drops an entry that lies past its log.
+    let is_safe = entry.offset <= settled_offset(cx).max(before.offset)
+        || faults::active(Fault::HoldPastSettled);
+    let may_hold =
+        |cx: &Context| is_safe && cx.log.checkpoint().has_room_for(&next_table(cx, after));
+    if frees || is_favoured || is_due(cx, now) || !may_hold(cx) {
         let reserve = if frees { Reserve::Half } else { Reserve::Whole };
         match write(cx, now, name, after, reserve, buffers) {
-            Err(AppendRefusal::NoSpace) if fits(cx) => {}
+            Err(AppendRefusal::NoSpace) if may_hold(cx) => {}
             written => return written,
         }
     }
