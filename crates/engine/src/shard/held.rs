@@ -126,10 +126,13 @@ pub(super) fn inherit(cx: &mut Context, epoch: Epoch) {
     let Some(table) = table.filter(|it| it.stamp.epoch >= log.last_epoch()) else {
         return;
     };
+    // Such a log is a prefix of that of the table's leader, also where damage hides its epochs.
+    let is_prefix = table.stamp.epoch == log.last_epoch();
     let mut entries = table.entries.clone();
     entries.retain_mut(|HeldEntry { entry, decided_in }| {
-        if entry.offset > log.end_offset() || log.common(entry.epoch, entry.offset) != Common::Same
-        {
+        let common = log.common(entry.epoch, entry.offset);
+        let is_here = common == Common::Same || common == Common::Behind && is_prefix;
+        if entry.offset > log.end_offset() || !is_here {
             return false;
         }
         if let Some(written) = log.cursors().get(entry.name)
