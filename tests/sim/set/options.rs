@@ -158,7 +158,7 @@ pub struct Options {
     pub marks: bool,
     /// When the cluster is finalized and begins to pack its segments, if ever. Microseconds.
     pub packs_from_us: Option<u64>,
-    /// Whether the logs get whole files only with their first record.
+    /// Whether the logs get whole files only once they need them.
     pub prepares_late: bool,
     /// A log that writes less within a minute gets its space in steps.
     pub quiet_bytes: u64,
