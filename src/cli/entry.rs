@@ -8,6 +8,8 @@ use super::http::{admin_port, get};
 use super::nodes::Nodes;
 use super::print::{Format, Screened, Shown};
 use super::{Failure, encoded};
+use millrace::StreamsConfig;
+use millrace::blocking::Streams;
 use millrace::bucket::records::{At, Found, Records};
 use millrace::bucket::{Operation, RecordPosition, Row};
 use millrace::status::EntryPage;
@@ -33,7 +35,7 @@ pub(super) fn read(
     }
     let node = nodes.first()?.address;
     let port = admin_port(&node)?;
-    let mut records = Records::new(&node, &credentials());
+    let mut records = None;
     let mut out = Screened(BufWriter::new(io::stdout().lock()));
     let (mut goes_on, mut printed) = (false, 0_u64);
     let mut entries = VecDeque::from([key.to_owned()]);
@@ -46,9 +48,13 @@ pub(super) fn read(
             if !std::mem::replace(&mut goes_on, true) {
                 entries.extend(page.others);
             }
+            let records = match &mut records {
+                Some(records) => records,
+                none => none.insert(records_of(&node, page.stream.as_deref())?),
+            };
             let rows: Vec<Row> = page.rows.into_iter().map(row).collect();
             for rows in rows.chunk_by(|one, other| one.time == other.time) {
-                if let Some(found) = fetch(&mut records, &entry, rows, patience)? {
+                if let Some(found) = fetch(records, &entry, rows, patience)? {
                     print(&found, key, &rows[0], format, &mut out)?;
                     printed += 1;
                 }
@@ -62,6 +68,17 @@ pub(super) fn read(
         eprintln!("millrace: the bucket has no record of {key} in this time range");
     }
     Ok(ExitCode::SUCCESS)
+}
+
+/// A reader of the bucket's stream.
+fn records_of(node: &str, stream: Option<&str>) -> Result<Records, Failure> {
+    let config = StreamsConfig::new().credentials(credentials()).only_lists();
+    let scope = stream.map(|name| Streams::connect(node, &config)?.scope(name));
+    Ok(Records::new(
+        node,
+        &credentials(),
+        scope.transpose()?.unwrap_or_default(),
+    ))
 }
 
 fn row(sent: (u64, u16, u64, bool)) -> Row {

@@ -40,7 +40,6 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     }
     let security = super::credentials::act_as_node(&config)?;
     let membership = membership(&config)?;
-    let logs = config.cluster.logs().map(|it| (it.origin.0, it.shard.0));
     let machine = Machine {
         cluster: config.cluster.id.0,
         node: node.0,
@@ -52,8 +51,6 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
             let list = NodeList::new(&config, stored);
             list.peers().map(|(id, at)| (id, at.to_owned())).collect()
         },
-        logs: logs.collect(),
-        stream_shards: config.cluster.stream_shards,
         has_node_ca: config.tls.node_ca_file.is_some(),
         names_other_host: security.names_other_host(),
     };

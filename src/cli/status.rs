@@ -8,6 +8,7 @@
 mod details;
 mod lines;
 mod overview;
+mod screen;
 
 use super::nodes::{Nodes, all_at_once, ask, status, status_text};
 use super::sockets::Sockets;

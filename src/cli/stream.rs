@@ -279,7 +279,7 @@ fn set(Change { name, place, yes }: &Change, limits: &Limits) -> Result<(), Fail
     let mut stream = streams.get(name)?;
     limits.retention().check_for(&stream).map_err(unfinished)?;
     let before = keeps(&stream);
-    stream.has_own_retention = true;
+    stream.has_known_limits = true;
     stream.retention_bytes = limits
         .retention_bytes
         .map_or(stream.retention_bytes, |it| it.0);
@@ -328,9 +328,6 @@ fn list(streams: &Streams, place: &Place) -> Result<Result<Copies, String>, Fail
         ]);
     }
     aligned(&lines)?;
-    let used = all[1..].iter().flat_map(|it| &it.logs).flatten().count();
-    let free = usize::from(streams.pool_size()).saturating_sub(used);
-    say(format_args!("free logs for streams: {free}"))?;
     for StreamInfo {
         name,
         shards,
@@ -347,10 +344,9 @@ fn list(streams: &Streams, place: &Place) -> Result<Result<Copies, String>, Fail
             let fix = format!("millrace stream grow {name} --shards {} --yes", logs.len());
             say(format_args!("{name} is half grown; fix: {fix}"))?;
         } else if let Some(shard) = logs.iter().position(Option::is_none) {
-            let fix =
-                "delete a stream or raise cluster.stream_shards, then `millrace stream repair`";
+            let fix = "start all nodes or delete a stream, then `millrace stream repair`";
             say(format_args!(
-                "shard {shard} of {name} has no log; fix: {fix}"
+                "{name}/{shard} is lost, and not made again yet; fix: {fix}"
             ))?;
         }
     }
@@ -388,7 +384,7 @@ fn shards(stream: &StreamInfo) -> String {
 }
 
 fn keeps(stream: &StreamInfo) -> String {
-    if !stream.has_own_retention {
+    if !stream.has_known_limits {
         return "what the nodes' files say".to_owned();
     }
     if stream.is_compacted {

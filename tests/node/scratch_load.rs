@@ -218,7 +218,7 @@ fn the_next_run_deletes_a_leftover_only_after_its_time() {
 fn a_run_without_room_or_rights_changes_nothing() {
     let a = founder("");
     let before = streams(&a);
-    refuses(load(&a, "run --scratch-shards 5"), &["pass 4 or less"]);
+    refuses(load(&a, "run --scratch-shards 1025"), &["1025"]);
     for flag in [
         "--json no/such",
         "--json .",
@@ -233,8 +233,6 @@ fn a_run_without_room_or_rights_changes_nothing() {
     let anonymous = load(&a, &format!("run --nodes {} --ca-file ca.pem", a.address));
     fails(anonymous, &["`control`", "--stream NAME"]);
     assert_eq!(streams(&a), before);
-    succeeds(a.command("stream create orders --shards 4"));
-    fails(load(&a, "run"), &["no free log", "--stream NAME"]);
 }
 
 #[test]

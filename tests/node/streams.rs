@@ -5,6 +5,7 @@ mod growth;
 mod handlers;
 mod http_workers;
 mod inputs;
+mod pool;
 mod receiving;
 mod sizes;
 mod tags;
@@ -24,7 +25,7 @@ fn unlisted_stream_keeps_records() {
     node.stop(1);
     let empty = crate::support::copies::files(&catalog);
     node.start_node(1);
-    // A create takes the first free logs, but prefers those that have a leader already.
+    // A create takes the first free logs that have a leader.
     node.wait_until_equal();
     let orders = node.create("orders", 2);
     node.fill(&orders, 0..100);
@@ -182,6 +183,16 @@ fn free_logs_take_no_space() {
 }
 
 #[test]
+fn hard_retention_of_default_is_not_dropped_in_silence() {
+    let files = "log = { retention = 'hard', retention_bytes = 8388608 }";
+    let node = Cluster::new(1).shards(1).with(files).started();
+    let set = |more| node.command(&format!("stream set default --retention-age 1h {more}"));
+    refuses(set("--timeout-ms 30000"), &["name both"]);
+    refuses(set("--yes"), &["name both"]);
+    succeeds(set("--retention-bytes none --yes"));
+}
+
+#[test]
 fn each_stream_has_its_own_retention_and_default_can_be_set() {
     let files = "log = { retention = 'fifo', retention_bytes = 8388608 }";
     let mut node = Cluster::new(1).shards(1).pool(2).with(files).started();
@@ -197,10 +208,9 @@ fn each_stream_has_its_own_retention_and_default_can_be_set() {
     node.streams()
         .create("short", 1, Retention::new().bytes(1))
         .unwrap();
-    let set = |more| node.command(&format!("stream set default --retention-bytes none {more}"));
-    refuses(set("--timeout-ms 30000"), &["name both"]);
-    refuses(set("--yes"), &["name both"]);
-    succeeds(set("--retention-age none --yes"));
+    let kept = node.streams().set("default", Retention::new().age(None));
+    assert_eq!(kept.unwrap().retention_bytes, Some(8 << 20));
+    succeeds(node.command("stream set default --retention-bytes none --yes"));
     node.kill(1);
     node.start_node(1);
     ["default", "whole", "short"]
@@ -215,12 +225,12 @@ fn each_stream_has_its_own_retention_and_default_can_be_set() {
 #[test]
 fn a_pool_needs_a_set_and_never_shrinks() {
     let mut node = pooled(1, 2);
+    let orders = node.create("orders", 2);
+    node.fill(&orders, 0..10);
     node.stop(1);
-    refuses(node.pool(1).command_on(1, "serve"), &["never shrinks"]);
+    node.pool(0).started().assert_reads(&orders, "c", 0..10);
     let mesh = Cluster::by_hand(2).pool(1).with("cluster.kind = 'mesh'");
     refuses(mesh.command_on(1, "serve"), &["a mesh has no streams"]);
-    fails(
-        Cluster::new(1).pool(0).started().command("stream create a"),
-        &["cluster.stream_shards"],
-    );
+    let mesh = mesh.pool(0).started();
+    fails(mesh.command("stream create a"), &["not a mesh"]);
 }

@@ -2,7 +2,8 @@
 //!
 //! A command may be killed at any step, and each order may arrive again at any later time. A *cut*
 //! is a forced promotion or a restore. A mirror or a backup lags by log, so every log goes back to
-//! any earlier state of its own, while commands and orders live on.
+//! any earlier state of its own, while commands and orders live on. The pool grows on order, and a
+//! cut may take its last logs.
 //!
 //! Only the newest retention that an operator chose may remove a record. The checker knows that
 //! retention from what the operators typed. `set/tenants.rs` tests the real logs.
@@ -14,6 +15,7 @@ use millrace::client::streams::{self, Logs, Position};
 use millrace::types::{BlockNo, Epoch, NodeId, Offset, OriginId};
 use millrace::wire::body::TagOk;
 use millrace::wire::catalog::{Entry, Table};
+use millrace::wire::code::Code;
 use millrace::wire::cursors::Name;
 use millrace::wire::membership::facts::TrimLimits;
 use millrace::wire::streams::{LogKind, Tag, TagChange, TagOrder};
@@ -24,8 +26,9 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker};
 
-/// One shard of `default`, the catalog, and a pool of three.
+/// One shard of `default`, the catalog, and a pool of up to three.
 const LOGS: u16 = 5;
+const FIRST_LOGS: u16 = 3;
 const STEPS_MOST: usize = 20_000;
 
 /// A limit on bytes, then one on the age. Each record has one byte, and each step takes a second.
@@ -85,6 +88,9 @@ struct Cluster {
     /// The records of the catalog, and the history of each log.
     tables: Vec<(Table, Epoch)>,
     logs: [Vec<Log>; LOGS as usize],
+    /// How many logs have a leader, and how many are ordered.
+    running: u16,
+    ordered: u16,
     sent: Vec<Sent>,
     /// How many records the catalog lacks at its start.
     skipped: u64,
@@ -211,6 +217,12 @@ impl Cluster {
         self.logs
             .iter_mut()
             .for_each(|it| it.truncate(kept(it.len())));
+        if rng.below(4) == 0 {
+            self.running = rng.between(FIRST_LOGS.into(), self.running.into()) as u16;
+            self.ordered = self.running;
+            let lost = &mut self.logs[self.running.into()..];
+            lost.iter_mut().for_each(Vec::clear);
+        }
         self.cuts += 1;
         self.created.clear();
         self.survivors = self.used().collect();
@@ -315,6 +327,8 @@ struct Caller<'a> {
     /// The number of its choice, once the catalog has taken it.
     choice: Cell<Option<usize>>,
     cuts: u32,
+    /// The logs that it knows.
+    known: Cell<u16>,
 }
 
 impl Caller<'_> {
@@ -332,7 +346,7 @@ impl Logs for Caller<'_> {
     }
 
     fn leaders(&self) -> Vec<Option<(NodeId, u16)>> {
-        vec![Some((NodeId(1), 0)); LOGS.into()]
+        vec![Some((NodeId(1), 0)); self.known.get().into()]
     }
 
     fn random_id(&self) -> u64 {
@@ -353,6 +367,24 @@ impl Logs for Caller<'_> {
 
     async fn mirrored(&self) -> Result<u16, Failure> {
         Ok(LOGS)
+    }
+
+    async fn order(&self, needed: u16, wanted: u16) -> Result<(), Failure> {
+        let mut cluster = self.turn().await;
+        if needed > LOGS {
+            let (code, details) = (Some(Code::TooManyShards), [0; 2]);
+            return Err(Failure::Refused { code, details });
+        }
+        cluster.ordered = cluster.ordered.max(wanted.min(LOGS));
+        // A client never forgets a log.
+        self.known.update(|known| known.max(cluster.running));
+        Ok(())
+    }
+
+    async fn pause(&self) -> Result<(), Failure> {
+        let mut cluster = self.turn().await;
+        cluster.running = cluster.ordered.min(cluster.running + 1);
+        Ok(())
     }
 
     async fn table(&self) -> Result<(Table, Position), Failure> {
@@ -403,7 +435,12 @@ impl Logs for Caller<'_> {
         self.cluster.borrow_mut().sent.extend(&orders);
         let mut answers = Vec::new();
         for order in orders {
-            answers.push(self.turn().await.deliver(order));
+            let mut cluster = self.turn().await;
+            if order.log >= cluster.running {
+                let (code, details) = (Some(Code::UnknownLog), [0; 2]);
+                return Err(Failure::Refused { code, details });
+            }
+            answers.push(cluster.deliver(order));
         }
         Ok(answers)
     }
@@ -428,6 +465,8 @@ async fn command(cluster: &RefCell<Cluster>, verb: Verb, name: &str, typed: Type
         typed,
         choice: Cell::new(None),
         cuts,
+        // It may have connected long ago.
+        known: Cell::new(FIRST_LOGS),
     };
     match verb {
         Verb::Create(shards) => {
@@ -437,8 +476,8 @@ async fn command(cluster: &RefCell<Cluster>, verb: Verb, name: &str, typed: Type
                 retention: applied(typed, TrimLimits::default()),
                 settings: Default::default(),
             };
-            let made = streams::create(logs, &plan).await;
-            if let Ok(made) = made
+            let made = streams::create(logs, &[plan]).await;
+            if let Ok(made) = made.map(|mut it| it.remove(0))
                 && cluster.borrow().cuts == cuts
                 && !made.logs.contains(&None)
             {
@@ -460,8 +499,11 @@ async fn command(cluster: &RefCell<Cluster>, verb: Verb, name: &str, typed: Type
             cluster.borrow_mut().deleted.extend(id);
         }
         Verb::Repair => {
-            streams::repair(logs).await.expect("every log answers");
+            let is_repaired = streams::repair(logs).await.is_ok();
             let cluster = cluster.borrow();
+            if !is_repaired {
+                return assert!(cluster.cuts > cuts, "only a cut takes a log away");
+            }
             cluster
                 .survivors
                 .iter()
@@ -519,6 +561,8 @@ fn run(seed: u64, mut cuts: u64, operator: Operator) -> RefCell<Cluster> {
     let (cluster, mut rng) = (
         RefCell::new(Cluster {
             seed,
+            running: FIRST_LOGS,
+            ordered: FIRST_LOGS,
             ..Cluster::default()
         }),
         Rng::new(seed),
@@ -541,7 +585,8 @@ fn run(seed: u64, mut cuts: u64, operator: Operator) -> RefCell<Cluster> {
         }
         let cluster = &mut *cluster.borrow_mut();
         if rng.below(4) == 0 && !cluster.sent.is_empty() {
-            cluster.deliver(*rng.pick(&cluster.sent));
+            let late = *rng.pick(&cluster.sent);
+            (late.log < cluster.running).then(|| cluster.deliver(late));
         }
         cluster.append_and_trim();
         if cuts > 0 && rng.below(20) == 0 {

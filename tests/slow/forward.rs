@@ -19,6 +19,7 @@ mod released;
 pub mod site;
 mod soak;
 mod state;
+mod streams;
 mod timed;
 mod way;
 

@@ -391,6 +391,23 @@ impl Cluster {
         self.spawn(node, self.command_on(node, words));
     }
 
+    /// Starts a node that may open only so many files.
+    pub fn start_with_files(&mut self, node: usize, most: u64) {
+        let mut command = self.command_on(node, "serve");
+        let limit = libc::rlimit {
+            rlim_cur: most,
+            rlim_max: most,
+        };
+        // SAFETY: the call only reads its arguments.
+        let lower = move || match unsafe { libc::setrlimit(libc::RLIMIT_NOFILE, &limit) } {
+            0 => Ok(()),
+            _ => Err(std::io::Error::last_os_error()),
+        };
+        // SAFETY: `lower` makes one system call, and allocates nothing.
+        unsafe { std::os::unix::process::CommandExt::pre_exec(&mut command, lower) };
+        self.spawn(node, command);
+    }
+
     /// Starts a node by this command, and waits until its port is open.
     pub fn spawn(&mut self, node: usize, mut command: Command) {
         assert!(!self.is_running(node), "node {node} runs");

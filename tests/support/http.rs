@@ -55,7 +55,7 @@ pub fn ask_as(address: &str, method: &str, path: &str, headers: &str) -> (u16, S
     send(address, &format!("{method} {path}"), headers, "")
 }
 
-fn send(address: &str, line: &str, headers: &str, body: &str) -> (u16, String) {
+pub fn send(address: &str, line: &str, headers: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(address).expect("the HTTP port is open");
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     let length = body.len();

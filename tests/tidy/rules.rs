@@ -33,7 +33,7 @@ const READERS_OF_FIRST_VOTERS: &[&str] = &[
     "crates/node/src/config.rs",
     "crates/node/src/config/node_list.rs",
     "crates/node/src/offline/trial.rs",
-    "crates/node/src/runtime/executor.rs",
+    "crates/node/src/runtime/logs/opening.rs",
 ];
 
 /// How an absolute path may begin. Any other first folder exists only on somebody's machine.

@@ -71,7 +71,7 @@ fn a_flag_that_there_is_not_is_refused() {
 #[test]
 fn every_experiment_has_its_help_and_refuses_other_flags() {
     let lab = crate::root().join("scripts/lab");
-    let names = "catchup delay forward kill reach rolling stall star starts tokens width";
+    let names = "catchup delay forward kill reach rolling stall star starts tokens topics width";
     for name in names.split(' ') {
         let output = run(&lab, &[name, "--help"]);
         let help = String::from_utf8_lossy(&output.stdout);

@@ -9,6 +9,7 @@ use std::fmt;
 
 pub use super::packer::Packer;
 use millrace_wire::batch::{self, ClientHalf};
+use millrace_wire::limits::{FRAME_PAYLOAD, STATUS_BYTES};
 use millrace_wire::record::BATCH_MAX;
 use millrace_wire::types::ShardId;
 
@@ -95,6 +96,25 @@ pub fn decompress<'a>(half: &ClientHalf, stored: &'a [u8]) -> Result<Cow<'a, [u8
     }
 }
 
+/// The payload of `StatusOk`: the JSON, compressed if it would not fit a frame.
+#[doc(hidden)]
+pub fn pack_status(json: String) -> Vec<u8> {
+    if json.len() <= FRAME_PAYLOAD {
+        return json.into_bytes();
+    }
+    zstd::bulk::compress(json.as_bytes(), 1).expect("the output has room")
+}
+
+/// The JSON in the payload of `StatusOk`; none if that is damaged, or too large.
+#[doc(hidden)]
+pub fn unpack_status(payload: &[u8]) -> Option<String> {
+    let json = match payload.first() {
+        Some(b'{') => payload.to_vec(),
+        _ => zstd::bulk::decompress(payload, STATUS_BYTES).ok()?,
+    };
+    String::from_utf8(json).ok()
+}
+
 #[cfg(test)]
 pub(super) mod tests {
     //! Tests of the codec: what was packed comes back, nothing grows, damage is refused.
@@ -126,6 +146,16 @@ pub(super) mod tests {
             (state >> 56) as u8
         };
         vec![(0..bytes).map(|_| byte()).collect()]
+    }
+
+    #[test]
+    fn a_status_of_any_size_fits_a_frame() {
+        for len in [0, FRAME_PAYLOAD] {
+            let json = format!("{{{}}}", " ".repeat(len));
+            let payload = pack_status(json.clone());
+            assert!(payload.len() <= FRAME_PAYLOAD && unpack_status(&payload) == Some(json));
+        }
+        assert_eq!(unpack_status(b"none"), None);
     }
 
     #[test]

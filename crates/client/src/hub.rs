@@ -27,6 +27,7 @@ use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::catalog::Entry;
 use millrace_wire::code::{Code, Retry};
 use millrace_wire::limits::CLIENT_PROGRESS_MS;
+use millrace_wire::membership::facts::TrimLimits;
 use millrace_wire::membership::number::{self, UNASKED, WATCH};
 use millrace_wire::types::{ConnectionId, Epoch, LogId, NodeId, OriginId, ShardId, Time};
 use outbox::Outbox;
@@ -134,6 +135,8 @@ pub(super) struct Hub {
     is_outgrown: bool,
     /// How many shards the stream `default` has, whatever the scope.
     pub(super) default_shards: usize,
+    /// See [`number::Rest::configured`].
+    pub(super) configured_limits: Option<TrimLimits>,
     /// The node that answered first.
     pub(super) first_node: Option<NodeId>,
     /// The opt-in capabilities in the latest metadata of the session's cluster.
@@ -169,6 +172,7 @@ impl Hub {
             is_token_refused: false,
             is_outgrown: false,
             default_shards: 0,
+            configured_limits: None,
             first_node: None,
             switched_on: Capabilities::NONE,
             seeds,
@@ -646,6 +650,19 @@ impl Hub {
         }
     }
 
+    /// Keeps what a `MetadataOk` says beyond the routes, and shows it as the scope sees it.
+    fn note_metadata(&mut self, known: &mut MetadataOk, payload: &[u8]) {
+        if self.routes.cluster().is_none() {
+            self.default_shards = known.leaders.len();
+        }
+        self.routes.scope.show(known, payload, self.routes.shards());
+        let told = number::Rest::from_payload(payload);
+        self.configured_limits = told.configured;
+        if let Scope::Stream(entry) = &self.routes.scope {
+            self.is_outgrown |= entry.is_growing() || told.shards > entry.shown_shards();
+        }
+    }
+
     /// Takes in a frame.
     pub(super) fn frame(
         &mut self,
@@ -656,16 +673,7 @@ impl Hub {
         payload: Bytes,
     ) -> News {
         if let Body::MetadataOk(known) = &mut body {
-            if self.routes.cluster().is_none() {
-                self.default_shards = known.leaders.len();
-            }
-            self.routes
-                .scope
-                .show(known, &payload, self.routes.shards());
-            if let Scope::Stream(entry) = &self.routes.scope {
-                let told = number::shards_from_payload(&payload);
-                self.is_outgrown |= entry.is_growing() || told > Some(entry.shown_shards());
-            }
+            self.note_metadata(known, &payload);
         }
         let Some(link) = self.links.get_mut(&connection) else {
             return self.scout_frame(now, connection, body, &payload);
@@ -724,6 +732,10 @@ impl Hub {
                     self.refresh(now);
                 }
                 News::Answer(correlation, Answer::Refused(refusal))
+            }
+            (Some(_), Body::MetadataOk(known)) => {
+                self.routes.learn(&known);
+                News::Answer(correlation, Answer::Ok(known.into(), payload))
             }
             (Some(_), body) => News::Answer(correlation, Answer::Ok(body, payload)),
         }
@@ -849,7 +861,7 @@ impl Hub {
         if home.cluster != found.cluster {
             return Kin::Same;
         }
-        let formers = number::formers_from_payload(payload);
+        let formers = number::Rest::from_payload(payload).formers;
         let is_gone = self.links.values().all(|it| it.state != State::Ready);
         self.twins.judge(number, &formers, is_gone)
     }

@@ -17,6 +17,7 @@ use millrace_wire::capability::Capabilities;
 use millrace_wire::catalog::Entry;
 use millrace_wire::code::{Code, Retry};
 use millrace_wire::cursors::{Marking, Name, Operation, Position, Stamp};
+use millrace_wire::membership::facts::TrimLimits;
 use millrace_wire::types::{Epoch, NodeId, Offset, OriginId, ShardId, Time};
 use std::collections::VecDeque;
 
@@ -120,6 +121,11 @@ impl<T> Requests<T> {
     /// How many shards the stream `default` has, whatever the scope.
     pub fn default_shards(&self) -> usize {
         self.hub.default_shards
+    }
+
+    /// The limits that the nodes' files give `default`, if a stream could have the same.
+    pub fn configured_limits(&self) -> Option<TrimLimits> {
+        self.hub.configured_limits
     }
 
     /// The formats that the cluster lets clients use.

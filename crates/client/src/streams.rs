@@ -5,15 +5,17 @@
 //! well. So a command that was killed is finished by repeating it.
 //!
 //! The functions are async only to wait for [`Logs`]. They have no clock and no I/O, so the
-//! simulator runs them as they are. `streams/repair.rs` rebuilds the table from the tags, and
-//! `streams/differences.rs` compares the two.
+//! simulator runs them as they are. `streams/repair.rs` rebuilds the table from the tags,
+//! `streams/differences.rs` compares the two, and `streams/pool.rs` finds the logs for new shards.
 
 mod differences;
 mod growth;
+mod pool;
 mod repair;
 
 pub use differences::{Difference, InForce, differences};
 pub use growth::grow;
+pub use pool::{check_room, make_room, order_ahead};
 pub use repair::{Raised, repair};
 
 use crate::Failure;
@@ -28,7 +30,7 @@ use millrace_wire::membership::facts::TrimLimits;
 use millrace_wire::names::StreamName;
 use millrace_wire::streams::{DEFAULT, DEFAULT_ID, Label, StreamKey, TagChange, TagOrder};
 use millrace_wire::types::{Epoch, NodeId, Offset};
-use std::collections::{BTreeMap, BTreeSet};
+use pool::Finder;
 
 /// The end of the catalog, and the epoch of its last record.
 pub type Position = (Offset, Epoch);
@@ -48,12 +50,16 @@ pub trait Logs {
     async fn extend_cursors(&self, entry: &Entry) -> Result<(), Failure>;
     /// How many logs, counted from 0, the other clusters of a star have too.
     async fn mirrored(&self) -> Result<u16, Failure>;
+    /// Orders logs as `MoreLogs` does, and brings [`Logs::leaders`] up to date.
+    async fn order(&self, needed: u16, wanted: u16) -> Result<(), Failure>;
+    /// Waits a moment for new logs. Fails once the command has waited too long.
+    async fn pause(&self) -> Result<(), Failure>;
     /// The newest table, and where the catalog ends. Fails with [`Failure::OutOfRange`] only if the
     /// catalog begins after that table.
     async fn table(&self) -> Result<(Table, Position), Failure>;
     /// Appends a table if the catalog still ends there. After `false`, a retry may have done so.
     async fn append(&self, table: &Table, at: Position) -> Result<bool, Failure>;
-    /// Sends orders to logs, all at once. The answers come in the same order.
+    /// Sends orders to logs, many at once. The answers come in the same order.
     async fn tag(&self, orders: Vec<(u16, TagOrder)>) -> Result<Vec<TagOk>, Failure>;
 }
 
@@ -75,51 +81,60 @@ pub struct Plan {
     pub settings: Settings,
 }
 
-/// Fails as [`create`] would for lack of free logs.
-pub async fn check_pool(logs: &impl Logs, shards: u16) -> Result<(), Failure> {
-    let mirrored = logs.mirrored().await?;
-    choose_logs(logs, &logs.table().await?.0, shards, mirrored).map(drop)
-}
-
-/// Creates a stream, or finishes an earlier create with the same settings.
-pub async fn create(logs: &impl Logs, plan: &Plan) -> Result<Entry, Failure> {
-    let (name, shards, retention) = (plan.name.stored(), plan.shards, plan.retention);
-    let is_same = |it: &Entry| {
-        (it.logs.len(), it.retention) == (shards.into(), retention)
-            && [&it.settings, &Settings::default()].contains(&&plan.settings)
-    };
-    let mut own_id = None;
-    let mut mirrored = None;
-    loop {
-        let (table, at) = logs.table().await?;
-        let entry = match table.get(name) {
-            Some(it) if it.is_deleting || Some(it.key.id) == own_id => Some(it.clone()),
-            Some(it) if is_same(it) => Some(it.clone()),
-            Some(it) => return refused(Code::StreamExists, [it.logs.len() as u64, 0]),
-            None => {
-                let Some(mirrored) = mirrored else {
-                    mirrored = Some(logs.mirrored().await?);
-                    // Other sites may take seconds to answer.
-                    continue;
-                };
-                let (id, stamp) = (*own_id.insert(logs.random_id()), table.stamp);
-                let entry = Entry {
+/// Creates streams of different names with one new table, or finishes earlier creates with the
+/// same settings.
+pub async fn create(logs: &impl Logs, plans: &[Plan]) -> Result<Vec<Entry>, Failure> {
+    let (mut own_ids, mut finder) = (Vec::new(), Finder::default());
+    'again: loop {
+        let (mut table, at) = logs.table().await?;
+        let mut missing = Vec::new();
+        for plan in plans {
+            match table.get(plan.name.stored()) {
+                Some(it) if it.is_deleting || own_ids.contains(&it.key.id) || plan.is_like(it) => {}
+                Some(it) => return refused(Code::StreamExists, [it.logs.len() as u64, 0]),
+                None => missing.push(plan),
+            }
+        }
+        if let Some(first) = missing.first() {
+            let shards = missing.iter().map(|it| it.shards).sum();
+            let Some(mut chosen) = finder.find(logs, &table, shards).await? else {
+                continue;
+            };
+            let mut next = without(&table, first.name.stored());
+            for plan in missing {
+                let (name, id, stamp) = (plan.name.stored(), logs.random_id(), next.stamp);
+                own_ids.push(id);
+                next.formers.retain(|it| it.name != name);
+                next.entries.push(Entry {
                     key: StreamKey { name, id, stamp },
                     name: plan.name,
                     settings: plan.settings.clone(),
-                    retention,
-                    logs: choose_logs(logs, &table, shards, mirrored)?,
+                    retention: plan.retention,
+                    logs: chosen.drain(..usize::from(plan.shards)).collect(),
                     is_deleting: false,
-                };
-                put(logs, &table, at, entry).await?
+                });
             }
-        };
-        if let Some(entry) = entry
-            && carry_out(logs, &table, &entry).await?
-            && !entry.is_deleting
-        {
-            return Ok(entry);
+            next.entries.sort_by_key(|it| it.key.name);
+            if !replace(logs, &table, &next, at).await? {
+                continue;
+            }
+            table = next;
         }
+        let entries = plans.iter().filter_map(|it| table.get(it.name.stored()));
+        let entries = Vec::from_iter(entries.cloned());
+        for entry in &entries {
+            if !carry_out(logs, &table, entry).await? || entry.is_deleting {
+                continue 'again;
+            }
+        }
+        return Ok(entries);
+    }
+}
+
+impl Plan {
+    fn is_like(&self, entry: &Entry) -> bool {
+        (entry.logs.len(), entry.retention) == (self.shards.into(), self.retention)
+            && [&entry.settings, &Settings::default()].contains(&&self.settings)
     }
 }
 
@@ -299,60 +314,6 @@ pub fn default_entry(shards: u16) -> Entry {
     }
 }
 
-/// Picks free logs below `mirrored` that have a leader, and even out the load of nodes and cores.
-fn choose_logs(
-    logs: &impl Logs,
-    table: &Table,
-    shards: u16,
-    mirrored: u16,
-) -> Result<Vec<Option<u16>>, Failure> {
-    let (leaders, catalog) = (logs.leaders(), logs.catalog());
-    let used = BTreeSet::from_iter(table.logs().chain(0..catalog));
-    let pool = catalog + 1..mirrored.min(leaders.len() as u16);
-    let mut free = Vec::from_iter(pool.filter(|it| !used.contains(it)));
-    if free.len() < usize::from(shards) {
-        return refused(Code::PoolFull, [shards.into(), free.len() as u64]);
-    }
-    let leader = |log: u16| leaders.get(usize::from(log)).copied().flatten();
-    // The stream's own shards count first, then all shards. A core's number counts before the
-    // leader: that core does the log's work on each node with a copy, whichever node leads.
-    let mut own_on_core = BTreeMap::<u16, usize>::new();
-    let mut own_led = BTreeMap::<NodeId, usize>::new();
-    let mut all_on_core = BTreeMap::<u16, usize>::new();
-    let mut all_led = BTreeMap::<(NodeId, u16), usize>::new();
-    for (node, core) in used.into_iter().filter_map(leader) {
-        *all_on_core.entry(core).or_default() += 1;
-        *all_led.entry((node, core)).or_default() += 1;
-    }
-    let mut chosen = Vec::new();
-    for _ in 0..shards {
-        let cost = |at: &usize| {
-            let loads = leader(free[*at]).map(|(node, core)| {
-                [
-                    own_on_core.get(&core),
-                    own_led.get(&node),
-                    all_on_core.get(&core),
-                    all_led.get(&(node, core)),
-                ]
-            });
-            (loads.is_none(), loads)
-        };
-        let log = free.remove((0..free.len()).min_by_key(cost).expect("enough are free"));
-        if let Some((node, core)) = leader(log) {
-            *own_on_core.entry(core).or_default() += 1;
-            *own_led.entry(node).or_default() += 1;
-            *all_on_core.entry(core).or_default() += 1;
-            *all_led.entry((node, core)).or_default() += 1;
-        }
-        chosen.push(Some(log));
-    }
-    assert!(
-        table.logs().all(|it| !chosen.contains(&Some(it))),
-        "a log belongs to one stream"
-    );
-    Ok(chosen)
-}
-
 /// The next table, without the entry of this name.
 fn without(table: &Table, name: Name) -> Table {
     let mut next = table.clone();
@@ -375,16 +336,13 @@ fn ending(table: &Table, former: Former) -> Table {
 async fn put(
     logs: &impl Logs,
     table: &Table,
-    mut at: Position,
+    at: Position,
     mut entry: Entry,
 ) -> Result<Option<Entry>, Failure> {
     let mut next = without(table, entry.key.name);
     entry.key.stamp = next.stamp;
     next.entries.push(entry.clone());
     next.entries.sort_by_key(|it| it.key.name);
-    if active(Fault::AppendWithoutCondition) {
-        at = logs.table().await?.1;
-    }
     Ok(replace(logs, table, &next, at).await?.then_some(entry))
 }
 
@@ -393,8 +351,11 @@ async fn replace(
     logs: &impl Logs,
     table: &Table,
     next: &Table,
-    at: Position,
+    mut at: Position,
 ) -> Result<bool, Failure> {
+    if active(Fault::AppendWithoutCondition) {
+        at = logs.table().await?.1;
+    }
     assert!(next.stamp > table.stamp, "each table has a higher stamp");
     assert!(
         next.epoch_floor >= table.epoch_floor,

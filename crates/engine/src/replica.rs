@@ -35,6 +35,7 @@ pub(crate) use config::slot_of;
 pub use config::{Config, StarTerms};
 pub use election::doubts::DoubtView;
 pub use election::fresh_epoch::fresh_epoch;
+pub use election::turns::ElectionTurns;
 pub use leader::confirming::{Confirmation, Ticket};
 pub use leader::empty_run;
 pub use leader::member::link_view;

@@ -40,6 +40,7 @@ mod view;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::recover::Adoption;
+pub use crate::replica::ElectionTurns;
 pub use crate::replica::Pulses;
 use crate::replica::{self, LogView, Promise};
 use crate::star::{self, change};
@@ -272,6 +273,11 @@ impl ReplicatedLog {
     /// This node's role for the log.
     pub fn role(&self) -> Role {
         self.cx.role()
+    }
+
+    /// Which shard of which stream the log is, if its tag says so.
+    pub fn label(&self) -> Option<millrace_wire::streams::Label> {
+        self.cx.log.tag()?.label
     }
 
     /// Bytes of buffers that [`Event::MemoryShort`] could free.
@@ -905,6 +911,7 @@ impl ReplicatedLog {
         if !text.contains("fix: ") {
             text = format!("{text}; fix: {}", Code::LogFailed.fix());
         }
+        let text = text.replace("ORIGIN-SHARD", &self.cx.config.wal.log.to_string());
         let until = match self.cx.log.has_disk_error() {
             true => "its disk works again",
             false => "restart",

@@ -18,6 +18,8 @@
 //!                   rings ---------> senders --HTTP--> targets      a thread for each task
 //! ```
 //!
+//! Each stream that a task sends has all of this for itself (`stream.rs`).
+//!
 //! `api.rs` serves the bucket over HTTP. `desk.rs` reports its status and takes operators' orders.
 
 mod api;
@@ -36,6 +38,7 @@ mod requeue;
 mod rings;
 mod send;
 mod store;
+mod stream;
 mod sweep;
 mod tally;
 mod target;
@@ -53,6 +56,9 @@ use millrace_node::background::run_in_background;
 use millrace_node::config::{Config, ConfigError, Mode};
 use millrace_node::security::member;
 use millrace_node::status::{BUCKET_THREADS, Board};
+use millrace_wire::names::StreamName;
+use millrace_wire::streams::DEFAULT;
+use millrace_wire::types::BlockNo;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
@@ -60,6 +66,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockWriteGuard};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 use store::{Base, Store, Task, Told, Trouble, lock, paths};
+use stream::Layout;
 
 /// Pauses before the bucket is opened again.
 const FIRST_PAUSE: Duration = Duration::from_secs(1);
@@ -107,19 +114,19 @@ fn filters(config: &Config) -> Result<Vec<Filter>, ConfigError> {
     config.forward.iter().map(filter).collect()
 }
 
-/// State that survives reopening the index.
+/// The state for one stream that survives reopening the index.
 struct Bucket {
     base: Arc<Base>,
     /// The open index, or the reason why it is closed.
     store: RwLock<Option<Arc<Store>>>,
     problem: Mutex<Option<String>>,
+    is_absent: AtomicBool,
 }
 
-/// A bucket that runs.
+/// The buckets of a node, one for each stream.
 pub struct Running {
-    base: Arc<Base>,
-    /// Gets a message when the index is closed for good.
-    closed: Receiver<()>,
+    /// Each with the channel that gets a message when its index is closed for good.
+    all: Vec<(Arc<Base>, Receiver<()>)>,
     api: Option<api::Serving>,
 }
 
@@ -131,13 +138,19 @@ impl Running {
         }
     }
 
-    /// Lets the tasks finish their writes. Then saves and closes the index, so that the next start
-    /// need not check it or repeat work.
+    /// Lets the tasks finish their writes. Then saves and closes the indexes, so that the next
+    /// start need not check them or repeat work.
     pub fn close(self) {
-        send::finish_writes(&self.base.run);
-        self.base.run.is_stopping.store(true, Ordering::Release);
-        // An index that is closed already may not answer.
-        let _ = self.closed.recv_timeout(CLOSE);
+        thread::scope(|scope| {
+            for (base, closed) in self.all {
+                scope.spawn(move || {
+                    send::finish_writes(&base.run);
+                    base.run.is_stopping.store(true, Ordering::Release);
+                    // An index that is closed already may not answer.
+                    let _ = closed.recv_timeout(CLOSE);
+                });
+            }
+        });
     }
 }
 
@@ -147,49 +160,32 @@ pub fn start(config: &Config, board: Arc<dyn Board>) -> Result<Option<Running>, 
         return Ok(None);
     };
     let api = api::bind(config)?;
-    let filters = filters(config)?.into_iter();
-    let tasks = config.forward.iter().zip(filters).map(|(task, filter)| {
-        Arc::new(Task {
+    let mut streams = vec![(named.stream, Vec::new())];
+    for (task, filter) in config.forward.iter().zip(filters(config)?) {
+        let stream = task.stream.unwrap_or(named.stream);
+        if streams.iter().all(|it| it.0 != stream) {
+            streams.push((stream, Vec::new()));
+        }
+        let tasks = streams.iter_mut().find(|it| it.0 == stream);
+        tasks.expect("it was added").1.push(Arc::new(Task {
             config: task.clone(),
             filter,
             is_paused: AtomicBool::new(task.mode != Mode::Enabled),
             hurry: AtomicBool::new(false),
             told: Mutex::new(Told::default()),
-        })
-    });
-    let base = Arc::new(Base {
-        name: named.name.clone(),
-        listen: named.listen.clone(),
-        folder: config.node.data_dir.join(&named.name),
-        node: local(&config.node.address),
-        credentials: member::credentials(board.security()),
-        origin: config.cluster.origin_of(config.node.id),
-        shards: config.cluster.shards,
-        started_us: now_us(),
-        retention: config.log.retention,
-        tasks: tasks.collect(),
-        board,
-        restarts: AtomicU64::new(0),
-        removed: AtomicU64::new(0),
-        left_out: Default::default(),
-        segment_bytes: config.log.segment_bytes,
-        run: Default::default(),
-    });
-    if let Err(trouble) = store::note_new_tasks(&base) {
-        // Opening the index meets the same trouble, and reports it.
-        tracing::debug!(%trouble, "new tasks are not noted yet");
+        }));
     }
-    let bucket = Arc::new(Bucket {
-        base: base.clone(),
-        store: RwLock::new(None),
-        problem: Mutex::new(None),
-    });
-    let api = api.map(|api| api.start(bucket.clone())).transpose()?;
-    let desk = bucket.clone();
-    spawn("desk", move || desk::run(&desk)).map_err(refused)?;
-    let (open, closed) = mpsc::channel();
-    spawn("open", move || bucket.keep_open(&open)).map_err(refused)?;
-    Ok(Some(Running { base, closed, api }))
+    let of_stream = |(stream, tasks)| Bucket::new(config, named, &board, stream, tasks);
+    let buckets = Vec::from_iter(streams.into_iter().map(of_stream).map(Arc::new));
+    let api = api.map(|api| api.start(buckets[0].clone())).transpose()?;
+    let mut all = Vec::new();
+    for bucket in buckets.iter().cloned() {
+        let (open, closed) = mpsc::channel();
+        all.push((bucket.base.clone(), closed));
+        spawn("open", move || bucket.keep_open(&open)).map_err(refused)?;
+    }
+    spawn("desk", move || desk::run(&buckets)).map_err(refused)?;
+    Ok(Some(Running { all, api }))
 }
 
 fn refused(error: std::io::Error) -> ConfigError {
@@ -232,16 +228,89 @@ fn local(address: &str) -> String {
 }
 
 impl Bucket {
+    fn new(
+        config: &Config,
+        named: &millrace_node::config::Bucket,
+        board: &Arc<dyn Board>,
+        stream: StreamName,
+        tasks: Vec<Arc<Task>>,
+    ) -> Bucket {
+        let (cluster, is_default) = (&config.cluster, stream.as_str() == DEFAULT);
+        let layout = Layout::of_default(if is_default { cluster.shards } else { 0 });
+        let base = Arc::new(Base {
+            name: named.name.clone(),
+            listen: named.listen.clone().filter(|_| stream == named.stream),
+            folder: config.node.data_dir.join(named.folder_of(stream)),
+            node: local(&config.node.address),
+            credentials: member::credentials(board.security()),
+            origin: cluster.origin_of(config.node.id),
+            catalog: cluster.shards,
+            stream,
+            layout: Mutex::new(Arc::new(layout)),
+            started_us: now_us(),
+            limits: config.trim_limits(),
+            tasks,
+            board: board.clone(),
+            restarts: AtomicU64::new(0),
+            removed: AtomicU64::new(0),
+            unsent: AtomicU64::new(0),
+            left_out: Default::default(),
+            segment_bytes: config.log.segment_bytes,
+            run: Default::default(),
+        });
+        if let Err(trouble) = store::note_new_tasks(&base) {
+            // Opening the index meets the same trouble, and reports it.
+            tracing::debug!(%trouble, "new tasks are not noted yet");
+        }
+        Bucket {
+            base,
+            store: RwLock::new(None),
+            problem: Mutex::new(None),
+            is_absent: AtomicBool::new(false),
+        }
+    }
+
+    /// Whether its stream was not found.
+    fn is_absent(&self) -> bool {
+        self.is_absent.load(Ordering::Relaxed)
+    }
+
+    /// Waits for a change of the list of streams, for a while.
+    fn await_catalog(&self, seen: Option<BlockNo>) {
+        let until = Instant::now() + CLOSE;
+        while stream::catalog_end(&self.base) == seen
+            && Instant::now() < until
+            && !self.base.run.is_stopping.load(Ordering::Acquire)
+        {
+            thread::sleep(stream::LOOK_EVERY);
+        }
+    }
+
     /// Opens and runs the index, and reopens it after any failure until the node stops.
     fn keep_open(&self, stop: &Sender<()>) {
         let mut pause = FIRST_PAUSE;
         loop {
-            let began = Instant::now();
+            let (began, seen) = (Instant::now(), stream::catalog_end(&self.base));
             let trouble = caught(|| self.work());
             if !trouble.is_damage() && self.base.run.is_stopping.load(Ordering::Acquire) {
                 // The stop may have given up waiting.
                 let _ = stop.send(());
                 return;
+            }
+            match trouble {
+                Trouble::OtherStream => continue,
+                Trouble::NoStream => {
+                    self.is_absent.store(true, Ordering::Relaxed);
+                    stream::count_unsent(&self.base);
+                    self.await_catalog(seen);
+                    continue;
+                }
+                // The node is starting, and cannot name the stream's logs yet.
+                Trouble::Node(_) if self.base.layout().shards() == 0 => {
+                    thread::sleep(stream::LOOK_EVERY);
+                    continue;
+                }
+                _ => {}
             }
             if began.elapsed() > LONGEST_PAUSE {
                 pause = FIRST_PAUSE;
@@ -272,6 +341,8 @@ impl Bucket {
 
     /// Opens the index once; ends when it is closed, with the reason.
     fn work(&self) -> Result<(), Trouble> {
+        stream::settle(&self.base)?;
+        self.is_absent.store(false, Ordering::Relaxed);
         let store = Arc::new(Store::open(&self.base)?);
         *write(&self.store) = Some(store.clone());
         *lock(&self.problem) = None;
@@ -281,6 +352,13 @@ impl Bucket {
             Err(trouble) => trouble,
         };
         *write(&self.store) = None;
+        let unsent = |rings| {
+            lock::<rings::Rings>(rings)
+                .view()
+                .map(|it| it.pending)
+                .sum::<u64>()
+        };
+        (self.base.unsent).store(store.rings.iter().map(unsent).sum(), Ordering::Relaxed);
         if let (Some(index), Trouble::Stopped) = (store.close(), &ended) {
             index.close()?;
         }
@@ -311,7 +389,7 @@ fn caught(work: impl FnOnce() -> Result<(), Trouble>) -> Trouble {
 fn start_threads(store: &Arc<Store>, news: &SyncSender<News>) -> Result<(), Trouble> {
     let no_thread = |error| Trouble::Io(store.base.folder.clone(), error);
     let next = store.index(|index| index.logs())?;
-    for shard in 0..store.base.shards {
+    for shard in 0..store.shards {
         let (store, news) = (store.clone(), news.clone());
         let from = next.get(&shard).copied();
         let work = move || {
@@ -320,6 +398,10 @@ fn start_threads(store: &Arc<Store>, news: &SyncSender<News>) -> Result<(), Trou
             let _ = news.send(News::Failed(ended));
         };
         spawn(&format!("read-{shard}"), work).map_err(no_thread)?;
+    }
+    if store.spread.may_grow {
+        let (store, news) = (store.clone(), news.clone());
+        spawn("stream", move || stream::watch(&store, &news)).map_err(no_thread)?;
     }
     let (again, inbox) = (store.clone(), news.clone());
     let work = move || {

@@ -140,7 +140,7 @@ impl From<ClientError> for HttpError {
                 refusal.with("start", one).with("end", two)
             }
             ErrorKind::AlreadyExists => new(409, "stream_exists"),
-            ErrorKind::LogFull if code == Some(Code::PoolFull) => new(409, "pool_full"),
+            ErrorKind::LogFull if code.is_some_and(Code::limits_shards) => new(409, "pool_full"),
             ErrorKind::LogFull => new(503, "log_full"),
             ErrorKind::UnknownOutcome => new(503, "unknown_outcome").with("outcome", "unknown"),
             _ if code == Some(Code::TooManyCursors) => new(409, "too_many_cursors"),

@@ -74,7 +74,7 @@ async fn catalog(gateway: &Gateway) -> Result<Arc<Streams>, HttpError> {
         return Ok(known.clone());
     }
     let found = Arc::new(connect(gateway, StreamsConfig::new().only_lists()).await?);
-    // Without a catalog this client sends nothing, so it would never learn of a new pool.
+    // Without a catalog this client sends nothing, so after a restart it would never learn of one.
     if found.pool_size() > 0 {
         let _ = gateway.lookups.catalog.set(found.clone());
     }

@@ -29,7 +29,7 @@ pub const FETCH_ITEM_BYTES: usize = 256;
 pub const SETTINGS_BYTES: usize = 16 << 10;
 /// The bytes of a client's id that the port keeps, for its log and for a group's members.
 pub const CLIENT_ID_BYTES: usize = 800;
-/// Topics, partitions or groups in one request: 16 times what a cluster can have. More end the
+/// Topics, partitions or groups in one request: as many as a cluster can have shards. More end the
 /// connection, because each one makes the answer longer.
 pub const ITEMS: usize = 16_384;
 /// Unanswered bytes of one connection. Beyond them, the port stops reading from it.
@@ -72,6 +72,9 @@ pub const IDLE_LINE_TIME: Duration = Duration::from_secs(60);
 /// How long Metadata waits for an election. Some clients fail records if it names no leader.
 pub const ELECTION_WAIT: Duration = Duration::from_secs(3);
 
+/// CreateTopics begins no further topic after this time. Most clients wait for 30 s, and would then
+/// take their own topics for those of others.
+pub const CREATION_TIME: Duration = Duration::from_secs(15);
 /// How long DeleteRecords may take. Most clients wait for 30 s. Partitions that it has not reached
 /// get `REQUEST_TIMED_OUT`.
 pub const DELETION_TIME: Duration = Duration::from_secs(25);

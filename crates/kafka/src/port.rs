@@ -112,7 +112,7 @@ impl Shared {
     }
 
     fn most_connections(&self) -> usize {
-        let by_files = self.board.kafka().most_connections;
+        let by_files = self.board.kafka().most_connections.load(Relaxed);
         by_files.min(self.kafka.memory_bytes / BYTES_PER_SEAT)
     }
 
@@ -236,7 +236,7 @@ async fn keep<F: Future<Output = ()> + Send + 'static>(task: impl Fn() -> F) {
 /// leader closes the port, and each connection closes itself.
 async fn listen(shared: Arc<Shared>, workers: Arc<Vec<(Handle, Arc<Worker>)>>) {
     let (desk, mut leaders) = (shared.board.kafka(), shared.leaders.subscribe());
-    let seats = Arc::new(Semaphore::new(shared.most_connections()));
+    let seats = Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
     loop {
         let _ = leaders.wait_for(|it| it.is_of_use).await.is_ok();
         let listener = match bind(&shared.kafka.listen).await {
@@ -281,8 +281,10 @@ async fn accept(
             sleep(PAUSE / 10).await;
             continue;
         };
-        let Ok(seat) = seats.clone().try_acquire_owned() else {
-            let most = shared.most_connections();
+        // The limit falls as the node gets more logs.
+        let most = shared.most_connections();
+        let is_free = Semaphore::MAX_PERMITS - seats.available_permits() < most;
+        let Some(seat) = seats.clone().try_acquire_owned().ok().filter(|_| is_free) else {
             shared.note_trouble(format!(
                 "it has {most} connections; fix: close some, or below 10,000 raise \
                  kafka.memory_bytes (64 KiB for each) and the limit of open files (ulimit -Hn, or \

@@ -18,6 +18,7 @@ mod keys;
 mod layers;
 mod node_list;
 mod paths;
+mod pool;
 mod ports;
 pub mod presets;
 mod resize;
@@ -27,10 +28,13 @@ pub mod size;
 mod source;
 mod star;
 
+use millrace_wire::limits::POOL_BLOCK_BYTES;
 use millrace_wire::streams::{LogKind, log_count};
 use millrace_wire::types::{LogId, NodeId, OriginId, ShardId};
 use std::fmt;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU16, Ordering};
 
 pub(crate) use address::split_address;
 pub use bucket::Bucket;
@@ -125,8 +129,8 @@ pub struct Cluster {
     pub kind: Kind,
     /// Shards, fixed for the life of the cluster.
     pub shards: u16,
-    /// The logs of the pool, which streams use. They follow the shards and the catalog.
-    pub stream_shards: u16,
+    /// See [`Cluster::stream_shards`]. All clones share it.
+    stream_shards: Arc<AtomicU16>,
     /// Whether leaders are elected instead of fixed. Requires a set of at least three nodes.
     pub election: bool,
     /// Whether it can never be resized: a mesh, or a set with `cluster.election = false`.
@@ -435,9 +439,21 @@ impl Cluster {
         }
     }
 
+    /// The logs of the pool, which streams use. They follow the shards and the catalog. The number
+    /// rises while a node runs.
+    pub fn stream_shards(&self) -> u16 {
+        self.stream_shards.load(Ordering::Acquire)
+    }
+
+    /// Raises the pool, so that the cluster has at least this many logs.
+    pub(crate) fn raise_log_count(&self, logs: u16) {
+        let pool = logs.saturating_sub(self.shards + 1);
+        self.stream_shards.fetch_max(pool, Ordering::AcqRel);
+    }
+
     /// How many logs each origin has: the shards of `default`, the catalog and the pool.
     pub fn log_count(&self) -> u16 {
-        log_count(self.shards, self.stream_shards)
+        log_count(self.shards, self.stream_shards())
     }
 
     /// What a log is for.
@@ -447,7 +463,7 @@ impl Cluster {
 
     /// The logs of the stream `default`.
     pub fn default_logs(&self) -> impl Iterator<Item = LogId> {
-        self.logs().filter(|it| it.shard.0 < self.shards)
+        self.logs().take_while(|it| it.shard.0 < self.shards)
     }
 
     /// Every log of the cluster.
@@ -472,6 +488,11 @@ impl Cluster {
 }
 
 impl Config {
+    /// Whether the cluster can have other streams than `default`.
+    pub fn may_have_streams(&self) -> bool {
+        self.cluster.kind == Kind::Set && self.log.max_block_bytes >= POOL_BLOCK_BYTES
+    }
+
     /// Whether another node could prove who it is, where that is needed.
     pub fn admits_nodes(&self) -> bool {
         let needs_proof = self.access_file.is_some() || self.tls.mode == TlsMode::Require;

@@ -37,11 +37,11 @@ pub use process::signals::Signals;
 pub use process::{preflight, secret};
 
 use crate::config::{Config, ConfigError};
-use crate::datadir::files::{self, LogDirectory};
+use crate::datadir::files;
 use crate::datadir::spares::Spares;
 use crate::datadir::{identity, journal};
 use crate::reactor::bell::Bell;
-use crate::reactor::blocking::{Blocking, threads_for};
+use crate::reactor::blocking::Blocking;
 use crate::reactor::local::Clock;
 use crate::security::{Security, openness};
 use crate::status::{
@@ -49,12 +49,12 @@ use crate::status::{
 };
 use cluster::members::Members;
 use cluster::node::Node;
-use executor::Prepared;
+use cluster::pool::Pool;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
 use logs::handoff::Inboxes;
+use logs::opening::{self, Wave};
 use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
-use millrace_wire::types::LogId;
 use preflight::Connections;
 use process::notify;
 use process::{founding, kernel};
@@ -134,9 +134,12 @@ pub fn serve(
     // This binds a blank directory to the settings, so a refusal must come before it.
     let finalized = identity::check(&config, true)?;
     preflight::warn(&config, &addresses);
+    connections
+        .shortage(&config)
+        .inspect(|it| tracing::warn!("{it}"));
     let checked = Preflight {
         kafka: KafkaDesk {
-            most_connections: connections.kafka,
+            most_connections: connections.kafka.into(),
             free_cpus: cpus
                 .iter()
                 .copied()
@@ -152,17 +155,13 @@ pub fn serve(
         kept_journals,
     };
     let node = prepare_node(config, options, checked, lock)?;
-    let logs = prepare_logs(&node)?;
-    let spares = node.spares.clone();
-    std::thread::Builder::new()
-        .name("spares".to_owned())
-        .spawn(move || spares.keep_full())
-        .map_err(thread_refused)?;
-    let spares = node.spares.clone();
-    std::thread::Builder::new()
-        .name("freeing".to_owned())
-        .spawn(move || spares.freeing.run(&spares.pace))
-        .map_err(thread_refused)?;
+    let (waves, logs): (Vec<_>, _) = pinned.iter().map(|_| channel()).unzip();
+    opening::prepare(&node, 0..node.config.cluster.log_count(), &waves)?;
+    start_thread("new-logs", &node, move |it| opening::grow(it, &waves))?;
+    start_thread("spares", &node, |it| it.spares.keep_full())?;
+    start_thread("freeing", &node, |it| {
+        it.spares.freeing.run(&it.spares.pace)
+    })?;
     tracing::info!(node = %node.config.node.id, cluster = %node.config.cluster.id,
         version = env!("CARGO_PKG_VERSION"), cpus = ?pinned,
         memory_bytes = node.core_bytes * pinned.len(), "starting");
@@ -170,6 +169,21 @@ pub fn serve(
     start_admin(node.clone())?;
     let ended = start_executors(&node, &pinned, logs, sockets)?;
     wait(&node, signals, &ended, before_stop)
+}
+
+fn start_thread(
+    name: &str,
+    node: &Arc<Node>,
+    work: impl FnOnce(&Node) + Send + 'static,
+) -> Result<(), ConfigError> {
+    let (node, thread) = (
+        node.clone(),
+        std::thread::Builder::new().name(name.to_owned()),
+    );
+    thread
+        .spawn(move || work(&node))
+        .map(drop)
+        .map_err(thread_refused)
 }
 
 /// The last line of a node that its cluster has removed.
@@ -226,7 +240,7 @@ fn prepare_node(
             .map(|(core, bell)| start(core, bell));
         all.collect::<Result<Vec<_>, _>>().map_err(thread_refused)
     };
-    let per_core = threads_for(logs.div_ceil(cores)) + executor::RESERVED_THREADS;
+    let per_core = opening::file_threads(0);
     let handshakes = config
         .tls
         .is_on()
@@ -251,7 +265,7 @@ fn prepare_node(
         published: (0..cores).map(|_| Slot::default()).collect(),
         reports: (0..cores).map(|_| Slot::default()).collect(),
         mailboxes: (0..cores).map(|_| Mailbox::default()).collect(),
-        bucket: BucketDesk::default(),
+        bucket: BucketDesk::of(config.bucket.as_ref().map(|it| it.stream)),
         kafka: checked.kafka,
         star_orders: Mailbox::default(),
         started: Instant::now(),
@@ -266,7 +280,11 @@ fn prepare_node(
         options,
         catch_up_bytes_per_s: AtomicU64::new(config.link.catch_up_bytes_per_s),
         cpus: checked.cpus,
-        connections: checked.connections,
+        pool: Pool::new(
+            config.cluster.log_count(),
+            checked.connections,
+            kernel::memory_bytes(),
+        ),
         peer_connections: AtomicUsize::new(0),
         config,
     }))
@@ -278,56 +296,13 @@ fn journal_numbers(config: &Config, taken: &BTreeSet<u8>) -> Vec<u8> {
     free.take(config.cores.count).collect()
 }
 
-/// Creates the directories and checkpoints of all logs. Returns the logs of each core.
-fn prepare_logs(node: &Node) -> Result<Vec<Vec<Prepared>>, ConfigError> {
-    let config = &node.config;
-    let cores = config.cores.count;
-    let mut all: Vec<Vec<Prepared>> = (0..cores).map(|_| Vec::new()).collect();
-    let prepare = |log: &LogId| {
-        let log_dir = LogDirectory {
-            directory: config.node.data_dir.join(log.to_string()),
-            dsync: config.log.dsync,
-        };
-        let files = log_dir.prepare().map_err(|error| {
-            let rule = "the log's directory must be readable and writable";
-            files::refused_file(&log_dir.directory, &error, rule)
-        })?;
-        Ok(Prepared {
-            log: *log,
-            log_dir,
-            files,
-        })
-    };
-    // Each log needs several syncs, and a file system commits those that wait together in one go.
-    let logs: Vec<LogId> = config.cluster.logs().collect();
-    let parts = logs.chunks(logs.len().div_ceil(threads_for(logs.len())).max(1));
-    let prepared: Vec<Result<Prepared, ConfigError>> = std::thread::scope(|scope| {
-        let start = |part| {
-            let work = move || <[LogId]>::iter(part).map(prepare).collect::<Vec<_>>();
-            let thread = std::thread::Builder::new().spawn_scoped(scope, work);
-            (thread, work)
-        };
-        let started: Vec<_> = parts.map(start).collect();
-        let finished = started.into_iter().flat_map(|(thread, work)| match thread {
-            Ok(thread) => thread.join().expect("a panic ends the process"),
-            Err(_) => work(),
-        });
-        finished.collect()
-    });
-    for one in prepared {
-        let one = one?;
-        all[usize::from(one.log.shard.0) % cores].push(one);
-    }
-    Ok(all)
-}
-
 /// How an executor ended.
 type Ended = Result<(), ConfigError>;
 
 fn start_executors(
     node: &Arc<Node>,
     pinned: &[usize],
-    logs: Vec<Vec<Prepared>>,
+    logs: Vec<Receiver<Wave>>,
     sockets: Vec<Socket>,
 ) -> Result<Receiver<Ended>, ConfigError> {
     let (sender, ended) = channel();
@@ -427,6 +402,6 @@ fn logs_are_recovered(node: &Node) -> bool {
     let shards: Vec<_> = node.published.iter().map(Slot::read).collect();
     let mut shards = shards.iter().flat_map(|shards| shards.iter());
     let recovered = |role: &Role| !matches!(role, Role::Recovering);
-    shards.clone().count() == node.config.cluster.logs().count()
+    shards.clone().count() >= node.config.cluster.logs().count()
         && shards.all(|shard| recovered(&shard.role))
 }

@@ -212,7 +212,7 @@ pub struct CoreReport {
     /// Bytes of its buffers.
     pub buffer_bytes: usize,
     /// Resource usage of its shards and their links.
-    pub usage: BTreeMap<LogId, ShardUsage>,
+    pub usage: Arc<BTreeMap<LogId, ShardUsage>>,
 }
 
 /// The line from another node, over the last few seconds.
@@ -351,11 +351,10 @@ impl<T> Mailbox<T> {
 pub struct Slot<T>(Mutex<Arc<T>>);
 
 impl<T> Slot<T> {
-    /// Stores `value`, or drops it if a reader holds the lock.
-    pub fn put(&self, value: T) {
-        if let Some(mut slot) = try_lock(&self.0) {
-            *slot = Arc::new(value);
-        }
+    /// Stores `value`. Drops it and returns false if a reader holds the lock.
+    pub fn put(&self, value: T) -> bool {
+        let before = try_lock(&self.0).map(|mut slot| std::mem::replace(&mut *slot, value.into()));
+        before.is_some()
     }
 
     /// What was written last.

@@ -209,10 +209,24 @@ impl Status {
             return Ok(());
         }
         Err(format!(
-            "node {node} of cluster {cluster} has cluster.stream_shards = {own}, and another node \
-             has {stream_shards}; fix: give all nodes the larger value, and restart them one at a \
-             time"
+            "node {node} of cluster {cluster} has made {own} shards for streams, and another node \
+             {stream_shards}; fix: {}",
+            crate::status::problems::FOLLOW
         ))
+    }
+
+    /// Refuses a new node that could not follow a cluster with such a pool.
+    pub fn check_room(&self, stream_shards: u16) -> Result<(), String> {
+        let most = self.settings.most_stream_shards.unwrap_or(0);
+        match most.max(self.stream_shards()) {
+            most if most < stream_shards => Err(format!(
+                "new node {} has room for {most} shards of streams, and the cluster has made \
+                 {stream_shards}; fix: upgrade it, or give it a core for each 4,096 shards, and \
+                 for each shard 512 KiB of memory and six open files (ulimit -Hn)",
+                self.node
+            )),
+            _ => Ok(()),
+        }
     }
 
     /// The size of the node's pool.
@@ -282,7 +296,9 @@ impl Status {
     /// VALUE".
     pub fn differences_from(&self, other: &Status) -> Vec<String> {
         let [own, other] = [self, other].map(|it| &it.resize.shared_settings);
-        let keys = BTreeSet::from_iter(own.keys().chain(other.keys()));
+        let mut keys = BTreeSet::from_iter(own.keys().chain(other.keys()));
+        // Nodes take the largest by themselves.
+        keys.retain(|it| *it != "cluster.stream_shards");
         let difference = |key: &String| {
             let [own, other] = [own, other].map(|it| it.get(key).map_or("(not set)", |it| it));
             (own != other).then(|| format!("{key} = {own} instead of {other}"))
@@ -315,12 +331,21 @@ impl Status {
 
     /// The first log of a shard. In a set it is the only one.
     pub fn shard(&self, shard: u16) -> Option<&Log> {
-        self.shards.iter().find(|log| log.shard == shard)
+        self.log((self.shards.first()?.origin, shard))
     }
 
     /// The log with this origin and shard.
     pub fn log(&self, id: (u32, u16)) -> Option<&Log> {
-        self.shards.iter().find(|log| log.id() == id)
+        let at = self.shards.binary_search_by_key(&id, Log::id).ok()?;
+        Some(&self.shards[at])
+    }
+
+    /// The links of one log.
+    pub fn links_of(&self, id: (u32, u16)) -> impl Iterator<Item = &Link> + Clone {
+        let first = self.links.partition_point(|it| it.log() < id);
+        self.links[first..]
+            .iter()
+            .take_while(move |it| it.log() == id)
     }
 }
 
@@ -336,6 +361,9 @@ pub fn number_of(hex: Option<&str>) -> u64 {
     hex.and_then(|it| u64::from_str_radix(it, 16).ok())
         .unwrap_or(0)
 }
+
+/// A `Status` frame for this log asks to leave out the logs that are in sync, or not on the node.
+pub const LAGGING: millrace_wire::types::LogId = millrace_wire::membership::number::WATCH;
 
 impl fmt::Display for Status {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

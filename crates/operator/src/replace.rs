@@ -42,10 +42,6 @@ pub struct Machine<'a> {
     pub seeds: Vec<String>,
     /// Its peers under a list. Its configuration may overrule their addresses.
     pub peers: &'a dyn Fn(&MemberList) -> Vec<(NodeId, String)>,
-    /// Its logs.
-    pub logs: BTreeSet<LogKey>,
-    /// Its `cluster.stream_shards`.
-    pub stream_shards: u16,
     /// Whether it has `tls.node_ca_file`.
     pub has_node_ca: bool,
     /// Whether its certificate lacks the host of its address.
@@ -80,7 +76,7 @@ pub fn without_peers(node: NodeId, joins: bool) -> Failure {
 /// Makes the peers accept the machine, and waits at most `wait` for its records.
 pub fn run(world: &mut dyn World, machine: &Machine<'_>, wait: Duration) -> Result<(), Failure> {
     // The peers may still be connected to a machine that has just lost its power.
-    stage::patiently(world, |survey| check(survey, machine))?;
+    let logs = stage::patiently(world, |survey| check(survey, machine))?;
     let mut announcement = Announcement {
         newest: machine.list.clone(),
         outcomes: BTreeMap::new(),
@@ -108,27 +104,17 @@ pub fn run(world: &mut dyn World, machine: &Machine<'_>, wait: Duration) -> Resu
         "{told} nodes accept disk {disk:016x} as node {node}; its former disk is refused"
     )?;
     let peers = Vec::from_iter(peers.into_iter().map(|(_, address)| address));
-    wait_for_records(
-        world,
-        node,
-        own,
-        &peers,
-        &machine.logs,
-        Patience::InAll(wait),
-    )
+    wait_for_records(world, node, own, &peers, &logs, Patience::InAll(wait))
 }
 
-/// Refuses the replacement before any peer is told of it.
-fn check(survey: &Survey, machine: &Machine<'_>) -> Result<(), Stop> {
+/// Refuses the replacement before any peer is told of it. Returns the cluster's logs.
+fn check(survey: &Survey, machine: &Machine<'_>) -> Result<BTreeSet<LogKey>, Stop> {
     let (node, own) = (machine.node, machine.address.as_str());
     let cluster = survey.newest_cluster(&machine.seeds)?.map_err(|mut why| {
         why.text += machine.hint();
         why.after("no other node answers").unchanged()
     })?;
     let mut answers = Vec::from_iter(cluster.answering().map(|(_, it)| it));
-    for status in &answers {
-        status.check_pool(machine.stream_shards)?;
-    }
     let moves = cluster.listed(node).is_some_and(|it| it.address != own);
     if moves && machine.names_other_host {
         let why = format!("clients would refuse tls.cert_file at {own}; fix: {RENEW}");
@@ -139,7 +125,7 @@ fn check(survey: &Survey, machine: &Machine<'_>) -> Result<(), Stop> {
         answers.retain(has_list);
     }
     check_replacement(node, machine.disk, cluster.members.len(), &answers)?;
-    Ok(())
+    Ok(cluster.logs())
 }
 
 /// Refuses to give `node` this `disk` if its old one runs, or if too few of the `all` nodes answer.

@@ -235,7 +235,7 @@ fn check_founding(
 
 /// A backup copies one log after the other, so the table of streams may disagree with the logs.
 pub fn print_repair(world: &mut dyn World, config: &Config) -> Result<(), Failure> {
-    if config.cluster.stream_shards > 0 && !makes_secondary(config) {
+    if config.cluster.stream_shards() > 0 && !makes_secondary(config) {
         say!(world, "once the cluster runs, run `millrace stream repair`")?;
     }
     Ok(())

@@ -167,5 +167,5 @@ fn line(log: &Log) -> String {
             seconds(range.since_us),
         ));
     }
-    format!("log {}-{}: {}", log.origin, log.shard, parts.join("; "))
+    format!("{}: {}", log.title(), parts.join("; "))
 }

@@ -111,7 +111,7 @@ impl Copies {
             lasting.chunk_by(|one, next| (one.listed, one.kept) == (next.listed, next.kept));
         let named = |alike: &[Difference]| {
             let names = Vec::from_iter(alike.iter().map(|it| self.name(table, it.log)));
-            (names.join(", "), alike[0])
+            (some_of(&names), alike[0])
         };
         Ok(groups.map(named).collect())
     }
@@ -122,7 +122,7 @@ impl Copies {
         let unseen = table
             .logs()
             .filter(|log| self.0.get(log).is_some_and(is_unseen));
-        let names = Vec::from_iter(unseen.map(|log| self.name(table, log))).join(", ");
+        let names = some_of(&Vec::from_iter(unseen.map(|log| self.name(table, log))));
         (!names.is_empty() && self.0.values().all(|it| it.role != Role::Mirror)).then_some(names)
     }
 
@@ -182,6 +182,14 @@ impl Copies {
             let shard = copy.stream.as_ref().map_or(log, |it| it.shard);
             format!("{}/{shard}", copy.stream_name())
         })
+    }
+}
+
+fn some_of(names: &[String]) -> String {
+    const NAMED: usize = 12;
+    match names.split_at_checked(NAMED) {
+        Some((first, rest @ [_, ..])) => format!("{} and {} more", first.join(", "), rest.len()),
+        _ => names.join(", "),
     }
 }
 

@@ -69,6 +69,8 @@
 //! | 0x63 | Tokens | client -> node | TokensOk, Error | |
 //! | 0x64 | TokensOk | node -> client | | JSON |
 //! | 0x65 | NewSecret | part of a node -> node | TokensOk, Error | |
+//! | 0x66 | Logs | node -> node | | |
+//! | 0x67 | MoreLogs | client -> node | MetadataOk, Error | |
 //!
 //! Fields are encoded in the order listed below, little-endian and without gaps. A string or list
 //! starts with its length as a u16. A payload of consecutive blocks (a run) holds `used_len` bytes
@@ -893,6 +895,24 @@ frames! {
         step: SecretStep,
         /// The new secret.
         secret: [u8; 32],
+    }
+    /// How many logs the sender has. It is sent first, and after each change.
+    Logs 0x66 {
+        /// Those that run.
+        running: u16,
+        /// Those that it will have. The receiver adds them too.
+        ordered: u16,
+        /// The most that it can have.
+        most: u16,
+        /// The number of the code that says why.
+        why: u16,
+    }
+    /// Orders logs for streams. The answer comes before they run.
+    MoreLogs 0x67 {
+        /// The order is refused unless the cluster can have so many logs.
+        needed: u16,
+        /// It gets so many, or as many as it can.
+        wanted: u16,
     }
 }
 

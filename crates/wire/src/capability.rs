@@ -86,6 +86,8 @@ capabilities! {
         "the node reads tags with any name of a stream: clients may create such streams";
     DenseSegments "dense_segments" bit 20 since "0.5.0"
         "the node reads the dense parts of segments, and its journal writes them";
+    ManyLogs "many_logs" bit 21 since "0.5.0"
+        "the node adds logs while it runs, and its cluster may have more than 1,024";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.
@@ -228,9 +230,10 @@ mod tests {
             (18, "held_commits", "0.5.0"),
             (19, "long_names", "0.5.0"),
             (20, "dense_segments", "0.5.0"),
+            (21, "many_logs", "0.5.0"),
         ];
         assert_eq!(rows, published);
-        assert_eq!(Capabilities::HERE.bits(), 0b1_1111_1111_1111_1111_1110);
+        assert_eq!(Capabilities::HERE.bits(), 0b11_1111_1111_1111_1111_1110);
         let released = published[..17].iter().map(|(_, name, _)| *name);
         assert_eq!(
             Capabilities::from_names(released),
@@ -281,6 +284,7 @@ mod tests {
                 "held_commits",
                 "long_names",
                 "dense_segments",
+                "many_logs",
                 "resize",
                 "cursors",
                 "star",

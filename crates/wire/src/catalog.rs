@@ -21,7 +21,7 @@ use super::cursors::Name;
 use super::field::{Field, struct_fields, versioned, with_version};
 use super::names::StreamName;
 use super::streams::StreamKey;
-use crate::limits::{MAX_SHARDS, POSITION_MAX};
+use crate::limits::{MAX_LOGS, MAX_SHARDS, POSITION_MAX};
 use crate::membership::facts::TrimLimits;
 use crate::types::{Epoch, LogId, NodeId, OriginId, ShardId};
 
@@ -270,7 +270,7 @@ impl Table {
             && table
                 .entries
                 .is_sorted_by(|one, next| one.key.name < next.key.name)
-            && table.logs().all(|log| usize::from(log) < MAX_SHARDS);
+            && table.logs().all(|log| usize::from(log) < MAX_LOGS);
         is_sound.then_some(table)
     }
 }
@@ -298,7 +298,7 @@ impl PoolLeaders {
         let mut rest = payload.get(2 * size_of::<u64>()..).unwrap_or_default();
         let found = PoolLeaders::take(&mut rest).ok();
         found
-            .filter(|it| it.leaders.len() < MAX_SHARDS)
+            .filter(|it| it.leaders.len() < MAX_LOGS)
             .unwrap_or_default()
     }
 }

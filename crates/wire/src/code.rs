@@ -302,11 +302,10 @@ codes! {
     StreamExists 88 Final "a stream of this name exists with other settings",
         "compare shards and retention in `millrace stream list`; `millrace stream set` changes the \
          retention, `millrace stream grow` adds shards, and fewer shards need another name";
-    PoolFull 89 Final "the cluster has too few free logs for streams",
-        "delete a stream, or raise cluster.stream_shards on every node and restart them one at a \
-         time";
-    NoPool 90 Final "the cluster has no logs for streams",
-        "in a set, give every node cluster.stream_shards = 32 and restart them one at a time";
+    PoolFull 89 Final "further shards need every node, and one is down or runs version 0.4",
+        "start, upgrade or replace that node, or delete a stream";
+    NoPool 90 Final "the cluster can have no stream but `default`",
+        "use a set, not a mesh, with log.max_block_bytes of at least 16384";
     OrdersOff 91 Final "the node takes no orders, so streams cannot be changed",
         "on every node, set node.admin and node.admin_control = true";
     NoStreamRight 92 Final "the caller lacks the right for this request on this stream",
@@ -331,12 +330,37 @@ codes! {
     TokensUnknown 112 Later "this empty node has not got the cluster's tokens yet",
         "ask another node; to add this one, run the command in the folder of a member; if the \
          secrets were replaced after its `init`, first copy `secret` and `operator.token` to it";
+    TooManyShards 113 Final "the streams would have more shards than a node's cores can take",
+        "delete a stream, or raise cores.count on that node; each core takes 4,096 shards, and a \
+         cluster 6,000";
+    ShardsNeedFiles 114 Final "a node's limit of open files is too low for further shards",
+        "delete a stream, or raise that limit (ulimit -Hn, or LimitNOFILE in the service) and \
+         restart the node";
+    ShardsNeedMemory 115 Final "a node has too little memory for further shards",
+        "delete a stream, or give that node 512 KiB for each shard and restart it";
+    StarHasTooManyShards 116 Final "the streams of a star would have more than 1,024 shards",
+        "delete a stream, or use a cluster outside the star";
+    ShardsNeedFinalize 117 Final "more than 1,024 shards need the capability `many_logs`",
+        "upgrade all nodes and clients, then run `millrace finalize --yes` once";
 }
 
 impl Code {
     /// The code's number on the wire.
     pub fn number(self) -> u16 {
         self as u16
+    }
+
+    /// Whether it says why a cluster cannot have further shards.
+    pub fn limits_shards(self) -> bool {
+        matches!(
+            self,
+            Code::PoolFull
+                | Code::TooManyShards
+                | Code::ShardsNeedFiles
+                | Code::ShardsNeedMemory
+                | Code::StarHasTooManyShards
+                | Code::ShardsNeedFinalize
+        )
     }
 
     /// Labels of the code's detail numbers; empty if a number is unused or its meaning varies.
@@ -356,7 +380,7 @@ impl Code {
             Code::Timeout => ["end of what may be read", "end of the log"],
             Code::Overloaded | Code::TooManyConnections | Code::TooManyCursors => ["at most", ""],
             Code::WrongOffset => ["log end", "expected"],
-            Code::PoolFull => ["needed", "free"],
+            _ if self.limits_shards() => ["node", "shards for streams"],
             Code::StreamTooLarge => ["node", "shards that fit"],
             Code::StreamExists => ["its shards", ""],
             Code::UnknownLevel => ["level", ""],

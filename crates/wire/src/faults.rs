@@ -232,6 +232,8 @@ pub enum Fault {
     RepairFreesUnlisted,
     /// End a repair although a forced promotion came during it.
     RepairSpansCut,
+    /// Repair only the logs that the cluster had when the command connected.
+    RepairKnowsOldPool,
     /// Take the table's retention for what is in force, whatever the tags say.
     ListTrustsTable,
     /// Give the table's retention to the logs in a repair, even if theirs is larger.

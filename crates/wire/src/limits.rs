@@ -266,14 +266,38 @@ pub const RESERVED_APPENDS: usize = 8_192;
 /// Nodes of one cluster.
 pub const MAX_NODES: usize = 16;
 
-/// Shards of a cluster.
+/// Shards of a stream.
 pub const MAX_SHARDS: usize = 1024;
+
+/// Logs that a client understands: the shards of all streams, the catalog and the free logs.
+pub const MAX_LOGS: usize = 16_384;
+
+/// Logs that a cluster agrees to. More were not measured.
+pub const CLUSTER_LOGS: usize = 6000;
+
+/// The JSON of a node's status, with all cursors of all logs.
+pub const STATUS_BYTES: usize = 256 << 20;
+
+/// Logs of one core. More were not measured.
+pub const CORE_LOGS: usize = 4096;
+
+/// Logs of a star, in which each log dials every node. Release 0.4 knows no more in any cluster.
+pub const STAR_LOGS: usize = 1024;
+
+/// The memory that is planned for a log beside the buffers. Logs get half of the machine's.
+pub const LOG_MEMORY_BYTES: u64 = 256 << 10;
+
+/// The most free logs that a cluster keeps at least, for creates while a node is down.
+pub const SPARE_LOGS: u16 = 64;
 
 /// Time between two heartbeats that the leader of a log sends on the control connection.
 pub const HEARTBEAT_MS: u64 = 100;
 
 /// A core with more logs than this sends pulses, so that its idle logs can rest.
 pub const CROWDED_LOGS: usize = 32;
+
+/// The quiet logs of one core that may hold an election at a time.
+pub const ELECTIONS_AT_ONCE: usize = 32;
 
 /// Time between the first elections of a crowded core's new logs. Each creates several files, and
 /// if all began at once, their votes would wait for the disk until they time out.

@@ -325,7 +325,7 @@ pub(super) fn create_scratch(
     plan(&for_any_stream, &cluster, 0)?;
     let statuses = statuses(&addresses(&cluster));
     if statuses.iter().any(NodeStatus::owes_handover) {
-        note("waiting until the nodes have shared the free logs evenly");
+        note("waiting until the nodes have shared the leaders evenly");
         if !nodes::wait_for_preferred_leaders(&addresses(&cluster), HANDOVER_PATIENCE) {
             note("they have not, so the load may be uneven");
         }

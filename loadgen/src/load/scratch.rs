@@ -9,6 +9,7 @@ use std::time::Duration;
 use millrace_client::driver::blocking::Streams;
 use millrace_client::driver::{ClientError, ErrorKind, Retention, StreamInfo, StreamsConfig};
 use millrace_node::status_json::Status;
+use millrace_wire::limits::MAX_SHARDS;
 
 use crate::Failure;
 use crate::measure::progress::wall_us;
@@ -51,8 +52,8 @@ impl Scratch {
         let config = StreamsConfig::new().credentials(credentials::current());
         let streams = Streams::connect(nodes, &config).map_err(Failure::failed)?;
         let now_s = wall_us() / 1_000_000;
-        let free_logs = delete_leftovers(&streams, now_s).map_err(refused)?;
-        let size = Room::of(statuses, free_logs)?.size(shards)?;
+        delete_leftovers(&streams, now_s).map_err(refused)?;
+        let size = Room::of(statuses)?.size(shards)?;
         let name = name(now_s + (lasts + GRACE).as_secs(), run);
         let scratch = Scratch {
             name,
@@ -123,17 +124,14 @@ fn end_s(stream: &StreamInfo) -> Option<u64> {
     is_scratch.then_some(ends_s)
 }
 
-/// Deletes the scratch streams of runs that are over. Returns how many logs are free then.
-fn delete_leftovers(streams: &Streams, now_s: u64) -> Result<u16, ClientError> {
-    let mut used = 0;
-    // The first is `default`, which takes no log of the pool.
-    for stream in &streams.list()?[1..] {
+/// Deletes the scratch streams of runs that are over.
+fn delete_leftovers(streams: &Streams, now_s: u64) -> Result<(), ClientError> {
+    for stream in &streams.list()? {
         let name = &stream.name;
         match end_s(stream) {
             Some(ends_s) if ends_s < now_s || stream.is_deleting => {
                 delete(streams, name)?;
                 note(format_args!("deleted {name}, which an earlier run left"));
-                continue;
             }
             Some(_) => note(format_args!(
                 "{name} belongs to another run; if that was killed, run in a node's folder: \
@@ -141,15 +139,13 @@ fn delete_leftovers(streams: &Streams, now_s: u64) -> Result<u16, ClientError> {
             )),
             None => {}
         }
-        used += stream.logs.iter().flatten().count() as u16;
     }
-    Ok(streams.pool_size().saturating_sub(used))
+    Ok(())
 }
 
 /// What the cluster has to spare.
 #[derive(Clone, Copy, Debug)]
 struct Room {
-    free_logs: u16,
     cores: u64,
     /// What the stream may take on each node.
     disk_bytes: u64,
@@ -164,13 +160,7 @@ struct Size {
 }
 
 impl Room {
-    fn of(statuses: &[Status], free_logs: u16) -> Result<Room, Failure> {
-        if free_logs == 0 {
-            return Err(Failure::Failed(format!(
-                "the cluster has no free log for a scratch stream; fix: delete a stream, or raise \
-                 cluster.stream_shards on a set; {OTHER_STREAM}"
-            )));
-        }
+    fn of(statuses: &[Status]) -> Result<Room, Failure> {
         let free = statuses.iter().filter_map(|it| it.resources);
         let segments = statuses.iter().map(|it| it.resize.segment_bytes);
         let (Some(free_bytes), Some(segment_bytes)) =
@@ -182,7 +172,6 @@ impl Room {
             )));
         };
         Ok(Room {
-            free_logs,
             cores: statuses.iter().map(|it| it.cores).sum(),
             // Half stays free, even if all nodes share one disk.
             disk_bytes: free_bytes / 2 / statuses.len() as u64,
@@ -192,7 +181,7 @@ impl Room {
 
     fn size(self, asked: Option<u16>) -> Result<Size, Failure> {
         let shard_bytes = (SEGMENTS_KEPT + SEGMENTS_BESIDE) * self.segment_bytes;
-        let fit = (self.disk_bytes / shard_bytes).min(self.free_logs.into()) as u16;
+        let fit = (self.disk_bytes / shard_bytes).min(MAX_SHARDS as u64) as u16;
         let space = format!(
             "a shard needs {} MiB on each node, and the stream may take {} MiB",
             shard_bytes >> 20,
@@ -203,13 +192,10 @@ impl Room {
                 "the disks are too full for a scratch stream: {space}; fix: free some space"
             )));
         }
-        // Applications can still create streams during the run.
-        let spare_logs = self.free_logs.div_ceil(2);
-        let shards = asked.unwrap_or(self.cores.clamp(1, fit.min(spare_logs).into()) as u16);
+        let shards = asked.unwrap_or(self.cores.clamp(1, fit.into()) as u16);
         if shards > fit {
             return Err(Failure::BadInput(format!(
-                "--scratch-shards {shards}: {} logs are free, {space}; fix: pass {fit} or less",
-                self.free_logs
+                "--scratch-shards {shards}: {space}; fix: pass {fit} or less"
             )));
         }
         let room = self.disk_bytes / u64::from(shards) - SEGMENTS_BESIDE * self.segment_bytes;
@@ -225,7 +211,6 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
     const AMPLE: Room = Room {
-        free_logs: 64,
         cores: 3,
         disk_bytes: 100_000 * MIB,
         segment_bytes: 64 * MIB,
@@ -237,11 +222,10 @@ mod tests {
     }
 
     #[test]
-    fn each_core_gets_a_shard_within_half_of_the_pool() {
+    fn each_core_gets_a_shard() {
         assert_eq!(size(AMPLE, None), Ok((3, 256)));
-        assert_eq!(size(Room { cores: 48, ..AMPLE }, None), Ok((32, 256)));
+        assert_eq!(size(Room { cores: 48, ..AMPLE }, None), Ok((48, 256)));
         assert_eq!(size(AMPLE, Some(64)), Ok((64, 256)));
-        assert!(size(AMPLE, Some(65)).is_err_and(|it| it.contains("pass 64 or less")));
     }
 
     #[test]

@@ -209,7 +209,7 @@ impl Trials {
         } else {
             match self.measure(settings) {
                 // The flags have passed with the defaults, so the number of shards is at fault.
-                Err(Failure::BadInput(_)) => "too few free logs, keys or bytes on the disks",
+                Err(Failure::BadInput(_)) => "too few keys, or bytes on the disks",
                 outcome => return outcome.map(Some),
             }
         };

@@ -107,7 +107,8 @@ pub fn status(address: &str) -> io::Result<status_json::Status> {
     let mut stream = connect(address, 0)?;
     metadata(&mut stream)?;
     let (_, payload) = request(&mut stream, &Body::Status(Status {}))?;
-    serde_json::from_slice(&payload).map_err(|error| {
+    let json = millrace_client::codec::unpack_status(&payload).unwrap_or_default();
+    serde_json::from_str(&json).map_err(|error| {
         io::Error::other(format!(
             "the status cannot be read: {error}; fix: use the `loadgen` of that node's version"
         ))

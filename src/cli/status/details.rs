@@ -81,7 +81,7 @@ pub(super) fn print(status: &Status) -> io::Result<()> {
     say(format_args!(""))?;
     let stream: Column<Log> = ("stream", |log| match (&log.stream, &log.kind) {
         (Some(it), _) => cell(format!("{}/{}", it.name, it.shard)),
-        (None, Some(kind)) => format!("({})", cell(kind)),
+        (None, Some(_)) => log.name(),
         (None, None) => cell(log.stream_name()),
     });
     let mut columns = LOGS.to_vec();
@@ -90,18 +90,15 @@ pub(super) fn print(status: &Status) -> io::Result<()> {
     }
     table(&columns, &status.shards)?;
     for log in &status.shards {
-        let (origin, shard) = log.id();
+        let name = log.title();
         if !log.failed.is_empty() {
-            say(format_args!(
-                "log {origin}-{shard} is closed: {}",
-                log.failed
-            ))?;
+            say(format_args!("{name} is closed: {}", log.failed))?;
         }
         if let Some(doubt) = &log.doubt {
-            say(format_args!("log {origin}-{shard} {}", doubt.text))?;
+            say(format_args!("{name} {}", doubt.text))?;
         }
         if !log.waits_for.is_empty() {
-            say(format_args!("log {origin}-{shard} {}", log.waits_for))?;
+            say(format_args!("{name} {}", log.waits_for))?;
         }
     }
     if !status.links.is_empty() {

@@ -5,9 +5,12 @@
 use millrace::status::cluster::Cluster;
 use millrace::status::problems::Problem;
 use millrace::status_json::Subject;
+use std::collections::BTreeMap;
 
 /// Most logs or nodes listed by name in one line. Beyond that they are only counted.
 const NAMED: usize = 8;
+/// Most lines of problems, and of warnings.
+const LINES: usize = 24;
 
 /// A text, and the logs or nodes that share it.
 struct Line {
@@ -19,7 +22,7 @@ struct Line {
 /// The lines, in the order in which their problems were found.
 pub(super) fn lines(cluster: &Cluster, problems: &[Problem]) -> Vec<String> {
     let log_noun = if cluster.is_set { "shard" } else { "log" };
-    let mut lines: Vec<Line> = Vec::new();
+    let (mut lines, mut places) = (Vec::<Line>::new(), BTreeMap::new());
     for problem in problems {
         let report = problem.report();
         let (noun, names) = match (problem, report.subject) {
@@ -28,12 +31,16 @@ pub(super) fn lines(cluster: &Cluster, problems: &[Problem]) -> Vec<String> {
             _ => ("", Vec::new()),
         };
         let text = report.to_string();
-        match lines.iter_mut().find(|line| line.text == text) {
+        let place = *places.entry(text.clone()).or_insert(lines.len());
+        match lines.get_mut(place) {
             Some(line) if !names.is_empty() => line.names.extend(names),
             _ => lines.push(Line { text, noun, names }),
         }
     }
-    lines.into_iter().map(Line::into_text).collect()
+    // The first lines name the causes.
+    let more = lines.drain(lines.len().min(LINES)..).count();
+    let more = (more > 0).then(|| format!("and {more} more; see `millrace status --detail`"));
+    lines.into_iter().map(Line::into_text).chain(more).collect()
 }
 
 impl Line {

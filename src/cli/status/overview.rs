@@ -1,16 +1,15 @@
 //! The tables of `millrace status`: nodes, logs, streams, moves and cursors.
 
+use super::screen::{KEPT_ROWS, ROWS, by_lag, folded, print_cut};
 use crate::cli::say;
 use crate::cli::table::{age, aligned, bytes, cell};
 use millrace::operator::text::{bytes_to_move, progress, role_in_star};
 use millrace::status::cluster::{AskedNode, BEHIND_S, Cluster, LogKey, NoStatus, is_behind};
 use millrace::status::lag::untaken;
 use millrace::status_json::{Link, LinkState, Log, MirrorState, Role};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::io;
-
-/// With more shards than this, a stream that is well takes one line.
-const ROWS: usize = 16;
 
 /// A line for each node, then one for each log with a column for each node.
 pub(super) fn print(cluster: &Cluster) -> io::Result<()> {
@@ -46,8 +45,7 @@ pub(super) fn print(cluster: &Cluster) -> io::Result<()> {
     let title = if cluster.is_set { "shard" } else { "log" };
     let titles = [title, "records"].map(str::to_owned);
     let mut lines: Vec<Vec<String>> = vec![titles.into_iter().chain(nodes).collect()];
-    let is_light = |log: &LogKey| cluster.best_copy(*log).is_some_and(Log::is_light);
-    let (light, mut used): (Vec<_>, Vec<_>) = cluster.logs().into_iter().partition(is_light);
+    let mut used = Vec::from_iter(cluster.logs_in_use());
     used.sort_by_cached_key(|log| {
         let stream = cluster.best_copy(*log)?.stream.as_ref()?;
         Some((&stream.name, stream.shard))
@@ -71,14 +69,10 @@ pub(super) fn print(cluster: &Cluster) -> io::Result<()> {
                 .collect(),
         );
     }
-    if used.len() > ROWS {
-        lines = folded(&lines);
+    if cluster.is_set {
+        lines = folded(lines);
     }
-    aligned(&lines)?;
-    // One of them is the catalog.
-    if let Some(free) = light.len().checked_sub(1) {
-        say(format_args!("free logs for streams: {free}"))?;
-    }
+    print_cut(&lines, "millrace status --detail")?;
     print_sizes(cluster, &used)?;
     print_moves(cluster)?;
     print_jobs(cluster)?;
@@ -112,39 +106,6 @@ fn print_jobs(cluster: &Cluster) -> io::Result<()> {
     Ok(())
 }
 
-/// Sums up the rows of each stream but `default`, unless one of them shows trouble.
-fn folded(rows: &[Vec<String>]) -> Vec<Vec<String>> {
-    let mut streams = BTreeMap::<Option<&str>, Vec<&Vec<String>>>::new();
-    for row in rows {
-        streams
-            .entry(row[0].split_once('/').map(|it| it.0))
-            .or_default()
-            .push(row);
-    }
-    let is_usual = |state: &String| ["leader", "follower", "mirror", "-"].contains(&state.as_str());
-    let mut lines = Vec::new();
-    for (stream, rows) in streams {
-        let records: Option<u64> = rows.iter().map(|it| it[1].parse::<u64>().ok()).sum();
-        let is_well = rows.len() > 1 && rows.iter().all(|it| it[2..].iter().all(is_usual));
-        let (Some(stream), Some(records), true) = (stream, records, is_well) else {
-            lines.extend(rows.into_iter().cloned());
-            continue;
-        };
-        let count = |node: usize, state| rows.iter().filter(|it| it[node] == state).count();
-        let states = (2..rows[0].len()).map(|node| match count(node, "mirror") {
-            0 => format!("leads {}", count(node, "leader")),
-            mirrors => format!("mirrors {mirrors}"),
-        });
-        lines.push(
-            [format!("{stream}/*"), cell(records)]
-                .into_iter()
-                .chain(states)
-                .collect(),
-        );
-    }
-    lines
-}
-
 /// What one copy of each stream takes on a disk.
 fn print_sizes(cluster: &Cluster, logs: &[LogKey]) -> io::Result<()> {
     let mut streams = BTreeMap::<&str, Vec<Option<u64>>>::new();
@@ -155,12 +116,16 @@ fn print_sizes(cluster: &Cluster, logs: &[LogKey]) -> io::Result<()> {
             .push(copy.stored_bytes());
     }
     let mut lines = vec![["stream", "size"].map(str::to_owned).to_vec()];
-    for (name, sizes) in streams {
-        let size: Option<u64> = sizes.into_iter().sum();
+    let sum = |(name, sizes): (_, Vec<_>)| (name, sizes.into_iter().sum::<Option<u64>>());
+    let mut sizes = Vec::from_iter(streams.into_iter().map(sum));
+    if sizes.len() > ROWS {
+        sizes.sort_by_key(|it| Reverse(it.1));
+    }
+    for (name, size) in sizes {
         lines.push(vec![cell(name), size.map_or("?".to_owned(), bytes)]);
     }
     say(format_args!(""))?;
-    aligned(&lines)
+    print_cut(&lines, "millrace stream list")
 }
 
 fn print_moves(cluster: &Cluster) -> io::Result<()> {
@@ -173,7 +138,11 @@ fn print_moves(cluster: &Cluster) -> io::Result<()> {
     let lines = moves.filter_map(|log| Some(format!("shard {}: {}", log.name(), progress(log)?)));
     match Vec::from_iter(lines) {
         lines if lines.is_empty() => Ok(()),
-        lines => {
+        mut lines => {
+            if lines.len() > ROWS {
+                let more = lines.drain(KEPT_ROWS..).count();
+                lines.push(format!("and {more} more"));
+            }
             let left = bytes_to_move(cluster).div_ceil(1 << 20);
             say(format_args!(
                 "\n{}\n{left} MiB left to move",
@@ -201,7 +170,7 @@ fn print_groups(cluster: &Cluster) -> io::Result<()> {
             .to_vec(),
     ];
     let logs = leading_copies(cluster);
-    for first in &logs {
+    for first in logs.iter().filter(|it| !it.workers.is_empty()) {
         let shards = logs.iter().filter(|it| {
             (it.origin, &it.kind, it.stream_name())
                 == (first.origin, &first.kind, first.stream_name())
@@ -222,7 +191,7 @@ fn print_groups(cluster: &Cluster) -> io::Result<()> {
         return Ok(());
     }
     say(format_args!(""))?;
-    aligned(&lines)
+    print_cut(&by_lag(lines), "millrace cursor list --stream NAME")
 }
 
 /// Only their coordinator reports them.
@@ -249,7 +218,10 @@ fn print_kafka_groups(cluster: &Cluster) -> io::Result<()> {
         ]
     }));
     say(format_args!(""))?;
-    aligned(&lines)
+    print_cut(
+        &by_lag(lines),
+        "kafka-consumer-groups --describe --all-groups",
+    )
 }
 
 /// A group has no cursor in a shard until a worker takes it. All kept records count there.
@@ -293,7 +265,7 @@ fn print_cursors(cluster: &Cluster, title: &str) -> io::Result<()> {
         return Ok(());
     }
     say(format_args!(""))?;
-    aligned(&lines)
+    print_cut(&by_lag(lines), "millrace cursor list --stream NAME")
 }
 
 /// The state of a node's replica of a log, in a word or two.

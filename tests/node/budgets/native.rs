@@ -309,16 +309,13 @@ fn a_full_table_of_workers_stops_no_append() {
 
 #[test]
 fn a_full_pool_stops_no_append() {
-    let node = node("cluster.stream_shards = 2");
-    let stream = node.create("orders", 1);
-    node.create("greedy", 1);
-    let refused = node.streams().create("more", 1, Retention::new());
-    assert!(
-        refused
-            .unwrap_err()
-            .to_string()
-            .contains("too few free logs")
-    );
+    let mut node = node("");
+    node.stop(1);
+    node.start_with_files(1, 300);
+    let (stream, streams) = (node.create("orders", 1), node.streams());
+    let create = |it| streams.create(&format!("greedy-{it}"), 4, Retention::new());
+    let refused = (0..100).find_map(|it| create(it).err()).unwrap();
+    assert!(refused.to_string().contains("open files"), "{refused}");
     node.fill(&stream, 0..1);
     assert_appends(&node, 0, 10);
 }

@@ -30,10 +30,6 @@ fn the_commands_change_nothing_without_yes_and_name_each_fix() {
     says("stream set orders --retention-bytes 1GiB");
     for (words, why) in [
         ("stream create orders", "other settings"),
-        (
-            "stream create more --shards 2",
-            "raise cluster.stream_shards",
-        ),
         ("stream create found-1", "reserved"),
         ("stream delete default --yes", "cannot be deleted"),
         ("stream delete none --yes", "does not exist"),
@@ -71,7 +67,7 @@ fn the_commands_change_nothing_without_yes_and_name_each_fix() {
         &["NoSuchCursor"],
     );
     says("stream delete orders --yes");
-    assert!(says("stream list").contains("free logs for streams: 4"));
+    assert!(!says("stream list").contains("orders"));
 }
 
 #[test]
@@ -134,7 +130,6 @@ fn the_gateway_manages_streams_and_resumes_a_read_of_all_shards() {
     let mut old_id = None;
     for _ in 0..2 {
         http.get(&path("/shards")).refused(404, "does not exist");
-        send("PUT", r#"{"shards": 3}"#).refused(409, "too few free logs");
         send("PUT", r#"{"shard": 2}"#).refused(400, "no setting");
         assert_eq!(
             send("PUT", "\u{feff}{\"shards\": 2}\r\n").json(200)["shards"],

@@ -82,7 +82,6 @@ fn the_command_previews_refuses_and_extends_only_common_cursors() {
     let grow = |words: &str| node.command(&format!("stream grow {words}"));
     let preview = text(&crate::support::finish(grow("orders --shards 3")).stdout);
     assert!(preview.contains("most keys would move"), "{preview}");
-    fails(grow("orders --shards 5 --yes"), &["too few free logs"]);
     fails(grow("other --shards 3 --yes"), &["does not exist"]);
     for (words, why) in [("orders", "cannot lose"), ("default", "keep their")] {
         let said = crate::support::finish(grow(&format!("{words} --shards 1 --yes")));

@@ -162,36 +162,3 @@ fn a_missing_list_is_named_and_comes_back_from_the_tags() {
         assert_eq!(rest_of(&mut reader).len(), 3, "{way}");
     }
 }
-
-#[test]
-fn a_stream_gets_only_logs_that_the_secondaries_have() {
-    let mut first = primary(1);
-    let mut second = first.secondary(2, 1).started();
-    first.apply(&[&second]);
-    let raise = |node: &mut Cluster| {
-        node.stop(1);
-        node.set_node(1, "cluster.stream_shards = 3");
-        node.start_node(1);
-    };
-    raise(&mut first);
-    first.wait_until_equal();
-    let create = "stream create wide --shards 2 --timeout-ms 100000";
-    fails(
-        first.command(create),
-        &[
-            "no mirror",
-            "cluster 2 has cluster.stream_shards = 1, not 3",
-        ],
-    );
-    assert_eq!(first.streams().list().unwrap().len(), 1);
-    wait_until("the warning", || {
-        text(&finish(first.command("status")).stdout).contains("lacks 2 of the logs")
-    });
-    assert_eq!(first.create("narrow", 1).logs, [Some(2)]);
-    raise(&mut second);
-    succeeds(first.command(create));
-    // The primary works without its secondary.
-    second.stop(1);
-    first.streams().delete("wide").unwrap();
-    succeeds(first.command(create));
-}

@@ -122,7 +122,7 @@ fn the_lag_is_the_same_everywhere_for_any_choice_of_shards() {
     for choice in 1..16_u16 {
         let name = format!("reader{choice}");
         let shards = (0..4).filter(|it| choice >> it & 1 == 1);
-        let read: u64 = shards.map(|it| read_shard(&set, &name, it)).sum();
+        let read: u64 = shards.clone().map(|it| read_shard(&set, &name, it)).sum();
         // A cursor of a single shard reads only that shard.
         let lag = if choice.count_ones() > 1 {
             100 - read
@@ -130,6 +130,12 @@ fn the_lag_is_the_same_everywhere_for_any_choice_of_shards() {
             0
         };
         wait_until("all show the lag", || lags(&set, &name) == [lag; 3]);
+        // `status` cuts a long table.
+        for shard in shards {
+            succeeds(set.command(&format!(
+                "cursor delete {name} --stream orders --shard {shard}"
+            )));
+        }
     }
 }
 

@@ -18,7 +18,7 @@ use crate::parts::buffers::SimBuffers;
 use crate::parts::disk::Disk;
 use crate::parts::disk_crash::Outcome;
 use crate::parts::rng::Rng;
-use millrace::shard::{Event, LogSettings, LogStatus, Pulses, ReplicatedLog};
+use millrace::shard::{ElectionTurns, Event, LogSettings, LogStatus, Pulses, ReplicatedLog};
 use millrace::star::{self, NodeView, Peer};
 use millrace::types::{BlockNo, ConnectionId, FileId, LogId, NodeId, OriginId, ShardId, Time};
 use millrace::wal::op::{CHECKPOINT_FILE, DiskOp, FileName};
@@ -159,6 +159,8 @@ impl WritesCut {
 pub struct Node {
     /// Its index in the world.
     pub index: usize,
+    /// The turns for elections, which the shards of a machine share.
+    pub turns: ElectionTurns,
     /// Its site.
     pub site: usize,
     /// The shard that it replicates.
@@ -241,6 +243,7 @@ impl Node {
         let disk = Disk::new(options.disk.clone(), rng.next_u64());
         Node {
             index,
+            turns: ElectionTurns::new(1),
             site,
             shard: index % options.shards,
             id: node_id(place),
@@ -450,7 +453,7 @@ impl Node {
         let shard = ShardId(self.shard as u16);
         let log = LogId { shard, ..LOG };
         let mut config = LogSettings::with_defaults(self.id, leader, log, members);
-        config.link = options.link;
+        (config.link, config.turns) = (options.link, self.turns.clone());
         config.electing = options.electing || options.may_move || options.first_members.is_some();
         if let Some(first) = options.first_members {
             // The first nodes keep their configuration. That of the others lists all nodes.

@@ -198,6 +198,10 @@ impl World {
             let own = machines.start * options.shards..machines.end * options.shards;
             nodes.extend(own.map(|index| Node::new(index, site, machines, &options, &mut rng)));
         }
+        for machine in nodes.chunks_mut(options.shards) {
+            let turns = machine[0].turns.clone();
+            machine.iter_mut().for_each(|it| it.turns = turns.clone());
+        }
         for (row, from) in net.distance_us.iter_mut().zip(&nodes) {
             let distance = |to: &Node| u64::from(to.site != from.site) * distance_us;
             *row = nodes.iter().map(distance).collect();

@@ -91,9 +91,10 @@ pub fn frame_of(body: &Body, log: LogId) -> Sample {
     }
 }
 
-/// One frame of every type.
+/// One frame of every type, except two whose variants rightly make a node add thousands of logs.
 pub fn samples(log: LogId) -> Vec<Sample> {
-    let bodies = golden_bodies();
+    let mut bodies = golden_bodies();
+    bodies.retain(|it| !matches!(it, Body::Logs(_) | Body::MoreLogs(_)));
     bodies.iter().map(|body| frame_of(body, log)).collect()
 }
 
@@ -179,7 +180,7 @@ pub fn owed(fate: &Fate, first: bool) -> Option<Owed> {
 fn owed_for_frame(body: &Body, first: bool) -> Owed {
     match body {
         Body::Hello(_) if first => Owed::EndOfPeer,
-        Body::Metadata(_) => Owed::Answer("MetadataOk"),
+        Body::Metadata(_) | Body::MoreLogs(_) => Owed::Answer("MetadataOk"),
         Body::Append(_) | Body::AppendIf(_) => Owed::Answer("AppendOk"),
         Body::Cursor(_) | Body::CursorIf(_) => Owed::Answer("CursorOk"),
         Body::Read(_) => Owed::Answer("ReadOk"),
@@ -224,6 +225,7 @@ fn owed_for_frame(body: &Body, first: bool) -> Owed {
         | Body::TagOk(_)
         | Body::ClaimOk(_)
         | Body::StreamReadOk(_)
+        | Body::Logs(_)
         | Body::GrantsOffer(_)
         | Body::GrantsWanted(_)
         | Body::Grants(_)

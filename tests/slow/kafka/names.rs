@@ -112,7 +112,8 @@ fn text_that_clients_choose_stays_text() {
     }
     let table = text(&finish(cluster.command("status")).stdout);
     let rows = table.lines().filter(|it| it.starts_with("orders  "));
-    assert_eq!(rows.filter(|it| it.contains(MARK)).count(), names.len());
+    assert_eq!(rows.filter(|it| it.contains(MARK)).count(), 5);
+    assert!(table.contains(&format!("and {} more", names.len() - 5)));
     let exact: Value = serde_json::from_str(&succeeds(cluster.command("status --json"))).unwrap();
     let listed = exact["kafka"]["groups"].as_array().unwrap().iter();
     assert!(listed.map(|it| it["name"].as_str().unwrap()).eq(&names));

@@ -2,7 +2,7 @@
 
 use super::{consume, consume_in_group, free_address, kcat, numbered, produce, set_of};
 use crate::support::http::get;
-use crate::support::{Cluster, assert_appended, fails, feed, succeeds, text, wait_until};
+use crate::support::{Cluster, assert_appended, fails, feed, finish, succeeds, text, wait_until};
 use loadgen::random::Random;
 use millrace::client::driver::StreamsConfig;
 use millrace::client::driver::blocking::Streams;
@@ -123,8 +123,14 @@ fn a_recreated_topic_has_no_offsets_and_a_consumer_skips_what_was_trimmed() {
 
 #[test]
 fn what_is_lacking_is_refused_by_name() {
-    let cluster = set_of(1).pool(2).started();
+    let mut cluster = set_of(1).pool(2).started();
+    cluster.stop(1);
+    cluster.start_with_files(1, 400);
+    succeeds(cluster.command("status --wait 60"));
     let brokers = cluster.brokers();
+    wait_until("the port", || {
+        std::net::TcpStream::connect(&brokers).is_ok()
+    });
     let refused = |words: &str, said: &str, logged: &str| {
         let output = feed(kcat(&brokers, words), "tea\n");
         assert!(!output.status.success(), "{words}");
@@ -143,12 +149,16 @@ fn what_is_lacking_is_refused_by_name() {
         "Invalid topic",
         "is no topic here",
     );
+    // These take all shards that the node has files for.
+    for (name, shards) in (0..).zip([64, 32, 16, 8, 4, 2, 1, 1, 1]) {
+        finish(cluster.command(&format!("stream create s{name} --shards {shards}")));
+    }
     refused(
         "-P -t more -X message.timeout.ms=3000",
         "Delivery failed",
-        "cluster.stream_shards",
+        "ulimit -Hn",
     );
-    for shown in ["cluster.stream_shards", "no transactions"] {
+    for shown in ["ulimit -Hn", "no transactions"] {
         cluster.wait_until_status_says(shown);
     }
 

@@ -23,9 +23,14 @@ fn asks(cluster: &Cluster, case: &str) {
     assert!(output.status.success(), "{case}: {}", text(&output.stderr));
 }
 
+/// Its first node has no room for 999 partitions.
 fn controlled(cluster: Cluster) -> Cluster {
     cluster.let_anyone_control();
-    cluster.started()
+    let mut cluster = cluster.started();
+    cluster.stop(1);
+    cluster.start_with_files(1, 2_000);
+    succeeds(cluster.command("status --wait 60"));
+    cluster
 }
 
 #[test]

@@ -78,7 +78,11 @@ fn a_refused_command_changes_nothing() {
             "last token",
         ),
         (&a, "stream create orders --shards 2".to_owned(), "exists"),
-        (&a, "stream create orders-2 --shards 9".to_owned(), "free"),
+        (
+            &a,
+            "stream create orders-2 --shards 9".to_owned(),
+            "is down",
+        ),
         (
             &a,
             "promote 5 2 --stream orders".to_owned(),

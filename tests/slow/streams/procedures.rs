@@ -5,9 +5,8 @@ use crate::resize::rig::{Load, Rig};
 use crate::support::star::mirror;
 use crate::support::streams::{rest_of, values};
 use crate::support::{
-    Cluster, copies, die_with_us, fails, finish, http, millrace, succeeds, text, wait_until,
+    Cluster, copies, die_with_us, fails, finish, millrace, succeeds, text, wait_until,
 };
-use millrace::limits::SWITCH_LAG_MS;
 use millrace::types::{BlockNo, Epoch};
 use millrace::wire::checkpoint;
 use millrace::{ReaderConfig, StreamInfo};
@@ -47,15 +46,6 @@ fn star_of(nodes: [usize; 2], settings: &str) -> [Cluster; 2] {
     [primary, secondary]
 }
 
-fn raise(cluster: &mut Cluster, node: usize) {
-    cluster.stop(node);
-    cluster.set_node(node, POOL);
-    cluster.start_node(node);
-    wait_until("the node is ready", || {
-        cluster.try_status(node).is_some() && http::get(cluster, node, "/readyz").0 == 200
-    });
-}
-
 /// Round `number` of a stream: it has all earlier records, and its cursor is where it was.
 #[track_caller]
 fn use_stream(cluster: &Cluster, stream: &StreamInfo, number: u64) {
@@ -70,23 +60,72 @@ fn released_data_gets_a_pool_under_load() {
     let set = Cluster::by_hand(3).shards(1);
     set.ids()
         .for_each(|it| copies::unpack(&format!("a330931/node-{it}"), &set.data(it)));
-    let mut rig = Rig::of(set.started());
+    let rig = Rig::of(set.started());
     let load = Load::start(&rig, 5_000);
-    (1..=3).for_each(|node| raise(&mut rig.cluster, node));
     use_stream(&rig.cluster, &rig.cluster.create("orders", 16), 0);
     load.finish(&rig);
 }
 
+/// Node 3 hangs while logs are ordered, and dies. The create fails, and changes no stream.
+fn lose_a_node_during_growth() -> (Rig, Load) {
+    let (mut rig, load) = loaded(1);
+    rig.cluster.node(3).freeze();
+    let create = rig.command("stream create orders --shards 8 --timeout-ms 3000");
+    fails(create, &["needs all its nodes once"]);
+    rig.cluster.kill(3);
+    assert_eq!(rig.cluster.streams().list().unwrap().len(), 1);
+    rig.cluster
+        .wait_until_status_says("new shards for streams have no leader");
+    (rig, load)
+}
+
 #[test]
-fn a_switch_names_the_other_pool_of_a_cluster_that_answers_late() {
-    let [primary, mut secondary] = star_of([1, 1], "cluster.stream_shards = 0");
-    raise(&mut secondary, 1);
-    secondary.signal_all(libc::SIGSTOP);
-    let switch = primary.command("star switch 2 --yes");
-    let refusal = std::thread::spawn(|| fails(switch, &["cluster.stream_shards"]));
-    std::thread::sleep(Duration::from_millis(SWITCH_LAG_MS + 300));
-    secondary.signal_all(libc::SIGCONT);
-    refusal.join().unwrap();
+fn a_node_that_died_during_growth_catches_up() {
+    let (mut rig, load) = lose_a_node_during_growth();
+    rig.cluster.start_node(3);
+    succeeds(rig.command("status --wait 60"));
+    use_stream(&rig.cluster, &rig.cluster.create("orders", 8), 0);
+    load.finish(&rig);
+}
+
+#[test]
+fn a_node_that_died_during_growth_is_replaced() {
+    let (mut rig, load) = lose_a_node_during_growth();
+    rig.cluster.erase(3);
+    rig.cluster.move_node(3);
+    rig.cluster.start_node(3);
+    succeeds(rig.cluster.command_on(3, "replace 3"));
+    succeeds(rig.command("status --wait 60"));
+    use_stream(&rig.cluster, &rig.cluster.create("orders", 8), 0);
+    load.finish(&rig);
+}
+
+#[test]
+fn the_pool_grows_while_shards_move_and_where_nodes_hold_only_some() {
+    let (mut rig, load) = loaded(2);
+    let orders = rig.cluster.create("orders", 2);
+    use_stream(&rig.cluster, &orders, 0);
+    rig.add(1);
+    let streams = rig.cluster.streams();
+    let growth = std::thread::spawn(move || {
+        for shards in 3..=12 {
+            wait_until("the growth", || streams.grow("orders", shards).is_ok());
+        }
+    });
+    // It ends with an error if logs were added meanwhile.
+    wait_until("the resize", || {
+        finish(rig.resizing(&[1, 2, 3, 4], 3, " --yes"))
+            .status
+            .success()
+    });
+    growth.join().unwrap();
+    use_stream(&rig.cluster, &orders, 1);
+    let later = rig.cluster.create("later", 8);
+    succeeds(rig.command("status --wait 60"));
+    rig.cluster.kill(1);
+    use_stream(&rig.cluster, &later, 0);
+    rig.cluster.start_node(1);
+    load.finish(&rig);
 }
 
 #[test]
@@ -113,8 +152,6 @@ fn streams_survive_replace_resize_backup_and_restore() {
 
     let restore = format!("restore --from {}", rig.cluster.file("backup").display());
     let node = Cluster::by_hand(1).shards(3);
-    fails(node.command_on(1, &restore), &["at least 8"]);
-    let node = node.pool(10);
     assert!(succeeds(node.command_on(1, &restore)).contains("stream repair"));
     let node = node.started();
     assert!(!succeeds(node.command("stream repair")).contains("gone"));
@@ -443,16 +480,10 @@ mod alone {
 
     #[test]
     fn a_switched_star_gets_a_pool_under_load_and_switches_its_streams() {
-        let [mut first, second] = star_of([3, 3], "cluster.stream_shards = 0");
+        let [first, second] = star_of([3, 3], "cluster.stream_shards = 0");
         first.switch_to(&second);
-        let mut rig = Rig::of(second);
+        let rig = Rig::of(second);
         let load = Load::start(&rig, 5_000);
-        (1..=3).for_each(|node| raise(&mut first, node));
-        fails(
-            rig.command("star switch 1 --yes"),
-            &["cluster.stream_shards"],
-        );
-        (1..=3).for_each(|node| raise(&mut rig.cluster, node));
         let orders = rig.cluster.create("orders", 4);
         use_stream(&rig.cluster, &orders, 0);
         load.finish(&rig);

@@ -107,7 +107,7 @@ fn near_a_full_disk_the_largest_stream_without_a_limit_is_refused_first() {
     // A restart gives it no more, and the Kafka port treats the streams alike.
     set.stop_all();
     set.start_all();
-    set.wait_until_status_says("so stream large, which has no limit");
+    assert!(fill_until_refused(&set, "large") <= 1);
     wait_until("the Kafka port is open", || {
         set.status(1)["kafka"]["listening"] == true
     });

@@ -31,7 +31,7 @@ class Client:
     _native: native.Producer | native.Reader | native.Cursors | native.Streams
 
     shards: int
-    """The stream's number of shards when it connected. For `Streams`, the size of the pool."""
+    """The stream's number of shards when it connected. For `Streams`, those made for streams."""
 
     def _created(self) -> None:
         """The blocking classes connect here."""

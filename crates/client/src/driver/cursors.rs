@@ -17,6 +17,7 @@ use millrace_wire::body::{self, Body, Claim, CursorOk, MetadataOk};
 use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::cursors::{ClaimKind, Marking, Name, Operation, Position};
+use millrace_wire::membership::facts::TrimLimits;
 use millrace_wire::types::{Epoch, Offset, OriginId, ShardId};
 use std::fmt;
 use std::sync::Arc;
@@ -227,6 +228,10 @@ impl Cursors {
 
     pub(super) fn default_shards(&self) -> u16 {
         self.0.0.lock().session.default_shards() as u16
+    }
+
+    pub(super) fn configured_limits(&self) -> Option<TrimLimits> {
+        self.0.0.lock().session.configured_limits()
     }
 
     pub(super) fn finalized(&self) -> Capabilities {

@@ -71,7 +71,7 @@ pub enum ErrorKind {
     Unauthenticated,
     /// The access rules do not allow the request.
     PermissionDenied,
-    /// The log has reached its size limit, the disk is full, or the pool has too few free logs.
+    /// The log has reached its size limit, the disk is full, or no shard can be added.
     LogFull,
     /// The offset is below the log start or beyond the log end.
     OutOfRange,
@@ -124,7 +124,8 @@ impl ErrorKind {
             | NoMirrorRight | NoCursorRight | NoTrimRight | NoStreamRight | OrdersOff => {
                 ErrorKind::PermissionDenied
             }
-            RetentionFull | NoSpace | PoolFull | StreamTooLarge => ErrorKind::LogFull,
+            RetentionFull | NoSpace | StreamTooLarge => ErrorKind::LogFull,
+            _ if code.limits_shards() => ErrorKind::LogFull,
             OutOfRange => ErrorKind::OutOfRange,
             Truncated => ErrorKind::Truncated,
             Unsupported | WrongVersion | NotFinalized | CannotConfirm | NoPool => {

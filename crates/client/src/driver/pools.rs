@@ -1,8 +1,8 @@
 //! Asks the other clusters of a star how many logs they have.
 //!
-//! Each cluster has its own `cluster.stream_shards`, and the topology does not carry it. A stream
-//! in a log that a secondary lacks would have no mirror. A node that does not answer is left out,
-//! because the primary must work without its secondaries.
+//! A secondary adds logs a moment after the primary, and only as far as it has room. A stream in a
+//! log that it lacks would have no mirror. A node that does not answer is left out, because the
+//! primary must work without its secondaries.
 
 use super::Credentials;
 use super::blocking::Client;

@@ -12,7 +12,7 @@ use crate::streams::{self as commands, Logs, Plan, Position, Raised};
 use crate::{Failure, Requests, Scope};
 use bytes::Bytes;
 use millrace_wire::batch;
-use millrace_wire::body::{AppendIf, Body, Star, Tag, TagOk};
+use millrace_wire::body::{AppendIf, Body, MoreLogs, Star, Tag, TagOk};
 use millrace_wire::capability::Capability;
 use millrace_wire::catalog::{Entry, FIRST_DETAILED, Settings, Table};
 use millrace_wire::code::Code;
@@ -25,8 +25,14 @@ use millrace_wire::streams::{DEFAULT, DEFAULT_ID, KAFKA_GROUPS, KAFKAS_OWN, Stre
 use millrace_wire::types::{Level, NodeId, Offset};
 use std::io;
 use std::ops::Range;
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
+
+/// How often a command asks whether new logs have leaders.
+const NEW_LOGS_POLL: Duration = Duration::from_millis(50);
+/// The tags that a command writes at once. Each is a write on several disks.
+const TAGS_AT_ONCE: usize = 128;
 
 /// Limits on what each shard of a stream keeps. Whole segments are trimmed, the oldest first.
 ///
@@ -79,7 +85,7 @@ impl Retention {
                 "set none, or delete the stream",
             ));
         }
-        if stream.has_own_retention || self.bytes.and(self.age_s).is_some() {
+        if stream.has_known_limits || self.bytes.and(self.age_s).is_some() {
             return Ok(());
         }
         let rule = "the first change of `default` replaces all retention of the nodes' files";
@@ -124,6 +130,9 @@ pub struct StreamInfo {
     pub retention_age: Option<Duration>,
     /// False for `default` until it is set: the nodes' configuration decides then.
     pub has_own_retention: bool,
+    /// False while that configuration has `hard` retention, or may differ between the nodes.
+    #[doc(hidden)]
+    pub has_known_limits: bool,
     /// A Kafka client has set `cleanup.policy=compact`. The stream keeps everything.
     pub is_compacted: bool,
     /// Its policy is that, or `compact,delete`.
@@ -143,6 +152,7 @@ impl From<Entry> for StreamInfo {
             retention_bytes: entry.retention.bytes,
             retention_age: entry.retention.age_s.map(Duration::from_secs),
             has_own_retention: entry.key.stamp > 0,
+            has_known_limits: entry.key.stamp > 0,
             is_compacted: entry.settings.is_compacted(),
             has_keys: entry.settings.has_policy("compact"),
             is_deleting: entry.is_deleting,
@@ -220,8 +230,11 @@ struct Catalog<'a> {
     streams: &'a Streams,
     logs: &'a Cursors,
     began: Instant,
-    /// A node of a secondary that was found to lack some logs.
-    smaller_pool: OnceLock<Pool>,
+    /// The most logs that had a leader, and when after `began` that was first seen.
+    led: AtomicUsize,
+    led_at_ms: AtomicU64,
+    /// A node of a secondary that lacked some logs when it was last asked.
+    smaller_pool: Mutex<Option<Pool>>,
 }
 
 impl Streams {
@@ -252,11 +265,13 @@ impl Streams {
             streams: self,
             logs: &self.logs,
             began: Instant::now(),
-            smaller_pool: OnceLock::new(),
+            led: AtomicUsize::new(0),
+            led_at_ms: AtomicU64::new(0),
+            smaller_pool: Mutex::default(),
         }
     }
 
-    /// How many shards all streams except `default` can have together.
+    /// How many shards the cluster has made for streams. It adds more by itself.
     pub fn pool_size(&self) -> u16 {
         (self.logs.cluster().leaders.len() as u16).saturating_sub(self.logs.default_shards() + 1)
     }
@@ -264,9 +279,6 @@ impl Streams {
     /// The newest table. Without a pool it is empty.
     #[doc(hidden)]
     pub async fn table(&self) -> Result<Table, Error> {
-        if self.pool_size() == 0 {
-            return Ok(Table::default());
-        }
         Ok(self.begin().table().await.map_err(explained)?.0)
     }
 
@@ -277,7 +289,18 @@ impl Streams {
             entries.push(commands::default_entry(self.logs.default_shards()));
         }
         entries.sort_by_key(|it| it.key.id != DEFAULT_ID);
-        Ok(entries.into_iter().map(StreamInfo::from).collect())
+        let configured = self.logs.configured_limits();
+        let described = |mut entry: Entry| match configured.filter(|_| entry.key.stamp == 0) {
+            Some(limits) => {
+                entry.retention = limits;
+                StreamInfo {
+                    has_known_limits: true,
+                    ..entry.into()
+                }
+            }
+            None => entry.into(),
+        };
+        Ok(entries.into_iter().map(described).collect())
     }
 
     /// One stream. If there is none of this name, the error's kind is `NotFound`.
@@ -315,14 +338,26 @@ impl Streams {
     #[doc(hidden)]
     pub async fn try_out(&self, plan: &Plan) -> Result<(), Error> {
         let catalog = self.begin();
-        self.check_plan(&catalog, plan).await?;
-        named(
-            plan.name.as_str(),
-            commands::check_pool(&catalog, plan.shards).await,
-        )
+        self.check_plans(&catalog, std::slice::from_ref(plan))
+            .await?;
+        named(plan.name.as_str(), catalog.check_room(plan.shards).await)
     }
 
-    async fn check_plan(&self, catalog: &Catalog<'_>, plan: &Plan) -> Result<(), Error> {
+    /// Orders the logs for so many further shards, which several creates are about to need.
+    #[doc(hidden)]
+    pub async fn expect(&self, shards: u16) -> Result<(), Error> {
+        if self
+            .lack_of_room(shards.min(MAX_SHARDS as u16))
+            .await
+            .is_none()
+        {
+            let table = self.table().await?;
+            commands::order_ahead(&self.begin(), &table, shards).await?;
+        }
+        Ok(())
+    }
+
+    fn check_plan(&self, plan: &Plan) -> Result<(), Error> {
         let name = plan.name.as_str();
         if name == DEFAULT
             || name
@@ -338,12 +373,19 @@ impl Streams {
             let fix = "upgrade all nodes, then run `millrace finalize --yes` once";
             return Err(Error::Setting("stream", rule, fix));
         }
-        let Some(refusal) = self.lack_of_room(plan.shards).await else {
+        Ok(())
+    }
+
+    async fn check_plans(&self, catalog: &Catalog<'_>, plans: &[Plan]) -> Result<(), Error> {
+        plans.iter().try_for_each(|it| self.check_plan(it))?;
+        let (name, shards) = (plans[0].name.as_str(), plans.iter().map(|it| it.shards));
+        let Some(refusal) = self.lack_of_room(shards.sum()).await else {
             return Ok(());
         };
         // A repeated create needs no further space, and must finish the first one.
         let (table, _) = named(name, catalog.table().await)?;
-        named(name, table.get(plan.name.stored()).map(drop).ok_or(refusal))
+        let are_listed = plans.iter().all(|it| table.get(it.name.stored()).is_some());
+        named(name, are_listed.then_some(()).ok_or(refusal))
     }
 
     async fn lack_of_room(&self, shards: u16) -> Option<Failure> {
@@ -354,10 +396,18 @@ impl Streams {
     /// As [`Streams::create`], with the settings of Kafka's clients.
     #[doc(hidden)]
     pub async fn create_as(&self, plan: &Plan) -> Result<StreamInfo, Error> {
-        let (catalog, name) = (self.begin(), plan.name.as_str());
-        self.check_plan(&catalog, plan).await?;
-        let created = commands::create(&catalog, plan).await;
-        self.explain_pool(&catalog, name, created).map(Into::into)
+        let mut made = self.create_all(std::slice::from_ref(plan)).await?;
+        Ok(made.remove(0))
+    }
+
+    /// Creates streams with at most [`MAX_SHARDS`] shards in all. An error names the first.
+    #[doc(hidden)]
+    pub async fn create_all(&self, plans: &[Plan]) -> Result<Vec<StreamInfo>, Error> {
+        let catalog = self.begin();
+        self.check_plans(&catalog, plans).await?;
+        let created = commands::create(&catalog, plans).await;
+        let created = catalog.explain(plans[0].name.as_str(), created)?;
+        Ok(created.into_iter().map(Into::into).collect())
     }
 
     /// Adds shards to a stream until it has `shards`. Repeating the call is safe.
@@ -370,7 +420,7 @@ impl Streams {
         self.check_growth(name, shards).await?;
         let catalog = self.begin();
         let grown = commands::grow(&catalog, checked_name(name)?, shards).await;
-        self.explain_pool(&catalog, name, grown).map(Into::into)
+        catalog.explain(name, grown).map(Into::into)
     }
 
     /// Fails as [`Streams::grow`] would, and changes nothing. Returns the stream as it is.
@@ -390,8 +440,8 @@ impl Streams {
         if more > 0 {
             named(name, self.lack_of_room(more).await.map_or(Ok(()), Err))?;
             let catalog = self.begin();
-            let fits = commands::check_pool(&catalog, more).await;
-            self.explain_pool(&catalog, name, fits)?;
+            let fits = catalog.check_room(more).await;
+            catalog.explain(name, fits)?;
             if let Scope::Stream(entry) = self.scope(name).await? {
                 let (seeds, config) = (self.seeds.clone(), self.connection.clone());
                 let task = super::growth::check_rights(seeds, config, *entry);
@@ -414,35 +464,10 @@ impl Streams {
         })
     }
 
-    /// Names the secondary, if its smaller pool is why too few logs are free.
-    fn explain_pool<T>(
-        &self,
-        catalog: &Catalog<'_>,
-        name: &str,
-        outcome: Result<T, Failure>,
-    ) -> Result<T, Error> {
-        if let Err(full @ Failure::Refused { code, .. }) = &outcome
-            && *code == Some(Code::PoolFull)
-            && let Some(Pool {
-                cluster,
-                node,
-                logs,
-            }) = catalog.smaller_pool.get()
-        {
-            let (there, here) = (logs.saturating_sub(catalog.catalog() + 1), self.pool_size());
-            let place = format!(
-                "stream {name} would have no mirror, because node {node} of cluster {cluster} has \
-                 cluster.stream_shards = {there}, not {here}"
-            );
-            return Err(Error::from(full.clone()).placed_in(place, None));
-        }
-        named(name, outcome)
-    }
-
     /// Changes what a stream keeps. **A lower limit deletes records at once.** For `default`, the
-    /// result overrules the nodes' configuration from now on, so the first call must name both
-    /// limits.
-    pub async fn set(&self, name: &str, retention: Retention) -> Result<StreamInfo, Error> {
+    /// result overrules the nodes' configuration from now on. If that has `hard` retention or may
+    /// differ between nodes, the first call must name both limits.
+    pub async fn set(&self, name: &str, mut retention: Retention) -> Result<StreamInfo, Error> {
         if retention == Retention::new() {
             return Err(Error::Setting(
                 "retention",
@@ -451,13 +476,23 @@ impl Streams {
             ));
         }
         retention.check(name)?;
-        if self.pool_size() > 0 {
-            retention.check_for(&self.get(name).await?)?;
+        let before = self.get(name).await?;
+        retention.check_for(&before)?;
+        if !before.has_own_retention {
+            retention.bytes.get_or_insert(before.retention_bytes);
+            (retention.age_s).get_or_insert(before.retention_age.map(|it| it.as_secs()));
         }
-        let change = move |old| retention.applied_to(old);
+        let (catalog, change) = (self.begin(), move |old| retention.applied_to(old));
+        if self.pool_size() == 0 {
+            // The catalog comes only with a pool.
+            named(
+                name,
+                commands::make_room(&catalog, &Table::default(), 1).await,
+            )?;
+        }
         named(
             name,
-            commands::set(&self.begin(), checked_name(name)?, change).await,
+            commands::set(&catalog, checked_name(name)?, change).await,
         )
         .map(Into::into)
     }
@@ -628,7 +663,7 @@ impl Catalog<'_> {
 
     async fn read(&self) -> Result<(Table, Position), Error> {
         if self.streams.pool_size() == 0 {
-            return Err(refused(Code::NoPool));
+            return Ok(Default::default());
         }
         let began = Instant::now();
         loop {
@@ -669,6 +704,30 @@ impl Catalog<'_> {
 }
 
 impl Catalog<'_> {
+    fn smaller_pool(&self) -> MutexGuard<'_, Option<Pool>> {
+        self.smaller_pool
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+    }
+
+    async fn check_room(&self, shards: u16) -> Result<(), Failure> {
+        commands::check_room(self, &self.table().await?.0, shards).await
+    }
+
+    /// Names the secondary, if a command has waited in vain for its logs.
+    fn explain<T>(&self, name: &str, outcome: Result<T, Failure>) -> Result<T, Error> {
+        match (outcome, *self.smaller_pool()) {
+            (Err(Failure::NotTaken { .. }), Some(Pool { cluster, node, .. })) => {
+                let why = format!(
+                    "its shards would have no mirror, because node {node} of cluster {cluster} \
+                     does not add them; fix: see that node's log"
+                );
+                Err(Error::from(timed_out(&why)).in_stream(name))
+            }
+            (outcome, _) => named(name, outcome),
+        }
+    }
+
     /// The newest details at these offsets, for a table that has none.
     async fn earlier_details(
         &self,
@@ -731,10 +790,51 @@ impl Logs for Catalog<'_> {
         // A site that is cut off must leave the command most of its time.
         let patience = self.streams.timeout / 4;
         let credentials = self.streams.connection.credentials.clone();
-        match pools::smallest(star, credentials, patience).await {
-            Some(pool) if pool.logs < own => Ok(self.smaller_pool.get_or_init(|| pool).logs),
-            _ => Ok(own),
+        let smallest = pools::smallest(star, credentials, patience).await;
+        let smaller = smallest.filter(|it| it.logs < own);
+        *self.smaller_pool() = smaller;
+        Ok(smaller.map_or(own, |it| it.logs))
+    }
+
+    async fn order(&self, needed: u16, wanted: u16) -> Result<(), Failure> {
+        // Any node takes the order, and this log's leader is needed anyway.
+        let log = self.catalog() * u16::from(self.streams.pool_size() > 0);
+        match self
+            .logs
+            .ask(log, MoreLogs { needed, wanted }.into())
+            .await
+            .0
+        {
+            Err(Failure::Refused {
+                code: Some(Code::Unsupported),
+                ..
+            }) => {
+                let leader = self.logs.cluster().leaders[usize::from(log)];
+                let details = [leader.0.into(), self.streams.pool_size().into()];
+                let code = Some(Code::PoolFull);
+                Err(Failure::Refused { code, details })
+            }
+            outcome => outcome.map(drop),
         }
+    }
+
+    async fn pause(&self) -> Result<(), Failure> {
+        let logs = self.leaders().iter().flatten().count();
+        let waited_ms = self.began.elapsed().as_millis() as u64;
+        if logs > self.led.fetch_max(logs, Relaxed) {
+            self.led_at_ms.store(waited_ms, Relaxed);
+        } else if waited_ms - self.led_at_ms.load(Relaxed) > self.streams.timeout.as_millis() as u64
+        {
+            return Err(timed_out(
+                "the new shards have no leader, because each needs all its nodes once; fix: see \
+                 `millrace status`",
+            ));
+        }
+        let sleep = async {
+            tokio::time::sleep(NEW_LOGS_POLL).await;
+            Ok(())
+        };
+        self.streams.in_runtime(sleep).await
     }
 
     async fn table(&self) -> Result<(Table, Position), Failure> {
@@ -781,10 +881,12 @@ impl Logs for Catalog<'_> {
             )
         };
         let mut answers = Vec::new();
-        for reply in Vec::from_iter(orders.into_iter().map(ask)) {
-            match reply.await.0? {
-                Body::TagOk(ok) => answers.push(ok),
-                _ => return Err(Failure::Unknown),
+        for wave in orders.chunks(TAGS_AT_ONCE) {
+            for reply in Vec::from_iter(wave.iter().copied().map(ask)) {
+                match reply.await.0? {
+                    Body::TagOk(ok) => answers.push(ok),
+                    _ => return Err(Failure::Unknown),
+                }
             }
         }
         Ok(answers)

@@ -4,7 +4,7 @@
 //! other shards have, at their start. Only then does the table show them. So a group that begins
 //! new shards at their end still misses none of their records, even if it was stopped meanwhile.
 
-use super::{Logs, carry_out, choose_logs, put, refused};
+use super::{Finder, Logs, carry_out, put, refused};
 use crate::Failure;
 use millrace_wire::catalog::{Entry, Growth};
 use millrace_wire::code::Code;
@@ -13,7 +13,7 @@ use millrace_wire::faults::{Fault, active};
 
 /// Lets a stream have so many shards, or finishes an earlier call. It never takes any away.
 pub async fn grow(logs: &impl Logs, name: Name, shards: u16) -> Result<Entry, Failure> {
-    let (mut meant, mut mirrored) = (None, None);
+    let (mut meant, mut finder) = (None, Finder::default());
     loop {
         let (table, at) = logs.table().await?;
         let mut entry = match table.get(name) {
@@ -22,16 +22,16 @@ pub async fn grow(logs: &impl Logs, name: Name, shards: u16) -> Result<Entry, Fa
             }
             _ => return refused(Code::NoSuchStream, [0; 2]),
         };
-        match (shards.checked_sub(entry.logs.len() as u16), mirrored) {
-            (None, _) => return refused(Code::StreamExists, [entry.logs.len() as u64, 0]),
-            (Some(0), _) if !carry_out(logs, &table, &entry).await? => {}
-            (Some(0), _) if !entry.is_growing() => return Ok(entry),
-            (Some(0), _) => show_added(logs, &entry).await?,
-            // Other sites may take seconds to answer.
-            (Some(_), None) => mirrored = Some(logs.mirrored().await?),
-            (Some(more), Some(mirrored)) => {
-                entry.add_hidden(choose_logs(logs, &table, more, mirrored)?);
-                put(logs, &table, at, entry).await?;
+        match shards.checked_sub(entry.logs.len() as u16) {
+            None => return refused(Code::StreamExists, [entry.logs.len() as u64, 0]),
+            Some(0) if !carry_out(logs, &table, &entry).await? => {}
+            Some(0) if !entry.is_growing() => return Ok(entry),
+            Some(0) => show_added(logs, &entry).await?,
+            Some(more) => {
+                if let Some(chosen) = finder.find(logs, &table, more).await? {
+                    entry.add_hidden(chosen);
+                    put(logs, &table, at, entry).await?;
+                }
             }
         }
     }

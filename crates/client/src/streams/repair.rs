@@ -7,6 +7,7 @@
 //! largest limits of its entry and its tags: **a repair never lowers a limit.**
 
 use super::growth::show_added;
+use super::pool::make_room;
 use super::{Logs, default_entry, epoch_floor, probe, replace, tag_logs};
 use crate::Failure;
 use millrace_wire::body::TagOk;
@@ -41,13 +42,19 @@ pub async fn repair(logs: &impl Logs) -> Result<Vec<Raised>, Failure> {
             Err(Failure::OutOfRange { end, .. }) => (Table::default(), (Offset(end), Epoch(0))),
             found => found?,
         };
+        // A promoted site may lack logs that the table lists.
+        let count = count_logs(logs, &table).await?;
         // The logs keep this stamp, which fences the orders that are still on their way.
-        let count = table
-            .logs()
-            .map(|it| it + 1)
-            .fold(logs.leaders().len() as u16, u16::max);
         let answers = probe(logs, 0..count, table.stamp + 1).await?;
         let mut next = rebuilt(&table, &answers, catalog);
+        let kept = next.entries.iter().filter(|it| !it.is_deleting);
+        let lacking = kept.flat_map(|it| &it.logs).filter(|it| it.is_none());
+        if let lacking @ 1.. = lacking.count() as u16
+            && make_room(logs, &next, lacking).await.is_ok()
+            && logs.leaders().len() > count.into()
+        {
+            continue;
+        }
         for entry in &mut next.entries {
             widen(entry, &answers, &mut raised);
         }
@@ -72,6 +79,16 @@ pub async fn repair(logs: &impl Logs) -> Result<Vec<Raised>, Failure> {
             return Ok(raised);
         }
     }
+}
+
+/// How many logs the cluster has, once it has all that the table lists.
+async fn count_logs(logs: &impl Logs, table: &Table) -> Result<u16, Failure> {
+    // The answer to any order has the newest number. A node of version 0.4 refuses it.
+    if !active(Fault::RepairKnowsOldPool) {
+        let _ = logs.order(0, 0).await;
+    }
+    make_room(logs, table, 0).await?;
+    Ok(logs.leaders().len() as u16)
 }
 
 /// Whether the catalog still has this epoch. A forced promotion brings a new one, and the probes

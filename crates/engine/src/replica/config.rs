@@ -12,12 +12,13 @@
 //! The roster (`roster.rs`) says who votes. During the joint step of a move, every majority needs
 //! both of its *halves*.
 
+use super::ElectionTurns;
 use crate::faults::{Fault, active};
 use millrace_wire::body::CreditLimits;
 use millrace_wire::limits;
 use millrace_wire::membership::roster::{ClusterNodes, Roster, Step};
 use millrace_wire::topology::Version;
-use millrace_wire::types::{BlockNo, Epoch, LogId, NodeId};
+use millrace_wire::types::{BlockNo, Epoch, LogId, NodeId, Time};
 
 /// Settings of a replica. Times in microseconds.
 #[derive(Clone, Debug)]
@@ -56,6 +57,8 @@ pub struct Config {
     pub heartbeat_us: u64,
     /// How long the first election of a new log is put off.
     pub first_election_us: u64,
+    /// The turns that the logs of this core share.
+    pub turns: ElectionTurns,
     /// No epoch up to this one is opened.
     pub skipped_epochs: u32,
     /// How many of its newest blocks a leader remembers, to measure the lag of its links.
@@ -116,6 +119,13 @@ impl Config {
     /// The time between the heartbeats of a resting log.
     pub(super) fn rest_us(&self) -> u64 {
         self.heartbeat_us * u64::from(millrace_wire::limits::HEARTBEATS_TO_COMPARE)
+    }
+
+    /// When a rest that begins now ends. The logs of a crowded core wake in groups, not at once.
+    pub(super) fn end_of_rest(&self, now: Time) -> Time {
+        let group = usize::from(self.log.shard.0) / limits::CROWDED_LOGS;
+        let shift_us = group as u64 * self.heartbeat_us;
+        Time(now.plus_us(shift_us).next_period(self.rest_us()).0 - shift_us)
     }
 
     fn halves(&self) -> &[Vec<NodeId>] {

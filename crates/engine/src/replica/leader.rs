@@ -20,6 +20,7 @@ use super::admit::{self, Hints, Run};
 use super::election::doubts::TailReport;
 use super::election::opening::{Opening, Phase};
 use super::election::turn;
+use super::election::turns::Claim;
 use super::{Config, LogView, Output, State, Verdict, held, repair};
 use crate::faults::{Fault, active};
 use crate::link::{Cause, Link, Mode, NackAction, Pulses};
@@ -60,6 +61,8 @@ pub struct Leader {
     /// `disk_hangs` and `stopping` each keep the node from starting an election.
     disk_hangs: bool,
     stopping: bool,
+    /// The log's first election is due, but some node has not added the log yet.
+    awaits_voters: bool,
 }
 
 // Replication.
@@ -92,6 +95,8 @@ impl Leader {
             return self.resign("this node's disk does not answer", state);
         }
         let had_won = self.opening.has_won();
+        let has_committed = self.is_open() && !self.awaits_first_commit(state);
+        self.opening.free_turn(has_committed, state.now());
         self.opening.advance(&mut self.members, state, log);
         for index in 0..self.members.len() {
             self.connect(index, state, log);
@@ -127,7 +132,7 @@ impl Leader {
         if state.now() < self.tell_idle_at {
             return;
         }
-        self.tell_idle_at = state.now().next_period(state.config().rest_us());
+        self.tell_idle_at = state.config().end_of_rest(state.now());
         let controls = state.rosters().controls();
         let idle: Vec<_> = controls.filter(|it| self.member(it.0).is_none()).collect();
         for (_, connection) in idle {
@@ -383,10 +388,10 @@ impl Leader {
     fn heartbeat(&mut self, state: &mut State, log: &dyn LogView) {
         let has_rested = self.rest.is_some();
         self.rest = self.may_rest(state, log).then(|| log.log_start());
-        self.heartbeat_at = state.now().next_period(match self.rest {
-            Some(_) => state.config().rest_us(),
-            None => state.config().heartbeat_us,
-        });
+        self.heartbeat_at = match self.rest {
+            Some(_) => state.config().end_of_rest(state.now()),
+            None => state.now().next_period(state.config().heartbeat_us),
+        };
         // Heartbeats suppress elections, so a candidate that may still lose sends none.
         if !self.leads(state) {
             return;
@@ -427,12 +432,19 @@ impl Leader {
 
     /// Whether pulses can replace the heartbeats, because those would carry no news.
     fn may_rest(&self, state: &State, log: &dyn LogView) -> bool {
-        let (epoch, end) = (self.epoch(), log.log_end());
+        let (epoch, end, config) = (self.epoch(), log.log_end(), state.config());
+        let there = self.members.iter().filter(|it| !it.is_away());
+        // A quiet log can wait for its preferred leader while it rests.
+        let only_waits = self.moves.is_done()
+            && self.handover.successor().is_none()
+            && !self.disk_hangs
+            && !log.is_awaited(state.now());
         self.is_open()
-            && !self.has_plans()
+            && (!self.has_plans() || only_waits)
             && state.high_watermark() == end
-            && self.members.iter().all(|it| it.may_rest(epoch, end))
-            && !self.members.is_empty()
+            && there.clone().all(|it| it.may_rest(epoch, end))
+            && there.clone().next().is_some()
+            && config.has_majority(|it| it == config.node || has(there.clone(), it))
     }
 
     /// Ends a rest. The next heartbeat tells the members.
@@ -575,6 +587,9 @@ impl Leader {
 
     pub fn control_up(&mut self, peer: NodeId, connection: ConnectionId, state: &mut State) {
         self.tell_idle_at = state.now();
+        if core::mem::take(&mut self.awaits_voters) && state.promise().epoch == Epoch(0) {
+            state.start_timer();
+        }
         if let Some(member) = self.member_mut(peer) {
             member.control_up(connection, state);
             // The peer should learn of this leader at once.
@@ -691,10 +706,8 @@ impl Leader {
     fn on_election_timeout(&mut self, state: &mut State, log: &dyn LogView) {
         let (now, timeout_ms) = (state.now(), state.config().election_timeout_us / 1000);
         state.election_mut().wait(now);
-        let is_new =
-            state.promise().history == ReplicaHistory::Blank && log.log_end() == BlockNo(0);
-        let able = (state.is_whole() || is_new) && !self.disk_hangs && !self.stopping;
-        if able && state.heard_leader().is_none() {
+        let able = (state.is_whole() || is_new(state, log)) && !self.disk_hangs && !self.stopping;
+        if able && state.heard_leader().is_none() && self.has_turn(state, log) {
             let why = match state.election().gone(now) {
                 Some(leader) => format!("leader {leader} is disconnected and refuses connections"),
                 None => format!("no leader heard in the last {timeout_ms} ms"),
@@ -703,6 +716,29 @@ impl Leader {
             state.notice(Message::ElectionBegins, text);
             self.start_election(false, state);
         }
+    }
+
+    /// Takes a turn, or lets the timer expire again soon.
+    fn has_turn(&mut self, state: &mut State, log: &dyn LogView) -> bool {
+        let (now, config) = (state.now(), state.config());
+        let is_there = |it| it == config.node || state.rosters().control_of(it).is_some();
+        let are_all_there = config.voters.iter().copied().all(is_there);
+        self.awaits_voters = is_new(state, log) && log.is_in_pool() && !are_all_there;
+        let claim = match (Claim::of(log, now), config.has_majority(is_there)) {
+            _ if self.awaits_voters => return false,
+            (Claim::Urgent, false) => return true,
+            (Claim::Urgent, true) => Claim::Urgent,
+            (_, false) => Claim::Blind,
+            _ if config.leader != config.node && is_there(config.leader) => Claim::Foreign,
+            _ => Claim::Quiet,
+        };
+        let has_turn = self.opening.take_turn(claim, state);
+        match claim {
+            _ if has_turn => {}
+            Claim::Urgent => state.election_mut().hurry(now),
+            _ => state.election_mut().wait_shortly(now),
+        }
+        has_turn
     }
 
     fn start_election(&mut self, invited: bool, state: &mut State) {
@@ -1084,6 +1120,11 @@ impl Leader {
             member.fail(Code::LogFailed, state);
         }
     }
+}
+
+/// Whether this replica has never voted, and holds nothing.
+fn is_new(state: &State, log: &dyn LogView) -> bool {
+    state.promise().history == ReplicaHistory::Blank && log.log_end() == BlockNo(0)
 }
 
 /// The end of the blocks that may be sent. A mesh leader sends only durable blocks: mesh followers

@@ -80,7 +80,12 @@ impl State {
         if !active(Fault::ForgetMark) {
             self.mark(promise.epoch);
         }
-        self.election.start(self.now, promise, &self.config);
+        self.start_timer();
+    }
+
+    /// Sets the election timer as at a start.
+    pub fn start_timer(&mut self) {
+        self.election.start(self.now, self.promise, &self.config);
     }
 
     pub fn is_started(&self) -> bool {
@@ -116,7 +121,7 @@ impl State {
     pub fn restart_election(&mut self) {
         self.rosters.forget_leader();
         self.election = Election::new(&self.config);
-        self.election.start(self.now, self.promise, &self.config);
+        self.start_timer();
     }
 
     pub fn rosters(&self) -> &Rosters {

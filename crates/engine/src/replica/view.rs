@@ -5,13 +5,18 @@
 //! removed blocks reappear. `durable_end` also falls at once, but rises only when a write is done.
 
 use millrace_wire::topology::Topology;
-use millrace_wire::types::{BlockNo, Epoch, Offset, Tick};
+use millrace_wire::types::{BlockNo, Epoch, Offset, Tick, Time};
 
 /// A log as the replica protocol sees it.
 pub trait LogView {
     /// Whether a tag may free this log, which needs no space.
     fn is_in_pool(&self) -> bool {
         false
+    }
+
+    /// Whether clients probably wait while the log has no leader.
+    fn is_awaited(&self, _now: Time) -> bool {
+        true
     }
 
     /// First block kept.

@@ -28,6 +28,8 @@ pub struct LogSettings {
     pub mesh: bool,
     /// The WAL's settings, with the log and the members.
     pub wal: WalConfig,
+    /// The turns for elections, which the logs of one core share.
+    pub turns: replica::ElectionTurns,
     /// Settings of its links.
     pub link: LinkConfig,
     /// The operator confirms that a blank disk means a new member, not lost data.
@@ -107,6 +109,7 @@ impl LogSettings {
             skipped_epochs: 0,
             mesh: false,
             wal: WalConfig::with_defaults(log, members),
+            turns: replica::ElectionTurns::default(),
             link: LinkConfig::default(),
             new_member: false,
             cluster_nodes: None,
@@ -142,6 +145,7 @@ impl LogSettings {
             retry_backoff_us: link.retry_backoff_us,
             heartbeat_us: link.heartbeat_us,
             first_election_us: link.first_election_us,
+            turns: self.turns.clone(),
             held_blocks: self.wal.held_blocks,
             gather_us: link.gather_us,
             crash_wait_us: link.crash_wait_us,

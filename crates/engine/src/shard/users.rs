@@ -1,7 +1,7 @@
 //! Keeps each client inside its stream, and translates its offsets and epochs.
 //!
-//! A client names its stream once (`Event::Use`). Its first request binds it to the log's committed
-//! tag. From then on its requests are translated when they arrive, and its answers when they leave.
+//! A client names its stream first (`Event::Use`). Its first request binds it to the log's
+//! committed tag. Then its requests are translated as they arrive, and its answers as they leave.
 //! A request may wait while the log gets another stream, so `appends.rs` and `reads.rs` ask
 //! [`refusal`] again just before they touch the log.
 //!
@@ -27,10 +27,11 @@ struct User {
 }
 
 impl Users {
+    /// A client names another stream only while none of its requests waits here.
     pub fn add(&mut self, connection: ConnectionId, key: StreamKey) {
-        self.0
-            .entry(connection)
-            .or_insert(User { key, start: None });
+        if self.0.get(&connection).is_none_or(|it| it.key.id != key.id) {
+            self.0.insert(connection, User { key, start: None });
+        }
     }
 
     pub fn forget(&mut self, connection: ConnectionId) {

@@ -8,7 +8,7 @@ use crate::wal::Log;
 use millrace_wire::checkpoint::LogStart;
 use millrace_wire::streams::LogKind;
 use millrace_wire::topology::Topology;
-use millrace_wire::types::{BlockNo, Epoch, Offset, Tick};
+use millrace_wire::types::{BlockNo, Epoch, Offset, Tick, Time};
 
 /// The log as it will be once its truncation is done.
 #[derive(Debug)]
@@ -67,6 +67,10 @@ impl LogView for View<'_> {
 
     fn is_in_pool(&self) -> bool {
         self.0.kind() == LogKind::Pool
+    }
+
+    fn is_awaited(&self, now: Time) -> bool {
+        !self.is_in_pool() || self.0.has_fresh_records(now)
     }
 
     fn waits_for_space(&self) -> bool {

@@ -73,7 +73,7 @@ pub(crate) struct Files {
     pub(crate) dropped: Option<(Kept, BlockNo)>,
     committed: BlockNo,
     journalling: Journalling,
-    load: Load,
+    pub(super) load: Load,
     /// The leftovers in the files that this log has given away lie below this block.
     given_end: BlockNo,
     /// The checkpoint save that lists the newest damage. The durable end does not advance until
@@ -156,7 +156,10 @@ impl Files {
                 done: false,
             });
             placed.push((*header, start));
-            if header.record_count > 0 || self.load.has_records() {
+            if header.record_count > 0 {
+                self.load.note_records(now);
+            }
+            if self.load.has_records() {
                 self.load.note(now, len, self.config.quiet_bytes);
             }
             start += len;

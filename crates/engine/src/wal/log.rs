@@ -830,9 +830,12 @@ impl Log {
         let (size, news) = (BlockSize::ONE_PAGE, Some(News::Segment));
         let whole = self.files.config.segment_bytes as usize;
         let segments = &self.files.segments;
+        // Neither a quiet log nor one without records since its start prepares a next file.
+        let has_no_next = self.files.is_quiet_log()
+            || self.files.config.prepares_late && !self.files.load.has_records();
         if self.is_ready()
             && self.open.is_none()
-            && (segments.takes_records(whole) || self.files.is_quiet_log() && segments.is_quiet())
+            && (segments.takes_records(whole) || has_no_next && segments.is_quiet())
             && self.files.writer.may_write(self.files.config.block_bytes())
             && let Some(open) = OpenBlock::new(now, epoch, size, news, &mut self.files, buffers)
         {
@@ -848,6 +851,11 @@ impl Log {
     /// What the log is for.
     pub fn kind(&self) -> LogKind {
         self.files.config.kind
+    }
+
+    /// Whether it has written records within the last minute.
+    pub fn has_fresh_records(&self, now: Time) -> bool {
+        self.files.load.has_fresh_records(now)
     }
 
     /// Whether this is the catalog, or a free log of the pool.

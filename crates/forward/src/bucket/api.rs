@@ -214,15 +214,16 @@ impl Server {
         let reads = matches!(head.method, Method::GET | Method::HEAD);
         let address = Address::read(head.uri.path());
         let address = address.map(|address| address.with_parameters(head.uri.query()));
+        let stream = self.source.base().stream.stored();
         let need = match &address {
             Some(Address::Alive) if reads => None,
             Some(Address::Entry(_, Part::Query) | Address::Entries(_, Action::Query)) => {
-                Some(Need::read_bucket())
+                Some(Need::ReadFrom(stream))
             }
             // A sender asks whether the bucket exists before it writes.
             Some(Address::Bucket(_)) if head.method == Method::HEAD => Some(Need::Any),
-            _ if reads => Some(Need::read_bucket()),
-            _ => Some(Need::append_bucket()),
+            _ if reads => Some(Need::ReadFrom(stream)),
+            _ => Some(Need::AppendTo(stream)),
         };
         let Some(need) = need else {
             return Ok(done());

@@ -17,9 +17,11 @@ use millrace_engine::link::LinkStatus;
 use millrace_node::status::{
     BackfillProgress, BucketAnswer, BucketOrder, BucketReport, BucketWish, EntryPage, TaskReport,
 };
+use millrace_wire::membership::facts::TrimLimits;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::thread;
@@ -59,18 +61,24 @@ struct Extent {
     committed: u64,
     /// Without the unused part of the newest segment.
     bytes: u64,
+    disk_bytes: u64,
+    limits: TrimLimits,
 }
 
 /// Publishes and answers until the process ends.
-pub(super) fn run(bucket: &Bucket) {
-    let (orders, inbox) = mpsc::channel();
+/// The API serves the first of the `buckets`.
+pub(super) fn run(buckets: &[Arc<Bucket>]) {
+    let (bucket, (orders, inbox)) = (&buckets[0], mpsc::channel());
     bucket.base.board.bucket().open(orders);
-    let mut paces = vec![Pace::default(); bucket.base.tasks.len()];
-    let (slot, mut waits) = (&bucket.base.board.bucket().report, Waits::new());
+    let memory = |it: &Arc<Bucket>| (vec![Pace::default(); it.base.tasks.len()], Waits::new());
+    let mut memories = Vec::from_iter(buckets.iter().map(memory));
+    let slot = &bucket.base.board.bucket().report;
     let mut publish = |passed: Duration| {
-        let report = || report(bucket, &mut paces, &mut waits, passed.as_secs_f64());
-        if let Ok(report) = catch_unwind(AssertUnwindSafe(report)) {
-            slot.put(Some(report));
+        let all = buckets.iter().zip(&mut memories);
+        let reports =
+            all.map(|(it, (paces, waits))| report(it, paces, waits, passed.as_secs_f64()));
+        if let Ok(report) = catch_unwind(AssertUnwindSafe(|| reports.reduce(BucketReport::with))) {
+            slot.put(report);
         }
     };
     let mut looked = Instant::now();
@@ -84,7 +92,7 @@ pub(super) fn run(bucket: &Bucket) {
         }
         match inbox.recv_timeout(POLL) {
             Ok(BucketOrder { wish, answer }) => {
-                let done = catch_unwind(AssertUnwindSafe(|| carry_out(bucket, wish)));
+                let done = catch_unwind(AssertUnwindSafe(|| carry_out(buckets, wish)));
                 let done = done.unwrap_or_else(|_| Err("it failed; see the node's log".to_owned()));
                 // The requester may have stopped waiting.
                 let _ = answer.send(done);
@@ -97,12 +105,16 @@ pub(super) fn run(bucket: &Bucket) {
 
 /// Why the HTTP API answers 503 now, if there is one.
 fn unready(bucket: &Bucket) -> Option<String> {
-    bucket.base.listen.as_ref()?;
+    bucket
+        .base
+        .listen
+        .as_ref()
+        .filter(|_| !bucket.is_absent())?;
     let store = match open(bucket) {
         Ok(store) => store,
         Err(why) => return Some(why),
     };
-    let is_whole = (0..bucket.base.shards).all(|shard| store.is_whole(shard));
+    let is_whole = (0..store.shards).all(|shard| store.is_whole(shard));
     (!is_whole).then(|| CATCHES_UP.to_owned())
 }
 
@@ -110,13 +122,15 @@ fn report(bucket: &Bucket, paces: &mut [Pace], waits: &mut Waits, passed_s: f64)
     let base = &bucket.base;
     let store = bucket.store();
     let mut logs = BTreeMap::new();
-    for log in base.default_logs() {
+    for log in base.own_logs() {
         let extent = Extent {
             start: log.log_start_offset.0,
             committed: log.committed_offset.0,
             bytes: log.size.record_bytes,
+            disk_bytes: log.size.disk_bytes,
+            limits: base.limits_of(&log),
         };
-        logs.extend((log.log.origin == base.origin).then_some((log.log.shard.0, extent)));
+        logs.insert(log.log.shard.0, extent);
     }
     let store = store.as_deref();
     let index_lag = |store| logs.iter().map(|(it, log)| lag(store, *it, log)).sum();
@@ -132,6 +146,7 @@ fn report(bucket: &Bucket, paces: &mut [Pace], waits: &mut Waits, passed_s: f64)
         listen: base.listen.clone(),
         problem,
         unready: unready(bucket),
+        absent: Vec::from_iter(bucket.is_absent().then(|| base.stream.to_string())),
         stuck: store.and_then(|store| stuck(store, &logs, waits)),
         rebuilds: store.is_some_and(|store| store.rebuilds.load(Ordering::Relaxed)),
         index_lag: store.map_or(0, index_lag),
@@ -200,7 +215,10 @@ fn task_report(
     passed_s: f64,
 ) -> TaskReport {
     let task = &bucket.base.tasks[place];
-    let told = lock(&task.told).clone();
+    let mut told = lock(&task.told).clone();
+    if bucket.is_absent() {
+        told.cause = format!("stream {} does not exist", bucket.base.stream);
+    }
     let mut tally = Tally::default();
     let (mut pending, mut oldest, mut trimmed_in_s) = (BTreeMap::new(), None, None);
     let (mut is_half_gone, mut older) = (false, 0);
@@ -215,7 +233,7 @@ fn task_report(
         drop(rings);
         for (shard, offset) in needed(store, place) {
             let log = logs.get(&shard).copied().unwrap_or_default();
-            let seconds = trimmed_in(store, shard, [log.start, offset]);
+            let seconds = trimmed_in(store, &log, RecordPosition { shard, offset });
             trimmed_in_s = trimmed_in_s.into_iter().chain(seconds).reduce(f64::min);
             is_half_gone |= has_spent_half(store, &log, RecordPosition { shard, offset });
         }
@@ -256,13 +274,13 @@ fn task_report(
 /// Whether a record has spent half of the bytes or half of the time for which retention keeps it.
 fn has_spent_half(store: &Store, log: &Extent, record: RecordPosition) -> bool {
     let base = &store.base;
-    let by_bytes = base.retention.trim_bytes.is_some_and(|most| {
+    let by_bytes = log.limits.bytes.is_some_and(|most| {
         // Retention removes whole segments, and counts the newest one as full.
         let kept = most.saturating_sub(base.segment_bytes);
         let [later, all] = [record.offset, log.start].map(|it| log.committed.saturating_sub(it));
         2.0 * log.bytes as f64 * later as f64 / all.max(1) as f64 >= kept.max(1) as f64
     });
-    let by_age = base.retention.age_s.is_some_and(|age_s| {
+    let by_age = log.limits.age_s.is_some_and(|age_s| {
         let tick = store.index(|index| index.tick(record)).ok().flatten();
         tick.is_some_and(|(_, tick)| super::now_us().saturating_sub(tick) / 500_000 >= age_s)
     });
@@ -270,18 +288,18 @@ fn has_spent_half(store: &Store, log: &Extent, record: RecordPosition) -> bool {
 }
 
 /// Seconds until retention trims the record at an offset. None if retention is unlimited.
-fn trimmed_in(store: &Store, shard: u16, [start, offset]: [u64; 2]) -> Option<f64> {
-    let base = &store.base;
+fn trimmed_in(store: &Store, log: &Extent, record: RecordPosition) -> Option<f64> {
+    let (RecordPosition { shard, offset }, start) = (record, log.start);
     let tick = |offset| store.index(|index| index.tick(RecordPosition { shard, offset }));
     let (_, begins) = tick(start).ok()??;
     let (_, waits) = tick(offset.max(start)).ok()??;
     let now = super::now_us();
     let seconds = |from: u64, to: u64| to.saturating_sub(from) as f64 / 1e6;
-    let by_age = base.retention.age_s;
+    let by_age = log.limits.age_s;
     let by_age = by_age.map(|age| age as f64 - seconds(waits, now));
-    let by_bytes = base.retention.trim_bytes.map(|most| {
+    let by_bytes = log.limits.bytes.map(|most| {
         // At the pace at which the log has grown so far.
-        let room = most as f64 / base.log_bytes(shard).max(1) as f64 - 1.0;
+        let room = most as f64 / log.disk_bytes.max(1) as f64 - 1.0;
         seconds(begins, waits) + room.max(0.0) * seconds(begins, now)
     });
     let first = [by_age, by_bytes].into_iter().flatten().reduce(f64::min);
@@ -306,22 +324,29 @@ impl Pace {
     }
 }
 
-fn carry_out(bucket: &Bucket, wish: BucketWish) -> BucketAnswer {
+fn carry_out(buckets: &[Arc<Bucket>], wish: BucketWish) -> BucketAnswer {
+    let of = |task: &str| find_task(buckets, task);
     match wish {
-        BucketWish::Pause { task, pause } => pause_task(bucket, &task, pause),
-        BucketWish::Remove { task } => remove(bucket, &task),
+        BucketWish::Pause { task, pause } => pause_task(of(&task)?, &task, pause),
+        BucketWish::Remove { task } if of(&task).is_ok() => Err(format!(
+            "{task} is configured; fix: remove its [[forward]] and restart the node first"
+        )),
+        BucketWish::Remove { task } => {
+            let outcomes = buckets.iter().map(|it| remove(it, &task));
+            outcomes.reduce(Result::or).expect("there is a bucket")
+        }
         BucketWish::Backfill {
             task,
             entries,
             times: (from, to),
-        } => backfill(bucket, &task, &entries, from, to),
-        BucketWish::Progress { task } => progress(bucket, &task),
+        } => backfill(of(&task)?, &task, &entries, from, to),
+        BucketWish::Progress { task } => progress(of(&task)?, &task),
         BucketWish::Rows {
             entry,
             times: (from, to),
             is_first,
         } => {
-            let store = open(bucket)?;
+            let store = open(&buckets[0])?;
             if is_first {
                 catch_up(&store)?;
             }
@@ -330,21 +355,30 @@ fn carry_out(bucket: &Bucket, wish: BucketWish) -> BucketAnswer {
     }
 }
 
-pub(super) fn open(bucket: &Bucket) -> Result<std::sync::Arc<Store>, String> {
+pub(super) fn open(bucket: &Bucket) -> Result<Arc<Store>, String> {
     let store = bucket.store();
     let store = store.filter(|store| !store.rebuilds.load(Ordering::Acquire));
     store.ok_or_else(|| match &*lock(&bucket.problem) {
+        _ if bucket.is_absent() => {
+            format!(
+                "stream {} does not exist; fix: create it",
+                bucket.base.stream
+            )
+        }
         Some(problem) => format!("the index is closed: {problem}"),
         None => "the index is being rebuilt from the logs; fix: try again in a moment".to_owned(),
     })
 }
 
-fn task_index(bucket: &Bucket, task: &str) -> Result<usize, String> {
-    let mut tasks = bucket.base.tasks.iter();
-    let place = tasks.position(|known| known.config.name == task);
-    place.ok_or_else(|| {
-        let known = bucket.base.tasks.iter().map(|task| &task.config.name[..]);
-        let known: Vec<&str> = known.collect();
+/// A task's bucket, and its place there.
+type Found<'a> = (&'a Bucket, usize);
+
+fn find_task<'a>(buckets: &'a [Arc<Bucket>], task: &str) -> Result<Found<'a>, String> {
+    let place = |it: &Bucket| it.base.tasks.iter().position(|it| it.config.name == task);
+    let found = buckets.iter().find_map(|it| Some((&**it, place(it)?)));
+    found.ok_or_else(|| {
+        let known = buckets.iter().flat_map(|it| &it.base.tasks);
+        let known: Vec<&str> = known.map(|task| &task.config.name[..]).collect();
         if known.is_empty() {
             format!("there is no task {task}: none is configured ([[forward]])")
         } else {
@@ -353,8 +387,8 @@ fn task_index(bucket: &Bucket, task: &str) -> Result<usize, String> {
     })
 }
 
-fn pause_task(bucket: &Bucket, name: &str, pause: bool) -> BucketAnswer {
-    let task = &bucket.base.tasks[task_index(bucket, name)?];
+fn pause_task((bucket, place): Found<'_>, name: &str, pause: bool) -> BucketAnswer {
+    let task = &bucket.base.tasks[place];
     let before = task.is_paused.swap(pause, Ordering::AcqRel);
     task.hurry.store(!pause, Ordering::Release);
     let text = match (pause, before) {
@@ -368,11 +402,6 @@ fn pause_task(bucket: &Bucket, name: &str, pause: bool) -> BucketAnswer {
 
 /// Deletes the rings of a task that was taken out of the configuration.
 fn remove(bucket: &Bucket, name: &str) -> BucketAnswer {
-    if task_index(bucket, name).is_ok() {
-        return Err(format!(
-            "{name} is configured; fix: remove its [[forward]] and restart the node first"
-        ));
-    }
     let store = open(bucket)?;
     let removed = || -> Result<(usize, u64), Trouble> {
         let rings = store.index(|index| index.rings())?;
@@ -407,8 +436,13 @@ fn remove(bucket: &Bucket, name: &str) -> BucketAnswer {
     Ok(json!({ "task": name, "rings": count, "lost": pending, "text": text }))
 }
 
-fn backfill(bucket: &Bucket, name: &str, entries: &[String], from: u64, to: u64) -> BucketAnswer {
-    let task = task_index(bucket, name)?;
+fn backfill(
+    (bucket, task): Found<'_>,
+    name: &str,
+    entries: &[String],
+    from: u64,
+    to: u64,
+) -> BucketAnswer {
     let store = open(bucket)?;
     if from > to {
         return Err("the first time is after the last one; fix: exchange them".to_owned());
@@ -448,8 +482,7 @@ fn lost(rings: &Rings) -> u64 {
 }
 
 /// How far a backfill is; it is done when everything that it queued has arrived or is lost.
-fn progress(bucket: &Bucket, name: &str) -> BucketAnswer {
-    let task = task_index(bucket, name)?;
+fn progress((bucket, task): Found<'_>, name: &str) -> BucketAnswer {
     let store = open(bucket)?;
     let copies = lock(&store.copies);
     let copying = copies.iter().find(|copying| copying.task == task);
@@ -489,7 +522,7 @@ fn catch_up(store: &Store) -> Result<(), String> {
         !store.is_whole(shard) || store.progress.next(shard).max(start) < committed
     };
     let until = Instant::now() + FORGOTTEN;
-    while (0..store.base.shards).any(lags) {
+    while (0..store.shards).any(lags) {
         if Instant::now() >= until {
             return Err(format!(
                 "{CATCHES_UP}; fix: try again in a moment, and see `millrace status` if it takes \
@@ -512,6 +545,7 @@ fn rows(store: &Store, entry: &str, from: u64, to: u64) -> Result<Value, Trouble
         rows: rows.iter().map(row).collect(),
         more: rows.len() >= ROWS,
         others: store.index(|index| entries_made_for(&index.snapshot()?, entry))?,
+        stream: store.spread.may_grow.then(|| store.base.stream.to_string()),
     };
     Ok(json!(page))
 }

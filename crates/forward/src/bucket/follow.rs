@@ -119,6 +119,7 @@ fn retried<T>(
 
 fn config(store: &Store, shard: u16) -> ReaderConfig {
     ReaderConfig::new(shard)
+        .within(store.base.layout().scope())
         .credentials(store.base.credentials.clone())
         .at_seed()
         .level(ReadLevel::Committed)
@@ -329,7 +330,7 @@ fn has_last_record(store: &Store, shard: u16, next: u64, epoch: Epoch) -> Result
     if !batch.is_update()
         && let Some((_, record)) = batch.records().find(|(at, _)| at.0 == offset)
     {
-        let entry = entry_of(record.key, shard, store.base.shards);
+        let entry = entry_of(record.key, shard, store.spread);
         let time = record.timestamp;
         return store.index(|index| {
             let index = index.snapshot()?;

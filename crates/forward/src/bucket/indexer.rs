@@ -105,7 +105,7 @@ pub(super) fn run(store: &Store, news: &Receiver<News>) -> Result<(), Trouble> {
         times: Times::default(),
         snapshot: None,
         ticks: BTreeMap::new(),
-        unread: (0..store.base.shards).collect(),
+        unread: (0..store.shards).collect(),
         rebuilds,
         had_rings: if rebuilds {
             rebuild::had_rings(&store.base)?
@@ -264,7 +264,7 @@ impl Indexer<'_> {
         for (offset, record) in batch.records() {
             self.read_work += RECORD_WORK + record.value.len() as u64;
             let offset = offset.0;
-            let entry = entry_of(record.key, shard, self.store.base.shards);
+            let entry = entry_of(record.key, shard, self.store.spread);
             let entry = self.times.shared(&entry);
             let place = RecordPosition { shard, offset };
             let claim = Claim {
@@ -307,7 +307,7 @@ impl Indexer<'_> {
     fn take_old(&mut self, batch: &RecordBatch) -> Result<(), Trouble> {
         let shard = batch.shard.0;
         for (offset, record) in batch.records() {
-            let entry = entry_of(record.key, shard, self.store.base.shards);
+            let entry = entry_of(record.key, shard, self.store.spread);
             if batch.is_update() || entry.as_bytes() != record.key {
                 continue;
             }

@@ -19,7 +19,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-const FILE: &str = "tasks.json";
+pub(super) const FILE: &str = "tasks.json";
 const VERSION: u32 = 2;
 /// The `since_us` of a disabled task. It starts anew when it is enabled.
 const NEVER: u64 = u64::MAX;
@@ -140,6 +140,16 @@ impl Marks {
         if marks.since_us == NEVER || since_us.is_none() {
             marks.since_us = since_us.unwrap_or(NEVER);
             marks.starts.clear();
+        }
+    }
+
+    /// Forgets all offsets. Each task then starts with the records from its first time on.
+    pub(super) fn forget_places(&mut self) {
+        for marks in self.tasks.values_mut() {
+            *marks = TaskMarks {
+                since_us: marks.since_us,
+                ..TaskMarks::default()
+            };
         }
     }
 

@@ -6,10 +6,9 @@
 use super::index::{RecordPosition, Row};
 use crate::rules::names::is_entry_of;
 use crate::rules::ring::Operation;
-use millrace_client::driver::Credentials;
 use millrace_client::driver::blocking::Reader;
-use millrace_client::driver::{ClientError, ReaderConfig};
-use millrace_client::{Failure, RecordBatch, Start};
+use millrace_client::driver::{ClientError, Credentials, ReaderConfig};
+use millrace_client::{Failure, RecordBatch, Scope, Start};
 use millrace_wire::limits::BUCKET_READ_BYTES;
 use millrace_wire::record::Record;
 use millrace_wire::types::{Offset, ReadLevel};
@@ -47,10 +46,10 @@ pub enum At {
 }
 
 /// Reads records of one node.
-#[derive(Default)]
 pub struct Records {
     node: String,
     credentials: Credentials,
+    pub(super) scope: Scope,
     readers: BTreeMap<u16, (Reader, Option<Held>)>,
 }
 
@@ -62,11 +61,12 @@ struct Held {
 }
 
 impl Records {
-    /// Reads at the node with this address.
-    pub fn new(node: &str, credentials: &Credentials) -> Records {
+    /// Reads a stream at the node with this address.
+    pub fn new(node: &str, credentials: &Credentials, scope: Scope) -> Records {
         Records {
             node: node.to_owned(),
             credentials: credentials.clone(),
+            scope,
             readers: BTreeMap::new(),
         }
     }
@@ -159,11 +159,12 @@ impl Records {
         let RecordPosition { shard, offset } = place;
         if !self.readers.contains_key(&shard) {
             let config = ReaderConfig::new(shard)
+                .within(self.scope.clone())
+                .credentials(self.credentials.clone())
                 .at_seed()
                 .level(ReadLevel::Committed)
                 .max_bytes(BUCKET_READ_BYTES)
                 .timeout(PATIENCE)
-                .credentials(self.credentials.clone())
                 .from_offset(offset);
             let reader = Reader::connect([&self.node[..]], &config)?;
             self.readers.insert(shard, (reader, None));

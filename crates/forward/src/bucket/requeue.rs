@@ -278,7 +278,7 @@ impl Requeue<'_> {
     fn copy(&mut self) -> Result<bool, Trouble> {
         let copies = lock(&self.store.copies).clone();
         let mut has_moved = false;
-        if !(0..self.store.base.shards).all(|shard| self.store.is_whole(shard)) {
+        if !(0..self.store.shards).all(|shard| self.store.is_whole(shard)) {
             return Ok(false);
         }
         for mut copying in copies.into_iter().filter(|copying| !copying.is_queued) {
@@ -296,7 +296,7 @@ impl Requeue<'_> {
             let next = |shard| store.progress.next(shard);
             let mut committed = copying.committed.iter();
             let is_indexed = committed.all(|(it, end)| next(*it).max(self.start(*it)) >= *end);
-            copying.ends = is_indexed.then(|| (0..store.base.shards).map(next).collect());
+            copying.ends = is_indexed.then(|| (0..store.shards).map(next).collect());
             return Ok(is_indexed);
         };
         let Some(entry) = copying.entry.clone() else {

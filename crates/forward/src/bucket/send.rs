@@ -133,7 +133,7 @@ impl Sending<'_> {
 
     fn step(&mut self) -> Result<(), Trouble> {
         self.take_orders();
-        let shards = 0..self.store.base.shards;
+        let shards = 0..self.store.shards;
         let whole: BTreeSet<u16> = shards.filter(|shard| self.store.is_whole(*shard)).collect();
         let touched = self.rings().take_touched();
         for entry in touched {

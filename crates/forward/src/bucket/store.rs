@@ -12,16 +12,20 @@ use super::records::Records;
 use super::records::{Labels, texts};
 use super::requeue::Copying;
 use super::rings::Rings;
+use super::stream::Layout;
 use super::upgrade::{self, OldEnds};
 use crate::rules::filter::Filter;
+use crate::rules::names::Spread;
 use millrace_client::driver::ClientError;
 use millrace_client::driver::Credentials;
 use millrace_engine::link::LinkStatus;
-use millrace_node::config::{Forward, Mode, Retention};
+use millrace_engine::shard::LogStatus;
+use millrace_node::config::{Forward, Mode};
 use millrace_node::status::Board;
-use millrace_wire::types::{Epoch, LogId, OriginId, ShardId};
+use millrace_wire::membership::facts::TrimLimits;
+use millrace_wire::names::StreamName;
+use millrace_wire::types::{Epoch, OriginId};
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -59,6 +63,12 @@ pub(super) enum Trouble {
     /// A bug, or a file that makes a library panic. The panic was printed where it happened.
     #[error("a thread of the bucket failed")]
     Panic,
+    /// The bucket waits until somebody creates it.
+    #[error("its stream does not exist")]
+    NoStream,
+    /// The stream was deleted, or has other shards.
+    #[error("its stream has changed")]
+    OtherStream,
     /// Another thread failed first.
     #[error("the index is closed")]
     Closed,
@@ -126,16 +136,22 @@ pub(super) struct Base {
     /// Of the bucket as a client of the nodes.
     pub(super) credentials: Credentials,
     pub(super) origin: OriginId,
-    pub(super) shards: u16,
+    /// The number of the catalog's log.
+    pub(super) catalog: u16,
+    pub(super) stream: StreamName,
+    /// Until a named stream is found, this is `default` without shards.
+    pub(super) layout: Mutex<Arc<Layout>>,
     /// When the bucket was started, microseconds since the Unix epoch.
     pub(super) started_us: u64,
-    /// What the logs keep.
-    pub(super) retention: Retention,
+    /// What the logs keep that have no limits of their own.
+    pub(super) limits: TrimLimits,
     pub(super) tasks: Vec<Arc<Task>>,
     pub(super) board: Arc<dyn Board>,
     pub(super) restarts: AtomicU64,
     /// Pending references that were deleted together with their tasks.
     pub(super) removed: AtomicU64,
+    /// The records that were queued when the index was last closed.
+    pub(super) unsent: AtomicU64,
     pub(super) left_out: [AtomicU64; LeftOut::ALL.len()],
     pub(super) segment_bytes: u64,
     pub(super) run: Run,
@@ -159,17 +175,41 @@ pub(super) struct Run {
     pub(super) is_stopping: AtomicBool,
 }
 
+impl Run {
+    /// The stream's shards are other logs now.
+    pub(super) fn forget_logs(&self) {
+        *lock(&self.recovered) = Default::default();
+        lock(&self.indexed).clear();
+    }
+}
+
 impl Base {
-    /// The status of the logs of `default`. A bucket covers no other stream.
-    pub(super) fn default_logs(&self) -> Vec<millrace_engine::shard::LogStatus> {
-        let mut logs = self.board.snapshot().shards;
-        logs.retain(|it| it.log.shard.0 < self.shards);
-        logs
+    pub(super) fn layout(&self) -> Arc<Layout> {
+        lock(&self.layout).clone()
+    }
+
+    /// Call it only while the store is closed.
+    pub(super) fn set_layout(&self, layout: Layout) {
+        *lock(&self.layout) = Arc::new(layout);
+    }
+
+    /// The status of the stream's shards, as the cores last published it.
+    pub(super) fn own_logs(&self) -> Vec<LogStatus> {
+        let (glance, layout) = (self.board.glance(), self.layout());
+        let logs = glance.logs.iter().flat_map(|it| it.iter());
+        let own = logs.filter(|it| it.log.origin == self.origin);
+        own.filter_map(|it| layout.show(it)).collect()
+    }
+
+    /// The limits by which a shard is trimmed.
+    pub(super) fn limits_of(&self, log: &LogStatus) -> TrimLimits {
+        let label = log.tag.and_then(|it| it.label);
+        label.map_or(self.limits, |it| it.retention)
     }
 
     /// A new reader of this node's records.
     pub(super) fn records(&self) -> Records {
-        Records::new(&self.node, &self.credentials)
+        Records::new(&self.node, &self.credentials, self.layout().scope())
     }
 
     pub(super) fn leave_out(&self, reason: LeftOut, count: u64) {
@@ -189,7 +229,7 @@ impl Base {
                 ),
                 LeftOut::Trimmed => (
                     "retention removed records before the index had them",
-                    "keep more (log.retention_bytes), or start the node more often",
+                    "keep more (`millrace stream set`), or start the node more often",
                 ),
                 LeftOut::Large => (
                     "a record sent over HTTP was refused: it is larger than a batch",
@@ -211,24 +251,11 @@ impl Base {
         counts.collect()
     }
 
-    /// Bytes of the segment files of a log.
-    pub(super) fn log_bytes(&self, shard: u16) -> u64 {
-        let log = LogId {
-            origin: self.origin,
-            shard: ShardId(shard),
-        };
-        let files = fs::read_dir(self.folder.with_file_name(log.to_string()));
-        let files = files.into_iter().flatten().flatten();
-        let sizes = files.filter_map(|file| file.metadata().ok());
-        sizes.map(|found| found.len()).sum()
-    }
-
     /// Where a log ended when the node started, and its last epoch. None until it has recovered.
     pub(super) fn recovered(&self, shard: u16) -> Option<(u64, Epoch)> {
         let (ends, looked) = &mut *lock(&self.run.recovered);
         if !ends.contains_key(&shard) && looked.is_none_or(|at| at.elapsed() >= RECOVERY_POLL) {
-            let logs = self.default_logs();
-            for log in logs.iter().filter(|it| it.log.origin == self.origin) {
+            for log in self.own_logs() {
                 let end = log.recovered_end.map(|(end, epoch)| (end.0, epoch));
                 ends.extend(end.map(|end| (log.log.shard.0, end)));
             }
@@ -240,23 +267,18 @@ impl Base {
     /// The high watermark of a shard, once its log records that `cluster` is no longer the star's
     /// primary. Every surviving record that `cluster` acknowledged lies below that watermark.
     pub(super) fn end_after_primary(&self, cluster: OriginId, shard: u16) -> Option<u64> {
-        let snapshot = self.board.snapshot();
-        let status = snapshot.shards.iter().find(|it| it.log.shard.0 == shard)?;
+        let status = self
+            .own_logs()
+            .into_iter()
+            .find(|it| it.log.shard.0 == shard)?;
         let topology = status.star.topology.as_ref()?;
         let has_changed = topology.primary != cluster && status.star.held >= topology.reign;
         has_changed.then_some(status.committed_offset.0)
     }
 
-    /// Log start and high watermark of each shard, as the cores last published them. Takes a
-    /// snapshot of the whole node; once a second is often enough.
+    /// Log start and high watermark of each shard, as the cores last published them.
     pub(super) fn logs(&self) -> BTreeMap<u16, (u64, u64)> {
-        let snapshot = self.board.snapshot();
-        let own = snapshot
-            .shards
-            .iter()
-            .filter(|it| it.log.shard.0 < self.shards);
-        let own = own.filter(|status| status.log.origin == self.origin);
-        let ends = own.map(|status| {
+        let ends = self.own_logs().into_iter().map(|status| {
             let ends = (status.log_start_offset.0, status.committed_offset.0);
             (status.log.shard.0, ends)
         });
@@ -350,6 +372,9 @@ impl Progress {
 /// The open index and rings. A failure closes the store, and a new store replaces it.
 pub(super) struct Store {
     pub(super) base: Arc<Base>,
+    /// Those of the stream when the store was opened.
+    pub(super) shards: u16,
+    pub(super) spread: Spread,
     index: RwLock<Option<Index>>,
     /// The rings of each task, in the order of `Base::tasks`.
     pub(super) rings: Vec<Mutex<Rings>>,
@@ -401,6 +426,8 @@ impl Store {
         }
         let store = Store {
             base: base.clone(),
+            shards: base.layout().shards(),
+            spread: base.layout().spread(),
             rings: rings.collect(),
             gaps: Mutex::new(index.gaps()?),
             marks: Mutex::new(marks),
@@ -442,7 +469,7 @@ impl Store {
 
     /// The shard of an entry.
     pub(super) fn shard_of(&self, entry: &str) -> u16 {
-        millrace_client::shard_of_key(entry.as_bytes(), usize::from(self.base.shards)).0
+        self.spread.shard_of(entry)
     }
 
     /// Runs an operation on the index. Keep it short: it blocks closing the index.

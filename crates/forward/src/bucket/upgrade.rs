@@ -69,7 +69,7 @@ impl OldEnds {
 /// Notes where the logs ended when the node started, and then deletes the old index.
 pub(super) fn retire_index(base: &Base) -> Result<(), Trouble> {
     let mut ends = OldEnds::default();
-    for shard in 0..base.shards {
+    for shard in 0..base.layout().shards() {
         let (end, _) = loop {
             if let Some(recovered) = base.recovered(shard) {
                 break recovered;

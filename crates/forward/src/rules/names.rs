@@ -13,6 +13,9 @@
 //! entry are in one log, whose order decides their times (`bucket/times.rs`). Records of several
 //! logs have no order that every replay would repeat.
 //!
+//! Names hash to the shards that a stream was created with, so they stay when it grows. In a shard
+//! that was added, `N` is a zero and the shard's number.
+//!
 //! Two escaped keys never share an entry. A key that spells out such a name does share it, because
 //! every valid name stays as it is. Targets hold these names, so they must never change.
 
@@ -39,10 +42,47 @@ pub fn is_entry(name: &str) -> bool {
     name.len() <= 255 && parts.all(|part| !part.is_empty() && part.bytes().all(is_plain))
 }
 
-/// The entry of a record with this key, in `shard` of so many `shards`.
-pub fn entry_of(key: &[u8], shard: u16, shards: u16) -> Cow<'_, str> {
-    assert!(shard < shards, "a bucket covers only its own shards");
-    let is_in_shard = |name: &str| shard_of_key(name.as_bytes(), shards.into()).0 == shard;
+/// How the entries of a stream are spread over its shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Spread {
+    /// The shards that the stream was created with.
+    pub first_shards: u16,
+    /// False for `default`.
+    pub may_grow: bool,
+}
+
+impl From<u16> for Spread {
+    /// That of `default` with so many shards.
+    fn from(first_shards: u16) -> Spread {
+        let may_grow = false;
+        Spread {
+            first_shards,
+            may_grow,
+        }
+    }
+}
+
+impl Spread {
+    /// The shard that holds the records of an entry.
+    pub fn shard_of(self, entry: &str) -> u16 {
+        let added = || {
+            let digits = entry.rsplit_once("/_part-0").filter(|_| self.may_grow)?.1;
+            let shard: u16 = digits.parse().ok()?;
+            (shard >= self.first_shards && shard.to_string() == digits).then_some(shard)
+        };
+        added().unwrap_or_else(|| shard_of_key(entry.as_bytes(), self.first_shards.into()).0)
+    }
+}
+
+/// The entry of a record with this key in this shard.
+pub fn entry_of(key: &[u8], shard: u16, spread: impl Into<Spread>) -> Cow<'_, str> {
+    let spread = spread.into();
+    let is_added = shard >= spread.first_shards;
+    assert!(
+        spread.may_grow || !is_added,
+        "a bucket covers only its own shards"
+    );
+    let is_in_shard = |name: &str| spread.shard_of(name) == shard;
     if let Ok(name) = std::str::from_utf8(key)
         && is_entry(name)
         && is_in_shard(name)
@@ -50,6 +90,9 @@ pub fn entry_of(key: &[u8], shard: u16, shards: u16) -> Cow<'_, str> {
         return name.into();
     }
     let stem = stem_of(key);
+    if is_added {
+        return format!("{stem}0{shard}").into();
+    }
     let mut names = (0..u32::MAX).map(|number| format!("{stem}{number}"));
     let name = names.find(|name| is_in_shard(name));
     name.expect("the hashes reach every shard").into()

@@ -73,3 +73,27 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn a_stream_that_grows_keeps_its_names_and_finds_every_entry() {
+    let spread = Spread {
+        first_shards: 3,
+        may_grow: true,
+    };
+    for key in [
+        "cam",
+        "a.b",
+        "",
+        "cam/_part-04",
+        "cam/_part-004",
+        "cam/_part-02",
+    ] {
+        for shard in 0..12 {
+            let entry = entry_of(key.as_bytes(), shard, spread);
+            assert_eq!(spread.shard_of(&entry), shard, "{entry}");
+            assert!(is_entry(&entry) && is_entry_of(&entry, key.as_bytes()));
+        }
+    }
+    assert_eq!(entry_of(b"cam", 10, spread), "cam/_part-010");
+    assert_eq!(key_of("cam/_part-010"), "cam");
+}

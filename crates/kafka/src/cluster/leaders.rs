@@ -1,6 +1,6 @@
 //! The brokers, and the leader of each log, as this node knows them.
 //!
-//! One task looks at what the cores have published, twenty times a second. It asks each node for
+//! One task looks at what the cores have published, many times a second. It asks each node for
 //! its Kafka address and the state of its copies: whenever that node has connected anew, soon again
 //! if one of its copies has begun to lag, and otherwise seldom.
 //!
@@ -10,16 +10,17 @@
 use super::lines::Line;
 use crate::limits::ELECTION_WAIT;
 use crate::port::Shared;
+use millrace_client::codec::unpack_status;
 use millrace_client::driver::Credentials;
 use millrace_node::config::IDS_PER_SITE;
 use millrace_node::deleted;
 use millrace_node::status::{Glance, LogStatus, Role};
-use millrace_node::status_json::{self as json, LinkState, Status};
+use millrace_node::status_json::{LAGGING, Status};
 use millrace_wire::body::{self, Body, Metadata, PROTOCOL};
 use millrace_wire::capability::Capability;
 use millrace_wire::catalog::PoolLeaders;
 use millrace_wire::membership::number::WATCH;
-use millrace_wire::streams::{DEFAULT_ID, StreamStart};
+use millrace_wire::streams::{DEFAULT_ID, StreamStart, log_count};
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{LogId, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,14 +30,17 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 const LOOK_EVERY: Duration = Duration::from_millis(50);
+/// With more logs than these, looks and questions for copies are that much rarer.
+const LOGS_PER_LOOK: u16 = 1024;
+const LOGS_PER_QUESTION: u16 = 512;
 /// How often another node is asked again, and how long its answer may take.
 const ASK_EVERY: Duration = Duration::from_millis(500);
 const ASK_TIME: Duration = Duration::from_secs(2);
-/// The longest pause between two questions for a node's copies. The answer is its whole status,
+/// The status of thousands of logs takes a busy node seconds.
+const STATUS_TIME: Duration = Duration::from_secs(10);
+/// The longest pause between two questions for a node's copies. The answer is its status,
 /// which costs it time. Kafka itself lists a stalled follower as in sync for 30 s.
 const ASK_COPIES_EVERY: Duration = Duration::from_secs(25);
-/// Under load, a healthy follower always lacks the newest blocks. It may lack them this long.
-const IN_SYNC_LAG_S: f64 = 1.0;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Broker {
@@ -78,6 +82,8 @@ pub struct Leaders {
     pub is_compact: bool,
     /// Whether release 0.5 is finalized, so every coordinator reads records in pieces.
     pub allows_pieces: bool,
+    /// Whether every node takes several streams on one connection.
+    pub shares_lines: bool,
     pub sites: usize,
     /// Whether the port should be open: the node knows a leader, or did until just now.
     pub is_of_use: bool,
@@ -153,14 +159,14 @@ impl<T> Default for Inquiry<T> {
 
 impl<T: Send + 'static> Inquiry<T> {
     /// Takes the last answer in. Asks again if the last question is older than `every`.
-    async fn advance<F>(&mut self, every: Duration, ask: impl FnOnce() -> F)
+    async fn advance<F>(&mut self, [every, patience]: [Duration; 2], ask: impl FnOnce() -> F)
     where
         F: Future<Output = Option<T>> + Send + 'static,
     {
         if let Some(task) = self.task.take_if(|it| it.is_finished()) {
             self.answer = task.await.ok().flatten();
         } else if self.task.is_none() && self.asked_at.is_none_or(|at| at.elapsed() >= every) {
-            let question = timeout(ASK_TIME, ask());
+            let question = timeout(patience, ask());
             self.task = Some(tokio::spawn(async { question.await.ok()? }));
             self.asked_at = Some(Instant::now());
         }
@@ -172,19 +178,20 @@ impl<T: Send + 'static> Inquiry<T> {
 struct Card {
     advertise: Option<String>,
     rack: Option<String>,
-    /// The logs whose copy on this node is in sync.
-    in_sync: Arc<BTreeSet<u16>>,
+    /// The number of its logs, and those whose copy on this node is not in sync.
+    logs: u16,
+    lagging: Arc<BTreeSet<u16>>,
     /// The holders of each log that the node knows. Only a secondary site needs them.
     holders: Arc<BTreeMap<u16, Vec<NodeId>>>,
 }
 
-async fn ask_card(address: String, who: Credentials) -> Option<Card> {
-    let (_, json) = Line::open(address, who, None)
-        .ask(LogId::default(), body::Status {}.into())
+async fn ask_card(address: String, who: Credentials, question: LogId) -> Option<Card> {
+    let (_, json) = Line::open(address, who)
+        .ask(question, body::Status {}.into())
         .await
         .ok()?;
-    let status: Status = serde_json::from_slice(&json).ok()?;
-    let in_sync = status.shards.iter().filter(|it| is_in_sync(it));
+    let status: Status = serde_json::from_str(&unpack_status(&json)?).ok()?;
+    let lagging = status.shards.iter().filter(|it| !it.is_in_sync());
     let holders = status.shards.iter().filter_map(|log| {
         let roster = log.roster.as_ref()?;
         let nodes = roster.from.iter().chain(&roster.to).copied().map(NodeId);
@@ -192,19 +199,14 @@ async fn ask_card(address: String, who: Credentials) -> Option<Card> {
     });
     Some(Card {
         rack: status.member(status.node).and_then(|it| it.rack.clone()),
-        in_sync: Arc::new(in_sync.map(|it| it.shard).collect()),
+        logs: log_count(
+            status.settings.shards,
+            status.settings.stream_shards.unwrap_or(0),
+        ),
+        lagging: Arc::new(lagging.map(|it| it.shard).collect()),
         holders: Arc::new(holders.collect()),
         advertise: status.kafka.map(|it| it.advertise),
     })
-}
-
-/// Whether a copy has all that it ever acknowledged, and keeps up with its leader.
-fn is_in_sync(log: &json::Log) -> bool {
-    let link = log.following.as_ref();
-    let replicates = link.is_some_and(|it| it.status == LinkState::Replicating);
-    let is_close = |it: json::Behind| it.blocks == 0 || it.seconds < IN_SYNC_LAG_S;
-    let keeps_up = replicates && !log.catch_up.active && log.behind.is_some_and(is_close);
-    log.role == json::Role::Leader || keeps_up && log.whole_history != Some(false)
 }
 
 /// Each node once, ascending from `preferred` on, and then those below it.
@@ -223,7 +225,7 @@ struct Report {
 }
 
 async fn ask_primary(address: String, who: Credentials, last: Option<Report>) -> Option<Report> {
-    let line = last.map_or_else(|| Arc::new(Line::open(address, who, None)), |it| it.line);
+    let line = last.map_or_else(|| Arc::new(Line::open(address, who)), |it| it.line);
     let asked = line
         .ask(WATCH, Metadata { protocol: PROTOCOL }.into())
         .await;
@@ -276,8 +278,13 @@ pub async fn watch(shared: Arc<Shared>) {
         if *shared.leaders() != leaders {
             shared.leaders.send_replace(Arc::new(leaders));
         }
-        sleep(LOOK_EVERY).await;
+        sleep(LOOK_EVERY * crowding(&shared, LOGS_PER_LOOK)).await;
     }
+}
+
+/// How many times longer a pause must be, if its work grows with the number of logs.
+fn crowding(shared: &Shared, logs_at_once: u16) -> u32 {
+    u32::from(shared.config.cluster.log_count().div_ceil(logs_at_once))
 }
 
 impl Watcher {
@@ -302,6 +309,7 @@ impl Watcher {
             seats: vec![Seat::default(); config.cluster.log_count().into()],
             is_compact: glance.finalized.has(Capability::CompactRecords),
             allows_pieces: glance.finalized.has(Capability::HeldCommits),
+            shares_lines: glance.finalized.has(Capability::ManyLogs),
             sites: star.map_or(0, |it| it.clusters.len()),
             ..Leaders::default()
         };
@@ -315,7 +323,10 @@ impl Watcher {
             let lost_at = before.seat(log.log.shard.0).and_then(|it| it.lost_at);
             let mut seat = seat_of(log, &heard, is_primary);
             seat.lost_at = seat.leader.is_none().then(|| lost_at.unwrap_or(now));
-            leaders.seats[usize::from(log.log.shard.0)] = seat;
+            // A core publishes a new log before the node counts it.
+            if let Some(place) = leaders.seats.get_mut(usize::from(log.log.shard.0)) {
+                *place = seat;
+            }
         }
         if leaders.seats.iter().any(|it| it.leader.is_some()) {
             self.led_at = Some(now);
@@ -329,7 +340,13 @@ impl Watcher {
     }
 
     /// The newest card of a node that is up.
-    async fn card(&mut self, shared: &Shared, node: NodeId, address: &str) -> Option<Card> {
+    async fn card(
+        &mut self,
+        shared: &Shared,
+        node: NodeId,
+        address: &str,
+        question: LogId,
+    ) -> Option<Card> {
         let CardInquiry {
             inquiry,
             lags_since,
@@ -337,14 +354,15 @@ impl Watcher {
         let lags = shared.leaders().lags(node);
         *lags_since = lags.then(|| lags_since.unwrap_or_else(Instant::now));
         let last = inquiry.answer.clone();
+        let least = (ASK_EVERY * crowding(shared, LOGS_PER_QUESTION)).min(ASK_COPIES_EVERY);
         let every = match (&last, *lags_since) {
             (None, _) => ASK_EVERY,
             // The pauses double, so that the questions do not slow a node that is overloaded.
-            (_, Some(since)) => (since.elapsed() / 2).clamp(ASK_EVERY, ASK_COPIES_EVERY),
+            (_, Some(since)) => (since.elapsed() / 2).clamp(least, ASK_COPIES_EVERY),
             (_, None) => ASK_COPIES_EVERY,
         };
-        let ask = || ask_card(address.to_owned(), shared.credentials.clone());
-        inquiry.advance(every, ask).await;
+        let ask = || ask_card(address.to_owned(), shared.credentials.clone(), question);
+        inquiry.advance([every, STATUS_TIME], ask).await;
         // A node that is slow to answer remains a broker.
         inquiry.answer = inquiry.answer.take().or(last);
         inquiry.answer.clone()
@@ -360,7 +378,7 @@ impl Watcher {
             // A single node leads every log, so it has nothing to ask itself.
             if member.connected && glance.members.len() > 1 {
                 heard.reached.insert(address.clone());
-                card = self.card(shared, node, address).await;
+                card = self.card(shared, node, address, LAGGING).await;
             }
             if node == shared.config.node.id {
                 card.get_or_insert_default().advertise = Some(shared.kafka.advertise.clone());
@@ -379,11 +397,14 @@ impl Watcher {
             let mut inquiry = before.remove(&node.address).unwrap_or_default();
             let last = inquiry.answer.clone();
             let ask = || ask_primary(node.address.clone(), shared.credentials.clone(), last);
-            inquiry.advance(ASK_EVERY, ask).await;
+            inquiry.advance([ASK_EVERY, ASK_TIME], ask).await;
             heard.addresses.insert(node.id, node.address.clone());
             if let Some(report) = &inquiry.answer {
                 heard.reached.insert(node.address.clone());
-                let card = self.card(shared, node.id, &node.address).await;
+                // A secondary needs the holders of all logs.
+                let card = self
+                    .card(shared, node.id, &node.address, LogId::default())
+                    .await;
                 heard.cards.extend(card.map(|it| (node.id, it)));
                 heard
                     .leaders
@@ -427,7 +448,8 @@ fn seat_of(log: &LogStatus, heard: &Heard, is_primary: bool) -> Seat {
     holders.extend(leading.filter(|it| !holders.contains(it)));
     let keeps_up = |node: &NodeId| {
         let card = heard.cards.get(node);
-        leading == Some(*node) || card.is_some_and(|it| it.in_sync.contains(&number))
+        leading == Some(*node)
+            || card.is_some_and(|it| number < it.logs && !it.lagging.contains(&number))
     };
     let in_sync = holders.iter().copied().filter(keeps_up).collect();
     let start = log

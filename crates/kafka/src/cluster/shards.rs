@@ -121,8 +121,10 @@ impl Shard {
             shard: ShardId(self.log),
         };
         let lines = &self.worker.lines;
-        lines.with(&self.topic, &self.address, purpose, |it| {
-            it.send(log, body, payload, reserved)
+        let is_shared = self.worker.shared.leaders.borrow().shares_lines;
+        let stream = (!self.topic.is_default()).then_some(self.topic.key);
+        lines.with(&self.topic, &self.address, (purpose, is_shared), |it| {
+            it.send((stream, log), body, payload, reserved)
         })
     }
 

@@ -261,8 +261,12 @@ impl Catalog {
     }
 
     async fn carry_out(&self, change: Change, before: &Topics) -> Result<(), Refusal> {
-        if let Change::Create(plan) | Change::TryOut(plan) = &change {
-            check_is_new(&plan.name, before)?;
+        match &change {
+            Change::Create(plans) => {
+                (plans.iter()).try_for_each(|it| check_is_new(&it.name, before))?
+            }
+            Change::TryOut(plan) => check_is_new(&plan.name, before)?,
+            _ => {}
         }
         let streams = self
             .connect(StreamsConfig::new(), CHANGE_TIME)
@@ -280,7 +284,8 @@ impl Catalog {
         }
         let done = match change {
             Change::CreateGroups => Ok(()),
-            Change::Create(plan) => streams.create_as(&plan).await.map(drop),
+            Change::Expect(shards) => streams.expect(shards).await,
+            Change::Create(plans) => streams.create_all(&plans).await.map(drop),
             Change::TryOut(mut plan) => {
                 plan.shards += u16::from(before.groups.is_none());
                 streams.try_out(&plan).await
@@ -340,7 +345,9 @@ pub fn check_is_new(name: &StreamName, topics: &Topics) -> Result<(), Refusal> {
 #[derive(Clone, Debug)]
 pub enum Change {
     CreateGroups,
-    Create(Box<Plan>),
+    /// Prepares for creates with so many shards together.
+    Expect(u16),
+    Create(Vec<Plan>),
     /// Fails as `Create` would.
     TryOut(Box<Plan>),
     Grow(String, u16),
@@ -354,9 +361,11 @@ pub enum Change {
 }
 
 fn refusal_of(error: ClientError) -> Refusal {
-    let is_full = |code| matches!(code, Some(Code::PoolFull | Code::StreamTooLarge));
+    let is_full = |code: Code| code.limits_shards() || code == Code::StreamTooLarge;
     let kind = match (error.failure(), error.kind()) {
-        (Some(Failure::Refused { code, .. }), _) if is_full(*code) => Error::PolicyViolation,
+        (Some(Failure::Refused { code, .. }), _) if code.is_some_and(is_full) => {
+            Error::PolicyViolation
+        }
         (_, ErrorKind::AlreadyExists) => Error::TopicAlreadyExists,
         (_, ErrorKind::NotFound) => Error::UnknownTopicOrPartition,
         (_, ErrorKind::InvalidInput) => Error::InvalidRequest,

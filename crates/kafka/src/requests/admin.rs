@@ -7,7 +7,9 @@ use super::{Close, check_items, text, told, topic_name};
 use crate::caller::{Asked, Right};
 use crate::cluster::topics::{Change, Finder, Topic, Topics, check_is_new, stream_of};
 use crate::errors::{Error, Refusal};
+use crate::limits::CREATION_TIME;
 use crate::settings::Setup;
+use kafka_protocol::messages::TopicName;
 use kafka_protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use kafka_protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use kafka_protocol::messages::create_topics_request::CreatableTopic;
@@ -24,12 +26,17 @@ use millrace_client::streams::Plan;
 use millrace_node::security::Need;
 use millrace_wire::limits::MAX_SHARDS;
 use millrace_wire::names::StreamName;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Instant;
 use uuid::Uuid;
 
+/// The topics that one change creates.
+const TOPICS_AT_ONCE: usize = 32;
 /// The first version of CreateTopics whose answer describes the topic.
 const WITH_SETTINGS: i16 = 5;
+/// The first one whose client knows `THROTTLING_QUOTA_EXCEEDED`.
+const WITH_THROTTLING: i16 = 6;
 /// The first version of DeleteTopics that may name a topic by its id.
 const WITH_IDS: i16 = 6;
 
@@ -67,10 +74,20 @@ pub async fn create(
         .topics
         .iter()
         .for_each(|it| *counts.entry(&it.name).or_insert(0) += 1);
+    let began = Instant::now();
+    let mut made = match request.validate_only {
+        true => BTreeMap::new(),
+        false => {
+            let once = request.topics.iter().filter(|it| counts[&it.name] == 1);
+            create_together(asked, once, began).await
+        }
+    };
     let mut answer = CreateTopicsResponse::default();
     for wanted in &request.topics {
         let created = match counts.remove(&wanted.name) {
             None => continue,
+            Some(1) if let Some(created) = made.remove(&wanted.name) => created,
+            Some(1) if began.elapsed() > CREATION_TIME => Err(left_for_later(asked.version)),
             Some(1) => create_one(asked, wanted, request.validate_only).await,
             Some(_) => Err(Refusal::new(Error::InvalidRequest, "Duplicate topic name.")),
         };
@@ -97,30 +114,91 @@ pub async fn create(
     Ok(answer)
 }
 
-/// The number of its shards, its setup, and its id unless this is only a trial.
-async fn create_one(
+/// The number of a topic's shards, its setup, and its id unless this is only a trial.
+type Created = Result<(u16, Setup, Uuid), Refusal>;
+
+/// Creates the small topics of a request, many with one change. It stops at the first refusal, and
+/// [`create_one`] then finds out which topic that is for.
+async fn create_together<'a>(
     asked: &Asked,
-    wanted: &CreatableTopic,
-    is_trial: bool,
-) -> Result<(u16, Setup, Uuid), Refusal> {
+    all: impl Iterator<Item = &'a CreatableTopic>,
+    began: Instant,
+) -> BTreeMap<&'a TopicName, Created> {
+    let (catalog, mut made) = (&asked.shared().catalog, BTreeMap::new());
+    let (known, mut names) = (catalog.known(), BTreeSet::new());
+    let small = all.filter_map(|wanted| {
+        let name = stream_of(&wanted.name).ok()?;
+        let is_new = check_is_new(&name, &known).is_ok() && names.insert(name.stored());
+        may_create(asked, &name).ok().filter(|()| is_new)?;
+        let (shards, setup) = judged(asked, wanted).ok()?;
+        let is_small = usize::from(shards) * TOPICS_AT_ONCE <= MAX_SHARDS;
+        is_small.then_some((&wanted.name, name, shards, setup))
+    });
+    let small = Vec::from_iter(small);
+    if small.len() < 2 {
+        return made;
+    }
+    // The nodes make the logs for all while the first ones are created.
+    let shards = small.iter().map(|it| it.2).fold(0, u16::saturating_add);
+    let _ = catalog.change(Change::Expect(shards)).await;
+    for part in small.chunks(TOPICS_AT_ONCE) {
+        if began.elapsed() > CREATION_TIME {
+            break;
+        }
+        let plans = part.iter().map(|it| plan(it.1, it.2, it.3.clone()));
+        let topics = catalog.change(Change::Create(plans.collect())).await;
+        if topics.as_ref().is_err_and(|it| !it.error.is_retriable()) {
+            break;
+        }
+        for (topic, name, shards, setup) in part {
+            let described = |topics: Arc<Topics>| (*shards, setup.clone(), id_in(&topics, name));
+            made.insert(*topic, topics.clone().map(described));
+        }
+    }
+    made
+}
+
+fn id_in(topics: &Topics, name: &StreamName) -> Uuid {
+    let made = topics.by_stream.get(&name.stored());
+    made.map(|it| it.id).unwrap_or_default()
+}
+
+/// Java's client asks again by itself for the topics with this error.
+fn left_for_later(version: i16) -> Refusal {
+    let error = match version {
+        WITH_THROTTLING.. => Error::ThrottlingQuotaExceeded,
+        _ => Error::RequestTimedOut,
+    };
+    Refusal::new(
+        error,
+        "the topics before this one took the request's time; fix: ask again",
+    )
+}
+
+fn may_create(asked: &Asked, name: &StreamName) -> Result<(), Refusal> {
+    let is_open = asked.shared().kafka.auto_create_shards > 0;
+    if is_open && asked.has(Right::Append, name.stored(), None) {
+        return Ok(());
+    }
+    needs_control(asked)
+}
+
+async fn create_one(asked: &Asked, wanted: &CreatableTopic, is_trial: bool) -> Created {
     let (shared, name) = (
         asked.shared(),
         stream_of(&wanted.name).map_err(|it| asked.refuse(it))?,
     );
-    if shared.kafka.auto_create_shards == 0 || !asked.has(Right::Append, name.stored(), None) {
-        needs_control(asked)?;
-    }
+    may_create(asked, &name)?;
     let topics = shared.catalog.confirmed().await;
     check_is_new(&name, &*topics.ok_or(Error::RequestTimedOut)?)?;
     let created = async {
         let (shards, setup) = judged(asked, wanted)?;
         let plan = plan(name, shards, setup.clone());
         let topics = match is_trial {
-            true => shared.catalog.change(Change::TryOut(plan)).await?,
-            false => change(asked, Change::Create(plan)).await?,
+            true => shared.catalog.change(Change::TryOut(plan.into())).await?,
+            false => change(asked, Change::Create(vec![plan])).await?,
         };
-        let made = topics.by_stream.get(&name.stored());
-        Ok((shards, setup, made.map(|it| it.id).unwrap_or_default()))
+        Ok((shards, setup, id_in(&topics, &name)))
     };
     let created: Result<_, Refusal> = created.await;
     // Its producers may already be running.
@@ -133,14 +211,14 @@ async fn create_one(
     created
 }
 
-pub fn plan(name: StreamName, shards: u16, setup: Setup) -> Box<Plan> {
+pub fn plan(name: StreamName, shards: u16, setup: Setup) -> Plan {
     let (retention, settings) = (setup.limits, setup.settings);
-    Box::new(Plan {
+    Plan {
         name,
         shards,
         retention,
         settings,
-    })
+    }
 }
 
 /// The shards and the setup that a client asks for, unless they are refused.

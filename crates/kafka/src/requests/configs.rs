@@ -125,7 +125,9 @@ fn judged(
         return invalid("a list is changed only as a whole; fix: set it");
     }
     let names = |key| changes.iter().any(|it| it.0 == key);
-    if is_configured(topic) && !(names(RETENTION_BYTES) && names(RETENTION_MS)) {
+    let files = asked.shared().config.log.retention;
+    let has_limit = files.limit_bytes().or(files.age_s).is_some();
+    if is_configured(topic) && has_limit && !(names(RETENTION_BYTES) && names(RETENTION_MS)) {
         return invalid(
             "the first change of `default` replaces all retention of the nodes' files; fix: name \
              both retention.bytes and retention.ms",

@@ -112,7 +112,7 @@ async fn find(
             let plan = admin::plan(stream, shards, Setup::usual(asked.shared().promises()));
             let checked = catalog.known().check_first_use(&plan);
             checked.map_err(|it| asked.refuse(it).error)?;
-            let created = admin::change(asked, Change::Create(plan)).await;
+            let created = admin::change(asked, Change::Create(vec![plan])).await;
             let topic = catalog.known().by_stream.get(&stream.stored()).cloned();
             topic.ok_or(match created.err().map(|it| it.error) {
                 Some(Error::PolicyViolation) => Error::PolicyViolation,

@@ -118,7 +118,9 @@ async fn with_right(State(desk): State<Desk>, request: Request, next: Next) -> R
             }
             return (answer.status(), "not ok; `millrace status` says why\n").into_response();
         }
-        "/entry" => Need::read_bucket(),
+        "/entry" if let Some(stream) = desk.board.bucket().stream => {
+            Need::ReadFrom(stream.stored())
+        }
         _ => Need::Status,
     };
     let (status, text) = match (gate.check(need, false), rebound) {

@@ -87,7 +87,7 @@ fn node_with_everything() -> Snapshot {
     usage.links.insert(NodeId(2), LinkUsage::default());
     let mut node = node(CoreReport {
         at: Some(now),
-        usage: [(shard(Role::Leader).log, usage)].into(),
+        usage: std::sync::Arc::new([(shard(Role::Leader).log, usage)].into()),
         ..CoreReport::default()
     });
     let hex = &node.status.star.as_ref().unwrap().encoded;

@@ -8,6 +8,8 @@ use super::address::split_address;
 use super::check::{Checked, no_home};
 use super::{ConfigError, Node, file};
 use millrace_wire::limits;
+use millrace_wire::names::StreamName;
+use millrace_wire::streams::DEFAULT;
 use std::net::{IpAddr, Ipv4Addr};
 use std::path::PathBuf;
 
@@ -16,6 +18,8 @@ use std::path::PathBuf;
 pub struct Bucket {
     /// Names the bucket in the API, and its folder in the data directory.
     pub name: String,
+    /// The stream that the API serves.
+    pub stream: StreamName,
     /// Host and port of its HTTP API; `None` disables the API.
     pub listen: Option<String>,
     /// The file of the token that clients of the API send; none: they need no token.
@@ -39,6 +43,7 @@ pub(super) fn check(
     let Some(name) = &file.name else {
         let token_file = token_file.map(|path| path.display().to_string());
         let set = [
+            ("bucket.stream", file.stream.clone()),
             ("bucket.listen", file.listen.clone()),
             ("bucket.token_file", token_file),
         ];
@@ -62,9 +67,26 @@ pub(super) fn check(
     }
     Ok(Some(Bucket {
         name: name.clone(),
+        stream: stream("bucket.stream", file.stream.as_deref().unwrap_or(DEFAULT))?,
         listen: listen.map(str::to_owned),
         token_file,
     }))
+}
+
+impl Bucket {
+    /// The folder in the data directory for a stream's index and queues.
+    pub fn folder_of(&self, stream: StreamName) -> String {
+        match stream.as_str() {
+            DEFAULT => self.name.clone(),
+            _ => format!("{}.{}", self.name, stream.stored()),
+        }
+    }
+}
+
+pub(super) fn stream(key: &str, text: &str) -> Checked<StreamName> {
+    let fix = "name one that `millrace stream list` shows, or will show";
+    let refused = || ConfigError::new(key, format!("{text:?}"), StreamName::RULE, fix);
+    StreamName::new(text).ok_or_else(refused)
 }
 
 /// The error for a key that requires a bucket.

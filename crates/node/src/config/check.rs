@@ -16,6 +16,7 @@ use millrace_wire::limits;
 use millrace_wire::types::{NodeId, OriginId, padded};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Arc;
 
 pub(super) type Checked<T> = Result<T, ConfigError>;
 
@@ -30,7 +31,8 @@ pub(super) fn config(document: Document, tasks: &[forward::Task]) -> Checked<Con
     ports(&cluster, cores.count)?;
     admin_port_is_free(&node, cores.count)?;
     block_fits_segment(&log)?;
-    pool_is_possible(&cluster, &log)?;
+    super::pool::check(&cluster, &log)?;
+    super::pool::add_stored(&cluster, &node.data_dir);
     memory_feeds_cores(&node, cores.count, &log)?;
     credit_carries_blocks(&log, &link)?;
     let tls = security::tls(&document.tls, &cluster, &star)?;
@@ -111,7 +113,7 @@ fn cluster(file: &file::Cluster, data_dir: Option<&str>) -> Checked<Cluster> {
     };
     let most = limits::MAX_SHARDS as u64;
     let shards = or("cluster.shards", &file.shards, default, 1, most)?;
-    let room = (most - shards).saturating_sub(1);
+    let room = limits::CLUSTER_LOGS as u64 - shards - 1;
     let stream_shards = or("cluster.stream_shards", &file.stream_shards, 0, 0, room)?;
     let election = election(file.election, kind, nodes.len())?;
     let timeout_ms = or(
@@ -126,7 +128,7 @@ fn cluster(file: &file::Cluster, data_dir: Option<&str>) -> Checked<Cluster> {
         origin: OriginId(id as u32),
         kind,
         shards: shards as u16,
-        stream_shards: stream_shards as u16,
+        stream_shards: Arc::new((stream_shards as u16).into()),
         election,
         is_fixed: kind == Kind::Mesh || file.election == Some(false),
         join: file.join.unwrap_or(false),
@@ -142,27 +144,6 @@ fn cluster(file: &file::Cluster, data_dir: Option<&str>) -> Checked<Cluster> {
         nodes,
         secret_files: secret_files(file.secret_file.as_ref())?,
     })
-}
-
-fn pool_is_possible(cluster: &Cluster, log: &Log) -> Checked<()> {
-    let (rule, fix) = match cluster.kind {
-        _ if cluster.stream_shards == 0 => return Ok(()),
-        Kind::Mesh => (
-            "a mesh has no streams, because no single node leads",
-            "remove it",
-        ),
-        Kind::Set if log.max_block_bytes < limits::POOL_BLOCK_BYTES => (
-            "streams need log.max_block_bytes of at least 16384",
-            "remove it, or raise that",
-        ),
-        Kind::Set => return Ok(()),
-    };
-    Err(ConfigError::new(
-        "cluster.stream_shards",
-        cluster.stream_shards,
-        rule,
-        fix,
-    ))
 }
 
 /// Whether leaders are elected. That needs a set of at least three nodes. Two nodes cannot fail

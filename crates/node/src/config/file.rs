@@ -215,6 +215,7 @@ pub(super) struct Link {
 #[serde(deny_unknown_fields, default)]
 pub(super) struct Bucket {
     pub(super) name: Option<String>,
+    pub(super) stream: Option<String>,
     pub(super) listen: Option<String>,
     pub(super) token_file: Option<String>,
 }

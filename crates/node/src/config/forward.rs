@@ -11,6 +11,7 @@ use super::file::{Size, Whole};
 use super::keys::FORWARD;
 use super::{ConfigError, Source};
 use millrace_wire::limits;
+use millrace_wire::names::StreamName;
 use serde::de::DeserializeOwned;
 use std::fmt;
 use std::net::Ipv6Addr;
@@ -22,6 +23,8 @@ use toml::{Table, Value};
 pub struct Forward {
     /// Names the task in commands and metrics, and its ring files.
     pub name: String,
+    /// The stream that it sends; none for that of the bucket.
+    pub stream: Option<StreamName>,
     /// The target: scheme, host, port and path prefix, without a slash at the end.
     pub url: String,
     /// The bucket at the target.
@@ -78,8 +81,9 @@ impl Mode {
 }
 
 /// The keys of a task, in the order in which they are printed.
-pub(super) const KEYS: [&str; 12] = [
+pub(super) const KEYS: [&str; 13] = [
     "name",
+    "stream",
     "url",
     "bucket",
     "token_file",
@@ -158,8 +162,11 @@ impl Reader<'_> {
             1,
             limits::FORWARD_CAPACITY_MAX,
         )?;
+        let stream: Option<String> = self.get("stream")?;
+        let stream = stream.map(|it| super::bucket::stream(&full_name(self.index, "stream"), &it));
         let task = Forward {
             name: self.name()?,
+            stream: stream.transpose()?,
             bucket: self.bucket()?,
             token_file: self.path("token_file")?,
             entries: self.get("entries")?.unwrap_or_default(),

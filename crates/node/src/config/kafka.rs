@@ -110,12 +110,12 @@ fn can_serve(listen: &str, node: &Node, cluster: &Cluster) -> Checked<()> {
             "a partition has only one log",
             fix,
         )
-    } else if cluster.stream_shards == 0 {
+    } else if cluster.stream_shards() == 0 {
         let fix = "set cluster.stream_shards = 256 on every node";
         (
             "cluster.stream_shards",
             "0".to_owned(),
-            "each topic needs logs of the pool",
+            "Kafka's clients expect shards for topics from the start",
             fix,
         )
     } else if !node.admin_control {

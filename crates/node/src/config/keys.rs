@@ -43,7 +43,7 @@ keys! {
     "cluster.id", "none", "number of the cluster";
     "cluster.kind", "\"set\"", "set: one leader a log; mesh: every node leads logs of its own";
     "cluster.shards", "set: number of nodes; mesh: 1", "shards, fixed for the life of the cluster";
-    "cluster.stream_shards", "0", "logs that streams can use; can be raised, but never lowered";
+    "cluster.stream_shards", "0", "shards that are ready for streams at first; nodes add more";
     "cluster.copies", "number of nodes", "copies of each shard in a new cluster";
     "cluster.join", "false", "whether an empty node waits to be added to a cluster";
     "cluster.election", "sets of three nodes or more", "whether any node of a set may lead";
@@ -101,6 +101,7 @@ keys! {
     "access.insecure", false, "whether strangers are served without TLS or a token";
     "access.own_user", true, "whether the node's own user needs no token at a port on loopback";
     "bucket.name", "none", "the store of this node's records by entry; [[forward]] needs one";
+    "bucket.stream", "\"default\"", "the stream that the bucket's API serves, and that tasks send";
     "bucket.listen", "\"127.0.0.1:8383\"", "host and port of the bucket's HTTP API, or off";
     "bucket.token_file", "none", "file of the token that clients of that API send";
     "kafka.listen", "\"off\"", "host and port for Kafka's clients, or off";

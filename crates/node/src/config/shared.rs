@@ -27,7 +27,7 @@ impl Config {
             ("cluster.shards", Some(self.cluster.shards.into())),
             (
                 "cluster.stream_shards",
-                Some(self.cluster.stream_shards.into()).filter(|it| *it > 0),
+                Some(self.cluster.stream_shards().into()).filter(|it| *it > 0),
             ),
             (
                 "kafka.retention_age_s",

@@ -15,7 +15,12 @@ pub fn erase_if_removed(config: &Config) -> io::Result<()> {
         return Ok(());
     }
     let mut names = Vec::from_iter(config.cluster.logs().map(|log| log.to_string()));
-    names.extend(config.bucket.iter().map(|it| it.name.clone()));
+    if let Some(bucket) = &config.bucket {
+        let all = fs::read_dir(&config.node.data_dir)?.flatten();
+        let folders = all.filter(|it| it.path().is_dir());
+        let folders = folders.filter_map(|it| it.file_name().into_string().ok());
+        names.extend(folders.filter(|it| it.split('.').next() == Some(&bucket.name)));
+    }
     names.extend(["summaries", "spare"].map(str::to_owned));
     for name in names {
         let path = config.node.data_dir.join(name);

@@ -287,27 +287,18 @@ fn copy(scan: &Scan, directory: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// Checks that the backup has the configured logs. Only the pool may have grown since. A log cannot
-/// be renamed, because each block contains the log's id.
+/// Checks that the backup has the configured logs. Only the pools may differ, and the larger one
+/// counts. A log cannot be renamed, because each block contains the log's id.
 fn check_same_logs(backup: &Backup, config: &Config) -> Result<(), RestoreError> {
     let (logs, cluster) = (&backup.logs()?[..], &config.cluster);
+    if let Some(last) = logs.last().filter(|_| config.may_have_streams()) {
+        cluster.raise_log_count(last.shard.0 + 1);
+    }
     let mut ours: Vec<LogId> = config.cluster.logs().collect();
     ours.sort_unstable();
-    let has_grown = cluster.stream_shards > 0 && ours.starts_with(logs);
+    let has_grown = cluster.stream_shards() > 0 && ours.starts_with(logs);
     if backup.shards() == cluster.shards && (ours == logs || has_grown) {
         return Ok(());
-    }
-    if let Some(pool) = logs
-        .last()
-        .and_then(|it| it.shard.0.checked_sub(backup.shards()))
-        && pool > cluster.stream_shards
-    {
-        let (key, rule) = (
-            "cluster.stream_shards",
-            "the backup has more logs for streams",
-        );
-        let fix = format!("set it to at least {pool}");
-        return Err(ConfigError::new(key, cluster.stream_shards, rule, fix).into());
     }
     let names = |logs: &[LogId]| match logs {
         [first, .., last] => format!("{first} to {last}, {} logs", logs.len()),

@@ -7,11 +7,12 @@
 use super::bell::{self, Bell};
 use super::cpu_time::thread_cpu_ns;
 use crate::background::run_in_background;
-use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::{Sender, channel};
 use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
+use std::{fmt, io};
 
 /// Threads for the files of a core with this many logs, and so file operations at once. A file
 /// system commits the syncs that wait together in one go.
@@ -29,9 +30,16 @@ const HANDSHAKE_SAVINGS: Duration = Duration::from_secs(2);
 type Job = Box<dyn FnOnce() + Send>;
 
 /// The blocking threads of one core. They end when this is dropped.
-#[derive(Debug)]
 pub(crate) struct Blocking {
     jobs: Sender<Job>,
+    threads: AtomicUsize,
+    add_thread: Box<dyn Fn() -> io::Result<()> + Send + Sync>,
+}
+
+impl fmt::Debug for Blocking {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Blocking").finish_non_exhaustive()
+    }
 }
 
 impl Blocking {
@@ -94,13 +102,26 @@ impl Blocking {
     ) -> io::Result<Blocking> {
         let (jobs, queue) = channel::<Job>();
         let (queue, work) = (Arc::new(Mutex::new(queue)), Arc::new(work));
-        for _ in 0..threads {
+        let name = name.to_owned();
+        let add_thread = move || {
             let (queue, work) = (queue.clone(), work.clone());
             let next = move || queue.lock().ok()?.recv().ok();
-            let thread = thread::Builder::new().name(name.to_owned());
-            thread.spawn(move || work(&mut std::iter::from_fn(next)))?;
-        }
-        Ok(Blocking { jobs })
+            let thread = thread::Builder::new().name(name.clone());
+            thread
+                .spawn(move || work(&mut std::iter::from_fn(next)))
+                .map(drop)
+        };
+        let blocking = Blocking {
+            jobs,
+            threads: AtomicUsize::new(0),
+            add_thread: Box::new(add_thread),
+        };
+        blocking.grow_to(threads).map(|()| blocking)
+    }
+
+    /// Starts threads until there are so many.
+    pub(crate) fn grow_to(&self, threads: usize) -> io::Result<()> {
+        (self.threads.fetch_max(threads, Relaxed)..threads).try_for_each(|_| (self.add_thread)())
     }
 
     /// Runs `job` on one of the threads and waits for its result. Call it on their core.

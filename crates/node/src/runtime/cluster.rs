@@ -4,6 +4,7 @@
 
 pub(super) mod members;
 pub(super) mod node;
+pub(super) mod pool;
 pub(super) mod resize;
 pub(super) mod status;
 pub(super) mod streams;

@@ -14,6 +14,7 @@ pub(super) mod handoff;
 pub(super) mod headroom;
 pub(super) mod lifecycle;
 pub(super) mod memory;
+pub(super) mod opening;
 pub(super) mod pulses;
 pub(super) mod reopen;
 pub(super) mod slowest;

@@ -50,6 +50,8 @@ pub(crate) struct Net {
     pub(super) connections: ConnectionTable,
     /// The connections on which this core sends grants.
     pub(super) grant_receivers: RefCell<Vec<Weak<Connection>>>,
+    /// Those on which it sends or takes the number of logs.
+    pub(super) pool_partners: RefCell<Vec<Weak<Connection>>>,
     pub(super) seats: Seats,
     pub(super) shortcuts: Shortcuts,
     pub(super) lines: RefCell<LineWatch>,
@@ -69,6 +71,7 @@ impl Net {
             started: Instant::now(),
             connections: ConnectionTable::default(),
             grant_receivers: RefCell::default(),
+            pool_partners: RefCell::default(),
             seats: Seats::default(),
             shortcuts: Shortcuts::new(),
             lines: RefCell::default(),

@@ -8,5 +8,6 @@ pub(super) mod grants;
 pub(super) mod hello;
 pub(super) mod meeting;
 pub(super) mod peer;
+pub(super) mod pool;
 pub(super) mod star;
 pub(super) mod trust;

@@ -57,16 +57,6 @@ pub enum Need {
 }
 
 impl Need {
-    /// To read through a bucket, which spans the stream `default`.
-    pub fn read_bucket() -> Need {
-        Need::ReadFrom(Name::new(DEFAULT).expect("it is a name"))
-    }
-
-    /// To write through a bucket.
-    pub fn append_bucket() -> Need {
-        Need::AppendTo(Name::new(DEFAULT).expect("it is a name"))
-    }
-
     /// The key of the right in the file.
     pub fn name(self) -> &'static str {
         match self {

@@ -9,6 +9,7 @@
 use super::Slot;
 use crate::status_json::{Bucket, Task};
 use millrace_engine::link::LinkStatus;
+use millrace_wire::names::StreamName;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -32,6 +33,8 @@ pub struct BucketReport {
     pub problem: Option<String>,
     /// Why the HTTP API answers 503 now.
     pub unready: Option<String>,
+    /// The streams that it waits for, because they do not exist.
+    pub absent: Vec<String>,
     /// Why the index does not follow a log.
     pub stuck: Option<String>,
     /// Whether the index is being made anew from the logs.
@@ -142,6 +145,28 @@ impl TaskReport {
 }
 
 impl BucketReport {
+    /// Adds the report about a further stream, which only tasks use.
+    pub fn with(mut self, other: BucketReport) -> BucketReport {
+        self.problem = self.problem.or(other.problem);
+        self.absent.extend(other.absent);
+        self.stuck = self.stuck.or(other.stuck);
+        self.rebuilds |= other.rebuilds;
+        self.index_lag += other.index_lag;
+        for (reason, count) in other.left_out {
+            *self.left_out.entry(reason).or_default() += count;
+        }
+        self.last_left_out = self
+            .last_left_out
+            .into_iter()
+            .chain(other.last_left_out)
+            .min();
+        self.removed += other.removed;
+        self.restarts += other.restarts;
+        self.tasks.extend(other.tasks);
+        self.tasks.sort_by(|one, next| one.name.cmp(&next.name));
+        self
+    }
+
     /// The part `bucket` of the node's status.
     pub fn status(&self) -> Bucket {
         Bucket {
@@ -238,6 +263,9 @@ pub struct EntryPage {
     /// The entries that hold records with this key under another name.
     #[serde(default)]
     pub others: Vec<String>,
+    /// The stream of these records; none for `default`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stream: Option<String>,
 }
 
 /// The result of an order. An error gives the reason and the fix.
@@ -255,6 +283,8 @@ pub struct BucketOrder {
 /// The bucket's published status, and its queue of orders.
 #[derive(Debug, Default)]
 pub struct BucketDesk {
+    /// The stream that the bucket's API serves; none without a bucket.
+    pub stream: Option<StreamName>,
     /// The last report; none without a bucket.
     pub report: Slot<Option<BucketReport>>,
     /// When the API last refused a request because other clients held a budget, and that budget.
@@ -263,6 +293,13 @@ pub struct BucketDesk {
 }
 
 impl BucketDesk {
+    pub(crate) fn of(stream: Option<StreamName>) -> BucketDesk {
+        BucketDesk {
+            stream,
+            ..BucketDesk::default()
+        }
+    }
+
     /// Sets the channel that carries orders to the bucket. Panics if called twice.
     pub fn open(&self, orders: Sender<BucketOrder>) {
         assert!(self.orders.set(orders).is_ok(), "a node has one bucket");

@@ -155,8 +155,7 @@ impl Cluster {
     /// The link from a log's leader to a follower, as the leader sees it.
     pub fn link(&self, log: LogKey, to: &AskedNode) -> Option<&Link> {
         let status = self.leader(log)?.status.as_ref().ok()?;
-        let mut links = status.links.iter();
-        links.find(|link| link.log() == log && link.peer == to.id)
+        status.links_of(log).find(|link| link.peer == to.id)
     }
 
     /// A log's display name. In a set it is just the shard.
@@ -186,6 +185,11 @@ impl Cluster {
     /// Whether a log was added to the pool, and waits for the nodes that lack it.
     pub fn is_unfounded(&self, log: LogKey) -> bool {
         self.copies(log).all(Log::is_unfounded)
+    }
+
+    /// The same, or its first election is under way.
+    pub fn is_new(&self, log: LogKey) -> bool {
+        self.copies(log).all(Log::is_new)
     }
 
     /// The groups of nodes of which a log needs a majority each, as far as any node knows.
@@ -234,11 +238,9 @@ pub fn is_behind(link: &Link) -> bool {
 pub fn commits(status: &Status, log: &Log) -> bool {
     let has_all = |node: &&u32| {
         **node == status.node
-            || status.links.iter().any(|link| {
+            || status.links_of(log.id()).any(|link| {
                 let is_up = link.status != LinkState::Disconnected && link.diverged_at.is_none();
-                (link.log(), link.peer) == (log.id(), **node)
-                    && is_up
-                    && link.matched >= log.high_watermark
+                link.peer == **node && is_up && link.matched >= log.high_watermark
             })
     };
     let all = Vec::from_iter(status.members.iter().map(|it| it.node));
@@ -251,7 +253,7 @@ pub fn commits(status: &Status, log: &Log) -> bool {
 pub fn blocked_at(status: &Status, log: &Log) -> Option<u64> {
     let first = log.damage.faulty.first()?;
     let lasts = first.from < log.log_end && first.since_us >= REPAIR_WAIT_S * 1_000_000;
-    let mut links = status.links.iter().filter(|it| it.log() == log.id());
+    let mut links = status.links_of(log.id());
     let is_blocked = match log.role {
         Role::Leader => {
             let waits =

@@ -3,7 +3,7 @@
 use super::{LogStatus, Slot};
 use crate::status_json::{KafkaGroup, ListedNode};
 use millrace_wire::capability::Capabilities;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
@@ -17,7 +17,7 @@ const SHOWN_REFUSALS: usize = 4;
 #[derive(Debug, Default)]
 pub struct KafkaDesk {
     /// The connections that the limit of open files leaves to the port.
-    pub most_connections: usize,
+    pub most_connections: AtomicUsize,
     /// The CPUs that the process may use, and that no core has.
     pub free_cpus: Vec<usize>,
     /// Whether the port is open. It closes while the node knows no leader.
@@ -30,6 +30,10 @@ pub struct KafkaDesk {
 }
 
 impl KafkaDesk {
+    pub(crate) fn set_most_connections(&self, most: usize) {
+        self.most_connections.store(most, Ordering::Relaxed);
+    }
+
     /// Makes `status` warn of a refusal, with its fix.
     pub fn note_refusal(&self, why: String) {
         let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
@@ -49,7 +53,7 @@ impl KafkaDesk {
 #[derive(Clone, Debug, Default)]
 pub struct Glance {
     /// The logs of each core, as it last published them.
-    pub logs: Vec<Arc<Vec<LogStatus>>>,
+    pub logs: Vec<Arc<Vec<Arc<LogStatus>>>>,
     /// The nodes of the cluster.
     pub members: Vec<ListedNode>,
     /// What the cluster has finalized.

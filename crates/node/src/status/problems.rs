@@ -36,6 +36,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::time::Instant;
 
+/// The fix for a node with a smaller pool.
+pub(crate) const FOLLOW: &str = "wait a moment, because a node follows the others by itself; if \
+                                 it does not, see its log, or upgrade it from version 0.4";
+
 /// Declares [`Problem`]. A row has the name, the facts, the severity, the subject unless that is
 /// the node, and the arguments of `format!` for the text and for the fix.
 macro_rules! problems {
@@ -275,6 +279,9 @@ problems! {
         // The bucket.
         BucketUnready { why: String } => Unready,
             text("the HTTP API of the bucket answers 503: {why}");
+        BucketLacksStream { stream: String } => Warning about Subject::Bucket,
+            text("stream {stream} does not exist, so nothing of it is indexed or forwarded"),
+            fix("create it, or correct `stream` in [bucket] or [[forward]]");
         IndexClosed { why: String } => Unhealthy about Subject::Bucket,
             text("the index of the bucket is closed, and nothing is forwarded: {why}"),
             fix("see the node's log for why");
@@ -514,10 +521,10 @@ problems! {
                   appends"),
             fix("{}", Code::RetentionFull.fix());
         PoolWaits { logs: usize } => Warning,
-            text("{logs} new logs for streams have no leader yet, because they need every \
+            text("{logs} new shards for streams have no leader yet, because they need every \
                   node once"),
-            fix("start all nodes, with the same cluster.stream_shards; in a star, also those of \
-                 the primary");
+            fix("none if a stream was just created; else start all nodes, in a star also those \
+                 of the primary");
         StreamListMissing {} => Unhealthy,
             text("this cluster lacks the list of streams, so clients can open only `default`"),
             fix("run `millrace stream repair`");
@@ -555,9 +562,8 @@ problems! {
         StarNodeReports { node: StarNode, problem: ReportedProblem } => Unhealthy,
             text("{node}: {problem}");
         StarPoolSmaller { node: StarNode, logs: u16 } => Unhealthy,
-            text("{node} lacks {logs} of the logs for streams, so it has no copy of them"),
-            fix("give all nodes of the star the largest cluster.stream_shards, and restart them \
-                 one at a time");
+            text("{node} lacks {logs} of the shards for streams, so it has no copy of them"),
+            fix("{FOLLOW}");
         StarLogStarting { node: StarNode, shards: Shards } => Unhealthy,
             text("{node}, {shards}: it has not reported yet");
         StarLogOutside { node: StarNode, shards: Shards } => Unhealthy,
@@ -597,9 +603,9 @@ pub fn by_stream(found: &[Problem], status: &Status) -> Vec<ReportedProblem> {
     let mut of_unused = BTreeSet::new();
     let named = |mut report: ReportedProblem| {
         if let Subject::Log { origin, shard } = report.subject
-            && let Some(log) = status
-                .log((origin, shard))
-                .filter(|it| it.kind.is_some() && it.failed.is_empty())
+            && let Some(log) = status.log((origin, shard)).filter(|it| it.kind.is_some())
+            // Only its folder names a log that could not be read.
+            && (log.failed.is_empty() || !log.is_light())
         {
             let name = if log.is_catalog() {
                 "the list of streams".to_owned()
@@ -609,7 +615,7 @@ pub fn by_stream(found: &[Problem], status: &Status) -> Vec<ReportedProblem> {
             // A warning may name a folder of its own.
             else if of_unused.insert(report.kind.clone()) || report.severity == Severity::Warning
             {
-                "a log for streams".to_owned()
+                "a free shard".to_owned()
             } else {
                 return None;
             };

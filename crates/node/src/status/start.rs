@@ -55,9 +55,9 @@ pub(super) fn waits_for(snapshot: &Snapshot) -> Option<String> {
     for log in snapshot.shards.iter().filter(is_awaited).map(|it| it.log) {
         let usage = snapshot.cores.iter().find_map(|core| core.usage.get(&log));
         if usage.is_none_or(|it| it.start != Start::Done) {
-            return Some(format!(
-                "log {log} has not caught up since the node started"
-            ));
+            let known = status.log((log.origin.0, log.shard.0));
+            let name = known.map_or(format!("log {log}"), |it| it.title());
+            return Some(format!("{name} has not caught up since the node started"));
         }
     }
     let is_closed = status.kafka.as_ref().is_some_and(|it| !it.listening);
@@ -82,7 +82,7 @@ mod tests {
             let committed = Some((BlockNo(there), BlockNo(here)));
             usage.start.advance(&log, committed);
             let mut node = node(CoreReport {
-                usage: [(log.log, usage.clone())].into(),
+                usage: std::sync::Arc::new([(log.log, usage.clone())].into()),
                 ..CoreReport::default()
             });
             node.status = document("set", 1, &[]);

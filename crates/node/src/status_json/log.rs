@@ -359,6 +359,16 @@ impl Log {
             .then_some(self.damage.bytes)
     }
 
+    /// Whether this copy has all that it ever acknowledged, and keeps up with its leader.
+    pub fn is_in_sync(&self) -> bool {
+        let link = self.following.as_ref();
+        let replicates = link.is_some_and(|it| it.status == LinkState::Replicating);
+        // Under load, a healthy follower always lacks the newest blocks.
+        let is_close = |it: Behind| it.blocks == 0 || it.seconds < 1.0;
+        let keeps_up = replicates && !self.catch_up.active && self.behind.is_some_and(is_close);
+        self.role == Role::Leader || keeps_up && self.whole_history != Some(false)
+    }
+
     /// Whether this is the log that holds the table of streams.
     pub fn is_catalog(&self) -> bool {
         self.kind.as_deref() == Some("catalog")
@@ -383,6 +393,13 @@ impl Log {
             && self.roster.as_ref().is_none_or(|it| it.epoch == 0)
     }
 
+    /// Whether the log is unfounded, or free and in its first election.
+    pub fn is_new(&self) -> bool {
+        let is_blank = self.high_watermark == 0 && self.log_end <= 1 && self.failed.is_empty();
+        let is_free = self.is_light() && !self.is_catalog() && self.role != Role::Recovering;
+        self.is_unfounded() || is_free && is_blank
+    }
+
     /// The name of its stream, if it [has one](Log::is_light).
     pub fn stream_name(&self) -> &str {
         self.stream
@@ -395,9 +412,20 @@ impl Log {
         match &self.stream {
             Some(it) => format!("{}/{}", it.name, it.shard),
             None if self.is_catalog() => "(list of streams)".to_owned(),
+            None if !self.failed.is_empty() && self.kind.is_some() => {
+                format!("(in folder {}-{})", self.origin, self.shard)
+            }
             None if self.kind.is_some() && self.high_watermark > 0 => "(free)".to_owned(),
-            None if self.kind.is_some() => format!("(log {})", self.shard),
+            None if self.kind.is_some() => "(of a stream)".to_owned(),
             None => self.shard.to_string(),
+        }
+    }
+
+    /// What a sentence calls it: `log 1-3` in `default`, and `shard orders/3` in another stream.
+    pub fn title(&self) -> String {
+        match self.kind {
+            Some(_) => format!("shard {}", self.name()),
+            None => format!("log {}-{}", self.origin, self.shard),
         }
     }
 

@@ -55,6 +55,9 @@ pub struct Settings {
     /// The number of logs for streams; none without a pool.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub stream_shards: Option<u16>,
+    /// The most that the node has room for; none if it cannot add any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub most_stream_shards: Option<u16>,
     /// A checksum of the settings that all clusters of a star must share.
     pub star_fingerprint: u32,
     /// The connection limit of each core.

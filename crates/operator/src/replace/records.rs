@@ -80,9 +80,10 @@ impl CatchUp<'_> {
             if copied > self.blocks && !is_in_all {
                 (self.advanced_at, self.blocks) = (survey.elapsed, copied);
             }
-            self.lacks = self.logs.iter().find_map(|id @ (origin, shard)| {
+            self.lacks = self.logs.iter().find_map(|id| {
                 let why = incomplete(status.log(*id), self.wanted.get(id))?;
-                Some(format!("log {origin}-{shard}: {why}"))
+                let name = status.log(*id).map_or("a new shard".to_owned(), Log::title);
+                Some(format!("{name}: {why}"))
             });
             if self.lacks.is_none() {
                 return Ok(Step::Done(Some(status)));

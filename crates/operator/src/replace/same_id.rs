@@ -57,7 +57,7 @@ pub(crate) fn check_fits(new: &Running, cluster: &Cluster) -> Result<(), Failure
         format!("has a problem: {why}")
     } else {
         return status
-            .check_pool(member.stream_shards())
+            .check_room(member.stream_shards())
             .map_err(Failure::new);
     };
     Err(Failure::new(format!(

@@ -28,6 +28,9 @@ const RECONNECT: Duration = Duration::from_secs(3);
 /// How long it waits for the preferred leaders. One that is still copying takes over later.
 const HAND_BACK: Duration = Duration::from_secs(5);
 
+/// The shards that move at a time. Each sends heartbeats meanwhile, and most need an election.
+const MOVES_AT_ONCE: usize = 192;
+
 /// What a stage still waits for, the most telling first. Empty once it is done.
 type Waits = Vec<Wait>;
 
@@ -132,6 +135,8 @@ fn next_hand_overs(survey: &Survey, addresses: &[String]) -> Next<()> {
                 }
             }
         }
+        // Each is an election, and too many at once would time out.
+        pairs.truncate(millrace_wire::limits::ELECTIONS_AT_ONCE);
         if !pairs.is_empty() {
             orders.push((Recipient::of(member), Order::HandOver(pairs)));
         }
@@ -238,6 +243,7 @@ impl Run<'_> {
                     Stage::Remove => self.list(&cluster, removed, &mut orders),
                 });
                 if stage == Stage::Move && waits.is_empty() {
+                    self.check_logs(&cluster)?;
                     let staying = cluster
                         .members
                         .iter()
@@ -279,6 +285,16 @@ impl Run<'_> {
         }
         self.seen = now;
         Ok(())
+    }
+
+    /// Fails if the pool has grown. Its new logs may lack copies, or be on nodes that leave.
+    fn check_logs(&self, cluster: &Cluster) -> Result<(), Failure> {
+        if cluster.logs().len() <= self.plan.shards.len() {
+            return Ok(());
+        }
+        let text = "the cluster has added shards under this plan; fix: repeat the command, which \
+                    moves only those";
+        Err(Failure::new(text.to_owned()))
     }
 
     /// Scrubs the copies that stay of each shard that is to have fewer.
@@ -375,6 +391,7 @@ impl Run<'_> {
     fn shards(&self, cluster: &Cluster, orders: &mut Orders) -> Waits {
         let (mut waits, mut later) = (Waits::new(), Waits::new());
         let mut targets: BTreeMap<u32, (&AskedNode, Vec<_>)> = BTreeMap::new();
+        let (mut unmoved, mut moving) = (Vec::new(), 0);
         for (shard, planned) in self.plan.shards.iter().enumerate() {
             let (to, name) = (&planned.to, format!("shard {}", planned.name));
             let Some((leader, log)) = led(cluster, shard) else {
@@ -383,10 +400,10 @@ impl Run<'_> {
             };
             let roster = log.roster.as_ref();
             if roster.is_none_or(|it| group(&it.to, it.preferred) != *to) {
-                let (_, given) = targets.entry(leader.id).or_insert((leader, Vec::new()));
-                given.push((ShardId(shard as u16), to.clone()));
+                unmoved.push((leader, (ShardId(shard as u16), to.clone())));
                 later.push(format!("{name}: its move to {to} has not begun").into());
             } else if let Some(line) = progress(log) {
+                moving += 1;
                 waits.push(Wait {
                     text: format!("{name}: {line}{}", full_disks(cluster, log)),
                     step: format!("{name}: {}", roster.map_or("", |it| &it.step)),
@@ -394,6 +411,11 @@ impl Run<'_> {
             } else {
                 later.extend(finish(cluster, leader, log, to.leader, orders));
             }
+        }
+        unmoved.truncate(MOVES_AT_ONCE.saturating_sub(moving));
+        for (leader, target) in unmoved {
+            let (_, given) = targets.entry(leader.id).or_insert((leader, Vec::new()));
+            given.push(target);
         }
         for (leader, given) in targets.into_values() {
             orders.push((Recipient::of(leader), Order::Move(given, self.base())));

@@ -528,7 +528,7 @@ fn agrees(new: &Status, member: &Status) -> Result<(), String> {
         differences.push("other rules in access.file".to_owned());
     }
     if differences.is_empty() {
-        return Ok(());
+        return new.check_room(member.stream_shards());
     }
     Err(format!(
         "new node {} differs from node {}: {}; fix: give all nodes the same",

@@ -12,6 +12,7 @@ use crate::{Ended, Failure, World};
 use millrace_engine::star::change::{self, Order, OrderError, Plan, Planned};
 use millrace_node::status_json::{CauseCode, Role, Settings};
 use millrace_wire::code::Code;
+use millrace_wire::limits::STAR_LOGS;
 use millrace_wire::topology::{Node, Topology, Version};
 use millrace_wire::types::OriginId;
 use std::collections::BTreeSet;
@@ -318,24 +319,23 @@ fn misfit(node: &Seen, star: &Watch) -> Option<String> {
     Some(why)
 }
 
-/// Checks that the star needs at most half of a core's connection limit; the rest is for clients.
-/// Each log needs two connections to every other node of the star, one opened by each side.
+/// Checks that the star needs at most a quarter of a node's open files. Each log needs two
+/// connections to every other node of the star, one opened by each side.
 fn check_connections(node: &Seen, plan: &Plan) -> Result<(), Failure> {
     let nodes: u64 = plan.clusters.iter().map(|it| it.nodes.len() as u64).sum();
-    let cores = node.status.cores.max(1);
-    let logs = u64::from(node.setting(|it| it.logs())).div_ceil(cores);
-    let (needed, limit) = (
-        2 * logs * (nodes - 1),
-        node.setting(|it| it.core_connections),
-    );
-    if needed <= limit / 2 {
+    let logs = u64::from(node.setting(|it| it.logs()));
+    let needed = 2 * logs * (nodes - 1);
+    let limit = node.status.resources.map(|it| it.open_files_limit);
+    // The primary refuses such a star, and says why.
+    if limit.is_none_or(|it| needed <= it / 4) || logs > STAR_LOGS as u64 {
         return Ok(());
     }
     Err(Failure::new(format!(
-        "a star of {nodes} nodes needs {needed} connections for the {logs} logs of a core on node \
-         {} of cluster {}, more than half of its limit of {limit}; fix: raise cores.count or a low \
-         open-file limit or node.max_clients there, or list fewer clusters",
-        node.node, node.cluster
+        "a star of {nodes} nodes needs {needed} connections for the {logs} shards on node {} of \
+         cluster {}; fix: raise its limit of open files to {}, or list fewer clusters",
+        node.node,
+        node.cluster,
+        4 * needed
     )))
 }
 

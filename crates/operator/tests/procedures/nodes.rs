@@ -29,8 +29,6 @@ fn replace_fifth(world: &mut dyn World) -> Result<(), Failure> {
         list: Default::default(),
         seeds: addresses(&[11]),
         peers: &|_| (1..5).map(|id| (NodeId(id), address(10 + id))).collect(),
-        logs: [(1, 0), (1, 1)].into(),
-        stream_shards: 0,
         has_node_ca: false,
         names_other_host: false,
     };
@@ -145,9 +143,6 @@ fn a_machine_that_cannot_keep_the_id_is_refused() {
         }),
         ("has a problem", |it| {
             it.set(19, "security.problems", vec!["expired"])
-        }),
-        ("stream_shards = 4", |it| {
-            it.set(19, "settings.stream_shards", 4)
         }),
     ];
     refuses(Scene::of(3).blank(19, 3), change(&[3], &[19]), rows);

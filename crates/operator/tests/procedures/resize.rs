@@ -89,7 +89,7 @@ fn a_cluster_that_is_not_ready_is_refused() {
         ("node 2: it takes no orders", |it| {
             it.set(12, "admin.control", false)
         }),
-        ("stream_shards = 4", |it| {
+        ("has made 4 shards", |it| {
             it.set(12, "settings.stream_shards", 4)
         }),
         ("shard 1 has no leader", |it| {

@@ -125,7 +125,7 @@ fn a_site_that_cannot_mirror_is_refused() {
             it.set(21, "shards.0.role", "leader")
         }),
         ("needs 20 connections", |it| {
-            it.set(22, "settings.core_connections", 39)
+            it.set(22, "resources.open_files_limit", 79)
         }),
         ("cannot found a star", |it| {
             it.set(1, "shards.*.role", "mirror")
@@ -183,7 +183,7 @@ fn a_switch_that_could_stall_is_refused() {
         ("so cluster 1 refuses it", |it| {
             it.set(2, "settings.star_fingerprint", 1)
         }),
-        ("stream_shards = 4", |it| {
+        ("has made 4 shards", |it| {
             it.set(2, "settings.stream_shards", 4)
                 .delay(21, 3000)
                 .delay(22, 3000)

@@ -316,6 +316,18 @@ fn grant_bodies() -> Vec<Body> {
             secret: [9; 32],
         }
         .into(),
+        Logs {
+            running: 77,
+            ordered: 205,
+            most: 4096,
+            why: 113,
+        }
+        .into(),
+        MoreLogs {
+            needed: 80,
+            wanted: 205,
+        }
+        .into(),
     ]
 }
 

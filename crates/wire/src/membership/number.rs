@@ -4,6 +4,7 @@
 //! then has the cluster's random number, and the node repeats the answer whenever its node list
 //! changes, or the client's stream has gained shards.
 
+use super::facts::TrimLimits;
 use crate::capability::Capabilities;
 use crate::catalog::PoolLeaders;
 use crate::field::Field;
@@ -35,32 +36,47 @@ pub fn from_payload(payload: &[u8]) -> Option<u64> {
 /// Where the leaders of the pool begin in the payload.
 const POOL_AT: usize = 2 * size_of::<u64>();
 
-/// Appends the numbers that the cluster had before its recoveries, after the leaders of the pool.
-/// Then follows the number of `shards` of the client's stream, if that is told.
-pub fn add_rest(payload: &mut Vec<u8>, formers: &[u64], shards: Option<u16>) {
-    if formers.is_empty() && shards.is_none() {
-        return;
-    }
-    if payload.len() == POOL_AT {
-        PoolLeaders::default().put(payload);
-    }
-    formers.to_vec().put(payload);
-    shards.inspect(|it| it.put(payload));
+/// What follows the leaders of the pool. A node of 0.4 sends at most the first field.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct Rest {
+    /// The numbers that the cluster had before its recoveries.
+    pub formers: Vec<u64>,
+    /// How many shards the client's stream has; 0 if that is not told.
+    pub shards: u16,
+    /// The limits that the nodes' files give `default`. None if they refuse appends at a limit, or
+    /// if another node may keep more.
+    pub configured: Option<TrimLimits>,
 }
 
-/// How many shards the client's stream has, if the node tells that.
-pub fn shards_from_payload(payload: &[u8]) -> Option<u16> {
-    let mut rest = payload.get(POOL_AT..)?;
-    PoolLeaders::take(&mut rest).ok()?;
-    Vec::<u64>::take(&mut rest).ok()?;
-    u16::take(&mut rest).ok()
-}
+impl Rest {
+    /// Appends it to a payload.
+    pub fn add_to(&self, payload: &mut Vec<u8>) {
+        if payload.len() == POOL_AT {
+            PoolLeaders::default().put(payload);
+        }
+        self.formers.put(payload);
+        self.shards.put(payload);
+        for limit in self.configured.iter().flat_map(|it| [it.bytes, it.age_s]) {
+            limit.unwrap_or(0).put(payload);
+        }
+    }
 
-/// The numbers that the cluster had before its recoveries.
-pub fn formers_from_payload(payload: &[u8]) -> Vec<u64> {
-    let mut rest = payload.get(POOL_AT..).unwrap_or_default();
-    let formers = PoolLeaders::take(&mut rest).and_then(|_| Vec::take(&mut rest));
-    formers.unwrap_or_default()
+    /// Reads as much as the payload has.
+    pub fn from_payload(payload: &[u8]) -> Rest {
+        let (mut rest, mut bytes) = (Rest::default(), payload.get(POOL_AT..).unwrap_or_default());
+        let _ = rest.take_from(&mut bytes);
+        rest
+    }
+
+    fn take_from(&mut self, bytes: &mut &[u8]) -> Option<()> {
+        PoolLeaders::take(bytes).ok()?;
+        self.formers = Vec::take(bytes).ok()?;
+        self.shards = u16::take(bytes).ok()?;
+        let mut limit = || Some(Some(u64::take(bytes).ok()?).filter(|it| *it > 0));
+        let (bytes, age_s) = (limit()?, limit()?);
+        self.configured = Some(TrimLimits { bytes, age_s });
+        Some(())
+    }
 }
 
 #[cfg(test)]
@@ -77,14 +93,18 @@ mod tests {
             };
             let mut payload = to_payload(Capabilities::HERE, Some(9));
             pool.add_to(&mut payload);
-            let mut grown = payload.clone();
-            add_rest(&mut grown, &[], Some(6));
-            add_rest(&mut payload, &[7, 8], None);
-            let shards = [&payload, &grown].map(|it| shards_from_payload(it));
-            assert_eq!(shards, [None, Some(6)]);
-            assert_eq!(formers_from_payload(&payload), [7, 8]);
+            let (bytes, age_s) = (None, Some(60));
+            let rest = Rest {
+                formers: vec![7, 8],
+                shards: 6,
+                configured: Some(TrimLimits { bytes, age_s }),
+            };
+            rest.add_to(&mut payload);
+            assert_eq!(Rest::from_payload(&payload), rest);
             assert_eq!(PoolLeaders::from_payload(&payload), pool);
-            assert!((0..payload.len()).all(|len| formers_from_payload(&payload[..len]).is_empty()));
+            for cut in (0..payload.len()).map(|len| Rest::from_payload(&payload[..len])) {
+                assert!(cut.configured.is_none() && [0, 2].contains(&cut.formers.len()));
+            }
         }
     }
 

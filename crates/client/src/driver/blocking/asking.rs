@@ -94,8 +94,8 @@ impl Client {
     pub fn status(&mut self) -> Result<String, Error> {
         match self.line.ask(LogId::default(), Status {})? {
             (Body::StatusOk(_), payload) => {
-                let text = String::from_utf8(payload.into());
-                text.map_err(|_| self.line.unexpected("status is no text"))
+                let text = crate::codec::unpack_status(&payload);
+                text.ok_or_else(|| self.line.unexpected("status is no text"))
             }
             _ => Err(self.line.unexpected("no answer to Status")),
         }

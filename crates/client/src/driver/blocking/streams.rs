@@ -26,7 +26,7 @@ impl Streams {
         Ok(Streams { inner, _background })
     }
 
-    /// How many shards all streams except `default` can have together.
+    /// How many shards the cluster has made for streams. It adds more by itself.
     pub fn pool_size(&self) -> u16 {
         self.inner.pool_size()
     }
@@ -81,6 +81,12 @@ impl Streams {
     #[doc(hidden)]
     pub fn repair_and_report(&self) -> Result<Vec<Raised>, Error> {
         wait(self.inner.repair_and_report())
+    }
+
+    /// The logs of a stream.
+    #[doc(hidden)]
+    pub fn scope(&self, name: &str) -> Result<crate::Scope, Error> {
+        wait(self.inner.scope(name))
     }
 
     /// The newest table. Without a pool it is empty.

@@ -21,6 +21,7 @@ use super::copying::{self, Copying, Progress};
 use super::doubts::{self, Objection};
 use super::fresh_epoch::fresh_epoch;
 use super::gathering::{self, Gathering};
+use super::turns::{Claim, Turn};
 use crate::faults::{Fault, active};
 use crate::link::Backoff;
 use crate::replica::admit::Run;
@@ -38,6 +39,9 @@ use millrace_wire::types::{BlockNo, Epoch, NodeId, Time};
 /// A mesh leader that lost its disk skips this many epochs. It may have opened epochs that no other
 /// node heard of, and must not use their numbers again.
 const UNHEARD_EPOCHS: u32 = 1 << 16;
+
+/// Election timeouts after which a log loses its turn.
+const TURN_TIMEOUTS: u64 = 4;
 
 /// The steps towards an open epoch, in order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,6 +81,7 @@ pub struct Opening {
     asked_after: Option<Vec<NodeId>>,
     /// The old leader is handing over, so members that still get its heartbeats count as voters.
     invited: bool,
+    turn: Option<Turn>,
     /// Delays the next attempt after a failed copy.
     backoff: Backoff,
     not_before: Time,
@@ -117,7 +122,20 @@ impl Opening {
     }
 
     pub fn stop(&mut self) {
-        (self.phase, self.copying) = (Phase::Idle, None);
+        (self.phase, self.copying, self.turn) = (Phase::Idle, None, None);
+    }
+
+    /// Takes a turn for an election. False if none is free.
+    pub fn take_turn(&mut self, claim: Claim, state: &State) -> bool {
+        let longest_us = TURN_TIMEOUTS * state.config().election_timeout_us;
+        let until = state.now().plus_us(longest_us);
+        let turn = state.config().turns.take(claim, until);
+        turn.map(|turn| self.turn = Some(turn)).is_some()
+    }
+
+    /// Frees the turn once the epoch has its first commit, or the time is over.
+    pub fn free_turn(&mut self, has_committed: bool, now: Time) {
+        self.turn.take_if(|it| has_committed || it.is_over(now));
     }
 
     fn gather(&mut self, now: Time, delay_us: u64) {
@@ -362,6 +380,12 @@ impl Opening {
     }
 
     fn choose_epoch(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {
+        // Logs that have waited for a node would all go on at once when it returns.
+        let has_turn = self.turn.as_ref().is_some_and(|it| !it.is_blind());
+        let needs_turn = state.config().electing && !self.invited && !has_turn;
+        if needs_turn && !self.take_turn(Claim::of(log, state.now()), state) {
+            return;
+        }
         let positions = members.iter().filter_map(Member::position);
         // The epoch must also exceed the roster's stamp. This leader's roster then wins over an
         // earlier leader's unfinished change, even one from another branch of a star.

@@ -9,6 +9,7 @@
 //! blocks, so it skips the wait and sends `TakeOver` at once.
 
 use super::member::{Member, has};
+use crate::replica::election::turns::{Claim, Turn};
 use crate::replica::{LogView, State};
 use millrace_wire::body::TakeOver;
 use millrace_wire::membership::roster::Group;
@@ -24,6 +25,8 @@ const CAUGHT_UP_BLOCKS: u64 = 64;
 pub struct Handover {
     epoch: Epoch,
     attempt: Option<Attempt>,
+    /// The turn of that attempt, unless an operator or a failing disk has caused it.
+    turn: Option<Turn>,
     /// Since when the member that `seek_better_leader` chose has been caught up.
     caught_up_since: Option<Time>,
     /// When each member last failed to take over.
@@ -82,6 +85,14 @@ impl Handover {
         state.notice(Message::HandOver, format!("handing over to node {to}"));
     }
 
+    fn begin_in_turn(&mut self, to: NodeId, claim: Claim, state: &mut State) {
+        // The turn ends with the attempt, which has its own deadline.
+        self.turn = state.config().turns.take(claim, state.now());
+        if self.turn.is_some() {
+            self.begin(to, state);
+        }
+    }
+
     /// Continues the hand-over, or begins one if there is a better leader.
     pub fn advance(&mut self, members: &[Member], state: &mut State, log: &dyn LogView) {
         let Some(attempt) = self.attempt else {
@@ -119,7 +130,7 @@ impl Handover {
     }
 
     fn cancel(&mut self, to: NodeId, why: &str, state: &mut State) {
-        (self.attempt, self.caught_up_since) = (None, None);
+        (self.attempt, self.turn, self.caught_up_since) = (None, None, None);
         self.declined_at.insert(to, state.now());
         let text = format!("node {to} {why}; this node remains leader");
         state.notice(Message::HandOver, text);
@@ -146,7 +157,7 @@ impl Handover {
             state.election().preferred_wait_us(config)
         };
         if state.now().since_us(since) >= wait_us {
-            self.begin(best.id(), state);
+            self.begin_in_turn(best.id(), Claim::Quiet, state);
         }
     }
 
@@ -165,7 +176,7 @@ impl Handover {
         let able = members.iter().filter(|m| group.may_lead(m.id()));
         let able = able.filter(|m| self.can_begin(m, state, log) && has_waited(m));
         if let Some(best) = able.max_by_key(|m| (m.id() == group.leader, m.link().matched())) {
-            self.begin(best.id(), state);
+            self.begin_in_turn(best.id(), Claim::Quiet, state);
         }
     }
 
@@ -178,8 +189,10 @@ impl Handover {
         // because the hand-over holds back new appends.
         let able = |m: &&Member| self.is_willing(m, state) && is_near_end(m.link().next(), log);
         let able = members.iter().filter(able);
-        if let Some(best) = able.max_by_key(|member| member.link().matched()) {
-            self.begin(best.id(), state);
+        match able.max_by_key(|member| member.link().matched()) {
+            Some(best) if log.is_awaited(state.now()) => self.begin(best.id(), state),
+            Some(best) => self.begin_in_turn(best.id(), Claim::Leaving, state),
+            None => {}
         }
     }
 

@@ -422,6 +422,11 @@ impl Member {
         }
     }
 
+    /// Whether no connection with the member is left, so that no heartbeat could reach it.
+    pub fn is_away(&self) -> bool {
+        self.heartbeat_connection().is_none()
+    }
+
     /// Whether the member holds the blocks below `end`, needs no other news, and sends pulses.
     pub fn may_rest(&self, epoch: Epoch, end: BlockNo) -> bool {
         let link = &self.link;

@@ -11,7 +11,8 @@ const WINDOW_US: u64 = BUSY_WITHIN_S * 1_000_000;
 /// What a log has written lately. The default is that of a log without records.
 #[derive(Debug, Default)]
 pub(crate) struct Load {
-    has_records: bool,
+    /// When it last wrote records.
+    records_at: Option<Time>,
     /// The start of the present minute, and the bytes written since.
     since: Time,
     bytes: u64,
@@ -19,12 +20,15 @@ pub(crate) struct Load {
 }
 
 impl Load {
+    pub(crate) fn note_records(&mut self, now: Time) {
+        self.records_at = Some(now);
+    }
+
     /// A log with records writes so many bytes.
     pub(crate) fn note(&mut self, now: Time, bytes: usize, quiet_bytes: u64) {
         if now.since_us(self.since) >= WINDOW_US {
             (self.since, self.bytes) = (now, 0);
         }
-        self.has_records = true;
         self.bytes += bytes as u64;
         if self.bytes >= quiet_bytes {
             self.note_busy(now);
@@ -42,7 +46,12 @@ impl Load {
 
     /// Whether the log holds records, or has had any since it was started or last free.
     pub(crate) fn has_records(&self) -> bool {
-        self.has_records
+        self.records_at.is_some()
+    }
+
+    pub(crate) fn has_fresh_records(&self, now: Time) -> bool {
+        self.records_at
+            .is_some_and(|at| now.since_us(at) < WINDOW_US)
     }
 
     pub(crate) fn is_busy(&self) -> bool {
@@ -60,7 +69,9 @@ mod tests {
         for second in (0..600).step_by(10) {
             load.note(at(second), 100, 700);
         }
+        load.note_records(at(590));
         assert!(load.has_records() && !load.is_busy());
+        assert!(load.has_fresh_records(at(649)) && !load.has_fresh_records(at(650)));
         load.note(at(595), 100, 700);
         load.note_roll(at(700));
         assert!(load.is_busy());

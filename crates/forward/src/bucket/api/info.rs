@@ -10,6 +10,7 @@ use crate::bucket::index::Row;
 use crate::bucket::store::{Store, Trouble};
 use axum::response::Response;
 use millrace_node::config::Config;
+use millrace_wire::streams::DEFAULT;
 use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Instant;
@@ -30,6 +31,14 @@ impl Info {
     pub(super) fn of(config: &Config) -> Info {
         let log = &config.log;
         let (kind, bytes) = match (log.retention.trim_bytes, log.retention.refuse_bytes) {
+            // These keys limit only `default`.
+            _ if config
+                .bucket
+                .as_ref()
+                .is_some_and(|it| it.stream.as_str() != DEFAULT) =>
+            {
+                ("NONE", 0)
+            }
             (Some(bytes), _) => ("FIFO", bytes),
             (None, Some(bytes)) => ("HARD", bytes),
             (None, None) => ("NONE", 0),
@@ -118,11 +127,7 @@ fn count(source: &Source, store: &Store) -> Result<Census, ApiError> {
         }));
     }
     let base = source.base();
-    let logs = base.default_logs();
-    let own = logs
-        .iter()
-        .filter(|status| status.log.origin == base.origin);
-    let bytes = own.map(|status| status.damage.bytes).sum();
+    let bytes = base.own_logs().iter().map(|it| it.damage.bytes).sum();
     let oldest = if entries.is_empty() { 0 } else { oldest };
     Ok(Census {
         info: json!({

@@ -91,7 +91,7 @@ impl Source {
         let has_reached = |shard| store.progress.has_reached(shard);
         if match entry {
             Some(entry) => has_reached(store.shard_of(entry)),
-            None => (0..store.base.shards).all(has_reached),
+            None => (0..store.shards).all(has_reached),
         } {
             return Ok(());
         }
@@ -115,7 +115,8 @@ impl Source {
         &self,
         work: impl FnOnce(&mut Records) -> Result<T, ApiError>,
     ) -> Result<T, ApiError> {
-        let reader = lock(&self.readers).pop();
+        let scope = self.bucket.base.layout().scope();
+        let reader = lock(&self.readers).pop().filter(|it| it.scope == scope);
         let mut reader = reader.unwrap_or_else(|| self.bucket.base.records());
         let done = work(&mut reader)?;
         lock(&self.readers).push(reader);

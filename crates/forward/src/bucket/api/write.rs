@@ -16,6 +16,7 @@ use super::source::Source;
 use crate::bucket::index::{RecordPosition, Row};
 use crate::bucket::is_entry;
 use crate::bucket::store::{LeftOut, Store, lock};
+use crate::bucket::stream::Layout;
 use crate::rules::http::{Attempt, CONTENT_TYPE, Head};
 use axum::response::Response;
 use millrace_client::NewRecord;
@@ -23,12 +24,11 @@ use millrace_client::driver::tokio::Producer;
 use millrace_client::driver::{Ack, ProducerConfig};
 use millrace_wire::limits::{BATCH_HEADER, BUCKET_BODY_BYTES};
 use millrace_wire::record::BATCH_MAX;
-use millrace_wire::types::OriginId;
+use millrace_wire::types::{OriginId, ShardId};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
-use tokio::sync::OnceCell;
 use tokio::time::sleep;
 
 /// Timeout of an append. A client with a 30 s timeout still receives the outcome.
@@ -44,8 +44,9 @@ const VALUE_MOST: u64 = (BATCH_MAX - BATCH_HEADER) as u64;
 /// Appends for all requests.
 pub(super) struct Writer {
     source: Arc<Source>,
-    /// Connected when it is first needed: the node may still be starting.
-    producer: OnceCell<Producer>,
+    /// Connected when it is first needed, because the node may still be starting, and again when
+    /// the stream has changed.
+    producer: tokio::sync::Mutex<Option<(Arc<Layout>, Producer)>>,
     /// Memory for incoming values.
     room: Room,
     /// For each shard, the offset of the last append that was not indexed within `INDEX`, and the
@@ -58,22 +59,30 @@ impl Writer {
         Writer {
             room: Room::new("memory for writes", source.base().board.clone()),
             source,
-            producer: OnceCell::new(),
+            producer: Default::default(),
             late: Mutex::default(),
         }
     }
 
-    async fn producer(&self) -> Result<&Producer, ApiError> {
+    async fn producer(&self) -> Result<Producer, ApiError> {
+        let (mut kept, layout) = (self.producer.lock().await, self.source.base().layout());
+        if let Some((_, producer)) = kept.as_ref().filter(|it| Arc::ptr_eq(&it.0, &layout)) {
+            return Ok(producer.clone());
+        }
         let node = [self.source.base().node.clone()];
         let config = ProducerConfig::new()
             .credentials(self.source.base().credentials.clone())
             // A request answers with its failures, and standard error may block.
             .on_failure(|_, _| {})
             .of_bucket_api()
+            .within(layout.scope())
             .timeout(APPEND)
             .connect_timeout(APPEND);
-        let connect = || Producer::connect(node, &config);
-        Ok(self.producer.get_or_try_init(connect).await?)
+        let producer = Producer::connect(node, &config).await?;
+        if kept.replace((layout, producer.clone())).is_some() {
+            lock(&self.late).clear();
+        }
+        Ok(producer)
     }
 
     /// Writes the records of a request, or changes their labels.
@@ -164,7 +173,7 @@ impl Writer {
             body.take(std::mem::take(&mut skipped), |_| {}).await?;
             let is_last = place + 1 == count;
             let (value, _room) = self.room.receive(body, head.length, is_last).await?;
-            let mut record = record(entry, head, Attempt::Write, value);
+            let mut record = record(store, entry, head, Attempt::Write, value);
             record
                 .labels
                 .retain(|(_, value)| changes.keeps_empty_labels() || !value.is_empty());
@@ -257,7 +266,7 @@ impl Writer {
             } else if !are_there[place] {
                 refusals.insert(place, self.source.no_record(entry, head.time));
             } else {
-                let mut update = record(entry, head, Attempt::Update, Vec::new());
+                let mut update = record(store, entry, head, Attempt::Update, Vec::new());
                 if update.labels.is_empty() {
                     continue;
                 }
@@ -310,9 +319,9 @@ fn check_labels(head: &Head) -> Result<(), ApiError> {
 }
 
 /// A record, or the labels that change.
-fn record(entry: &str, head: &Head, attempt: Attempt, value: Vec<u8>) -> NewRecord {
+fn record(store: &Store, entry: &str, head: &Head, attempt: Attempt, value: Vec<u8>) -> NewRecord {
     NewRecord {
-        shard: None,
+        shard: Some(ShardId(store.shard_of(entry))),
         timestamp_us: Some(head.time),
         key: entry.into(),
         labels: head.clone().into_labels(attempt),

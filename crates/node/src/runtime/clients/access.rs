@@ -120,6 +120,12 @@ fn meddles(core: &Core, connection: &Connection) -> bool {
         && !connection.pass.borrow().is_member()
 }
 
+/// Whether a client may name one stream after another. A change of the rules must find the readers
+/// of a stream, so with rules only a part of a node may.
+pub(super) fn may_change_stream(core: &Core, connection: &Connection) -> bool {
+    core.node.security.rules_version().is_none() || connection.pass.borrow().is_member()
+}
+
 /// Whether the client may send this frame. If not, refuses it.
 pub(super) fn admits(core: &Core, connection: &Connection, body: &Body, of: &FrameHeader) -> bool {
     let need = match body {
@@ -132,7 +138,9 @@ pub(super) fn admits(core: &Core, connection: &Connection, body: &Body, of: &Fra
         _ if core.node.config.kafka.is_some() && writes(body) && meddles(core, connection) => {
             Err(Code::NoStreamRight)
         }
-        _ if is_for_log(body) => connection.using.need_of(&core.node.config, body, of.log),
+        _ if is_for_log(body) || matches!(body, Body::MoreLogs(_)) => {
+            connection.using.need_of(&core.node.config, body, of.log)
+        }
         Body::Status(_) => Ok(Need::Status),
         // The right `control` must not be able to make itself other rights.
         Body::Tokens(it) if it.entries.is_empty() || connection.pass.borrow().is_member() => {

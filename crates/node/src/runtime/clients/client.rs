@@ -21,6 +21,8 @@ use crate::reactor::tasks::yield_if_needed;
 use crate::runtime::cluster::status;
 use crate::runtime::logs::snapshots;
 use crate::security::Need;
+use crate::status_json::{self as json, LAGGING};
+use millrace_client::codec::pack_status;
 use millrace_engine::shard::CursorOrder;
 use millrace_engine::shard::event::BlocksWanted;
 use millrace_engine::shard::{Attempt, Event, Request};
@@ -157,6 +159,7 @@ async fn handle(
             Some((code, details)) => connection.refuse(code, details, correlation, log),
             None => metadata::answer(core, connection, correlation, log),
         },
+        Some(Ok(Body::MoreLogs(it))) => metadata::order_logs(core, connection, &it, &header),
         Some(Ok(Body::Star(_))) => connection.send_body(metadata::star(core), correlation, log),
         Some(Ok(Body::Status(_))) => connection.send(status_frame(core, query).await),
         Some(Ok(Body::Tokens(it))) => tokens::answer(core, connection, it.entries, &header).await,
@@ -164,7 +167,10 @@ async fn handle(
         Some(Ok(body)) if access::is_for_log(&body) => {
             return Ok(ask_log(core, connection, body, &header).await);
         }
-        Some(Ok(Body::Use(body))) if connection.using.set(&body) => {}
+        Some(Ok(Body::Use(it)))
+            if connection
+                .using
+                .set(&it, access::may_change_stream(core, connection)) => {}
         Some(Ok(Body::Token(body))) => {
             return Ok(access::take_token(core, connection, &body.token));
         }
@@ -234,7 +240,7 @@ async fn turn_away(
 ) -> Result<bool, ReadError> {
     seats::note_full(&core.net);
     reader.skip(header.payload_len).await?;
-    let most = [core.node.connections.clients as u64, 0];
+    let most = [core.node.connections().clients as u64, 0];
     connection.refuse(
         Code::TooManyConnections,
         most,
@@ -247,12 +253,23 @@ async fn turn_away(
 
 /// The answer to `Status`. Formatting it takes milliseconds, so another thread does that.
 async fn status_frame(core: &Core, query: Query) -> Vec<u8> {
-    snapshots::publish(core);
+    match core.logs.count() > limits::STAR_LOGS {
+        true => snapshots::publish_changes(core),
+        false => snapshots::publish(core),
+    }
     let (node, bell) = (core.node.clone(), core.node.bells[core.index].clone());
     let build = move || {
-        let json = status::snapshot(&node).status.to_string();
+        let json = {
+            let mut status = status::snapshot(&node).status;
+            if query.log == LAGGING {
+                status
+                    .shards
+                    .retain(|it| it.role != json::Role::Idle && !it.is_in_sync());
+            }
+            pack_status(status.to_string())
+        };
         let head = Body::from(StatusOk {}).encode(query.correlation, query.log, json.len());
-        [head, json.into_bytes()].concat()
+        [head, json].concat()
     };
     core.node.reporter.run_for(bell, build).await
 }

@@ -4,14 +4,16 @@
 //! old. That is safe: a log refuses a request that has reached the wrong node.
 
 use crate::config::{self, Config};
+use crate::runtime::cluster::pool;
 use crate::runtime::logs::driver::Core;
 use crate::runtime::logs::snapshots;
 use crate::runtime::net::connection::Connection;
 use crate::status::Slot;
 use millrace_engine::shard::{LogStatus, Role};
 use millrace_engine::star::NodeView;
-use millrace_wire::body::{Body, MetadataOk, NodeAddress, PROTOCOL, StarOk};
+use millrace_wire::body::{Body, MetadataOk, MoreLogs, NodeAddress, PROTOCOL, StarOk};
 use millrace_wire::catalog::PoolLeaders;
+use millrace_wire::frame::FrameHeader;
 use millrace_wire::membership::number::{self, UNASKED, WATCH};
 use millrace_wire::types::{Level, LogId, NodeId, ReadLevel, ShardId};
 use std::collections::BTreeMap;
@@ -22,8 +24,16 @@ pub(super) fn answer(core: &Core, connection: &Connection, correlation: u64, log
     connection.send(frame(core, correlation, log, None));
 }
 
-/// Tells the clients that watch of a changed node list. An idle client would otherwise know only
-/// nodes that have left.
+/// Answers `MoreLogs`.
+pub(super) fn order_logs(core: &Core, connection: &Connection, order: &MoreLogs, to: &FrameHeader) {
+    match pool::order(&core.node, order) {
+        Ok(()) => connection.send(frame(core, to.correlation, WATCH, None)),
+        Err((code, details)) => connection.refuse(code, details, to.correlation, to.log),
+    }
+}
+
+/// Tells the clients that watch of a changed node list, or of the first logs for streams. An idle
+/// client would otherwise know only nodes that have left.
 pub(crate) fn announce(core: &Core) {
     let connections = core.net.connections.all();
     let mut made = None;
@@ -78,8 +88,15 @@ fn frame(core: &Core, correlation: u64, log: LogId, stream_shards: Option<u16>) 
         let number = members.cluster_number(&core.node.config);
         payload = number::to_payload(members.finalized(), number);
         pool.add_to(&mut payload);
-        let membership = members.membership();
-        number::add_rest(&mut payload, &membership.recoveries.formers, stream_shards);
+        let (config, formers) = (&core.node.config, &members.membership().recoveries.formers);
+        let is_hard = config.log.retention.refuse_bytes.is_some();
+        let limits = Some(config.trim_limits()).filter(|it| *it == members.trim_limits(config));
+        let rest = number::Rest {
+            formers: formers.clone(),
+            shards: stream_shards.unwrap_or(0),
+            configured: limits.filter(|_| !is_hard),
+        };
+        rest.add_to(&mut payload);
     }
     let head = Body::from(known).encode(correlation, log, payload.len());
     [head, payload].concat()
@@ -108,7 +125,7 @@ fn secondary_logs(core: &Core) -> BTreeMap<LogId, NodeId> {
     };
     let mut logs = BTreeMap::new();
     for published in core.node.published.iter().map(Slot::read) {
-        logs.extend(published.iter().filter_map(holder));
+        logs.extend(published.iter().filter_map(|it| holder(it)));
     }
     logs
 }
@@ -130,17 +147,13 @@ fn cluster(core: &Core) -> MetadataOk {
         cores: if id == node.id { cores.count as u16 } else { 0 },
     };
     let origin = cluster.origin_of(node.id);
-    let shards = (0..cluster.log_count()).map(ShardId);
-    let logs: Vec<LogId> = shards.map(|shard| LogId { origin, shard }).collect();
-    let open = snapshots::open_epochs(core);
-    let epoch = |log: &LogId| open.get(log).copied().unwrap_or_default();
-    let mut known = snapshots::leaders(core);
+    let mut known = snapshots::leaders(core, origin);
     // A secondary cluster has no leaders, but clients wait until a leader is named. So this node
     // names a holder, if possible itself. Readers then read there, and a producer without star
     // support gets `NotPrimary` at once.
     for (log, holder) in secondary_logs(core) {
-        if !open.contains_key(&log) {
-            known.insert(log, holder);
+        if let Some((leader, None)) = known.get_mut(usize::from(log.shard.0)) {
+            *leader = Some(holder);
         }
     }
     let (config, members) = (&core.node.config, &core.node.members);
@@ -148,16 +161,17 @@ fn cluster(core: &Core) -> MetadataOk {
     let has_rosters = listed.is_some();
     // A restored disk that the cluster has not accepted may lead a shard that lives on elsewhere.
     if listed.is_some_and(|it| it.nodes().is_empty()) {
-        known.clear();
+        known.iter_mut().for_each(|it| it.0 = None);
     }
-    let placed = |log: &LogId| {
+    let placed = |shard| {
         if cluster.election || has_rosters {
             NodeId(0)
         } else {
-            cluster.leader(*log)
+            cluster.leader(LogId { origin, shard })
         }
     };
-    let leader = |log: &LogId| known.get(log).copied().unwrap_or(placed(log));
+    let leaders = (0..).zip(&known);
+    let leaders = leaders.map(|(shard, it)| it.0.unwrap_or_else(|| placed(ShardId(shard))));
     let (default_level, default_read_level) = match cluster.kind {
         config::Kind::Set => (Level::Quorum, ReadLevel::Committed),
         config::Kind::Mesh => (Level::Leader, ReadLevel::Local),
@@ -170,8 +184,8 @@ fn cluster(core: &Core) -> MetadataOk {
         max_batch_bytes: log.max_batch_bytes as u32,
         max_batch_records: log.max_block_records,
         nodes: list.ids().iter().map(address).collect(),
-        leaders: logs.iter().map(leader).collect(),
-        epochs: logs.iter().map(epoch).collect(),
+        leaders: leaders.collect(),
+        epochs: known.iter().map(|it| it.1.unwrap_or_default()).collect(),
         origin,
         origins: cluster.origins(),
         default_read_level: default_read_level.number(),

@@ -22,16 +22,16 @@ pub(super) async fn refusal(core: &Core, question: LogId) -> Option<(Code, [u64;
     let measured = node.blocking[core.index].run(move || available(&directory));
     let free_bytes = measured.await.ok()?.saturating_sub(SPACE_RESERVE);
 
-    snapshots::publish(core);
+    snapshots::publish_changes(core);
     let published = Vec::from_iter(node.published.iter().map(Slot::read));
     let segment_bytes = config.log.segment_bytes;
-    let (mut needed, mut free_here, mut elsewhere) = (segment_bytes, 0, 0);
+    let (mut needed, mut elsewhere) = (segment_bytes, 0);
     for status in published.iter().flat_map(|logs| logs.iter()) {
         let is_here = status.role != Role::Idle;
         match config.cluster.kind_of(status.log) {
             LogKind::Catalog => {}
             LogKind::Pool if !is_here => elsewhere += 1,
-            LogKind::Pool if status.stream().is_none() => free_here += 1,
+            LogKind::Pool if status.stream().is_none() => {}
             _ if !is_here => {}
             _ if status.size.is_sparse => {
                 needed += QUIET_LOG_BYTES.saturating_sub(status.size.disk_bytes);
@@ -41,10 +41,7 @@ pub(super) async fn refusal(core: &Core, question: LogId) -> Option<(Code, [u64;
     }
     let room_bytes = free_bytes + node.spares.ready() as u64 * segment_bytes;
     let fit_here = room_bytes.saturating_sub(needed) / QUIET_LOG_BYTES;
-    if fit_here >= free_here {
-        return None;
-    }
-    let pool = u64::from(config.cluster.stream_shards);
-    let fit = fit_here * pool / (pool - elsewhere);
+    let pool = u64::from(config.cluster.stream_shards()).max(1);
+    let fit = (fit_here * pool).checked_div(pool.saturating_sub(elsewhere))?;
     (shards > fit).then_some((Code::StreamTooLarge, [config.node.id.0.into(), fit]))
 }

@@ -4,6 +4,7 @@
 //! for another core.
 
 use super::members::Members;
+use super::pool::Pool;
 use crate::config::Config;
 use crate::counter::Padded;
 use crate::datadir::spares::Spares;
@@ -47,7 +48,7 @@ pub(crate) struct Node {
     /// A signal has asked the node to stop.
     pub(crate) must_stop: AtomicBool,
     /// The shard statuses that each core last published.
-    pub(crate) published: Vec<Slot<Vec<LogStatus>>>,
+    pub(crate) published: Vec<Slot<Vec<Arc<LogStatus>>>>,
     /// The report that each core last published.
     pub(crate) reports: Vec<Slot<CoreReport>>,
     /// Orders for each core.
@@ -74,13 +75,17 @@ pub(crate) struct Node {
     pub(crate) catch_up_bytes_per_s: AtomicU64,
     /// Every CPU that the process may use.
     pub(crate) cpus: Vec<usize>,
-    /// The connection limits of each core.
-    pub(crate) connections: Connections,
+    pub(crate) pool: Pool,
     /// The open connections of all cores with other nodes.
     pub(crate) peer_connections: AtomicUsize,
 }
 
 impl Node {
+    /// The connection limits of each core. They fall as the pool grows.
+    pub(crate) fn connections(&self) -> Connections {
+        self.pool.connections()
+    }
+
     /// See [`Members::address`].
     pub(crate) fn address(&self, node: NodeId) -> Option<String> {
         self.members.address(&self.config, node)
@@ -108,7 +113,7 @@ impl Node {
 
     /// One log's share of a node-wide rate limit if all logs use it. 0 means unlimited.
     pub(crate) fn rate_limit_per_log(&self, bytes_per_s: u64) -> u64 {
-        let logs = self.config.cluster.logs().count() as u64;
-        bytes_per_s.div_ceil(logs.max(1))
+        let cluster = &self.config.cluster;
+        bytes_per_s.div_ceil(u64::from(cluster.log_count()) * cluster.origins().len() as u64)
     }
 }

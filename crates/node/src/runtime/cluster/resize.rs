@@ -12,6 +12,7 @@ use crate::status_json as json;
 use millrace_engine::membership;
 use millrace_engine::shard::{LogStatus, Obstacle, Role};
 use millrace_engine::star::NodeView;
+use millrace_wire::limits::STAR_LOGS;
 use millrace_wire::membership::layout::Change;
 use millrace_wire::membership::list::MemberList;
 use millrace_wire::membership::roster::{Group, Step};
@@ -64,10 +65,11 @@ pub(crate) fn change_list(node: &Node, change: &Change) -> Result<MemberList, St
     let needed = logs
         .iter()
         .find(|log| !change.remove.is_empty() && !is_free(log));
-    if let Some(shard) = needed.map(|it| it.log.shard) {
-        return Err(format!(
-            "shard {shard} may still need a node that is to be removed; fix: use `millrace resize`"
-        ));
+    let grows = !change.remove.is_empty() && usize::from(node.pool.ordered()) > logs.len();
+    if needed.is_some() || grows {
+        let text =
+            "a shard may still need a node that is to be removed; fix: use `millrace resize`";
+        return Err(text.to_owned());
     }
 
     let list = membership::changed(&membership, change)?;
@@ -185,9 +187,16 @@ pub(crate) fn check_room(
     let before = clusters.filter(|it| !it.removed).map(|it| it.nodes.len());
     let before: usize = before.sum();
     let logs = usize::from(node.config.cluster.log_count()).div_ceil(node.config.cores.count);
+    let count = node.config.cluster.log_count().max(node.pool.ordered());
+    if nodes > before && usize::from(count) > STAR_LOGS {
+        return Err(format!(
+            "a star has at most 1,024 shards, and this cluster has made {count}; fix: use backups \
+             instead, or copy its streams into a new cluster"
+        ));
+    }
     // Each log dials every other node and is dialed by it. Half of the files stay for clients.
     let needed = 2 * nodes.saturating_sub(1) * logs;
-    let room = node.connections.files / 2;
+    let room = node.connections().files / 2;
     if nodes > before && needed > room {
         return Err(format!(
             "a star of {nodes} nodes needs {needed} connections on one core, which has room for \

@@ -19,7 +19,7 @@ use millrace_engine::star::{self, MirrorState, MirrorView, NodeView};
 use millrace_wire::body::{CreditLimits, PROTOCOL};
 use millrace_wire::capability::Capabilities;
 use millrace_wire::record;
-use millrace_wire::streams::LogKind;
+use millrace_wire::streams::{LogKind, log_count};
 use millrace_wire::topology::{Cluster, Topology};
 use millrace_wire::types::{BlockNo, LogId, OriginId};
 use std::collections::BTreeMap;
@@ -33,9 +33,14 @@ pub(crate) const SLOWEST_APPENDS: usize = 16;
 /// The node's status, as last published by its cores.
 pub(crate) fn snapshot(node: &Node) -> Snapshot {
     let cores: Vec<_> = node.reports.iter().map(Slot::read).collect();
-    let published = node.published.iter().map(Slot::read);
-    let mut shards: Vec<LogStatus> = published.flat_map(|shards| shards.to_vec()).collect();
-    shards.sort_by_key(|status| status.log);
+    // A core publishes a new log before the node counts it.
+    let pool = node.config.cluster.stream_shards();
+    let count = log_count(node.config.cluster.shards, pool);
+    let published = Vec::from_iter(node.published.iter().map(Slot::read));
+    let shards = published.iter().flat_map(|it| it.iter());
+    let mut shards = Vec::from_iter(shards.map(|it| LogStatus::clone(it)));
+    shards.retain(|it| it.log.shard.0 < count);
+    shards.sort_by_cached_key(|status| status.log);
     let resources = resources::last();
     let bucket = node.bucket.report.read();
     let is_lost = node.members.membership().is_lost();
@@ -46,7 +51,7 @@ pub(crate) fn snapshot(node: &Node) -> Snapshot {
             .filter(|log| node.spares.has_withheld(&folder(log)))
             .collect(),
         started_blank: node.members.started_blank(),
-        status: document(node, &shards, &cores, resources),
+        status: document(node, &shards, pool, &cores, resources),
         shards,
         cores,
         resources,
@@ -66,6 +71,7 @@ pub(crate) fn snapshot(node: &Node) -> Snapshot {
 fn document(
     node: &Node,
     logs: &[LogStatus],
+    pool: u16,
     cores: &[Arc<CoreReport>],
     resources: Option<Resources>,
 ) -> Status {
@@ -121,9 +127,11 @@ fn document(
         settings: json::Settings {
             origin: config.cluster.origin.0,
             shards: config.cluster.shards,
-            stream_shards: Some(config.cluster.stream_shards).filter(|it| *it > 0),
+            stream_shards: Some(pool).filter(|it| *it > 0),
+            most_stream_shards: (super::pool::room_of_machine(node).most)
+                .checked_sub(config.cluster.shards + 1),
             star_fingerprint: config.star_fingerprint(),
-            core_connections: node.connections.clients as u64,
+            core_connections: node.connections().clients as u64,
         },
         security: node.security.status(plain),
         resize: super::resize::status(node, logs),

@@ -15,42 +15,47 @@ use millrace_wire::code::Code;
 use millrace_wire::limits::{MAX_SHARDS, POSITION_MAX};
 use millrace_wire::streams::{DEFAULT, DEFAULT_ID, LogKind, StreamKey, TagChange, TagOrder};
 use millrace_wire::types::{LogId, ShardId};
-use std::cell::{Cell, OnceCell, RefCell};
-use std::collections::BTreeSet;
+use std::cell::{Cell, Ref, RefCell};
+use std::collections::BTreeMap;
 
 /// What one connection has named.
 #[derive(Debug, Default)]
 pub(crate) struct Using {
-    named: OnceCell<Option<Box<StreamKey>>>,
-    /// The logs that know the connection's stream.
-    told: RefCell<BTreeSet<ShardId>>,
+    is_set: Cell<bool>,
+    key: RefCell<Option<Box<StreamKey>>>,
+    /// The id of the stream that each log was told of.
+    told: RefCell<BTreeMap<ShardId, u64>>,
     /// The number of the stream's shards that the client was told last.
     shards: Cell<u16>,
 }
 
 impl Using {
-    /// Takes a `Use`. False if it is not the first one.
-    pub(crate) fn set(&self, body: &Use) -> bool {
-        self.named.set(body.stream.map(Box::new)).is_ok()
+    /// Takes a `Use`. False if it is not the first one, unless a client that `may_change` goes from
+    /// one stream to another. Such a client never has requests of two streams open at one log.
+    pub(crate) fn set(&self, body: &Use, may_change: bool) -> bool {
+        let is_change = may_change && self.key().is_some() && body.stream.is_some();
+        let is_taken = !self.is_set.replace(true) || is_change;
+        if is_taken {
+            self.key.replace(body.stream.map(Box::new));
+        }
+        is_taken
     }
 
     /// Whether the client knows of streams.
     pub(crate) fn is_set(&self) -> bool {
-        self.named.get().is_some()
+        self.is_set.get()
     }
 
     /// The stream that the client has named.
-    pub(crate) fn key(&self) -> Option<&StreamKey> {
-        self.named.get()?.as_deref()
+    pub(crate) fn key(&self) -> Option<Ref<'_, StreamKey>> {
+        Ref::filter_map(self.key.borrow(), |it| it.as_deref()).ok()
     }
 
     /// The stream, if this log must be told of it before the next request. It then counts as told.
     pub(crate) fn news_for(&self, log: LogId) -> Option<Box<StreamKey>> {
         let key = self.key()?;
-        self.told
-            .borrow_mut()
-            .insert(log.shard)
-            .then(|| Box::new(*key))
+        let before = self.told.borrow_mut().insert(log.shard, key.id);
+        (before != Some(key.id)).then(|| Box::new(*key))
     }
 
     /// Whether the client must be told that its stream has so many shards. It then counts as told.
@@ -62,13 +67,14 @@ impl Using {
     pub(crate) fn need_of(&self, config: &Config, body: &Body, log: LogId) -> Result<Need, Code> {
         let appends = matches!(body, Body::Append(_) | Body::AppendIf(_));
         let (kind, shard) = (config.cluster.kind_of(log), Some(log.shard.0));
-        let has_pool = config.cluster.stream_shards > 0;
+        let has_pool = config.cluster.stream_shards() > 0;
         let order = config
             .node
             .admin_control
             .then_some(Need::Control)
             .ok_or(Code::OrdersOff);
         match (self.key(), kind, body) {
+            (_, _, Body::MoreLogs(_)) => order,
             (Some(_), _, Body::Tag(_) | Body::Blocks(_)) => Err(Code::UnknownLog),
             (Some(key), LogKind::Pool, _) if appends => Ok(Need::AppendTo(key.name)),
             (Some(key), LogKind::Pool, _) => Ok(Need::ReadFrom(key.name)),

@@ -1,7 +1,7 @@
 //! The periodic work of one core, about ten times a second.
 //!
 //! It sends pulses, kills overdue connections, frees idle memory, follows changes of the access
-//! rules and the node list, applies operators' orders, opens closed logs again, and publishes the
+//! rules and the node list, applies operators' orders, opens new and closed logs, and publishes the
 //! core's snapshot. One task does all of it, so that an idle core wakes only once.
 
 use super::orders;
@@ -11,6 +11,7 @@ use crate::runtime::clients::{access, metadata};
 use crate::runtime::logs::catch_up;
 use crate::runtime::logs::driver::Core;
 use crate::runtime::logs::memory;
+use crate::runtime::logs::opening::{self, Wave};
 use crate::runtime::logs::pulses;
 use crate::runtime::logs::reopen;
 use crate::runtime::logs::snapshots;
@@ -20,6 +21,7 @@ use crate::runtime::net::connections::user_timeout;
 use crate::runtime::peers::dial;
 use crate::runtime::peers::grants;
 use crate::runtime::peers::meeting;
+use crate::runtime::peers::pool;
 use crate::runtime::peers::star;
 use futures_lite::future::or;
 use millrace_engine::shard::Event;
@@ -29,19 +31,22 @@ use millrace_wire::types::{LogId, Time};
 use socket2::SockRef;
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
+use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
 /// Shortest and longest time between two rounds. The heartbeat interval lies between.
 const ROUND_EARLIEST: Duration = Duration::from_millis(90);
 const ROUND_LATEST: Duration = Duration::from_millis(110);
-/// Time between two statuses of a core, for each of its logs, unless a role or a leader changes.
-const PUBLISH_US_PER_LOG: u64 = 2_000;
+/// The longest time until a change is published. That of a role or a leader is published at once.
+const PUBLISH_US: u64 = 1_000_000;
+/// Time between two statuses of the logs without events, for each log of the core.
+const RENEW_US_PER_LOG: u64 = 2_000;
 
 /// The task that does the rounds. It never ends.
-pub(crate) async fn run(core: Rc<Core>, settings: reopen::Settings) {
-    let mut rules = None;
+pub(crate) async fn run(core: Rc<Core>, new_logs: Receiver<Wave>) {
+    let (mut rules, mut has_catalog) = (None, core.node.config.cluster.stream_shards() > 0);
     let mut trim_at = core.clock.now();
-    let (mut check_at, mut publish_at) = (trim_at, trim_at);
+    let (mut check_at, mut publish_at, mut renew_at) = (trim_at, trim_at, trim_at);
     let mut round_at = trim_at;
     loop {
         next_round(&core).await;
@@ -67,15 +72,37 @@ pub(crate) async fn run(core: Rc<Core>, settings: reopen::Settings) {
         grants::pass_on(&core);
         dial::follow_list(&core);
         orders::take(&core);
-        reopen::start_due(&core, now, settings);
+        reopen::start_due(&core, now);
+        follow_pool(&core, &new_logs, &mut has_catalog);
         let is_in_star = core.told.view.borrow().newest.is_some();
-        if now >= publish_at || core.logs.has_news() || is_in_star {
-            snapshots::publish(&core);
+        if now >= renew_at.min(publish_at) || core.logs.has_news() || is_in_star {
+            if now >= renew_at {
+                snapshots::publish(&core);
+                renew_at = now.plus_us(RENEW_US_PER_LOG * core.logs.count() as u64);
+            } else {
+                snapshots::publish_changes(&core);
+            }
             star::share_view(&core);
             catch_up::share_rate(&core);
-            publish_at = now.plus_us(PUBLISH_US_PER_LOG * core.logs.count() as u64);
+            publish_at = now.plus_us(PUBLISH_US);
         }
         star::take_orders(&core);
+    }
+}
+
+/// Opens the logs that are prepared, and tells other nodes and clients.
+fn follow_pool(core: &Rc<Core>, new_logs: &Receiver<Wave>, has_catalog: &mut bool) {
+    // A stop has reached only the logs that were there.
+    if !core.is_stopping()
+        && let Ok(wave) = new_logs.try_recv()
+    {
+        opening::open(core, wave);
+        dial::dial_cores(core);
+    }
+    pool::pass_on(core);
+    if !*has_catalog && core.node.config.cluster.stream_shards() > 0 {
+        *has_catalog = true;
+        metadata::announce(core);
     }
 }
 

@@ -5,7 +5,7 @@
 //! are in `star.rs`, and changes of the node list in `resize.rs`.
 
 use crate::runtime::cluster::resize;
-use crate::runtime::logs::driver::Core;
+use crate::runtime::logs::driver::{Core, FREE};
 use crate::status::{Order, Wish};
 use millrace_engine::shard::{Event, Role};
 use std::sync::atomic::Ordering;
@@ -15,8 +15,8 @@ use std::sync::atomic::Ordering;
 pub(super) fn take(core: &Core) {
     while let Some(Order { wish, answer }) = core.node.mailboxes[core.index].take() {
         let mut done = Vec::new();
-        for (index, log) in core.logs.ids().iter().enumerate() {
-            done.extend(apply(core, index, &wish).map(|changed| (*log, changed)));
+        for (index, log) in core.logs.ids() {
+            done.extend(apply(core, index, &wish).map(|changed| (log, changed)));
         }
         // The requester may have timed out or disconnected.
         let _ = answer.send(done);
@@ -25,7 +25,7 @@ pub(super) fn take(core: &Core) {
 
 /// Returns whether the order changed the log, or `None` if it does not apply to the log.
 fn apply(core: &Core, index: usize, wish: &Wish) -> Option<bool> {
-    let log = core.logs.ids()[index];
+    let log = core.logs.id(index);
     let (changes, event) = match *wish {
         Wish::Pause { peer, pause } => {
             let is_paused = core.logs.get(index).is_link_paused(peer)?;
@@ -59,7 +59,10 @@ fn apply(core: &Core, index: usize, wish: &Wish) -> Option<bool> {
         Wish::Scrub { read } => (true, Event::Scrub { read }),
     };
     if changes {
-        tracing::info!(%log, ?event, "an operator's order");
+        let log = core.name_of(index);
+        if log != FREE {
+            tracing::info!(%log, ?event, "an operator's order");
+        }
         core.deliver(index, event);
     }
     Some(changes)

@@ -47,7 +47,7 @@ pub(crate) fn tell(core: &Core) -> bool {
     true
 }
 
-/// Tells a log that was opened again what its settings lack.
+/// Tells a log that was opened after the start what its settings lack.
 pub(super) fn tell_again(core: &Core, log: usize) {
     core.deliver(log, Event::NodeView(core.told.view.borrow().clone()));
     if let Some(limits) = core.told.trims.get() {

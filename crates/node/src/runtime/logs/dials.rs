@@ -6,9 +6,11 @@ use crate::config::TlsMode;
 use crate::reactor::local::Signal;
 use millrace_engine::star::Peer;
 use millrace_wire::types::NodeId;
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
 use std::time::Duration;
+pub(crate) use window::Ending;
 use window::Window;
 
 /// The other end of a connection for one log.
@@ -26,7 +28,16 @@ pub(crate) struct Dials {
     windows: RefCell<BTreeMap<Target, Window<usize>>>,
     signal: Signal,
     /// The nodes for which a task keeps the control connections open.
-    members: RefCell<BTreeSet<NodeId>>,
+    members: RefCell<BTreeMap<NodeId, Rc<PeerCores>>>,
+}
+
+/// What one core knows of the cores of a peer.
+#[derive(Debug, Default)]
+pub(crate) struct PeerCores {
+    /// How many cores the peer last reported.
+    pub(crate) count: Cell<usize>,
+    /// The peer's cores, other than its first, that a task is dialing or serving.
+    pub(crate) dialed: RefCell<BTreeSet<usize>>,
 }
 
 impl Dials {
@@ -43,7 +54,12 @@ impl Dials {
 
     /// False if this member has its task already.
     pub(crate) fn add_member(&self, node: NodeId) -> bool {
-        self.members.borrow_mut().insert(node)
+        let mut members = self.members.borrow_mut();
+        !members.contains_key(&node) && members.insert(node, Rc::default()).is_none()
+    }
+
+    pub(crate) fn members(&self) -> BTreeMap<NodeId, Rc<PeerCores>> {
+        self.members.borrow().clone()
     }
 
     /// Takes the dials that may begin now.
@@ -65,12 +81,12 @@ impl Dials {
     }
 
     /// A dial has ended. Returns the logs whose dials fail with it.
-    pub(crate) fn end(&self, target: &Target, took: Duration, has_failed: bool) -> VecDeque<usize> {
+    pub(crate) fn end(&self, target: &Target, took: Duration, ending: Ending) -> VecDeque<usize> {
         self.signal.notify();
         let mut windows = self.windows.borrow_mut();
         windows
             .get_mut(target)
-            .map(|it| it.end(took, has_failed))
+            .map(|it| it.end(took, ending))
             .unwrap_or_default()
     }
 }

@@ -30,7 +30,7 @@ use millrace_engine::shard::{CHECKPOINT_FILE, DiskError, DiskOp, DiskResult, Fil
 use millrace_wire::journal::Patch;
 use millrace_wire::limits::LINK_CHECK_MS;
 use millrace_wire::packed::Table;
-use millrace_wire::types::{Buckets, BufferId, FileId, Ticket, Time};
+use millrace_wire::types::{Buckets, BufferId, FileId, LogId, Ticket, Time};
 use packing::{Errands, Finished};
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -207,6 +207,7 @@ pub(crate) struct Disk {
 }
 
 struct Log {
+    id: LogId,
     log_dir: LogDirectory,
     writes: Buckets,
     files: BTreeMap<FileId, OpenFile>,
@@ -333,10 +334,11 @@ impl Disk {
     }
 
     /// Adds a log whose checkpoint is open.
-    pub(crate) fn add_log(&mut self, log_dir: LogDirectory, checkpoint: File) {
+    pub(crate) fn add_log(&mut self, id: LogId, log_dir: LogDirectory, checkpoint: File) {
         let settled = log_dir.settled(&checkpoint);
         let open = OpenFile::new(checkpoint, FileName::Checkpoint, settled, None);
         self.logs.push(Log {
+            id,
             log_dir,
             writes: Buckets::default(),
             files: BTreeMap::from([(CHECKPOINT_FILE, open)]),

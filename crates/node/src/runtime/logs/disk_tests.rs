@@ -38,11 +38,11 @@ impl Rig {
         let found = log_dir.prepare().unwrap();
         let spares = Spares::open(&directory.path().join("spare"), SEGMENT, 1).unwrap();
         let (switch, path) = (Switch::new(1), directory.path().join("1.journal"));
-        let journal = CoreJournal::new(switch, path, 1 << 20, true, Vec::new());
+        let journal = CoreJournal::new(switch, path, 1 << 20, true);
         let mut disk = Disk::new(small_ring(), Arc::new(spares), journal);
         let checkpoint = log_dir.path(FileName::Checkpoint);
         let checkpoint = crate::datadir::files::open_direct(&checkpoint, false, true).unwrap();
-        disk.add_log(log_dir.clone(), checkpoint);
+        disk.add_log(Default::default(), log_dir.clone(), checkpoint);
         Rig {
             disk,
             pool: Pool::new(64 << 20),

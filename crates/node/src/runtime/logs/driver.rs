@@ -28,10 +28,11 @@ use crate::runtime::net::zero_copy::{self};
 use crate::status::problems::advice;
 use millrace_engine::journal::Switch;
 use millrace_engine::shard::status::Refused;
-use millrace_engine::shard::{Action, Event, HintBudget, Notice, Part, Request};
+use millrace_engine::shard::{Action, ElectionTurns, Event, HintBudget, Notice, Part, Request};
 use millrace_wire::body::Body;
 use millrace_wire::code::Code;
 use millrace_wire::message::{Message, Severity};
+use millrace_wire::streams::LogKind;
 use millrace_wire::types::{ConnectionId, NodeId, Time};
 use std::cell::{Cell, RefCell};
 use std::future::poll_fn;
@@ -39,6 +40,9 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
+
+/// The name of a log that holds no stream, or has not read its tag yet.
+pub(crate) const FREE: &str = "(free)";
 
 /// What the tasks of one executor share.
 pub(crate) struct Core {
@@ -55,7 +59,10 @@ pub(crate) struct Core {
     pub(super) memory: Memory,
     pub(super) closed: Closed,
     pub(crate) hint_budget: HintBudget,
+    pub(super) turns: ElectionTurns,
     pub(crate) journal: Option<Switch>,
+    /// The tasks that hand file operations to blocking threads.
+    pub(super) file_tasks: Cell<usize>,
 
     // What the logs need from other cores and other nodes.
     pub(crate) handoffs: Handoffs,
@@ -73,39 +80,32 @@ pub(crate) struct Core {
 }
 
 impl Core {
-    pub(crate) fn new(
-        net: Net,
-        inboxes: Inboxes,
-        disk: Disk,
-        logs: Logs,
-        hint_budget: HintBudget,
-        journal: Option<Switch>,
-    ) -> Core {
+    pub(crate) fn new(net: Net, inboxes: Inboxes, disk: Disk, journal: Option<Switch>) -> Core {
         let node = net.node.clone();
         let nodes = node.members.nodes(&node.config).len();
-        let core = Core {
+        Core {
             index: net.index,
             clock: net.clock,
             net: Rc::new(net),
             deadlines: Deadlines::default(),
             disk: RefCell::new(disk),
-            memory: Memory::new(node.core_bytes, nodes, logs.count()),
+            memory: Memory::new(node.core_bytes, nodes),
             closed: Closed::default(),
-            hint_budget,
+            hint_budget: HintBudget::default(),
+            turns: ElectionTurns::default(),
+            file_tasks: Cell::new(0),
             journal,
             handoffs: Handoffs::new(inboxes),
             dials: Dials::default(),
             pulses: CorePulses::new(),
             told: Told::default(),
-            usage: Usage::new(logs.count()),
+            usage: Usage::default(),
             duplicate_ids: DuplicateIds::default(),
             is_stopping: Cell::new(false),
             stopped: Signal::default(),
             node,
-            logs,
-        };
-        core.net.work.notify();
-        core
+            logs: Logs::default(),
+        }
     }
 
     /// Passes an event to a log. The resulting actions are carried out later, by `collect`.
@@ -203,14 +203,14 @@ impl Core {
             self.usage
                 .slowest
                 .borrow_mut()
-                .note(self.logs.ids()[log], times);
+                .note(self.logs.id(log), times);
         }
         self.deadlines.set(log, self.logs.get(log).poll_timeout());
         self.memory
             .note_spare(log, self.logs.get(log).spare_bytes());
         let is_urgent = self.logs.get(log).is_packing_urgent();
         self.disk.borrow_mut().set_packing_urgent(log, is_urgent);
-        self.logs.note_role(log);
+        self.logs.note_role(log, now);
         self.usage.note_shard(log, began);
     }
 
@@ -238,7 +238,7 @@ impl Core {
                 if let Some(connection) = self.net.connections.get(connection) {
                     // The log has dropped the connection and must get no more events from it.
                     connection.attached_logs.borrow_mut().remove(&log);
-                    connection.refuse(code, [0, 0], 0, self.logs.ids()[log]);
+                    connection.refuse(code, [0, 0], 0, self.logs.id(log));
                     connection.close_after_queue(self.net.close_deadline());
                 }
             }
@@ -247,7 +247,7 @@ impl Core {
                 if notice.message == Message::LogClosed {
                     self.closed.note(log, now);
                 }
-                log_notice(&notice);
+                self.log_notice(log, &notice);
             }
             Action::Stopped => self.logs.note_stopped(log),
         }
@@ -259,7 +259,7 @@ impl Core {
             let payload: usize = parts.iter().map(|part| part.len).sum();
             let head = body.encode(
                 self.net.shortcuts.label(&connection),
-                self.logs.ids()[log],
+                self.logs.id(log),
                 payload,
             );
             let bytes = head.len() + payload;
@@ -300,7 +300,7 @@ impl Core {
         if let Some(connection) = self.net.connections.get(request.connection)
             && connection.note_answer(request.correlation, &body)
         {
-            let id = self.logs.ids()[log];
+            let id = self.logs.id(log);
             let Some(part) = part else {
                 return connection.send_body(body, request.correlation, id);
             };
@@ -321,6 +321,36 @@ impl Core {
             let Some(done) = done else { return };
             let (ticket, result) = (done.ticket, done.result);
             self.deliver(done.log, Event::Disk { ticket, result });
+        }
+    }
+
+    /// What log lines call a log: `orders/3`, or else its folder.
+    pub(crate) fn name_of(&self, log: usize) -> String {
+        let (id, label) = (self.logs.id(log), self.logs.get(log).label());
+        match (self.node.config.cluster.kind_of(id), label) {
+            (LogKind::Pool, Some(label)) => format!("{}/{}", label.name, label.shard),
+            (LogKind::Catalog, _) => "(list of streams)".to_owned(),
+            (LogKind::Pool, None) if !self.logs.is_closed(log) => FREE.to_owned(),
+            _ => id.to_string(),
+        }
+    }
+
+    /// Writes a line for operators. The elections of a free log are of no interest.
+    fn log_notice(&self, log: usize, notice: &Notice) {
+        let text = advice::of_notice(notice);
+        let (id, log) = (notice.message.name(), self.name_of(log));
+        let is_routine = matches!(
+            notice.message,
+            Message::ElectionBegins
+                | Message::LinkDisconnected
+                | Message::EpochLost
+                | Message::MajorityLost
+        ) || notice.message.severity() == Severity::Info;
+        match notice.message.severity() {
+            _ if is_routine && log == FREE => tracing::debug!(id, %log, "{text}"),
+            Severity::Info => tracing::info!(id, %log, "{text}"),
+            Severity::Warn => tracing::warn!(id, %log, "{text}"),
+            Severity::Error => tracing::error!(id, %log, "{text}"),
         }
     }
 
@@ -381,17 +411,5 @@ impl Visit<'_> {
 impl Drop for Visit<'_> {
     fn drop(&mut self) {
         self.core.usage.note_shard(self.log, self.began);
-    }
-}
-
-/// Writes a line for operators.
-fn log_notice(notice: &Notice) {
-    let Notice { message, log, .. } = notice;
-    let text = advice::of_notice(notice);
-    let id = message.name();
-    match message.severity() {
-        Severity::Info => tracing::info!(id, %log, "{text}"),
-        Severity::Warn => tracing::warn!(id, %log, "{text}"),
-        Severity::Error => tracing::error!(id, %log, "{text}"),
     }
 }

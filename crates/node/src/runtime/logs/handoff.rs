@@ -433,7 +433,7 @@ pub(super) fn answer(
     if let Some(part) = part {
         core.net.pool.borrow_mut().hold(part.buffer);
     }
-    let log = core.logs.ids()[log];
+    let log = core.logs.id(log);
     neighbour.outbox.borrow_mut().push_back(Waiting {
         request,
         log,

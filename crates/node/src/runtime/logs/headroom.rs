@@ -36,7 +36,9 @@ impl Share {
         let unlimited = |it: &LogStatus| unlimited_stream(it, cluster.kind_of(it.log));
         let stream = unlimited(&own)?;
         let published = Vec::from_iter(core.node.published.iter().map(Slot::read));
-        let all = published.iter().flat_map(|logs| logs.iter());
+        let all = published
+            .iter()
+            .flat_map(|logs| logs.iter().map(|it| &**it));
         let (mut streams, mut node_bytes) = (BTreeMap::new(), 0);
         for status in all.filter(|it| it.log != own.log).chain([&own]) {
             node_bytes += status.damage.bytes;

@@ -66,11 +66,7 @@ pub(super) struct Memory {
 }
 
 impl Memory {
-    pub(crate) fn new(budget: usize, nodes: usize, logs: usize) -> Memory {
-        let caches = Caches {
-            logs: vec![(0, Time(0)); logs],
-            ..Caches::default()
-        };
+    pub(crate) fn new(budget: usize, nodes: usize) -> Memory {
         Memory {
             budget,
             peer_bytes: budget / 4 / (nodes.max(3) - 1),
@@ -79,8 +75,12 @@ impl Memory {
             is_share_wanted: Cell::new(false),
             for_buffers: Waiters::default(),
             for_background: Waiters::default(),
-            caches: RefCell::new(caches),
+            caches: RefCell::default(),
         }
+    }
+
+    pub(super) fn add_log(&self) {
+        self.caches.borrow_mut().logs.push((0, Time(0)));
     }
 
     /// The share that a connection's queue counts against.

@@ -27,13 +27,24 @@ impl CorePulses {
         }
     }
 
-    /// Adds a control connection whose peer understands pulses. It is dropped once it ends.
-    pub(crate) fn add_carrier(&self, connection: Rc<Connection>) {
-        self.carriers.borrow_mut().push(connection);
+    /// Adds a control connection, unless it is known. It is dropped once it ends.
+    pub(crate) fn add_carrier(&self, connection: &Rc<Connection>) {
+        let mut carriers = self.carriers.borrow_mut();
+        if carriers.iter().all(|it| it.id != connection.id) {
+            carriers.push(connection.clone());
+        }
     }
 
     pub(crate) fn note_received(&self, now: Time, connection: ConnectionId) {
         self.received.borrow_mut().hear(now, connection);
+    }
+
+    /// Any frame stands in for the pulses that wait behind it. Otherwise a backlog would wake all
+    /// logs, and their heartbeats would keep it up.
+    pub(crate) fn note_frame(&self, now: Time, connection: ConnectionId) {
+        if self.received().comes_on(connection) {
+            self.note_received(now, connection);
+        }
     }
 
     /// A log reads this before each event, so a pulse itself wakes no log.

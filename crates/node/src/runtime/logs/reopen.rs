@@ -6,10 +6,11 @@
 
 use super::cluster_news;
 use super::driver::Core;
+use super::opening;
 use crate::datadir::summaries;
 use crate::reactor::tasks::spawn;
 use crate::runtime::net::connection::Kind;
-use millrace_engine::shard::{LogSettings, ReplicatedLog};
+use millrace_engine::shard::ReplicatedLog;
 use millrace_wire::limits::REOPEN_S;
 use millrace_wire::types::Time;
 use std::cell::RefCell;
@@ -17,9 +18,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 const SECOND_US: u64 = 1_000_000;
-
-/// Gives the settings of the log with this index.
-pub(crate) type Settings = fn(&Core, usize) -> LogSettings;
 
 /// The logs that are closed, or have been lately.
 #[derive(Debug, Default)]
@@ -44,7 +42,7 @@ impl Closed {
 }
 
 /// Begins the attempts that are due. Call it a few times a second.
-pub(crate) fn start_due(core: &Rc<Core>, now: Time, settings: Settings) {
+pub(crate) fn start_due(core: &Rc<Core>, now: Time) {
     core.closed.0.borrow_mut().retain(|&log, attempts| {
         let waited_s = now.since_us(attempts.since) / SECOND_US;
         let is_journalled = || core.disk.borrow().is_in_journal(log);
@@ -60,27 +58,29 @@ pub(crate) fn start_due(core: &Rc<Core>, now: Time, settings: Settings) {
             since: now,
             is_under_way: true,
         };
-        spawn(attempt(core.clone(), log, settings));
+        spawn(attempt(core.clone(), log));
         true
     });
 }
 
-async fn attempt(core: Rc<Core>, log: usize, settings: Settings) {
+async fn attempt(core: Rc<Core>, log: usize) {
     let (log_dir, checkpoint) = core.disk.borrow().directory_of(log);
-    let (node, id) = (core.node.clone(), core.logs.ids()[log]);
+    let (node, id) = (core.node.clone(), core.logs.id(log));
     let look = move || {
         let summary = summaries::read(&node.config.node.data_dir, id);
-        (log_dir.list_again(&checkpoint), summary)
+        let is_in_star = opening::first_has_topology(&node);
+        (log_dir.list_again(&checkpoint), summary, is_in_star)
     };
-    let (listed, summary) = core.blocking().run(look).await;
+    let (listed, summary, is_in_star) = core.blocking().run(look).await;
     match listed {
         // A stop has ended the old log, and must not wait for a new one.
         Ok(_) if core.is_stopping() => {}
         Ok(files) => {
-            tracing::info!(log = %id, "opening the closed log again");
+            tracing::info!(log = %core.name_of(log), "opening the closed log again");
             end_connections(&core, log);
             core.disk.borrow_mut().close_segments(log);
-            let mut new = ReplicatedLog::new(settings(&core, log), files, core.clock.now());
+            let settings = opening::settings(&core, id, core.logs.count(), is_in_star);
+            let mut new = ReplicatedLog::new(settings, files, core.clock.now());
             if let Some(summary) = summary {
                 new.set_summary(summary);
             }
@@ -88,7 +88,7 @@ async fn attempt(core: Rc<Core>, log: usize, settings: Settings) {
             cluster_news::tell_again(&core, log);
             core.net.work.notify();
         }
-        Err(error) => tracing::warn!(log = %id, %error, "the log stays closed"),
+        Err(error) => tracing::warn!(log = %core.name_of(log), %error, "the log stays closed"),
     }
     if let Some(attempts) = core.closed.0.borrow_mut().get_mut(&log) {
         attempts.is_under_way = false;

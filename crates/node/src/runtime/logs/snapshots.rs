@@ -4,6 +4,7 @@
 //! publishes, and `status.rs` builds the node's status from all snapshots.
 
 use super::driver::Core;
+use super::table::Led;
 use crate::machine::threads;
 use crate::reactor::cpu_time::thread_cpu_ns;
 use crate::reactor::stages;
@@ -13,26 +14,36 @@ use crate::runtime::net::seats;
 use crate::runtime::process::resources;
 use crate::status::{CoreReport, ShardUsage};
 use millrace_wire::limits::FAST_BATCH_MS;
-use millrace_wire::types::{Epoch, LogId, NodeId};
-use std::collections::BTreeMap;
+use millrace_wire::types::{LogId, OriginId};
+use std::sync::Arc;
 use std::time::Instant;
 
 /// Publishes the status of this core and its shards.
 pub(crate) fn publish(core: &Core) {
+    publish_logs(core, true);
+}
+
+/// The same, but only for the logs that have had an event. It takes little time.
+pub(crate) fn publish_changes(core: &Core) {
+    publish_logs(core, false);
+}
+
+fn publish_logs(core: &Core, renews_all: bool) {
     resources::watch(&core.node.config.node.data_dir);
-    core.logs.clear_news();
-    let mut statuses = core.logs.statuses(core.clock.now());
-    let (now, disk) = (Instant::now(), core.disk.borrow());
-    for (log, status) in statuses.iter_mut().enumerate() {
-        status.size.disk_bytes += disk.dense_bytes(log);
-        core.usage.note_lag(log, now, &core.logs.get(log), status);
-    }
-    core.node.published[core.index].put(statuses);
+    let (now, time, disk) = (Instant::now(), core.clock.now(), core.disk.borrow());
+    let statuses = core.logs.statuses(renews_all, |index, log| {
+        let mut status = log.status(time);
+        status.size.disk_bytes += disk.dense_bytes(index);
+        core.usage.note_lag(index, now, log, &status);
+        status
+    });
+    let is_stored = core.node.published[core.index].put(statuses);
+    core.logs.set_news(!is_stored);
     let of = |log: usize| ShardUsage {
         disk_writes: disk.writes(log),
         ..core.usage.of(log)
     };
-    let logs = core.logs.ids().iter().enumerate();
+    let logs = core.logs.ids();
     let connections = core.net.connections.all();
     let plain = || {
         let plain = connections.values().filter(|one| one.session().is_none());
@@ -56,42 +67,33 @@ pub(crate) fn publish(core: &Core) {
         waiting_batches: waiting.count(),
         lines: core.net.lines.borrow().last(),
         buffer_bytes: core.net.pool.borrow().allocated(),
-        usage: logs.map(|(index, log)| (*log, of(index))).collect(),
+        usage: match renews_all {
+            true => Arc::new(logs.map(|(index, log)| (log, of(index))).collect()),
+            false => core.node.reports[core.index].read().usage.clone(),
+        },
     };
     core.node.reports[core.index].put(report);
 }
 
-/// Logs whose leader has an open epoch, as far as this node knows. Uses live state for this
-/// core and the last published status for other cores.
-pub(crate) fn open_epochs(core: &Core) -> BTreeMap<LogId, Epoch> {
-    let now = core.clock.now();
-    let mut open = BTreeMap::new();
-    for (index, log) in core.logs.ids().iter().enumerate() {
-        let epoch = core.logs.get(index).epoch_known_open(now);
-        open.extend(epoch.map(|epoch| (*log, epoch)));
+/// The leader and the open epoch of each log of `origin`, by its number, as far as this node knows.
+/// Uses live state for this core and the last published status for other cores.
+pub(crate) fn leaders(core: &Core, origin: OriginId) -> Vec<Led> {
+    let mut all = vec![(None, None); core.node.config.cluster.log_count().into()];
+    let mut note = |log: LogId, led: Led| {
+        let place = all.get_mut(usize::from(log.shard.0));
+        if let Some(place) = place.filter(|_| log.origin == origin) {
+            *place = led;
+        }
+    };
+    for (index, log) in core.logs.ids() {
+        note(log, core.logs.led(index));
     }
     for (index, published) in core.node.published.iter().enumerate() {
         if index != core.index {
-            let published = published.read();
-            let epochs = published.iter();
-            open.extend(epochs.filter_map(|status| Some((status.log, status.open_epoch?))));
+            for status in published.read().iter() {
+                note(status.log, (status.leader, status.open_epoch));
+            }
         }
     }
-    open
-}
-
-/// The known leader of each log, from the same sources as `open_epochs`.
-pub(crate) fn leaders(core: &Core) -> BTreeMap<LogId, NodeId> {
-    let mut leaders = BTreeMap::new();
-    for (index, log) in core.logs.ids().iter().enumerate() {
-        leaders.extend(core.logs.get(index).leader().map(|leader| (*log, leader)));
-    }
-    for (index, published) in core.node.published.iter().enumerate() {
-        if index != core.index {
-            let published = published.read();
-            let known = published.iter();
-            leaders.extend(known.filter_map(|status| Some((status.log, status.leader?))));
-        }
-    }
-    leaders
+    all
 }

@@ -24,7 +24,7 @@ pub(crate) async fn keep(core: &Core, stopped: &Signal) {
             true
         };
         is_last = or(stop, pause).await;
-        for (index, log) in core.logs.ids().iter().copied().enumerate() {
+        for (index, log) in core.logs.ids() {
             let Some(summary) = core.logs.poll_summary(index, core.clock.now(), is_last) else {
                 continue;
             };
@@ -32,6 +32,7 @@ pub(crate) async fn keep(core: &Core, stopped: &Signal) {
             let job = move || write(&data_dir, log, &summary);
             let result = core.blocking().run(job).await;
             if let (Err(error), false) = (&result, has_failed) {
+                let log = core.name_of(index);
                 tracing::warn!(%log, %error, "cannot save the summary of a log: after a restart, \
                     retention by age may trim late; fix: check the space and the permissions of \
                     node.data_dir");

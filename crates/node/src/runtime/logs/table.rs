@@ -10,14 +10,19 @@ use millrace_engine::star::change;
 use millrace_wire::summary::Summary;
 use millrace_wire::topology::Version;
 use millrace_wire::types::schedule::Turns;
-use millrace_wire::types::{ConnectionId, LogId, NodeId, Time};
+use millrace_wire::types::{ConnectionId, Epoch, LogId, NodeId, Time};
 use std::cell::{Cell, Ref, RefCell};
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
-/// The logs that one core owns. The set is fixed at the start.
+/// A log's leader, and its epoch if that is open.
+pub(crate) type Led = (Option<NodeId>, Option<Epoch>);
+
+/// The logs that one core owns. None is ever removed.
+#[derive(Default)]
 pub(crate) struct Logs {
-    ids: Vec<LogId>,
-    indexes: BTreeMap<LogId, usize>,
+    ids: RefCell<Vec<LogId>>,
+    indexes: RefCell<BTreeMap<LogId, usize>>,
     /// In the order of `ids`.
     entries: RefCell<Vec<Entry>>,
     /// The logs that got an event since their actions were last collected.
@@ -27,35 +32,37 @@ pub(crate) struct Logs {
 }
 
 struct Entry {
-    log: ReplicatedLog,
-    /// The role and the leader that `note_role` saw last.
-    role: (Role, Option<NodeId>),
+    /// Boxed, so that a growing list moves no log.
+    log: Box<ReplicatedLog>,
+    /// What `note_role` saw last.
+    role: (Role, Led),
     is_stopped: bool,
+    /// The status that was published last, and whether the log has had an event since.
+    status: Option<Arc<LogStatus>>,
+    is_visited: bool,
 }
 
 impl Logs {
-    /// Every log starts out ready, because its recovery begins without an event.
-    pub(crate) fn new(logs: Vec<(LogId, ReplicatedLog)>) -> Logs {
-        let ids: Vec<LogId> = logs.iter().map(|(id, _)| *id).collect();
-        let entry = |(_, log)| Entry {
-            log,
-            role: (Role::Recovering, None),
+    /// Returns the log's index. It starts out ready, because its recovery begins without an event.
+    pub(super) fn add(&self, id: LogId, log: ReplicatedLog) -> usize {
+        let index = self.count();
+        self.ids.borrow_mut().push(id);
+        self.indexes.borrow_mut().insert(id, index);
+        self.entries.borrow_mut().push(Entry {
+            log: Box::new(log),
+            role: (Role::Recovering, (None, None)),
             is_stopped: false,
-        };
-        let mut ready = Turns::default();
-        (0..ids.len()).for_each(|log| ready.push(log));
-        Logs {
-            indexes: ids.iter().copied().zip(0..).collect(),
-            ids,
-            entries: RefCell::new(logs.into_iter().map(entry).collect()),
-            ready: RefCell::new(ready),
-            has_news: Cell::new(false),
-        }
+            status: None,
+            is_visited: false,
+        });
+        self.ready.borrow_mut().push(index);
+        self.has_news.set(true);
+        index
     }
 
     /// Puts a new log in the place of a closed one.
     pub(super) fn replace(&self, log: usize, new: ReplicatedLog) {
-        self.entries.borrow_mut()[log].log = new;
+        *self.entries.borrow_mut()[log].log = new;
         self.ready.borrow_mut().push(log);
     }
 
@@ -63,29 +70,44 @@ impl Logs {
         self.get(log).role() == Role::Failed
     }
 
-    /// The id of each log, by index.
-    pub(crate) fn ids(&self) -> &[LogId] {
-        &self.ids
+    pub(crate) fn id(&self, log: usize) -> LogId {
+        self.ids.borrow()[log]
+    }
+
+    /// Each log's index and id.
+    pub(crate) fn ids(&self) -> impl Iterator<Item = (usize, LogId)> {
+        (0..self.count()).map(|log| (log, self.id(log)))
     }
 
     pub(crate) fn count(&self) -> usize {
-        self.ids.len()
+        self.ids.borrow().len()
     }
 
     /// `None` if this core does not own the log.
     pub(crate) fn index_of(&self, log: LogId) -> Option<usize> {
-        self.indexes.get(&log).copied()
+        self.indexes.borrow().get(&log).copied()
     }
 
     /// Lends a log for reading. Drop it before any log gets an event.
     pub(crate) fn get(&self, log: usize) -> Ref<'_, ReplicatedLog> {
-        Ref::map(self.entries.borrow(), |entries| &entries[log].log)
+        Ref::map(self.entries.borrow(), |entries| &*entries[log].log)
     }
 
-    /// The status of each log, by index.
-    pub(super) fn statuses(&self, now: Time) -> Vec<LogStatus> {
-        let entries = self.entries.borrow();
-        entries.iter().map(|entry| entry.log.status(now)).collect()
+    /// The status of each log, by index. Unless `renews_all`, a log without events keeps its last.
+    pub(super) fn statuses(
+        &self,
+        renews_all: bool,
+        mut status_of: impl FnMut(usize, &ReplicatedLog) -> LogStatus,
+    ) -> Vec<Arc<LogStatus>> {
+        let status = |(index, entry): (usize, &mut Entry)| {
+            if std::mem::take(&mut entry.is_visited) || renews_all {
+                entry.status = None;
+            }
+            let renew = || Arc::new(status_of(index, &entry.log));
+            entry.status.get_or_insert_with(renew).clone()
+        };
+        let mut entries = self.entries.borrow_mut();
+        entries.iter_mut().enumerate().map(status).collect()
     }
 
     /// Prepares a log for events, and makes it ready.
@@ -151,22 +173,29 @@ impl Logs {
         self.entries.borrow_mut()[log].log.order(now, order)
     }
 
-    /// Notes as news if a log's role or leader has changed since the last call.
-    pub(super) fn note_role(&self, log: usize) {
+    /// Ends a visit. Notes as news if a log's role or leader has changed since the last call.
+    pub(super) fn note_role(&self, log: usize, now: Time) {
         let entry = &mut self.entries.borrow_mut()[log];
-        let role = (entry.log.role(), entry.log.leader());
+        entry.is_visited = true;
+        let led = (entry.log.leader(), entry.log.epoch_known_open(now));
+        let role = (entry.log.role(), led);
         if std::mem::replace(&mut entry.role, role) != role {
             self.has_news.set(true);
         }
     }
 
-    /// Whether a role or a leader has changed since `clear_news`.
+    /// As of the log's last event. It does not touch the log, so it is quick for thousands.
+    pub(super) fn led(&self, log: usize) -> Led {
+        self.entries.borrow()[log].role.1
+    }
+
+    /// Whether a role or a leader has changed since the status was last published.
     pub(crate) fn has_news(&self) -> bool {
         self.has_news.get()
     }
 
-    pub(super) fn clear_news(&self) {
-        self.has_news.set(false);
+    pub(super) fn set_news(&self, has_news: bool) {
+        self.has_news.set(has_news);
     }
 
     pub(super) fn note_stopped(&self, log: usize) {

@@ -16,18 +16,15 @@ use std::cell::RefCell;
 use std::time::Instant;
 
 /// The totals of each log of one core, in the order of the core's logs.
+#[derive(Default)]
 pub(crate) struct Usage {
     logs: RefCell<Vec<ShardUsage>>,
     pub(super) slowest: RefCell<Slowest>,
 }
 
 impl Usage {
-    pub(crate) fn new(logs: usize) -> Usage {
-        let logs = RefCell::new(vec![ShardUsage::default(); logs]);
-        Usage {
-            logs,
-            slowest: RefCell::default(),
-        }
+    pub(super) fn add_log(&self) {
+        self.logs.borrow_mut().push(ShardUsage::default());
     }
 
     pub(crate) fn of(&self, log: usize) -> ShardUsage {

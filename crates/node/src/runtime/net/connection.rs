@@ -25,10 +25,10 @@ use crate::security::{Pass, Session, Source};
 use millrace_client::transport::Encrypted;
 use millrace_engine::buffers::Buffers;
 use millrace_engine::shard::Part;
-use millrace_wire::body::{Body, Channel, Error};
+use millrace_wire::body::{Body, Channel, Error, Logs};
 use millrace_wire::code::Code;
 use millrace_wire::limits;
-use millrace_wire::types::{BufferId, ConnectionId, LogId, NodeId, RingMap, Time};
+use millrace_wire::types::{BufferId, ConnectionId, LogId, NodeId, OriginId, RingMap, Time};
 use rustix::net::Shutdown;
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::{BTreeSet, VecDeque};
@@ -81,6 +81,27 @@ pub(crate) struct GrantExchange {
     pub(crate) told: RefCell<Option<Arc<InForce>>>,
 }
 
+/// The other end of a connection that takes part in `peers/pool.rs`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Partner {
+    pub(crate) cluster: OriginId,
+    pub(crate) node: NodeId,
+    /// Whether it has the capability `many_logs`.
+    pub(crate) adds_logs: bool,
+    /// On a control connection: how many cores it has, and which one this is.
+    pub(crate) core: Option<(usize, usize)>,
+}
+
+/// One connection's part in `peers/pool.rs`.
+#[derive(Debug, Default)]
+pub(crate) struct PoolExchange {
+    pub(crate) partner: Cell<Option<Partner>>,
+    pub(crate) told: RefCell<Option<Logs>>,
+    pub(crate) heard: RefCell<Option<Logs>>,
+    /// The logs below this number use the connection.
+    pub(crate) common: Cell<u16>,
+}
+
 /// A connection of this core.
 #[derive(Debug)]
 pub(crate) struct Connection {
@@ -116,6 +137,7 @@ pub(crate) struct Connection {
     /// The member list that both nodes had when they made the connection.
     pub(crate) agreed: Cell<Agreed>,
     pub(crate) grants: GrantExchange,
+    pub(crate) pool: PoolExchange,
     /// The client wants the metadata again whenever the node list changes.
     pub(crate) watches_nodes: Cell<bool>,
     /// The stream that the client has named.
@@ -205,6 +227,7 @@ impl Connection {
             shortcut: RefCell::default(),
             agreed: Cell::new(None),
             grants: Default::default(),
+            pool: Default::default(),
             watches_nodes: Cell::new(false),
             using: Default::default(),
             queue: RefCell::default(),

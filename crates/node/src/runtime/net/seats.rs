@@ -87,7 +87,7 @@ fn files_charged(net: &Net) -> usize {
 
 /// The connections of a large star may leave fewer files than there are seats.
 fn has_free(net: &Net) -> bool {
-    let (seats, most) = (&net.seats, net.node.connections);
+    let (seats, most) = (&net.seats, net.node.connections());
     let lasting = files_charged(net) - seats.guests.borrow().len();
     seats.taken.get() < most.clients && lasting + most.guests < most.files
 }
@@ -136,7 +136,7 @@ pub(crate) fn admit(net: &Net, connection: &Connection, request: &Body) -> bool 
 fn stand(net: &Net, connection: &Connection) {
     let mut standing = net.seats.standing.borrow_mut();
     if !standing.contains(&connection.id)
-        && standing.len() >= net.node.connections.guests / 2
+        && standing.len() >= net.node.connections().guests / 2
         && let Some(oldest) = standing.pop_first()
     {
         net.connections.all()[&oldest].kill();
@@ -174,7 +174,7 @@ fn take(net: &Net, connection: &Connection) -> bool {
 /// Finds room for one more guest; false if there is none. Evicted guests keep their room until they
 /// have closed, so this may wait.
 pub(crate) async fn make_room(net: &Net) -> bool {
-    let (seats, most) = (&net.seats, net.node.connections);
+    let (seats, most) = (&net.seats, net.node.connections());
     // How many are over a limit, the new one included.
     let excess = || {
         let accepted = seats.taken.get() + seats.guests.borrow().len() + 1;
@@ -204,7 +204,7 @@ pub(crate) fn note_full(net: &Net) {
         return;
     };
     let message = Message::ConnectionsFull;
-    let (id, most) = (message.name(), net.node.connections.clients);
+    let (id, most) = (message.name(), net.node.connections().clients);
     let fix = message.fix();
     let core = net.index;
     tracing::warn!(id, core, most, refused, "{}; fix: {fix}", message.meaning());

@@ -8,7 +8,7 @@
 
 use super::hello::check_capabilities;
 use super::hello::hello;
-use super::peer;
+use super::peer::{self, Carried};
 use super::trust::{self, HandshakeError};
 use crate::config::TlsMode;
 use crate::reactor::names;
@@ -18,7 +18,7 @@ use crate::reactor::timer::sleep;
 use crate::runtime::clients::access;
 use crate::runtime::clients::metadata;
 use crate::runtime::logs::cluster_news;
-use crate::runtime::logs::dials::Target;
+use crate::runtime::logs::dials::{Ending, Target};
 use crate::runtime::logs::driver::Core;
 use crate::runtime::logs::lifecycle;
 use crate::runtime::net::connection::Connection;
@@ -27,12 +27,11 @@ use crate::runtime::net::reader::{ReadError, Reader};
 use crate::runtime::net::throttle::{self, Stage};
 use millrace_engine::shard::Event;
 use millrace_engine::shard::status::Refused;
-use millrace_wire::body::{Body, Channel, Hello, PROTOCOL, Trusted};
+use millrace_wire::body::{Body, Channel, Hello, HelloOk, PROTOCOL, Trusted};
+use millrace_wire::capability::Capabilities;
 use millrace_wire::code::Code;
 use millrace_wire::limits;
 use millrace_wire::types::{LogId, NodeId};
-use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::io;
 use std::net::SocketAddr;
 use std::rc::Rc;
@@ -53,6 +52,7 @@ struct Dialed {
     reader: Reader,
     /// Cores that the peer listens with.
     cores: usize,
+    said: Capabilities,
 }
 
 /// Why a dial failed.
@@ -102,7 +102,7 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
         Target::Star(peer, name) if peer.cluster.0 == 0 => (NodeId(0), Channel::Star, name.clone()),
         Target::Star(peer, name) => (peer.node, Channel::Star, name.clone()),
     };
-    let log = core.logs.ids()[local];
+    let log = core.logs.id(local);
     let attempt = async |port| {
         let began = Instant::now();
         let dialed = dial(&core, hello(&core, node, channel), name.clone(), log, port).await;
@@ -114,11 +114,16 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
             (outcome, took) = attempt(Some(port)).await;
         }
     }
-    let others = core.dials.end(&target, took, outcome.is_err());
+    let ending = match &outcome {
+        Ok(_) => Ending::Open,
+        Err(DialError::Io(it)) if it.kind() == io::ErrorKind::ConnectionRefused => Ending::NoPort,
+        Err(_) => Ending::Failed,
+    };
+    let others = core.dials.end(&target, took, ending);
     let why = match outcome {
         Ok(mut dialed) => {
             let Target::Star(peer, _) = target else {
-                return run(&core, dialed, node, channel, vec![local]).await;
+                return run(&core, dialed, node, Carried::Log(local)).await;
             };
             let (connection, reader) = (&dialed.connection, &mut dialed.reader);
             // A dialed node's topology is believed, so it needs the right too. The cluster at an
@@ -132,7 +137,8 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
                 if peer.cluster.0 != 0 && super::star::carries_grants(&core, peer, log) {
                     super::grants::take_from(&core, connection);
                 }
-                let ended = super::star::serve(&core, connection, reader, peer, local, true).await;
+                let there = (peer, dialed.said);
+                let ended = super::star::serve(&core, connection, reader, there, local, true).await;
                 return lifecycle::end(&core, connection, reader, ended).await;
             }
         }
@@ -167,26 +173,33 @@ pub(crate) fn follow_list(core: &Rc<Core>) {
         // Only the node with the lower id dials, so two cores share one control connection. With
         // two, each side could pick a different one as current and miss the other's heartbeats.
         if node > config.node.id {
-            spawn(control(core.clone(), node, 0, Rc::default()));
+            spawn(control(core.clone(), node, 0));
         } else if core.index == 0 {
             spawn(compare_lists(core.clone(), node));
         }
     }
 }
 
-/// What one core knows of the cores of a peer.
-#[derive(Default)]
-struct PeerCores {
-    /// How many cores the peer last reported.
-    count: Cell<usize>,
-    /// The peer's cores, other than its first, that a task is dialing or serving.
-    dialed: RefCell<BTreeSet<usize>>,
+/// Dials the peers' further cores that share a log with this one, unless a task does so.
+pub(crate) fn dial_cores(core: &Rc<Core>) {
+    for (node, peer) in core.dials.members() {
+        let cores = peer.count.get().max(1);
+        for log in 0..core.logs.count() {
+            let more = usize::from(core.logs.id(log).shard.0) % cores;
+            if more > 0 && peer.dialed.borrow_mut().insert(more) {
+                let next = control(core.clone(), node, more);
+                let boxed: std::pin::Pin<Box<dyn Future<Output = ()>>> = Box::pin(next);
+                spawn(boxed);
+            }
+        }
+    }
 }
 
 /// The task that keeps one control connection to a core of a peer open. The peer's first core is
 /// always dialed, because it tells how many cores the peer has. Any other is dialed only while it
 /// shares a log with this core.
-async fn control(core: Rc<Core>, node: NodeId, peer_core: usize, peer: Rc<PeerCores>) {
+async fn control(core: Rc<Core>, node: NodeId, peer_core: usize) {
+    let peer = core.dials.members()[&node].clone();
     let longest = Duration::from_millis(core.node.config.link.retry_backoff_ms);
     let mut backoff = FIRST_BACKOFF.min(longest);
     let log = core.node.no_log();
@@ -199,20 +212,8 @@ async fn control(core: Rc<Core>, node: NodeId, peer_core: usize, peer: Rc<PeerCo
                 core.net.throttle.clear_refusal(Stage::Dialing, node, None);
                 let cores = dialed.cores.max(1);
                 peer.count.set(cores);
-                for more in core
-                    .logs
-                    .ids()
-                    .iter()
-                    .map(|log| usize::from(log.shard.0) % cores)
-                {
-                    if more > 0 && peer.dialed.borrow_mut().insert(more) {
-                        let next = control(core.clone(), node, more, peer.clone());
-                        let boxed: std::pin::Pin<Box<dyn Future<Output = ()>>> = Box::pin(next);
-                        spawn(boxed);
-                    }
-                }
-                let logs = peer::shared_logs(&core, cores, peer_core);
-                run(&core, dialed, node, Channel::Control, logs).await;
+                dial_cores(&core);
+                run(&core, dialed, node, Carried::Heartbeats(cores, peer_core)).await;
             }
             Err(failure) => {
                 control_failed(&core, node, &failure);
@@ -288,13 +289,13 @@ pub(super) async fn disk_of(core: &Rc<Core>, node: NodeId) -> Option<u64> {
 }
 
 /// Hands the frames of an open connection to its shards until it ends.
-async fn run(core: &Rc<Core>, dialed: Dialed, node: NodeId, channel: Channel, logs: Vec<usize>) {
+async fn run(core: &Rc<Core>, dialed: Dialed, node: NodeId, carried: Carried) {
     let Dialed {
         connection,
         mut reader,
         ..
     } = dialed;
-    let ended = peer::serve_dialed(core, &connection, &mut reader, node, channel, logs).await;
+    let ended = peer::serve_dialed(core, &connection, &mut reader, node, carried).await;
     lifecycle::end(core, &connection, &mut reader, ended).await;
 }
 
@@ -360,10 +361,11 @@ async fn dial_address(
 ) -> Result<Dialed, DialError> {
     let (connection, mut reader) = connect(core, name, address, longest).await?;
     match greet(core, &connection, &mut reader, name, hello, log).await {
-        Ok(cores) => Ok(Dialed {
+        Ok(ok) => Ok(Dialed {
             connection,
             reader,
-            cores,
+            cores: ok.cores.into(),
+            said: Capabilities::from_bits(ok.capabilities),
         }),
         Err(why) => {
             if let HandshakeError::Here((code, details)) = why {
@@ -411,7 +413,7 @@ async fn connect(
     }
 }
 
-/// Sends Hello and authenticates if challenged. Returns the peer's core count.
+/// Sends Hello and authenticates if challenged. Returns the peer's answer.
 async fn greet(
     core: &Core,
     connection: &Connection,
@@ -419,7 +421,7 @@ async fn greet(
     name: &str,
     hello: Hello,
     log: LogId,
-) -> Result<usize, HandshakeError> {
+) -> Result<HelloOk, HandshakeError> {
     let security = &core.node.security;
     security.check_node(connection.session(), Some(name))?;
     connection.send_body(hello.clone(), 0, log);
@@ -440,7 +442,7 @@ async fn greet(
     if security.secrets().is_some() {
         connection.send_body(Trusted {}, 0, log);
     }
-    Ok(usize::from(ok.cores))
+    Ok(ok)
 }
 
 /// A control connection could not be opened.

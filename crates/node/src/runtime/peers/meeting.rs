@@ -165,10 +165,11 @@ fn runs_without(node: &Node, peer: NodeId, nodes: &[NodeId]) -> bool {
     let membership = node.members.membership();
     let published = Vec::from_iter(node.published.iter().map(Slot::read));
     let logs = published.iter().flat_map(|it| it.iter());
+    let all = logs.clone().count();
     let running = logs.filter(|log| {
         membership::runs_without(peer, &membership, nodes, &up, !cluster.is_fixed, log)
     });
-    cluster.kind == Kind::Mesh || running.count() == usize::from(cluster.log_count())
+    cluster.kind == Kind::Mesh || running.count() == all.max(cluster.log_count().into())
 }
 
 /// Whether the blank `disk` that has dialed this node runs at the address on record for `peer`.

@@ -8,19 +8,21 @@
 use super::grants;
 use super::hello::greet;
 use super::meeting;
+use super::pool;
 use super::trust::HandshakeError;
 use crate::reactor::stopwatch::Stopwatch;
 use crate::reactor::tasks::yield_if_needed;
 use crate::reactor::timer::sleep;
-use crate::runtime::logs::driver::Core;
+use crate::runtime::logs::driver::{Core, FREE};
 use crate::runtime::logs::duplicate_ids;
 use crate::runtime::logs::lifecycle;
-use crate::runtime::net::connection::{Connection, Kind};
+use crate::runtime::net::connection::{Connection, Kind, Partner};
 use crate::runtime::net::reader::{Incoming, ReadError, Reader};
 use crate::runtime::net::shortcut;
 use crate::runtime::net::throttle::{self, Stage};
 use millrace_engine::shard::Event;
 use millrace_wire::body::{Body, Channel, Error, Hello};
+use millrace_wire::capability::Capability;
 use millrace_wire::code::Code;
 use millrace_wire::frame::FrameHeader;
 use millrace_wire::limits;
@@ -29,6 +31,15 @@ use millrace_wire::types::{BufferId, LogId, NodeId};
 use std::rc::Rc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
+
+/// What a connection between two members is for.
+#[derive(Clone, Copy)]
+pub(super) enum Carried {
+    /// The blocks of the log with this index.
+    Log(usize),
+    /// The heartbeats for a core of the peer: how many cores it has, and which one.
+    Heartbeats(usize, usize),
+}
 
 /// The frames of an accepted connection whose first one was a Hello.
 pub(crate) async fn serve_accepted(
@@ -40,7 +51,7 @@ pub(crate) async fn serve_accepted(
 ) -> Result<(), ReadError> {
     // The Hello of a control connection names a log only as a placeholder.
     let about = (hello.channel == Channel::Data).then_some(log);
-    let (node, channel) = (hello.node, hello.channel);
+    let node = hello.node;
     let met = match greet(core, connection, reader, hello, log).await {
         Ok(()) => meeting::agree(core, connection, reader, node, false).await,
         Err(why) => Err(why),
@@ -55,12 +66,12 @@ pub(crate) async fn serve_accepted(
     if let Some(log) = about {
         duplicate_ids::check(core, hello.node, log, connection.address);
     }
-    let logs = match hello.channel {
-        Channel::Data | Channel::Star => vec![core.logs.index_of(log).expect("checked above")],
-        Channel::Control => shared_logs(core, hello.cores.into(), hello.core.into()),
+    let carried = match about {
+        Some(log) => Carried::Log(core.logs.index_of(log).expect("checked above")),
+        None => Carried::Heartbeats(hello.cores.into(), hello.core.into()),
     };
     connection.agreed.set(agreed);
-    take_frames(core, connection, reader, node, channel, false, logs).await
+    take_frames(core, connection, reader, node, carried, false).await
 }
 
 /// Refuses a dialing node. Reports the reason to that node, the shards and the operator.
@@ -83,7 +94,7 @@ fn refuse_accepted(
         }
         HandshakeError::There(why) => (why, "the peer refuses this node"),
     };
-    // While a pool is raised, peers ask for logs that this node lacks. `status` reports that.
+    // While the pool grows, peers ask for logs that this node lacks. `status` says if it lasts.
     let is_of_pool = code == Code::UnknownLog && log.shard.0 >= core.node.config.cluster.shards;
     if code != Code::WrongCore && !is_of_pool {
         core.notify_refused(node, (code, details));
@@ -97,11 +108,8 @@ fn refuse_accepted(
 
 /// The logs that both this core and the peer's core `peer_core` own. The peer has `cores` cores.
 pub(super) fn shared_logs(core: &Core, cores: usize, peer_core: usize) -> Vec<usize> {
-    let owned = |log: &LogId| usize::from(log.shard.0) % cores.max(1) == peer_core;
-    let logs = core.logs.ids().iter().enumerate();
-    logs.filter(|(_, log)| owned(log))
-        .map(|(index, _)| index)
-        .collect()
+    let owned = |log: &usize| usize::from(core.logs.id(*log).shard.0) % cores.max(1) == peer_core;
+    (0..core.logs.count()).filter(owned).collect()
 }
 
 /// Serves a dialed connection after the peer has accepted the Hello, until the connection ends.
@@ -110,16 +118,15 @@ pub(super) async fn serve_dialed(
     connection: &Rc<Connection>,
     reader: &mut Reader,
     node: NodeId,
-    channel: Channel,
-    logs: Vec<usize>,
+    carried: Carried,
 ) -> Result<(), ReadError> {
     match meeting::agree(core, connection, reader, node, true).await {
         Ok(agreed) => {
             core.net.throttle.clear_refusal(Stage::Open, node, None);
             connection.agreed.set(agreed);
-            take_frames(core, connection, reader, node, channel, true, logs).await
+            take_frames(core, connection, reader, node, carried, true).await
         }
-        Err(why) => refuse_dialed(core, connection, node, channel, &logs, why).await,
+        Err(why) => refuse_dialed(core, connection, node, carried, why).await,
     }
 }
 
@@ -129,8 +136,7 @@ async fn refuse_dialed(
     core: &Core,
     connection: &Connection,
     node: NodeId,
-    channel: Channel,
-    logs: &[usize],
+    carried: Carried,
     why: HandshakeError,
 ) -> Result<(), ReadError> {
     let (ended, refused, said) = match why {
@@ -147,11 +153,9 @@ async fn refuse_dialed(
             tracing::warn!(%address, %node, "{said}: {}", code.explain(details));
         }
     }
-    if channel == Channel::Data {
-        for local in logs {
-            let (peer, why) = (node, refused);
-            core.deliver(*local, Event::DialFailed { peer, why });
-        }
+    if let Carried::Log(local) = carried {
+        let (peer, why) = (node, refused);
+        core.deliver(local, Event::DialFailed { peer, why });
     } else if refused.is_some() {
         // Only an operator can fix this, so delay the retry.
         let ms = core.node.config.link.retry_backoff_ms;
@@ -168,10 +172,13 @@ async fn take_frames(
     connection: &Rc<Connection>,
     reader: &mut Reader,
     node: NodeId,
-    channel: Channel,
+    carried: Carried,
     dialed: bool,
-    logs: Vec<usize>,
 ) -> Result<(), ReadError> {
+    let channel = match carried {
+        Carried::Log(_) => Channel::Data,
+        Carried::Heartbeats(..) => Channel::Control,
+    };
     connection.deadline.set(None);
     lifecycle::identify(
         core,
@@ -185,17 +192,35 @@ async fn take_frames(
     let _connected = core.node.members.connected(node);
     meeting::create_first_list(core, None).await?;
     super::dial::follow_list(core);
-    if channel == Channel::Control && !logs.is_empty() {
-        core.pulses.add_carrier(connection.clone());
+    match carried {
+        Carried::Log(local) => introduce(core, connection, local),
+        // A node that only compares lists names no core.
+        Carried::Heartbeats(cores, peer_core) if peer_core < cores => {
+            let partner = Partner {
+                cluster: core.node.config.cluster.id,
+                node,
+                adds_logs: core.node.members.announced(node).has(Capability::ManyLogs),
+                core: Some((cores, peer_core)),
+            };
+            pool::meet(core, connection, partner);
+        }
+        Carried::Heartbeats(..) => {}
     }
-    if channel == Channel::Control && logs.iter().any(|it| core.logs.ids()[*it].shard.0 == 0) {
+    read_frames(core, connection, reader, dialed).await
+}
+
+/// Lets further logs use a control connection.
+pub(super) fn carry_heartbeats(core: &Core, connection: &Rc<Connection>, logs: Vec<usize>) {
+    if !logs.is_empty() {
+        core.pulses.add_carrier(connection);
+    }
+    if logs.iter().any(|it| core.logs.id(*it).shard.0 == 0) {
         grants::take_from(core, connection);
         grants::give_to(core, connection);
     }
     for local in logs {
         introduce(core, connection, local);
     }
-    read_frames(core, connection, reader, dialed).await
 }
 
 /// Delivers frames until the connection ends.
@@ -278,7 +303,9 @@ async fn handle(
         reader.skip(header.payload_len).await?;
         return Ok(true);
     }
-    if grants::on_frame(core, connection, &body) {
+    if grants::on_frame(core, connection, &body)
+        || matches!(&body, Body::Logs(it) if pool::hear(core, connection, it))
+    {
         return reader.skip(header.payload_len).await.map(|()| true);
     }
     if shortcut::has_carried(connection, &header, &body) {
@@ -299,6 +326,9 @@ async fn handle(
         let now = core.clock.now();
         core.pulses.note_received(now, connection.id);
         return reader.skip(header.payload_len).await.map(|()| true);
+    }
+    if connection.is_of(Channel::Control) {
+        core.pulses.note_frame(core.clock.now(), connection.id);
     }
     take_for_log(core, connection, reader, header, body).await
 }
@@ -412,7 +442,7 @@ fn deliver(
     }
 }
 
-/// Logs an error that a peer reports for a log, unless it is a repeat.
+/// Logs an error that a peer reports for a log, unless it is a repeat or the log is free.
 fn note_error(core: &Core, connection: &Connection, error: &Error, log: LogId) {
     let Some(node) = connection.member() else {
         return;
@@ -420,7 +450,13 @@ fn note_error(core: &Core, connection: &Connection, error: &Error, log: LogId) {
     let code = Code::from_number(error.code).unwrap_or(Code::Unsupported);
     if throttle::should_log_refusal(&core.net, Stage::Open, node, Some(log), code) {
         let why = code.explain([error.detail, error.detail_two]);
-        tracing::warn!(%log, %node, "the peer refuses: {why}");
+        let log = core
+            .logs
+            .index_of(log)
+            .map_or(log.to_string(), |it| core.name_of(it));
+        if log != FREE {
+            tracing::warn!(%log, %node, "the peer refuses: {why}");
+        }
     }
 }
 

@@ -8,17 +8,19 @@
 use super::grants;
 use super::hello;
 use super::peer;
+use super::pool;
 use super::trust::HandshakeError;
 use crate::runtime::cluster::resize::check_room;
 use crate::runtime::logs::driver::Core;
 use crate::runtime::logs::lifecycle;
-use crate::runtime::net::connection::{Connection, Kind};
+use crate::runtime::net::connection::{Connection, Kind, Partner};
 use crate::runtime::net::reader::{ReadError, Reader};
 use crate::status::Slot;
 use millrace_engine::shard::{Event, LogStatus};
 use millrace_engine::star::change::{Order, Plan};
 use millrace_engine::star::{Neighbour, NodeView, Peer};
 use millrace_wire::body::{Channel, Hello};
+use millrace_wire::capability::{Capabilities, Capability};
 use millrace_wire::code::Code;
 use millrace_wire::membership::roster::Step;
 use millrace_wire::topology::{Node, Version};
@@ -44,7 +46,8 @@ pub(crate) async fn serve_accepted(
             if carries_grants(core, peer, log) {
                 grants::give_to(core, connection);
             }
-            serve(core, connection, reader, peer, local, false).await
+            let said = Capabilities::from_bits(hello.capabilities);
+            serve(core, connection, reader, (peer, said), local, false).await
         }
         Err(HandshakeError::Ended(error)) => Err(error),
         Err(HandshakeError::There(_)) => Ok(()),
@@ -88,7 +91,7 @@ pub(super) async fn serve(
     core: &Rc<Core>,
     connection: &Rc<Connection>,
     reader: &mut Reader,
-    peer: Peer,
+    (peer, said): (Peer, Capabilities),
     local: usize,
     dialed: bool,
 ) -> Result<(), ReadError> {
@@ -102,6 +105,15 @@ pub(super) async fn serve(
             dialed,
         },
     );
+    if peer.cluster != core.node.config.cluster.id && core.logs.id(local).shard == ShardId(0) {
+        let partner = Partner {
+            cluster: peer.cluster,
+            node: peer.node,
+            adds_logs: said.has(Capability::ManyLogs),
+            core: None,
+        };
+        pool::meet(core, connection, partner);
+    }
     connection.attached_logs.borrow_mut().insert(local);
     core.deliver(
         local,
@@ -149,18 +161,13 @@ fn neighbours(core: &Core) -> Vec<Neighbour> {
 
 /// Carries out the waiting orders, on the core that owns shard 0.
 pub(crate) fn take_orders(core: &Core) {
-    let Some(local) = core
-        .logs
-        .ids()
-        .iter()
-        .position(|log| log.shard == ShardId(0))
-    else {
+    if core.index > 0 {
         return;
-    };
+    }
     while let Some((order, answer)) = core.node.star_orders.take() {
         // Skip a request that has timed out: the operator no longer expects it to take effect.
         if !answer.is_closed() {
-            let _ = answer.send(carry_out(core, local, &order));
+            let _ = answer.send(carry_out(core, 0, &order));
         }
     }
 }
@@ -188,7 +195,12 @@ fn check_no_move(core: &Core) -> Result<(), String> {
             .is_some_and(|it| it.step != Step::Stable)
     };
     for logs in core.node.published.iter().map(Slot::read) {
-        if let Some(shard) = logs.iter().find(moves).map(|it| it.log.shard) {
+        if let Some(shard) = logs
+            .iter()
+            .map(|it| &**it)
+            .find(moves)
+            .map(|it| it.log.shard)
+        {
             return Err(format!(
                 "shard {shard} is moving to other nodes; fix: finish `millrace resize` first"
             ));

@@ -3,12 +3,14 @@
 //! glommio panics if io_uring is missing, and prints two bare numbers if the memlock limit is low.
 //! These checks print one line with the rule and the fix instead. Read `identity.rs` next.
 
+mod descriptors;
 mod logs;
 mod space;
 
 pub use super::founding::needs_flag as needs_first_start;
 pub use crate::datadir::files::nearest_directory;
 pub use crate::datadir::filesystem::lasting_directory;
+pub use descriptors::{Connections, descriptors, raise_open_files};
 pub use logs::{few_producers, stored_members, usable_files};
 pub use space::{few_descriptors, space};
 
@@ -19,10 +21,9 @@ use crate::machine::cpus::Cpus;
 use crate::machine::sockets::small_buffers;
 use crate::reactor::names;
 use io_uring::opcode;
-use millrace_wire::limits::{CORE_CONNECTIONS, CORE_CONNECTIONS_MORE, DISK_ALIGNMENT};
+use millrace_wire::limits::{CORE_LOGS, DISK_ALIGNMENT};
 use millrace_wire::message::Message;
-use millrace_wire::types::LogId;
-use rustix::process::{Resource, getrlimit, setrlimit};
+use rustix::process::{Resource, getrlimit};
 use socket2::{Domain, Protocol, Socket, Type};
 use std::fs::{self, OpenOptions};
 use std::io;
@@ -185,95 +186,9 @@ fn may_lock_all() -> bool {
     held.is_some_and(|held| (held >> IPC_LOCK) & 1 == 1)
 }
 
-/// The connection limits of one core.
-#[derive(Clone, Copy, Debug)]
-pub struct Connections {
-    /// Limit for clients that append or read.
-    pub clients: usize,
-    /// Further connections of operators, and of whoever is not identified yet.
-    pub guests: usize,
-    /// Descriptors for all connections, those between nodes included.
-    pub files: usize,
-    /// Limit for the connections of the whole Kafka port; 0 without one.
-    pub kafka: usize,
-}
-
-/// File descriptors that a core and the process need besides log files and connections: for rings,
-/// timers, ports and the lock.
-const CORE_DESCRIPTORS: usize = 24;
-const PROCESS_DESCRIPTORS: usize = 16;
-/// Each connection of the Kafka port keeps about 16 KiB beside its budget. Further ones are closed.
-const KAFKA_CONNECTIONS: usize = 10_000;
-
-/// Raises the open-file limit to the maximum and returns it. None on failure.
-pub fn raise_open_files() -> Option<usize> {
-    let mut limit = getrlimit(Resource::Nofile);
-    limit.current = limit.maximum;
-    setrlimit(Resource::Nofile, limit).ok()?;
-    Some(limit.maximum.map_or(usize::MAX, |most| most as usize))
-}
-
-/// Raises the soft open-file limit to the hard limit and derives the connection limits from it.
-/// Each log gets one descriptor per file plus three. A quarter of the remainder is reserved for
-/// future segments, so that clients never starve a log. The rest goes to connections. Fails if the
-/// limit is too low for the logs and peers. Warns if it allows few clients.
-pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
-    let (cores, list) = (config.cores.count, identity::node_list(config));
-    let most = raise_open_files().unwrap_or_else(|| {
-        tracing::warn!("the limit of open files is not known, or cannot be raised");
-        usize::MAX
-    });
-    let logs = config.cluster.logs();
-    let of_log = |log: LogId| 3 + files_in(&config.node.data_dir.join(log.to_string()));
-    let own = logs.map(of_log).sum::<usize>() + CORE_DESCRIPTORS * cores + PROCESS_DESCRIPTORS;
-    let rest = most.saturating_sub(own);
-    // The port gets a third. Half of that is for its own connections to the cores.
-    let kafka = config
-        .kafka
-        .as_ref()
-        .map_or(0, |_| (rest / 6).min(KAFKA_CONNECTIONS));
-    let rest = rest - 2 * kafka;
-    let files = (rest - rest / 4) / cores;
-    // A core may lead all its logs, and has a control connection with each other node.
-    let followers = config.cluster.logs().count().div_ceil(cores) * (list.copies() - 1);
-    let peers = followers + list.peers().count();
-    if files < peers + 2 {
-        let value = most.to_string();
-        let rule = format!(
-            "the logs and ports of this node take {own} descriptors, its links {}, and each client \
-             one more",
-            peers * cores
-        );
-        let fix = "raise it (ulimit -Hn, or LimitNOFILE in the service)";
-        return Err(ConfigError::new("limit of open files", value, rule, fix));
-    }
-    let guests = CORE_CONNECTIONS_MORE.min((files - peers) / 2);
-    let clients = config.node.max_clients.min(files - peers - guests);
-    if clients < CORE_CONNECTIONS.min(config.node.max_clients) {
-        tracing::warn!(
-            most,
-            own,
-            clients,
-            "the limit of open files is low, so the node accepts fewer clients; fix: raise it \
-             (ulimit -Hn, or LimitNOFILE in the service)"
-        );
-    }
-    Ok(Connections {
-        clients,
-        guests,
-        files,
-        kafka,
-    })
-}
-
 /// The boot id with which a start would recover the logs.
 pub fn boot_id() -> [u8; 16] {
     super::kernel::boot_id()
-}
-
-/// The number of files in a directory; 0 if it does not exist.
-fn files_in(directory: &Path) -> usize {
-    fs::read_dir(directory).map_or(0, Iterator::count)
 }
 
 /// The CPU of each executor, and every CPU that the process may use.
@@ -442,6 +357,11 @@ pub(crate) fn warn(config: &Config, listens: &[SocketAddr]) {
     let directory = &config.node.data_dir;
     for warning in &config.warnings {
         tracing::warn!("{warning}");
+    }
+    let logs = usize::from(config.cluster.log_count());
+    if logs > config.cores.count * CORE_LOGS {
+        let cores = logs.div_ceil(CORE_LOGS);
+        tracing::warn!("a core has more shards than were measured; fix: set cores.count = {cores}");
     }
     if let Some(buffers) = small_buffers(config.link.initial_credit_bytes)
         && buffers.is_warning

@@ -21,7 +21,7 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
             let producers = report.waiting_batches as u64;
             found.push(Problem::AppendsWait { core, producers });
         }
-        for (&log, usage) in &report.usage {
+        for (&log, usage) in report.usage.iter() {
             if usage.overloaded_at.is_some_and(is_recent) {
                 found.push(Problem::LogOverloaded { log });
             }

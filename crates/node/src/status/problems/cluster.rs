@@ -35,11 +35,7 @@ pub fn problems(cluster: &Cluster) -> Vec<Problem> {
     );
     missing_rules(&mut found, cluster);
     different_rules(&mut found, cluster);
-    for log in cluster
-        .logs()
-        .into_iter()
-        .filter(|it| !cluster.is_unfounded(*it))
-    {
+    for log in cluster.logs().into_iter().filter(|it| !cluster.is_new(*it)) {
         for member in &cluster.members {
             if let Some(copy) = cluster.replica(member, log) {
                 replica(&mut found, member, copy);
@@ -155,7 +151,7 @@ pub fn warnings(cluster: &Cluster) -> Vec<Problem> {
     let logs = cluster
         .logs()
         .into_iter()
-        .filter(|it| cluster.is_unfounded(*it))
+        .filter(|it| cluster.is_new(*it))
         .count();
     if logs > 0 && !cluster.newest().is_some_and(Status::waits_to_join) {
         found.push(Problem::PoolWaits { logs });

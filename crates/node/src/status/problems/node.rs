@@ -191,6 +191,8 @@ fn forwarding(found: &mut Vec<Problem>, bucket: &BucketReport) {
     if let Some(why) = bucket.problem.clone() {
         found.push(Problem::IndexClosed { why });
     }
+    let absent = bucket.absent.iter().cloned();
+    found.extend(absent.map(|stream| Problem::BucketLacksStream { stream }));
     if let Some(why) = bucket.stuck.clone() {
         found.push(Problem::IndexStuck { why });
     }

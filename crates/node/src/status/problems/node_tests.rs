@@ -202,7 +202,7 @@ fn a_follower_that_lacks_what_was_committed_is_unwell() {
         usage.behind.sample(then, Some((BlockNo(9), BlockNo(2))));
         let report = CoreReport {
             at: Some(now),
-            usage: [(shard.log, usage)].into(),
+            usage: std::sync::Arc::new([(shard.log, usage)].into()),
             ..CoreReport::default()
         };
         let mut node = node(report);

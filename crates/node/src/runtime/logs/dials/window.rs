@@ -8,6 +8,15 @@ use millrace_wire::limits::{FIRST_DIALS, QUICK_DIAL_MS};
 use std::collections::VecDeque;
 use std::time::Duration;
 
+/// How a dial has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Open,
+    /// Nothing listens at the address.
+    NoPort,
+    Failed,
+}
+
 /// The dials to one node. Drop it once it is idle, so that each burst begins slowly.
 #[derive(Debug)]
 pub(super) struct Window<T> {
@@ -36,12 +45,13 @@ impl<T> Window<T> {
         Some(dial)
     }
 
-    /// A dial has ended. After a timeout, returns the waiting dials, which fail with it: a silent
-    /// address would otherwise hold them for minutes.
-    pub(super) fn end(&mut self, took: Duration, has_failed: bool) -> VecDeque<T> {
+    /// A dial has ended. If the node is silent or down, returns the waiting dials, which fail with
+    /// it: a silent address would otherwise hold them for minutes.
+    pub(super) fn end(&mut self, took: Duration, ending: Ending) -> VecDeque<T> {
         self.running -= 1;
         let is_quick = took < Duration::from_millis(QUICK_DIAL_MS);
-        if has_failed && !is_quick {
+        let has_failed = ending != Ending::Open;
+        if has_failed && !is_quick || ending == Ending::NoPort {
             self.most = FIRST_DIALS;
             return std::mem::take(&mut self.waiting);
         }
@@ -75,7 +85,7 @@ mod tests {
             }
             let (began, ended) = running.pop_front().unwrap();
             (now, slowest) = (ended, slowest.max(ended - began));
-            window.end(Duration::from_millis(ended - began), false);
+            window.end(Duration::from_millis(ended - began), Ending::Open);
         }
         (now, slowest)
     }
@@ -90,16 +100,19 @@ mod tests {
     }
 
     #[test]
-    fn waiting_dials_share_a_timeout_but_no_refusal() {
+    fn waiting_dials_share_a_timeout_or_a_closed_port_but_no_refusal() {
         let mut window = Window::new();
         (0..4).for_each(|it| window.push(it));
         assert_eq!([window.begin(), window.begin()], [Some(0), Some(1)]);
-        assert!(window.end(Duration::ZERO, true).is_empty());
+        assert!(window.end(Duration::ZERO, Ending::Failed).is_empty());
         assert_eq!(
-            window.end(Duration::from_millis(HANDSHAKE_MS), true),
+            window.end(Duration::from_millis(HANDSHAKE_MS), Ending::Failed),
             [2, 3]
         );
         assert!(window.is_idle());
+        (4..7).for_each(|it| window.push(it));
+        assert_eq!(window.begin(), Some(4));
+        assert_eq!(window.end(Duration::ZERO, Ending::NoPort), [5, 6]);
     }
 
     #[test]

@@ -18,7 +18,7 @@ use millrace_engine::journal::{Append, Journal, OpenFile, Patches, Switch, Task}
 use millrace_engine::shard::{DiskError, DiskOp, FileName, Sharing};
 use millrace_wire::journal::{Mark, SegmentId};
 use millrace_wire::limits::{DISK_ALIGNMENT, JOURNAL_WRITE_PAGES, LINK_CHECK_MS};
-use millrace_wire::types::{LogId, Time};
+use millrace_wire::types::Time;
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::fs::File;
@@ -69,8 +69,6 @@ pub(crate) struct CoreJournal {
     pub(super) decider: Journal,
     path: PathBuf,
     dsync: bool,
-    /// The logs of the core, by their index.
-    logs: Vec<LogId>,
     file: Option<Arc<File>>,
     /// Until then, the file counts as free of hard links.
     unlinked_until: Time,
@@ -94,13 +92,11 @@ impl CoreJournal {
         path: PathBuf,
         ring_bytes: usize,
         dsync: bool,
-        logs: Vec<LogId>,
     ) -> CoreJournal {
         CoreJournal {
             decider: Journal::new(switch, (ring_bytes / DISK_ALIGNMENT) as u32),
             path,
             dsync,
-            logs,
             file: None,
             unlinked_until: Time(0),
             buffer: AlignedBytes::zeroed(JOURNAL_WRITE_PAGES * DISK_ALIGNMENT),
@@ -199,7 +195,7 @@ impl Disk {
         let append = Append {
             file: (log, file),
             segment: SegmentId {
-                log: journal.logs[log],
+                log: state.id,
                 base,
             },
             position,

@@ -10,8 +10,8 @@ use crate::datadir::identity;
 use millrace_engine::shard::least_remembered;
 use millrace_wire::checkpoint::{self, Checkpoint};
 use millrace_wire::code::Code;
-use millrace_wire::limits::{BLOCK_HEADER, CHECKPOINT_COPY, MAX_SHARDS, PRODUCERS};
-use millrace_wire::types::{LogId, NodeId, ShardId, padded};
+use millrace_wire::limits::{BLOCK_HEADER, CHECKPOINT_COPY, PRODUCERS};
+use millrace_wire::types::{LogId, NodeId, padded};
 use rustix::fs::{Access, AtFlags, CWD, accessat};
 use std::fs;
 use std::io;
@@ -26,7 +26,6 @@ pub fn stored_members(config: &Config) -> Result<(), ConfigError> {
     }
     identity::check(config, false)?;
     check_settings(config)?;
-    pool_is_whole(config)?;
     let list = identity::node_list(config);
     admits_peers(config, &list)?;
     if identity::follows_list(config) {
@@ -74,37 +73,6 @@ fn admits_peers(config: &Config, list: &NodeList) -> Result<(), ConfigError> {
     Err(ConfigError::new(
         "cluster.secret_file",
         "(not set)",
-        rule,
-        fix,
-    ))
-}
-
-/// Refuses a pool that is smaller than it was, because its last logs may hold streams.
-fn pool_is_whole(config: &Config) -> Result<(), ConfigError> {
-    let (cluster, origin) = (&config.cluster, config.cluster.origin);
-    // A log that was never founded holds nothing, so a mistyped raise can be taken back.
-    let exists = |it: &u16| {
-        !identity::checkpoints(
-            config,
-            LogId {
-                origin,
-                shard: ShardId(*it),
-            },
-        )
-        .is_empty()
-    };
-    let Some(last) = (cluster.log_count()..MAX_SHARDS as u16).rfind(exists) else {
-        return Ok(());
-    };
-    let (directory, least) = (
-        config.node.data_dir.display(),
-        (last - cluster.shards).max(1),
-    );
-    let rule = format!("{directory} has {least} logs for streams, and a pool never shrinks");
-    let fix = format!("set it to at least {least}");
-    Err(ConfigError::new(
-        "cluster.stream_shards",
-        cluster.stream_shards,
         rule,
         fix,
     ))
@@ -184,7 +152,11 @@ fn check_settings(config: &Config) -> Result<(), ConfigError> {
     let first = config.first_layout();
     if let (Some(bucket), Some(layout)) = (&config.bucket, layout.or(first.as_ref()))
         && usize::from(layout.copies) < layout.places.len()
-        && !config.node.data_dir.join(&bucket.name).exists()
+        && !config
+            .node
+            .data_dir
+            .join(bucket.folder_of(bucket.stream))
+            .exists()
     {
         let rule = "a bucket reads every shard on its own node, and this cluster spreads them";
         let fix = "remove it, or keep a copy of each shard on every node";
