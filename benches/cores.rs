@@ -102,10 +102,7 @@ impl Bench {
         let node = NodeId(1);
         let mut config = LogSettings::with_defaults(node, node, log, vec![node]);
         config.new_member = true;
-        let checkpoint = FileEntry {
-            name: FileName::Checkpoint,
-            len: 2 * CHECKPOINT_COPY as u64,
-        };
+        let checkpoint = FileEntry::new(FileName::Checkpoint, 2 * CHECKPOINT_COPY as u64);
         Bench {
             shard: ReplicatedLog::new(config, vec![checkpoint], now),
             checkpoint: vec![0; 2 * CHECKPOINT_COPY],

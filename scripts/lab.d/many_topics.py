@@ -11,6 +11,7 @@ import sys
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 PROGRAMS, WORK = Path(sys.argv[1]), Path(sys.argv[2])
@@ -18,6 +19,7 @@ PORT, TOPICS, JARS, SIDE = int(sys.argv[3]), sys.argv[4], sys.argv[5], sys.argv[
 INIT_FLAGS = " ".join(sys.argv[7:])
 PATIENCE_S = 900
 KAFKA_PORT_ABOVE = 1_992
+STAR_SHARDS, DEFAULT_SHARDS = 1_024, 12
 # Kafka's port closes unused connections after a minute.
 SETTLE_S, IDLE_S = 70, 60
 JAVA = ["java", "-XX:-UsePerfData", "-Dorg.slf4j.simpleLogger.defaultLogLevel=error"]
@@ -31,11 +33,21 @@ def say(what: str, figure: str) -> None:
     print(f"{what:58}{figure}", flush=True)
 
 
-def call(command: list[str], at: str = ".") -> str:
+def attempt(command: list[str], at: str, lines: str = "") -> subprocess.CompletedProcess[str]:
     (WORK / at).mkdir(exist_ok=True)
-    ran = subprocess.run(
-        command, cwd=WORK / at, capture_output=True, text=True, timeout=PATIENCE_S, check=False
+    return subprocess.run(
+        command,
+        cwd=WORK / at,
+        input=lines,
+        capture_output=True,
+        text=True,
+        timeout=PATIENCE_S,
+        check=False,
     )
+
+
+def call(command: list[str], at: str = ".", lines: str = "") -> str:
+    ran = attempt(command, at, lines)
     if ran.returncode:
         sys.exit(f"{' '.join(command)}: {ran.stdout[-3000:]}{ran.stderr[-3000:]}")
     return ran.stdout
@@ -68,8 +80,8 @@ def client(*words: str) -> list[float]:
     return [float(it) for it in call([*JAVA, source, brokers, TOPICS, *words]).split()]
 
 
-def millrace(words: str, at: str = "a") -> str:
-    return call([str(PROGRAMS / "millrace"), *words.split()], at)
+def millrace(words: str, at: str = "a", lines: str = "") -> str:
+    return call([str(PROGRAMS / "millrace"), *words.split()], at, lines)
 
 
 def serve(at: str, init: str = "") -> None:
@@ -88,8 +100,8 @@ def timed(what: str, step: Callable[[], object]) -> None:
     say(f"{what}, seconds", f"{time.monotonic() - began:.1f}")
 
 
-def found_millrace() -> None:
-    serve("a", "--kafka")
+def found_millrace(flags: str = "--kafka") -> None:
+    serve("a", flags)
     millrace("status --wait 120")
     for at in "bc":
         join(at, "a")
@@ -152,9 +164,7 @@ def kill() -> None:
 
 def show_status(when: str) -> None:
     began = time.monotonic()
-    command = [str(PROGRAMS / "millrace"), "status"]
-    shown = subprocess.run(command, cwd=WORK / "a", capture_output=True, text=True, check=False)
-    lines = shown.stdout.count("\n")
+    lines = attempt([str(PROGRAMS / "millrace"), "status"], "a").stdout.count("\n")
     say(f"status {when}: lines; seconds", f"{lines}; {time.monotonic() - began:.1f}")
 
 
@@ -174,8 +184,6 @@ def procedures() -> None:
     step("backup", "backup --to ../backup")
     join("d", "a")
     step("node add", f"node add {address('d')}")
-    step("node remove", "node remove 4")
-    lose("d")
     lose("c")
     join("e", "a", "--node-id 3")
     step("node replace", f"node replace 3 {address('e')}")
@@ -184,10 +192,30 @@ def procedures() -> None:
     join("f", "a", "--node-id 2")
     join("g", "a", "--node-id 3")
     step("recover", f"recover {address('f')} {address('g')} --yes")
-    for at in "afg":
+    for at in "adfg":
         lose(at)
     timed("restore", lambda: serve("h", "--from-backup ../backup"))
     step("its start and repair", "status --wait 600", "stream repair", at="h")
+
+
+def star() -> None:
+    """Three nodes and a secondary of one, with all the shards that a star can have."""
+    found_millrace(f"--set cluster.shards={DEFAULT_SHARDS}")
+    serve("d", f"--mirror-of {address('a')} --site {address('d')} --token-file ../a/join.token")
+    millrace(f"star add {address('d')} --yes")
+    shards = STAR_SHARDS - DEFAULT_SHARDS - 1
+    timed(f"create {shards} shards", lambda: millrace(f"stream create wide --shards {shards}"))
+    refused = attempt([str(PROGRAMS / "millrace"), "stream", "create", "more"], "a")
+    if "StarHasTooManyShards" not in refused.stderr:
+        sys.exit(f"a further stream is not refused by name: {refused.stderr}")
+    lines = "".join(f'{{"shard": {it}, "value": "x"}}\n' for it in range(shards))
+    for at, primary in [("a", 2), ("d", 1)]:
+        millrace("append --stream wide --format json", at, lines)
+        timed(f"switch to site {primary}", partial(millrace, f"star switch {primary} --yes", at))
+        millrace("status --wait 120", at)
+    if any(millrace("read --stream wide", at).count("x") != 2 * shards for at in "ad"):
+        sys.exit("a site lacks records")
+    say_most("MB of memory", resident_mb)
 
 
 if __name__ == "__main__":
@@ -197,6 +225,8 @@ if __name__ == "__main__":
             found_kafka()
             create_and_idle()
             kill()
+        elif SIDE == "star":
+            star()
         else:
             found_millrace()
             create_and_idle()

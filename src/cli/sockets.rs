@@ -26,8 +26,12 @@ use std::time::{Duration, Instant};
 /// How long a poll waits for a node that it has just asked.
 const PROMPT: Duration = Duration::from_millis(100);
 
+/// The least pause after a survey, for each log. The status of thousands costs a node much time.
+const PAUSE_PER_LOG: Duration = Duration::from_micros(500);
+
 pub(super) struct Sockets {
     began: Instant,
+    least_pause: Duration,
     /// The polled addresses whose answers are still to be fetched, and until when to wait for each.
     polled: BTreeMap<String, (Receiver<Answer>, Instant)>,
     own: Option<OwnNode>,
@@ -46,6 +50,7 @@ impl Sockets {
     pub(super) fn new() -> Sockets {
         Sockets {
             began: Instant::now(),
+            least_pause: Duration::ZERO,
             polled: BTreeMap::new(),
             own: None,
             members: BTreeSet::new(),
@@ -63,6 +68,10 @@ impl Sockets {
 impl World for Sockets {
     fn statuses(&mut self, addresses: &[String]) -> Result<Vec<Answer>, Ended> {
         let answers = nodes::statuses(addresses);
+        let logs = answers.iter().flatten().map(|it| it.shards.len()).max();
+        self.least_pause = self
+            .least_pause
+            .max(PAUSE_PER_LOG * logs.unwrap_or(0) as u32);
         if let Some(own) = &self.own {
             // A node accepts only the certificates of the members that it knows.
             let peers = answers.iter().flatten();
@@ -122,7 +131,7 @@ impl World for Sockets {
     }
 
     fn pause(&mut self, time: Duration) -> Result<(), Ended> {
-        thread::sleep(time);
+        thread::sleep(time.max(std::mem::take(&mut self.least_pause)));
         Ok(())
     }
 }

@@ -42,6 +42,17 @@ fn a_new_cluster_has_everything_on_and_takes_orders_only_with_the_token() {
 }
 
 #[test]
+fn a_further_node_ends_no_connection_of_the_shards_that_stay() {
+    let [a, _b, _c] = Machine::cluster("");
+    succeeds(a.command("stream create wide --shards 60"));
+    let (d, before) = (Machine::joining(&a.invitation()), a.sockets());
+    succeeds(a.command(&format!("node add {}", d.address)));
+    let kept = before.intersection(&a.sockets()).count();
+    assert!(kept > 12, "{kept} of {}", before.len());
+    succeeds(d.command("status --wait 60"));
+}
+
+#[test]
 fn one_flag_closes_the_cluster_to_strangers() {
     let a = Machine::founder("--secure-clients");
     let b = Machine::joining(&a.invitation());

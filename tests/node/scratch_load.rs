@@ -2,7 +2,7 @@
 
 use crate::support::loadgen::loadgen;
 use crate::support::machine::Machine;
-use crate::support::{die_with_us, fails, finish, refuses, succeeds, text, wait_until};
+use crate::support::{die_with_us, fails, finish, succeeds, text, wait_until};
 use lab::local::process::Process;
 use loadgen::load::limit::Cause;
 use loadgen::load::report::Report;
@@ -218,7 +218,9 @@ fn the_next_run_deletes_a_leftover_only_after_its_time() {
 fn a_run_without_room_or_rights_changes_nothing() {
     let a = founder("");
     let before = streams(&a);
-    refuses(load(&a, "run --scratch-shards 1025"), &["1025"]);
+    let too_many = finish(load(&a, "run --scratch-shards 1025"));
+    assert_eq!(too_many.status.code(), Some(2));
+    assert!(text(&too_many.stderr).contains("from 1 to 1024"));
     for flag in [
         "--json no/such",
         "--json .",

@@ -449,10 +449,30 @@ impl Logs for Caller<'_> {
 #[derive(Clone, Copy)]
 enum Verb {
     Create(u16),
+    /// Creates `a` and `b` with one table.
+    CreateBoth,
     Grow(u16),
     Set,
     Delete,
     Repair,
+}
+
+async fn create(logs: &Caller<'_>, names: &[Name], shards: u16) {
+    let plan = |name: &Name| streams::Plan {
+        name: (*name).into(),
+        shards,
+        retention: applied(logs.typed, TrimLimits::default()),
+        settings: Default::default(),
+    };
+    let made = streams::create(logs, &Vec::from_iter(names.iter().map(plan))).await;
+    let mut cluster = logs.cluster.borrow_mut();
+    if let Ok(mut made) = made
+        && cluster.cuts == logs.cuts
+    {
+        assert!(made.iter().map(|it| &it.key.name).eq(names));
+        made.retain(|it| !it.logs.contains(&None));
+        cluster.created.extend(made);
+    }
 }
 
 async fn command(cluster: &RefCell<Cluster>, verb: Verb, name: &str, typed: Typed) {
@@ -469,21 +489,8 @@ async fn command(cluster: &RefCell<Cluster>, verb: Verb, name: &str, typed: Type
         known: Cell::new(FIRST_LOGS),
     };
     match verb {
-        Verb::Create(shards) => {
-            let plan = streams::Plan {
-                name: name.into(),
-                shards,
-                retention: applied(typed, TrimLimits::default()),
-                settings: Default::default(),
-            };
-            let made = streams::create(logs, &[plan]).await;
-            if let Ok(made) = made.map(|mut it| it.remove(0))
-                && cluster.borrow().cuts == cuts
-                && !made.logs.contains(&None)
-            {
-                cluster.borrow_mut().created.push(made);
-            }
-        }
+        Verb::Create(shards) => create(logs, &[name], shards).await,
+        Verb::CreateBoth => create(logs, &["a", "b"].map(|it| Name::new(it).unwrap()), 1).await,
         Verb::Grow(shards) => {
             if let Ok(grown) = streams::grow(logs, name, shards).await
                 && cluster.borrow().cuts == cuts
@@ -527,6 +534,12 @@ fn creates_and_deletes(rng: &mut Rng) -> (Verb, &'static str, Typed) {
     let verb = *rng.pick(&[Create(1), Create(2), Create(2), Set, Delete, Delete, Repair]);
     let bytes = matches!(verb, Set).then_some(Some(7));
     (verb, *rng.pick(&["a", "a", "b"]), [bytes, None])
+}
+
+fn creates_together(rng: &mut Rng) -> (Verb, &'static str, Typed) {
+    use Verb::{Create, CreateBoth, Delete, Grow, Repair};
+    let verbs = [CreateBoth, CreateBoth, Create(1), Grow(2), Delete, Repair];
+    (*rng.pick(&verbs), *rng.pick(&["a", "b"]), [None; 2])
 }
 
 fn grows(rng: &mut Rng) -> (Verb, &'static str, Typed) {
@@ -625,6 +638,11 @@ fn concurrent_commands_keep_table_and_tags_together() {
 #[test]
 fn no_forced_promotion_lets_a_command_drop_another_stream() {
     seeds().for_each(|seed| repair_and_check(&run(seed, 1 + seed % 2, creates_and_deletes)));
+}
+
+#[test]
+fn streams_that_share_a_change_survive_kills_and_promotions() {
+    seeds().for_each(|seed| repair_and_check(&run(seed, seed % 3, creates_together)));
 }
 
 #[test]

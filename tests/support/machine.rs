@@ -2,6 +2,8 @@
 
 use super::{Node, die_with_us, millrace, payments, ports, succeeds, tail};
 use lab::local::process::log_to;
+use std::collections::BTreeSet;
+use std::fs;
 use std::path::PathBuf;
 use std::process::Command;
 
@@ -145,6 +147,16 @@ impl Machine {
         log_to(&mut command, &self.file("log")).expect("the node's log opens");
         die_with_us(&mut command);
         self.node = Some(Node::spawn(command, &self.address));
+    }
+
+    /// The sockets that its node has open, by their numbers in the kernel.
+    pub fn sockets(&self) -> BTreeSet<PathBuf> {
+        let pid = self.node.as_ref().expect("it runs").pid();
+        let open = fs::read_dir(format!("/proc/{pid}/fd")).unwrap().flatten();
+        let targets = open.filter_map(|it| fs::read_link(it.path()).ok());
+        targets
+            .filter(|it| it.to_string_lossy().starts_with("socket:"))
+            .collect()
     }
 
     pub fn stop(&mut self) {

@@ -27,6 +27,7 @@ mod pending;
 mod repair;
 mod roster;
 mod state;
+mod turns;
 mod view;
 
 pub use crate::link::credit::Account;
@@ -35,7 +36,6 @@ pub(crate) use config::slot_of;
 pub use config::{Config, StarTerms};
 pub use election::doubts::DoubtView;
 pub use election::fresh_epoch::fresh_epoch;
-pub use election::turns::ElectionTurns;
 pub use leader::confirming::{Confirmation, Ticket};
 pub use leader::empty_run;
 pub use leader::member::link_view;
@@ -43,6 +43,7 @@ pub use leader::moves::Obstacle;
 pub use output::{Following, Output, Promise, Role, SaveToken, ServeFetch, Verdict, with_run};
 pub use pending::Pending;
 pub use repair::{Damaged, RepairResult};
+pub use turns::CoreTurns;
 pub use view::LogView;
 
 use crate::faults::{Fault, active};

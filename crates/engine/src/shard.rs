@@ -40,7 +40,7 @@ mod view;
 use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::recover::Adoption;
-pub use crate::replica::ElectionTurns;
+pub use crate::replica::CoreTurns;
 pub use crate::replica::Pulses;
 use crate::replica::{self, LogView, Promise};
 use crate::star::{self, change};
@@ -140,6 +140,11 @@ impl ReplicatedLog {
     pub fn note_pulses(&mut self, now: Time, pulses: &Pulses) {
         self.short_path.settled_at = None;
         self.cx.replica.note_pulses(now, pulses);
+    }
+
+    /// As [`Event::Stalled`]. It only lengthens timeouts, so the log need not be polled afterwards.
+    pub fn note_stall(&mut self, now: Time, lasted_us: u64) {
+        self.cx.replica.stalled(now, lasted_us);
     }
 
     /// Handles one event. [`ReplicatedLog::poll_action`] returns the actions that result.
@@ -478,7 +483,7 @@ impl ReplicatedLog {
             Event::TrimLimits(limits) => self.trimming.set_limits(limits),
             Event::Pack(packs) => cx.log.set_packing(packs),
             Event::Finalized(all) => cx.config.finalized = all,
-            Event::Stalled { lasted_us } => cx.replica.stalled(now, lasted_us),
+            Event::Stalled { lasted_us } => self.note_stall(now, lasted_us),
             Event::Move(target) => _ = cx.replica.move_to(target),
             Event::Adopt(adoption) => self.adopt(now, *adoption),
             Event::CatchUp { bytes_per_s } => cx.replica.set_catch_up(bytes_per_s),

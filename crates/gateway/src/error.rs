@@ -116,7 +116,10 @@ impl From<ClientError> for HttpError {
                 if matches!(
                     code,
                     Some(
-                        Code::Unsupported | Code::NotFinalized | Code::CannotConfirm | Code::NoPool
+                        Code::Unsupported
+                            | Code::NotFinalized
+                            | Code::CannotConfirm
+                            | Code::OnlyDefault
                     )
                 ) =>
             {

@@ -13,6 +13,7 @@ pub mod files;
 pub(crate) mod filesystem;
 pub(crate) mod freeing;
 pub mod hard_links;
+mod holes;
 pub mod identity;
 pub mod journal;
 pub mod kept;

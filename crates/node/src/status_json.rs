@@ -221,8 +221,8 @@ impl Status {
         match most.max(self.stream_shards()) {
             most if most < stream_shards => Err(format!(
                 "new node {} has room for {most} shards of streams, and the cluster has made \
-                 {stream_shards}; fix: upgrade it, or give it a core for each 4,096 shards, and \
-                 for each shard 512 KiB of memory and six open files (ulimit -Hn)",
+                 {stream_shards}; fix: upgrade it, or give it 512 KiB of memory and six open \
+                 files (ulimit -Hn) for each shard",
                 self.node
             )),
             _ => Ok(()),

@@ -38,6 +38,9 @@ pub struct Request {
     pub random: u64,
 }
 
+/// A node that elects and copies thousands of logs may miss several questions for its status.
+const SILENCE_PER_LOG: Duration = Duration::from_millis(15);
+
 /// Shows what a recovery would keep, and carries it out if the request says so.
 pub fn run(world: &mut dyn World, request: &Request) -> Result<(), Failure> {
     let survivors = stage::patiently(world, |it| Survivors::of(it, &request.seeds, &request.new))?;
@@ -83,9 +86,12 @@ pub fn run(world: &mut dyn World, request: &Request) -> Result<(), Failure> {
         advanced_at: Duration::ZERO,
         named_at: Duration::ZERO,
         copied: BTreeMap::new(),
+        most_led: 0,
         blocked: BTreeMap::new(),
     };
-    let lost = stage::retrying(world, STARTING, |survey| run.next(survey))?;
+    let logs = run.survivors.first().shards.len() as u32;
+    let silence = STARTING + SILENCE_PER_LOG * logs;
+    let lost = stage::retrying(world, silence, |survey| run.next(survey))?;
     hand_back(world, &run.survivors.addresses())?;
     report::after(world, &run.survivors, &lost)
 }
@@ -141,6 +147,8 @@ struct Run {
     named_at: Duration,
     /// The ends of the copies that catch up.
     copied: BTreeMap<NodeId, BlockNo>,
+    /// The most logs that took appends at once.
+    most_led: usize,
     /// Since when damage stops each leader.
     blocked: BTreeMap<(NodeId, ShardId, BlockNo), Duration>,
 }
@@ -222,8 +230,13 @@ impl Run {
             .unwrap_or(recover::Step::Adopt(orders))
     }
 
-    /// A long log takes long to copy, and each new block of a follower is progress.
+    /// Each new block of a follower is progress, and so is each further log that takes appends.
     fn note_catch_up(&mut self, nodes: &[Participant], shard: ShardId, now: Duration) {
+        let logs = nodes.iter().flat_map(|it| it.logs.values());
+        let led = logs.filter(|it| it.commits).count();
+        if led > self.most_led {
+            (self.most_led, self.advanced_at) = (led, now);
+        }
         let end = |node: &Participant| {
             let copy = node.logs.get(&shard).filter(|it| !it.leads)?;
             Some((node.node, copy.position.1))

@@ -302,9 +302,9 @@ codes! {
     StreamExists 88 Final "a stream of this name exists with other settings",
         "compare shards and retention in `millrace stream list`; `millrace stream set` changes the \
          retention, `millrace stream grow` adds shards, and fewer shards need another name";
-    PoolFull 89 Final "further shards need every node, and one is down or runs version 0.4",
-        "start, upgrade or replace that node, or delete a stream";
-    NoPool 90 Final "the cluster can have no stream but `default`",
+    ShardsNeedNodes 89 Final "too few shards are ready, and adding some needs every node",
+        "start or replace that node, upgrade it if it is older, or delete a stream";
+    OnlyDefault 90 Final "the cluster can have no stream but `default`",
         "use a set, not a mesh, with log.max_block_bytes of at least 16384";
     OrdersOff 91 Final "the node takes no orders, so streams cannot be changed",
         "on every node, set node.admin and node.admin_control = true";
@@ -330,9 +330,8 @@ codes! {
     TokensUnknown 112 Later "this empty node has not got the cluster's tokens yet",
         "ask another node; to add this one, run the command in the folder of a member; if the \
          secrets were replaced after its `init`, first copy `secret` and `operator.token` to it";
-    TooManyShards 113 Final "the streams would have more shards than a node's cores can take",
-        "delete a stream, or raise cores.count on that node; each core takes 4,096 shards, and a \
-         cluster 6,000";
+    TooManyShards 113 Final "the streams would have more than 4,096 shards",
+        "delete a stream, or use a second cluster";
     ShardsNeedFiles 114 Final "a node's limit of open files is too low for further shards",
         "delete a stream, or raise that limit (ulimit -Hn, or LimitNOFILE in the service) and \
          restart the node";
@@ -354,7 +353,7 @@ impl Code {
     pub fn limits_shards(self) -> bool {
         matches!(
             self,
-            Code::PoolFull
+            Code::ShardsNeedNodes
                 | Code::TooManyShards
                 | Code::ShardsNeedFiles
                 | Code::ShardsNeedMemory
@@ -380,6 +379,7 @@ impl Code {
             Code::Timeout => ["end of what may be read", "end of the log"],
             Code::Overloaded | Code::TooManyConnections | Code::TooManyCursors => ["at most", ""],
             Code::WrongOffset => ["log end", "expected"],
+            Code::ShardsNeedNodes => ["missing node", "shards ready or in use"],
             _ if self.limits_shards() => ["node", "shards for streams"],
             Code::StreamTooLarge => ["node", "shards that fit"],
             Code::StreamExists => ["its shards", ""],

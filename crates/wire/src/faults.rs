@@ -234,6 +234,14 @@ pub enum Fault {
     RepairSpansCut,
     /// Repair only the logs that the cluster had when the command connected.
     RepairKnowsOldPool,
+    /// End a segment by age only if the next file is prepared.
+    AgeAwaitsNextFile,
+    /// Send heartbeats for a quiet log all the time that it waits for its preferred leader.
+    GuestNeverRests,
+    /// Let no pulse stand in for a heartbeat that waits for its turn.
+    LateHeartbeatUncovered,
+    /// Take a member's pulse for proof that it has promised no other leader.
+    PulseConfirms,
     /// Take the table's retention for what is in force, whatever the tags say.
     ListTrustsTable,
     /// Give the table's retention to the logs in a repair, even if theirs is larger.

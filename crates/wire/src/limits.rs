@@ -273,13 +273,10 @@ pub const MAX_SHARDS: usize = 1024;
 pub const MAX_LOGS: usize = 16_384;
 
 /// Logs that a cluster agrees to. More were not measured.
-pub const CLUSTER_LOGS: usize = 6000;
+pub const CLUSTER_LOGS: usize = 4096;
 
 /// The JSON of a node's status, with all cursors of all logs.
 pub const STATUS_BYTES: usize = 256 << 20;
-
-/// Logs of one core. More were not measured.
-pub const CORE_LOGS: usize = 4096;
 
 /// Logs of a star, in which each log dials every node. Release 0.4 knows no more in any cluster.
 pub const STAR_LOGS: usize = 1024;
@@ -295,6 +292,9 @@ pub const HEARTBEAT_MS: u64 = 100;
 
 /// A core with more logs than this sends pulses, so that its idle logs can rest.
 pub const CROWDED_LOGS: usize = 32;
+
+/// The most heartbeats that the logs of one core send in a second, except in rests and elections.
+pub const HEARTBEATS_PER_S: u64 = 640;
 
 /// The quiet logs of one core that may hold an election at a time.
 pub const ELECTIONS_AT_ONCE: usize = 32;

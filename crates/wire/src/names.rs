@@ -28,6 +28,7 @@ const AS_TYPED: char = '=';
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct StreamName {
     text: [u8; STREAM_NAME_BYTES],
+    len: u8,
     stored: Name,
 }
 
@@ -56,6 +57,7 @@ impl StreamName {
         bytes[..text.len()].copy_from_slice(text.as_bytes());
         StreamName {
             text: bytes,
+            len: text.len() as u8,
             stored,
         }
     }
@@ -72,8 +74,7 @@ impl StreamName {
 
     /// The name as text.
     pub fn as_str(&self) -> &str {
-        let text = str::from_utf8(&self.text).expect("a name is ASCII");
-        text.trim_end_matches('\0')
+        str::from_utf8(&self.text[..self.len.into()]).expect("a name is ASCII")
     }
 }
 

@@ -45,7 +45,10 @@ fn without_a_node_only_the_spare_logs_are_left() {
     set.kill(3);
     set.wait_until_status_says("node 3");
     set.create("spare", 2);
-    fails(set.command("stream create more"), &["is down", "node: 3"]);
+    fails(
+        set.command("stream create more"),
+        &["every node", "node: 3"],
+    );
     assert_eq!(
         (set.streams().list().unwrap().len(), pools(&set)),
         (3, vec![10; 2])
@@ -133,7 +136,12 @@ fn a_stream_gets_only_logs_that_the_secondaries_have_room_for() {
     second.stop(1);
     second.start_with_files(1, 300);
     second.wait_level_with(&first);
+    first.create("orders", 1);
+    wait_until("the primary knows the room", || {
+        let preview = finish(first.command("stream grow orders --shards 200"));
+        text(&preview.stderr).contains("open files")
+    });
     let create = first.command("stream create wide --shards 200");
     fails(create, &["open files"]);
-    assert_eq!(first.streams().list().unwrap().len(), 1);
+    assert_eq!(first.streams().list().unwrap().len(), 2);
 }

@@ -68,7 +68,7 @@ impl Rig {
     pub fn start(config: &Config, disk: Disk, mut model: Model, now: Time, seed: u64) -> Rig {
         model.new_process();
         let mut rig = Rig {
-            log: Log::new(config.clone(), &disk.files(), now),
+            log: Log::new(config.clone(), &disk.files_at_start(), now),
             config: config.clone(),
             disk,
             buffers: SimBuffers::new(BUDGET),

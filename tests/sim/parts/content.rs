@@ -35,6 +35,12 @@ impl Pages {
         Pages(vec![None; len as usize / DISK_ALIGNMENT])
     }
 
+    /// The position after its last page with data.
+    pub fn zeros_from(&self) -> u64 {
+        let last = self.0.iter().rposition(Option::is_some);
+        last.map_or(0, |it| ((it + 1) * DISK_ALIGNMENT) as u64)
+    }
+
     /// Its length in bytes.
     pub fn len(&self) -> u64 {
         (self.0.len() * DISK_ALIGNMENT) as u64

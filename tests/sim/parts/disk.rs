@@ -172,10 +172,20 @@ impl Disk {
         self.entries(&self.durable_names)
     }
 
+    /// The files as a start finds them, with their holes.
+    pub fn files_at_start(&self) -> Vec<FileEntry> {
+        let with_hole = |entry: FileEntry| FileEntry {
+            zeros_from: self.content(entry.name).map(Pages::zeros_from),
+            ..entry
+        };
+        self.files().into_iter().map(with_hole).collect()
+    }
+
     fn entries(&self, names: &BTreeMap<FileName, Node>) -> Vec<FileEntry> {
         let entry = |(name, node): (&FileName, &Node)| FileEntry {
             name: *name,
             len: self.nodes[node].listed_len(),
+            zeros_from: None,
         };
         names.iter().map(entry).collect()
     }

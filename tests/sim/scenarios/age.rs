@@ -197,6 +197,31 @@ fn an_age_limit_empties_a_quiet_log() {
     runs_exactly(quiet_log, "quiet_log", 2);
 }
 
+/// The same, but all nodes restart after the last record.
+fn quiet_since_start(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut options = electing(seed, 3);
+    (options.disk.segment_bytes, options.prepares_late) = (4 << 20, true);
+    options.quiet_bytes = [0, u64::MAX][seed as usize % 2];
+    options.retention.age_us = Some(4_000_000);
+    options.shortest_segment_us = 1;
+    let mut world = world(seed, options, trace)?;
+    world.run_for(300_000)?;
+    world.clients_active = false;
+    world.run_for(200_000)?;
+    world.crash_machines(0..3, false);
+    world.start_machines(0..3)?;
+    world.wait_for("the age limit", |world| {
+        let status = world.observe(FIRST)?;
+        Ok(status.log_start_offset.0 > 0 && status.log_start_offset == status.committed_offset)
+    })?;
+    world.give_back_and_rest()
+}
+
+#[test]
+fn an_age_limit_empties_a_log_without_records_since_its_start() {
+    runs_exactly(quiet_since_start, "quiet_since_start", 2);
+}
+
 /// Segments of twice the limit are followed by small ones.
 fn smaller_segments(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     const LIMIT: usize = 512 << 10;

@@ -323,6 +323,20 @@ fn pulses_confirm_no_read_and_the_log_rests_again() {
     assert_rests(&mut set);
 }
 
+/// Node 2 may have voted for another leader with node 3's old disk, and would still send pulses.
+#[test]
+fn pulses_let_no_blank_node_catch_up() {
+    let mut set = set_of(3);
+    set.has_pulses = true;
+    set.run_for(500_000);
+    set.held.insert((2, 1));
+    set.erase_last();
+    set.run_for(900_000);
+    judge(set.status(3).log_end.0 == 0, "it has caught up");
+    set.held.clear();
+    set.run_until("it catches up", |set| set.status(3).log_end.0 > 0);
+}
+
 #[test]
 fn a_single_node_is_its_own_majority() {
     let mut set = set_of(1);

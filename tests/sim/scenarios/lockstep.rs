@@ -71,26 +71,44 @@ impl Lockstep {
     pub fn of(count: u32, kind: LogKind) -> Lockstep {
         let mut set = Lockstep::default();
         for id in 1..=count {
-            let members = (1..=count).map(NodeId).collect();
-            let mut config = LogSettings::with_defaults(NodeId(id), NodeId(1), LOG, members);
-            (config.electing, config.new_member) = (count >= 3, count == 1);
-            (config.wal.segment_bytes, config.wal.kind) = (SEGMENT_BYTES, kind);
-            let disk = Disk::new(DiskOptions::sound(SEGMENT_BYTES), 1);
-            let now = Time(1_000_000);
-            let node = Node {
-                pulses: Pulses::new(config.link.heartbeat_us),
-                log: ReplicatedLog::new(config, disk.files(), now),
-                disk,
-                buffers: SimBuffers::new(256 << 20),
-                now,
-                is_clock_stopped: false,
-                is_disk_stalled: false,
-            };
-            set.nodes.insert(id, node);
-            set.tell(id, Event::Timer);
-            (1..id).for_each(|lower| set.connect(lower, id, Channel::Control));
+            set.start_blank(id, count, kind);
         }
         set
+    }
+
+    /// Gives the last node a blank disk.
+    pub fn erase_last(&mut self) {
+        let last = self.nodes.len() as u32;
+        for number in 0..self.connections.len() {
+            if self.connections[number].0.contains(&last) {
+                self.send(last, ConnectionId(number as u64 + 1), None);
+            }
+        }
+        self.settle();
+        let now = self.node(last).now;
+        self.start_blank(last, last, LogKind::Default);
+        self.node(last).now = now;
+    }
+
+    fn start_blank(&mut self, id: u32, count: u32, kind: LogKind) {
+        let members = (1..=count).map(NodeId).collect();
+        let mut config = LogSettings::with_defaults(NodeId(id), NodeId(1), LOG, members);
+        (config.electing, config.new_member) = (count >= 3, count == 1);
+        (config.wal.segment_bytes, config.wal.kind) = (SEGMENT_BYTES, kind);
+        let disk = Disk::new(DiskOptions::sound(SEGMENT_BYTES), 1);
+        let now = Time(1_000_000);
+        let node = Node {
+            pulses: Pulses::new(config.link.heartbeat_us),
+            log: ReplicatedLog::new(config, disk.files(), now),
+            disk,
+            buffers: SimBuffers::new(256 << 20),
+            now,
+            is_clock_stopped: false,
+            is_disk_stalled: false,
+        };
+        self.nodes.insert(id, node);
+        self.tell(id, Event::Timer);
+        (1..id).for_each(|lower| self.connect(lower, id, Channel::Control));
     }
 
     pub fn node(&mut self, id: u32) -> &mut Node {

@@ -93,3 +93,58 @@ pub fn short_stalls(seed: u64, trace: Traced) -> Result<Report, Verdict> {
     world.come_to_rest()?;
     Ok(world.finish())
 }
+
+/// A free log rests on another node while its preferred leader gets no turn to take it back.
+pub fn guest_without_turn(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut options = electing(seed, 3);
+    (options.pulses, options.has_pool) = (true, true);
+    (options.leaves_pool_free, options.clients) = (true, 0);
+    options.link.handover_us = 1_000_000;
+    options.link.heartbeat_us = 50_000;
+    options.link.rpc_timeout_us = 2_500_000;
+    let mut world = world(seed, options, trace)?;
+    world.wait_for_leader()?;
+    world.crash_node(LEADER, false);
+    world.wait_for_other(LEADER, 20_000_000)?;
+    world.run_for(1_000_000)?;
+    let turns = Vec::from_iter(world.nodes.iter().map(|it| it.turns.occupy()));
+    world.start_node(LEADER)?;
+    world.run_for(20_000_000)?;
+    let before = world.pings;
+    world.run_for(10_000_000)?;
+    let pings = world.pings - before;
+    ensure(pings <= 16 && world.leader() != LEADER, Name::Stuck, || {
+        format!("{pings} heartbeats in 200 periods")
+    })?;
+    drop(turns);
+    world.wait_for("the hand-over", |world| Ok(world.leader() == LEADER))?;
+    world.come_to_rest()?;
+    Ok(world.finish())
+}
+
+/// Each heartbeat of a busy log waits for three election timeouts. A follower returns meanwhile.
+pub fn crowded_core(seed: u64, trace: Traced) -> Result<Report, Verdict> {
+    let mut options = electing(seed, 3);
+    (options.pulses, options.heartbeats_apart_us) = (true, 3 * ELECTION_TIMEOUT_US);
+    options.link.heartbeat_us = 50_000;
+    options.link.election_timeout_us = ELECTION_TIMEOUT_US;
+    options.link.rpc_timeout_us = 2_500_000;
+    options.client_every_us = 400_000;
+    let mut world = world(seed, options, trace)?;
+    world.wait_for_leader()?;
+    world.run_for(2_000_000)?;
+    let before = world.pings;
+    world.keeps_its_leader(5_000_000)?;
+    let pings = world.pings - before;
+    ensure(pings <= 40, Name::Stuck, || {
+        format!("{pings} heartbeats in 100 periods")
+    })?;
+    world.crash_node(SECOND, false);
+    world.run_for(1_000_000)?;
+    world.start_node(SECOND)?;
+    world.run_for(2_000_000)?;
+    world.keeps_its_leader(3_000_000)?;
+    world.cut_off(LEADER, true);
+    world.wait_for_other(LEADER, 4 * ELECTION_TIMEOUT_US)?;
+    world.give_back_and_rest()
+}

@@ -349,6 +349,16 @@ fn an_idle_log_rests_and_keeps_its_leader() {
 }
 
 #[test]
+fn pulses_stand_in_for_the_heartbeats_of_a_crowded_core() {
+    runs_exactly(super::pulses::crowded_core, "crowded_core", 6);
+}
+
+#[test]
+fn a_quiet_log_rests_while_it_waits_for_a_hand_over() {
+    runs(super::pulses::guest_without_turn, "guest_without_turn", 4);
+}
+
+#[test]
 fn the_silent_leader_of_a_resting_log_is_replaced_in_time() {
     runs_exactly(super::pulses::silent_leader, "silent_leader", 4);
 }

@@ -18,7 +18,7 @@ use crate::parts::buffers::SimBuffers;
 use crate::parts::disk::Disk;
 use crate::parts::disk_crash::Outcome;
 use crate::parts::rng::Rng;
-use millrace::shard::{ElectionTurns, Event, LogSettings, LogStatus, Pulses, ReplicatedLog};
+use millrace::shard::{CoreTurns, Event, LogSettings, LogStatus, Pulses, ReplicatedLog};
 use millrace::star::{self, NodeView, Peer};
 use millrace::types::{BlockNo, ConnectionId, FileId, LogId, NodeId, OriginId, ShardId, Time};
 use millrace::wal::op::{CHECKPOINT_FILE, DiskOp, FileName};
@@ -160,7 +160,7 @@ pub struct Node {
     /// Its index in the world.
     pub index: usize,
     /// The turns for elections, which the shards of a machine share.
-    pub turns: ElectionTurns,
+    pub turns: CoreTurns,
     /// Its site.
     pub site: usize,
     /// The shard that it replicates.
@@ -243,7 +243,7 @@ impl Node {
         let disk = Disk::new(options.disk.clone(), rng.next_u64());
         Node {
             index,
-            turns: ElectionTurns::new(1),
+            turns: CoreTurns::default(),
             site,
             shard: index % options.shards,
             id: node_id(place),
@@ -378,7 +378,7 @@ impl Node {
         self.ages.started(config.wal.retention);
         let own_us = now_us + self.clock_ahead_us;
         self.ages.growth.note(self.image.end(), own_us);
-        let mut shard = ReplicatedLog::new(config, self.disk.files(), self.time(now_us));
+        let mut shard = ReplicatedLog::new(config, self.disk.files_at_start(), self.time(now_us));
         shard.set_summary(self.summary.clone());
         shard.audit_short_path();
         self.process = Some(Process {

@@ -152,6 +152,8 @@ pub struct Options {
     pub electing: bool,
     /// Whether the nodes send pulses, so that the log rests whenever it is idle.
     pub pulses: bool,
+    /// How long each heartbeat holds up the next, as on a core with many busy logs. Needs pulses.
+    pub heartbeats_apart_us: u64,
     /// Whether clients use cursors and conditions.
     pub cursors: bool,
     /// Whether cursors get marks.
@@ -257,6 +259,7 @@ impl Options {
             leader: 0,
             electing: false,
             pulses: false,
+            heartbeats_apart_us: 0,
             cursors: false,
             marks: false,
             packs_from_us: None,
@@ -328,6 +331,9 @@ impl Options {
         options.draw_sizes(rng);
         options.draw_speeds(rng);
         options.pulses = rare.flip();
+        if options.pulses && rare.clone().below(8) < 3 {
+            options.heartbeats_apart_us = 12 * options.link.heartbeat_us;
+        }
         if options.pulses && rare.flip() {
             // The log is often idle when a fault strikes.
             options.client_every_us = 300_000;

@@ -21,7 +21,7 @@ use crate::parts::rng::Rng;
 use crate::runs::pairs::SLICE_US;
 use crate::runs::report::Report;
 use crate::runs::trace::Trace;
-use millrace::shard::Event;
+use millrace::shard::{CoreTurns, Event};
 use millrace::types::{ConnectionId, Epoch, Offset, Ticket};
 use millrace::wire::batch::ClientHalf;
 use millrace::wire::body::{Body, Channel};
@@ -198,10 +198,6 @@ impl World {
             let own = machines.start * options.shards..machines.end * options.shards;
             nodes.extend(own.map(|index| Node::new(index, site, machines, &options, &mut rng)));
         }
-        for machine in nodes.chunks_mut(options.shards) {
-            let turns = machine[0].turns.clone();
-            machine.iter_mut().for_each(|it| it.turns = turns.clone());
-        }
         for (row, from) in net.distance_us.iter_mut().zip(&nodes) {
             let distance = |to: &Node| u64::from(to.site != from.site) * distance_us;
             *row = nodes.iter().map(distance).collect();
@@ -284,6 +280,12 @@ impl World {
 
     /// Starts the process of a node's machine.
     pub fn start_node(&mut self, node: usize) -> Checked {
+        let machine = self.beside(node);
+        let machine = &mut self.nodes[machine];
+        if machine.iter().all(|it| it.process.is_none()) {
+            let turns = CoreTurns::new(1, self.options.heartbeats_apart_us);
+            machine.iter_mut().for_each(|it| it.turns = turns.clone());
+        }
         for node in self.beside(node) {
             if self.nodes[node].process.is_some() || self.nodes[node].is_absent {
                 continue;

@@ -128,7 +128,7 @@ impl ErrorKind {
             _ if code.limits_shards() => ErrorKind::LogFull,
             OutOfRange => ErrorKind::OutOfRange,
             Truncated => ErrorKind::Truncated,
-            Unsupported | WrongVersion | NotFinalized | CannotConfirm | NoPool => {
+            Unsupported | WrongVersion | NotFinalized | CannotConfirm | OnlyDefault => {
                 ErrorKind::Unsupported
             }
             _ => match code.retry() {

@@ -811,7 +811,7 @@ impl Logs for Catalog<'_> {
             }) => {
                 let leader = self.logs.cluster().leaders[usize::from(log)];
                 let details = [leader.0.into(), self.streams.pool_size().into()];
-                let code = Some(Code::PoolFull);
+                let code = Some(Code::ShardsNeedNodes);
                 Err(Failure::Refused { code, details })
             }
             outcome => outcome.map(drop),

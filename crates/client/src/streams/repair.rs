@@ -66,11 +66,14 @@ pub async fn repair(logs: &impl Logs) -> Result<Vec<Raised>, Failure> {
             agrees &= tag_logs(logs, &next, entry).await?
                 || !logs.table().await?.0.entries.contains(entry);
         }
-        if agrees && is_current(logs, epoch).await? {
-            let is_growing = |it: &&Entry| it.is_growing() && !it.is_deleting;
-            for entry in next.entries.iter().filter(is_growing) {
-                show_added(logs, entry).await?;
-            }
+        if !agrees || !is_current(logs, epoch).await? {
+            continue;
+        }
+        let is_growing = |it: &&Entry| it.is_growing() && !it.is_deleting;
+        for entry in next.entries.iter().filter(is_growing) {
+            show_added(logs, entry).await?;
+        }
+        if is_current(logs, epoch).await? {
             // Another command may have overtaken an earlier round.
             raised.retain(|it| {
                 next.get(it.name.stored())

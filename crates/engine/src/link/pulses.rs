@@ -2,7 +2,8 @@
 //!
 //! A core with many logs sends a *pulse* on each control connection, as often as a log would send a
 //! heartbeat. A core that hears pulses sends them too. An idle log whose members all pulse *rests*:
-//! it counts pulses as heartbeats, and sends a real one only every few seconds.
+//! it counts pulses as heartbeats, and sends a real one only every few seconds. A busy log counts
+//! them too, because its heartbeats may wait for a turn (`replica/turns.rs`).
 //!
 //! A pulse is no event for the logs, or it would cost as much as their heartbeats. The shell shows
 //! [`Pulses`] to a log before each event instead. When a connection falls silent, the shell sends
@@ -17,10 +18,13 @@ use std::collections::BTreeMap;
 
 /// A connection is silent once this many pulses are missing.
 const MISSED: u64 = 3;
+/// A core with so many logs waits for one more, because a silence wakes them all.
+const LOGS_PER_MISS: u64 = 1024;
 
 /// The pulses that one core has heard.
 #[derive(Debug)]
 pub struct Pulses {
+    period_us: u64,
     silent_after_us: u64,
     heard: BTreeMap<ConnectionId, Heard>,
 }
@@ -45,9 +49,17 @@ impl Pulses {
     /// For pulses that are `period_us` apart.
     pub fn new(period_us: u64) -> Pulses {
         Pulses {
+            period_us,
             silent_after_us: MISSED * period_us,
             heard: BTreeMap::new(),
         }
+    }
+
+    /// The core has so many logs. They still learn of a silence before their leases end.
+    pub fn fit(&mut self, logs: usize, election_timeout_us: u64) {
+        let spare = (election_timeout_us / self.period_us).saturating_sub(2 * MISSED);
+        let missed = MISSED + spare.min(logs as u64 / LOGS_PER_MISS);
+        self.silent_after_us = missed * self.period_us;
     }
 
     /// A pulse arrived.

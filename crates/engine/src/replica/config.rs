@@ -12,7 +12,7 @@
 //! The roster (`roster.rs`) says who votes. During the joint step of a move, every majority needs
 //! both of its *halves*.
 
-use super::ElectionTurns;
+use super::CoreTurns;
 use crate::faults::{Fault, active};
 use millrace_wire::body::CreditLimits;
 use millrace_wire::limits;
@@ -58,7 +58,7 @@ pub struct Config {
     /// How long the first election of a new log is put off.
     pub first_election_us: u64,
     /// The turns that the logs of this core share.
-    pub turns: ElectionTurns,
+    pub turns: CoreTurns,
     /// No epoch up to this one is opened.
     pub skipped_epochs: u32,
     /// How many of its newest blocks a leader remembers, to measure the lag of its links.

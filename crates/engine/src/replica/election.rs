@@ -20,7 +20,6 @@ mod gathering;
 pub(super) mod opening;
 mod patience;
 pub(super) mod promises;
-pub(super) mod turns;
 
 #[cfg(test)]
 mod opening_tests;

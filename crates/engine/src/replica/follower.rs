@@ -75,11 +75,15 @@ pub struct Follower {
     rest: Option<Resting>,
     /// Pulses arrive from the node that this replica follows.
     has_pulse: bool,
+    /// They have come on this connection, so one of the two cores is crowded.
+    is_crowded: bool,
 }
 
 /// The leader has said that its pulses count as heartbeats (`link/pulses.rs`).
 #[derive(Clone, Copy, Debug)]
 struct Resting {
+    leader: NodeId,
+    epoch: Epoch,
     control: ConnectionId,
     /// The last sign of life that counted.
     heard_at: Time,
@@ -437,7 +441,9 @@ impl Follower {
             }
             Body::Held(body) => self.on_held(connection, peer, &body.table, state),
             Body::Stopped(stopped) if may_lead => self.stopped = Some(stopped.clone()),
-            Body::Rest(rest) if rest.epoch == self.epoch => self.on_rest(connection, state),
+            Body::Rest(rest) if may_lead && state.is_started() && !state.is_idle() => {
+                self.on_rest(connection, peer, rest.epoch, state)
+            }
             Body::Ping(_)
             | Body::Sealed(_)
             | Body::Stopped(_)
@@ -532,7 +538,7 @@ impl Follower {
             self.credit.connect();
             self.pausing.restart(state);
         }
-        self.rest = None;
+        self.rest.take_if(|it| it.epoch != request.body.epoch);
         if self.epoch != request.body.epoch {
             self.epoch = request.body.epoch;
             self.leader = Reported::default();
@@ -604,11 +610,15 @@ impl Follower {
         }
     }
 
-    fn on_rest(&mut self, control: ConnectionId, state: &State) {
-        if self.control_of_leader() == Some(control) {
+    /// It counts even before the leader's data connection is up, which may wait for many others.
+    fn on_rest(&mut self, control: ConnectionId, leader: NodeId, epoch: Epoch, state: &State) {
+        if self.control.get(&leader) == Some(&control) && epoch >= state.promise().epoch {
             let (config, heard_at) = (state.config(), state.now());
-            let until = heard_at.plus_us(config.rest_us() + config.heartbeat_us);
+            // The next heartbeat may wait behind the frames of thousands of logs.
+            let until = heard_at.plus_us(config.rest_us() * 3 / 2);
             self.rest = Some(Resting {
+                leader,
+                epoch,
                 control,
                 heard_at,
                 until,
@@ -622,23 +632,27 @@ impl Follower {
 
     /// Counts the leader's last pulse as a heartbeat, if the log rests.
     pub fn note_pulses(&mut self, pulses: &Pulses, state: &mut State) {
-        let (now, leader) = (state.now(), self.followed().map(|(leader, _)| leader));
-        let last = pulses.last(now, leader.and_then(|it| self.control.get(&it).copied()));
-        if self.rests() {
+        let (now, control) = (state.now(), self.rest.map(|it| it.control));
+        let last = pulses.last(now, control.or_else(|| self.control_of_leader()));
+        if !self.may_be_overloaded() {
             // The checks were suspended, so they are not late.
             self.pausing.restart(state);
         }
-        self.has_pulse = last.is_fresh;
-        let is_current = state.promise().epoch == self.epoch;
-        if let (Some(rest), Some(leader)) = (&mut self.rest, leader)
-            && is_current
+        (self.has_pulse, self.is_crowded) = (last.is_fresh, last.at > Time(0));
+        self.rest.take_if(|it| it.epoch < state.promise().epoch);
+        if let Some(rest) = &mut self.rest
             && last.at.min(rest.until) > rest.heard_at
         {
             rest.heard_at = last.at.min(rest.until);
             self.heard_at = self.heard_at.max(rest.heard_at);
-            state.hear_at(rest.heard_at, leader, self.epoch);
+            state.hear_at(rest.heard_at, rest.leader, rest.epoch);
         }
-        self.rest.take_if(|rest| now >= rest.until || !is_current);
+        self.rest.take_if(|rest| now >= rest.until);
+    }
+
+    /// The checks of thousands of idle logs would themselves overload a core.
+    fn may_be_overloaded(&self) -> bool {
+        !self.is_crowded || !self.writing.is_empty() || self.pause().is_some()
     }
 
     /// Whether the log rests and the leader's pulses arrive. It then needs no timer to miss them.
@@ -858,12 +872,13 @@ impl Follower {
     }
 
     pub fn due(&self, state: &State) -> Option<Time> {
-        self.connected_leader(state)?;
-        let timeout = Some(self.heard_at.plus_us(state.config().rpc_timeout_us));
-        // A resting log gets no runs, so it cannot be overloaded.
-        let may_be_overloaded = self.following.is_some() && !self.rests();
-        let check = may_be_overloaded.then(|| self.pausing.due());
         let rest_ends = self.rest.map(|rest| rest.until);
+        if self.connected_leader(state).is_none() {
+            return rest_ends;
+        }
+        let timeout = Some(self.heard_at.plus_us(state.config().rpc_timeout_us));
+        let checks = self.following.is_some() && self.may_be_overloaded();
+        let check = checks.then(|| self.pausing.due());
         Time::earliest(&[timeout, check, rest_ends, self.pace.due()])
     }
 

@@ -20,7 +20,7 @@ use super::admit::{self, Hints, Run};
 use super::election::doubts::TailReport;
 use super::election::opening::{Opening, Phase};
 use super::election::turn;
-use super::election::turns::Claim;
+use super::turns::Claim;
 use super::{Config, LogView, Output, State, Verdict, held, repair};
 use crate::faults::{Fault, active};
 use crate::link::{Cause, Link, Mode, NackAction, Pulses};
@@ -58,6 +58,8 @@ pub struct Leader {
     heartbeats: u32,
     /// While the log rests (`link/pulses.rs`): the log start that the members were told.
     rest: Option<BlockNo>,
+    /// Pulses count until the next heartbeat, as the members were told.
+    counts_pulses: bool,
     /// `disk_hangs` and `stopping` each keep the node from starting an election.
     disk_hangs: bool,
     stopping: bool,
@@ -114,7 +116,8 @@ impl Leader {
         }
         let is_over = |start| start != log.log_start() || !self.may_rest(state, log);
         if self.rest.is_some_and(is_over) {
-            self.wake(state);
+            self.rest = None;
+            self.heartbeat_at = self.book_heartbeat(self.heartbeat_at, state);
         }
         if state.now() >= self.heartbeat_at || self.opening.has_won() && !had_won {
             self.heartbeat(state, log);
@@ -388,10 +391,16 @@ impl Leader {
     fn heartbeat(&mut self, state: &mut State, log: &dyn LogView) {
         let has_rested = self.rest.is_some();
         self.rest = self.may_rest(state, log).then(|| log.log_start());
+        let latest = state.config().end_of_rest(state.now());
         self.heartbeat_at = match self.rest {
-            Some(_) => state.config().end_of_rest(state.now()),
-            None => state.now().next_period(state.config().heartbeat_us),
+            Some(_) => latest,
+            None => self.book_heartbeat(latest, state),
         };
+        let is_late = self.heartbeat_at.since_us(state.now()) > state.config().heartbeat_us;
+        // On a crowded core, even a heartbeat that is sent in time may wait behind thousands.
+        let is_crowded = self.can_pulse() && self.members.iter().any(Member::has_pulse);
+        self.counts_pulses = self.rest.is_some()
+            || (is_late || is_crowded) && !active(Fault::LateHeartbeatUncovered);
         // Heartbeats suppress elections, so a candidate that may still lose sends none.
         if !self.leads(state) {
             return;
@@ -401,7 +410,7 @@ impl Leader {
         let ping = self.ping(state, log);
         for member in &mut self.members {
             member.heartbeat(&ping, self.recent.bytes(), state);
-            if self.rest.is_some() {
+            if self.counts_pulses {
                 member.rest(epoch, state);
             }
         }
@@ -438,7 +447,8 @@ impl Leader {
         let only_waits = self.moves.is_done()
             && self.handover.successor().is_none()
             && !self.disk_hangs
-            && !log.is_awaited(state.now());
+            && !log.is_awaited(state.now())
+            && !active(Fault::GuestNeverRests);
         self.is_open()
             && (!self.has_plans() || only_waits)
             && state.high_watermark() == end
@@ -447,19 +457,34 @@ impl Leader {
             && config.has_majority(|it| it == config.node || has(there.clone(), it))
     }
 
-    /// Ends a rest. The next heartbeat tells the members.
+    /// Stops counting pulses. The next heartbeat tells the members, and waits for no turn.
     fn wake(&mut self, state: &State) {
-        if self.rest.take().is_some() {
+        self.rest = None;
+        if core::mem::take(&mut self.counts_pulses) {
             let soon = state.now().next_period(state.config().heartbeat_us);
             self.heartbeat_at = self.heartbeat_at.min(soon);
         }
     }
 
+    fn can_pulse(&self) -> bool {
+        self.is_open() && self.members.iter().all(Member::can_wait_for_heartbeat)
+    }
+
+    /// The time of the next heartbeat. It waits for a turn only if pulses can stand in for it.
+    fn book_heartbeat(&self, latest: Time, state: &State) -> Time {
+        let config = state.config();
+        let soon = state.now().next_period(config.heartbeat_us);
+        if !self.can_pulse() {
+            return soon.min(latest);
+        }
+        (config.turns).book_heartbeat(soon, latest, config.heartbeat_us)
+    }
+
     pub fn note_pulses(&mut self, pulses: &Pulses, state: &mut State) {
         for member in &mut self.members {
-            member.note_pulses(state.now(), pulses, self.rest.is_some());
+            member.note_pulses(state.now(), pulses, self.counts_pulses);
         }
-        if self.rest.is_some() {
+        if self.counts_pulses {
             state.hear(state.config().node, self.epoch());
         }
     }

@@ -123,7 +123,7 @@ pub fn config(node: u32, members: u32) -> Config {
         retry_backoff_us: limits::RETRY_BACKOFF_MS * 1000,
         heartbeat_us: limits::HEARTBEAT_MS * 1000,
         first_election_us: 0,
-        turns: super::ElectionTurns::default(),
+        turns: super::CoreTurns::default(),
         skipped_epochs: 0,
         held_blocks: limits::HELD_BLOCKS,
         gather_us: limits::GATHER_MS * 1000,

@@ -29,7 +29,7 @@ pub struct LogSettings {
     /// The WAL's settings, with the log and the members.
     pub wal: WalConfig,
     /// The turns for elections, which the logs of one core share.
-    pub turns: replica::ElectionTurns,
+    pub turns: replica::CoreTurns,
     /// Settings of its links.
     pub link: LinkConfig,
     /// The operator confirms that a blank disk means a new member, not lost data.
@@ -109,7 +109,7 @@ impl LogSettings {
             skipped_epochs: 0,
             mesh: false,
             wal: WalConfig::with_defaults(log, members),
-            turns: replica::ElectionTurns::default(),
+            turns: replica::CoreTurns::default(),
             link: LinkConfig::default(),
             new_member: false,
             cluster_nodes: None,

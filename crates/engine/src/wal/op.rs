@@ -28,6 +28,20 @@ pub struct FileEntry {
     pub name: FileName,
     /// The file's length in bytes, written or not.
     pub len: u64,
+    /// From this position on, the file is known to read as zeros. A quiet log's is mostly a hole.
+    pub zeros_from: Option<u64>,
+}
+
+impl FileEntry {
+    /// A file that may have data anywhere.
+    pub fn new(name: FileName, len: u64) -> FileEntry {
+        let zeros_from = None;
+        FileEntry {
+            name,
+            len,
+            zeros_from,
+        }
+    }
 }
 
 /// The checkpoint file's id: it is open from the start.

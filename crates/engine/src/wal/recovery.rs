@@ -146,7 +146,7 @@ impl Recovery {
         let found = &mut self.found[open - 1];
         (found.packed_len, found.packed_end) = (Some(found.entry.len), Some(end));
         // With its real length it would pass for a file that was cut short.
-        found.entry.len = end.max(files.config.segment_bytes);
+        found.entry = FileEntry::new(found.entry.name, end.max(files.config.segment_bytes));
         // The right header is known only after the scan.
         files.disk.note_packed(found.file, Default::default());
     }
@@ -236,7 +236,7 @@ fn create_first(header: segment::SegmentHeader, found: &mut Vec<Found>, files: &
     let first = Found {
         file: files.disk.new_file(),
         header: Some(header),
-        ..Found::new(FileEntry { name, len })
+        ..Found::new(FileEntry::new(name, len))
     };
     files
         .steps

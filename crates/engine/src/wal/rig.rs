@@ -134,10 +134,8 @@ impl Disk {
     }
 
     pub(super) fn entries(&self) -> Vec<FileEntry> {
-        let entry = |(name, id): (&FileName, &u64)| FileEntry {
-            name: *name,
-            len: self.files[id].len() as u64,
-        };
+        let entry =
+            |(name, id): (&FileName, &u64)| FileEntry::new(*name, self.files[id].len() as u64);
         self.names.iter().map(entry).collect()
     }
 

@@ -11,6 +11,7 @@ use super::checkpoint_file::read_checkpoint;
 use super::dense;
 use super::filesystem::{check_same_mount, settled_bytes, write_in_place};
 use super::hard_links::{is_linked, replace_by_copy};
+use super::holes;
 use super::spares::Spares;
 use super::unreadable::is_unreadable;
 use crate::config::ConfigError;
@@ -336,6 +337,8 @@ impl LogDirectory {
                 Some(name) => found.push(FileEntry {
                     name,
                     len: entry.metadata()?.len(),
+                    // Without it, recovery only takes longer.
+                    zeros_from: holes::zeros_from(&entry.path()).ok(),
                 }),
                 None if Dense::base_of(&name).is_some() => {}
                 None => {

@@ -47,11 +47,13 @@ use millrace_wire::topology::Topology;
 use millrace_wire::types::{BlockNo, LogId, Offset, OriginId, Tick};
 use millrace_wire::{batch, block};
 use removals::{Removals, Start, Starts};
+use std::collections::BTreeSet;
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 
 /// The folder for the parts of deleted streams.
 const DELETED: &str = "deleted";
@@ -66,9 +68,13 @@ const SAVE_BYTES: u64 = 64 << 20;
 pub struct Backup {
     directory: PathBuf,
     manifest: Manifest,
+    with_parts: WithParts,
     /// None if the directory is read-only.
     _lock: Option<File>,
 }
+
+/// The logs that may have parts. Listing the directory for each of thousands would take minutes.
+type WithParts = Arc<Mutex<BTreeSet<LogId>>>;
 
 /// A log as a backup holds it.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -120,6 +126,7 @@ impl From<io::Error> for Refused {
 pub struct Copy {
     held: Held,
     directory: PathBuf,
+    with_parts: WithParts,
     /// The newest segment file and its length.
     file: Option<(File, u64)>,
     unsaved: u64,
@@ -272,7 +279,18 @@ impl Backup {
             let text = format!("{}: {why}", path.display());
             io::Error::new(io::ErrorKind::InvalidData, text)
         })?;
+        let mut with_parts = BTreeSet::new();
+        for entry in fs::read_dir(directory)? {
+            with_parts.extend(
+                entry?
+                    .file_name()
+                    .to_str()
+                    .and_then(parse_part)
+                    .map(|it| it.0),
+            );
+        }
         Ok(Backup {
+            with_parts: Arc::new(Mutex::new(with_parts)),
             directory: directory.to_owned(),
             manifest,
             _lock: lock,
@@ -578,6 +596,7 @@ impl Backup {
             newest: scan.stop.last_start,
             held: scan.held,
             directory,
+            with_parts: self.with_parts.clone(),
             file,
             unsaved: 0,
             sequence: scan.sequence,
@@ -641,15 +660,28 @@ impl Backup {
 
     /// Offsets of a log that were copied before a gap, ascending.
     fn before(&self, log: LogId) -> io::Result<Vec<(u64, u64)>> {
-        let parts = parts_in(&self.directory, log)?;
+        let parts = self.own_parts(log)?;
         let mut found = Vec::from_iter(parts.iter().map(|it| (it.offsets.start, it.offsets.end)));
         found.sort_unstable();
         Ok(found)
     }
 
+    /// The parts of a log that are not of deleted streams.
+    fn own_parts(&self, log: LogId) -> io::Result<Vec<Part>> {
+        match self
+            .with_parts
+            .lock()
+            .expect("a panic aborts")
+            .contains(&log)
+        {
+            true => parts_in(&self.directory, log),
+            false => Ok(Vec::new()),
+        }
+    }
+
     /// All parts of a log, ascending.
     pub(super) fn parts(&self, log: LogId) -> io::Result<Vec<Part>> {
-        let mut parts = parts_in(&self.directory, log)?;
+        let mut parts = self.own_parts(log)?;
         let deleted = self.directory.join(DELETED);
         if deleted.try_exists()? {
             parts.extend(parts_in(&deleted, log)?);
@@ -680,6 +712,7 @@ impl Copy {
                 before: Vec::new(),
             },
             directory: folder.to_owned(),
+            with_parts: WithParts::default(),
             file: None,
             unsaved: 0,
             sequence: 0,
@@ -812,6 +845,7 @@ impl Copy {
             if from == to && self.held.before.pop_if(|it| *it == (from, to)).is_some() {
                 remove_part(&aside, &self.directory.with_file_name(DROPPING))?;
             }
+            self.with_parts.lock().expect("a panic aborts").insert(log);
             fs::rename(&self.directory, aside)?;
             self.held.before.push((from, to));
             create_directory(&self.directory)?;

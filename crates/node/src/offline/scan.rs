@@ -96,7 +96,7 @@ fn entries(directory: &Path) -> io::Result<Vec<FileEntry>> {
         let entry = entry?;
         if let Some(name) = parse_name(&entry.file_name().to_string_lossy()) {
             let len = fs::metadata(entry.path())?.len();
-            found.push(FileEntry { name, len });
+            found.push(FileEntry::new(name, len));
         }
     }
     Ok(found)

@@ -87,6 +87,19 @@ fn a_busy_task_holds_up_neither_timers_nor_sockets() {
 }
 
 #[test]
+fn a_vital_task_does_not_wait_behind_thousands() {
+    on_loop(|_, _| async {
+        let done = Rc::new(Cell::new(0));
+        for done in vec![done.clone(); 1_000] {
+            spawn(async move { done.update(|it| it + 1) });
+        }
+        tasks::mark_as_vital();
+        futures_lite::future::yield_now().await;
+        assert!((1..=64).contains(&done.get()));
+    });
+}
+
+#[test]
 fn a_waker_of_an_ended_task_wakes_no_other_task() {
     on_loop(|_, _| async {
         let stale = Rc::new(RefCell::new(Vec::new()));

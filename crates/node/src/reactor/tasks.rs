@@ -22,7 +22,11 @@ const TURN: Duration = Duration::from_micros(500);
 /// Every so many checks of a turn's end read the clock. Whatever moves many bytes reads it too.
 const CHECKS_PER_READ: u32 = 16;
 
+/// A task that keeps a core alive for its peers waits for so many others at most.
+const BEFORE_VITAL: usize = 64;
+
 thread_local! {
+    static RUNNING: RefCell<Option<Arc<Handle>>> = const { RefCell::new(None) };
     static CHECKS: Cell<u32> = const { Cell::new(0) };
     static TASKS: RefCell<Tasks> = RefCell::default();
     static READY: RefCell<VecDeque<Arc<Handle>>> = RefCell::default();
@@ -46,6 +50,7 @@ struct Handle {
     slot: usize,
     /// Stays set once the task has ended, so a stale waker never wakes the slot's next task.
     is_queued: AtomicBool,
+    is_vital: AtomicBool,
 }
 
 impl Wake for Handle {
@@ -56,7 +61,12 @@ impl Wake for Handle {
     fn wake_by_ref(self: &Arc<Handle>) {
         if !self.is_queued.swap(true, Ordering::Relaxed) {
             // The queue is gone only while the thread exits.
-            let _ = READY.try_with(|ready| ready.borrow_mut().push_back(self.clone()));
+            let _ = READY.try_with(|ready| match &mut *ready.borrow_mut() {
+                ready if ready.len() > BEFORE_VITAL && self.is_vital.load(Ordering::Relaxed) => {
+                    ready.insert(BEFORE_VITAL, self.clone())
+                }
+                ready => ready.push_back(self.clone()),
+            });
         }
     }
 }
@@ -68,11 +78,22 @@ pub(crate) fn spawn(future: impl Future<Output = ()> + 'static) {
         if slot == tasks.slots.len() {
             tasks.slots.push(None);
         }
-        let is_queued = AtomicBool::new(false);
-        let waker = Waker::from(Arc::new(Handle { slot, is_queued }));
+        let waker = Waker::from(Arc::new(Handle {
+            slot,
+            is_queued: AtomicBool::new(false),
+            is_vital: AtomicBool::new(false),
+        }));
         waker.wake_by_ref();
         let future = Box::pin(future);
         tasks.slots[slot] = Some(Task { future, waker });
+    });
+}
+
+/// The running task serves all logs, so it must not wait behind the connections of thousands.
+pub(crate) fn mark_as_vital() {
+    RUNNING.with_borrow(|it| {
+        it.iter()
+            .for_each(|it| it.is_vital.store(true, Ordering::Relaxed))
     });
 }
 
@@ -102,7 +123,8 @@ pub(super) fn run_turn() {
     TURN_ENDS.set(turn_clock::recent() + TURN);
     CHECKS.set(0);
     while let Some(handle) = READY.with_borrow_mut(VecDeque::pop_front) {
-        run(&handle);
+        RUNNING.set(Some(handle));
+        RUNNING.with_borrow(|it| it.iter().for_each(run));
         if is_turn_over() {
             return;
         }

@@ -96,7 +96,7 @@ pub(super) fn carry_out(
     Ok(run.seen)
 }
 
-/// A new list closes all connections. `status` should not meet them closed.
+/// A new list may close all connections. `status` should not meet them closed.
 fn reconnect(survey: &Survey, addresses: &[String]) -> Next<()> {
     let waits = survey.elapsed < PAUSE
         || survey

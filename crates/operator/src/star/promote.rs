@@ -156,25 +156,7 @@ fn receiver(watch: &Watch, here: OriginId) -> Result<&Seen, Failure> {
             )));
         }
     };
-    // A replica that lost its data cannot vote. It regains its vote once all nodes of its cluster
-    // run as mirrors, so the voters need counting only if some node does not answer.
-    let all_answer = count == node.status.members.len();
-    let to_count = if all_answer { 0..0 } else { watch.shards() };
-    for shard in to_count {
-        let can_vote = |it: &Seen| it.can_vote(shard);
-        let has_roster = |it: &Seen| it.shard(shard).is_some_and(|it| it.roster.is_some());
-        let voters = watch.nodes(here).filter(|it| can_vote(it)).count();
-        let needed = match watch.lacks_majority(here, shard, can_vote) {
-            Some(voters) => voters.len() / 2 + 1,
-            None if voters < needed && !watch.nodes(here).any(has_roster) => needed,
-            None => continue,
-        };
-        let shard = watch.name(shard);
-        return Err(Failure::new(format!(
-            "fewer than {needed} nodes of cluster {here} can vote in shard {shard}; fix: start all \
-             its nodes, with empty data directories if their disks are lost"
-        )));
-    }
+    check_voters(watch, here, count == node.status.members.len())?;
     if node.version().branch() < watch.version().branch() && !is_removed(watch, here) {
         return Err(Failure::new(format!(
             "cluster {here} has missed a promotion: cluster {} is the primary; their topologies \
@@ -185,6 +167,33 @@ fn receiver(watch: &Watch, here: OriginId) -> Result<&Seen, Failure> {
         )));
     }
     Ok(node)
+}
+
+/// A replica without data cannot vote. It gets its vote once all nodes of its cluster run the shard
+/// as mirrors, so the voters need counting only if some node does not.
+fn check_voters(watch: &Watch, here: OriginId, all_answer: bool) -> Result<(), Failure> {
+    let logs = || watch.nodes(here).map(|it| it.setting(|it| it.logs()));
+    let everywhere = logs().min().filter(|_| all_answer).unwrap_or(0);
+    for shard in everywhere..logs().max().unwrap_or(0) {
+        let can_vote = |it: &Seen| it.can_vote(shard);
+        let has_roster = |it: &Seen| it.shard(shard).is_some_and(|it| it.roster.is_some());
+        let voters = watch.nodes(here).filter(|it| can_vote(it)).count();
+        let needed = match watch.lacks_majority(here, shard, can_vote) {
+            Some(voters) => voters.len() / 2 + 1,
+            None if watch.nodes(here).any(has_roster) => continue,
+            None if voters < watch.majority(here) => watch.majority(here),
+            None => continue,
+        };
+        let fix = match all_answer {
+            true => "wait until all its nodes have added that shard; their logs say what they lack",
+            false => "start all its nodes, with empty data directories if their disks are lost",
+        };
+        let shard = watch.name(shard);
+        return Err(Failure::new(format!(
+            "fewer than {needed} nodes of cluster {here} can vote in shard {shard}; fix: {fix}"
+        )));
+    }
+    Ok(())
 }
 
 /// Prints each cluster's durable offsets, and warns of clusters that are ahead of `here`.

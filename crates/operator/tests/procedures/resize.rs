@@ -212,3 +212,36 @@ fn only_a_temporary_refusal_is_retried() {
     ];
     does(&Scene::of(3), apply("", &[1, 2, 3]), rows);
 }
+
+/// Moves that never end.
+fn begin_moves(scene: &mut Scene, at: u32, order: &Order) -> Outcome {
+    let Order::Move(targets, _) = order else {
+        return obey(scene, at, order);
+    };
+    for (shard, to) in targets {
+        assert!(shard.0 < 192, "shard {shard} must wait for the others");
+        let mut copying = roster(&[1, 2, 3], &[1, 2]);
+        copying["preferred"] = to.leader.0.into();
+        scene.set(1, &format!("shards.{shard}.roster"), copying);
+    }
+    Ok(Reply::Done)
+}
+
+#[test]
+fn many_shards_move_in_batches() {
+    let mut scene = Scene::of(3);
+    for status in scene.nodes.values_mut() {
+        let numbered = |shard: u16| {
+            let mut log = status["shards"][0].clone();
+            log["shard"] = shard.into();
+            log
+        };
+        status["shards"] = (0..200).map(numbered).collect();
+        status["settings"]["shards"] = 200.into();
+    }
+    let rows: &[Row] = &[
+        ("Move .. Move .. done:", |it| it.on_order(obey)),
+        ("Move .. no progress", |it| it.on_order(begin_moves)),
+    ];
+    does(&scene, apply("", &[1, 2]), rows);
+}

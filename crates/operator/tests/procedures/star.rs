@@ -230,6 +230,9 @@ fn a_promotion_needs_a_silent_primary_and_enough_voters() {
                 .kill(23)
                 .set(22, "shards.0.star.can_vote", false)
         }),
+        ("until all its nodes have added", |it| {
+            it.kill(11).set(22, "settings.stream_shards", 1)
+        }),
     ];
     refuses(&star(), promote, rows);
     let rows: &[Row] = &[

@@ -21,7 +21,8 @@
 //!    without the old disk. Otherwise it needs `millrace node replace` or `recover`. A disk with
 //!    records may lack some that its node acknowledged, so only `recover` takes one back, without
 //!    its votes. A disk stays blank until it takes part in a vote or gets blocks.
-//! 4. **Changes.** A node whose list changes closes all connections made under the old list.
+//! 4. **Changes.** A node whose list changes closes all connections made under the old list. If
+//!    only other nodes come or go, it keeps them, and compares lists on a further connection.
 //! 5. **Disputes.** Two entries contradict each other if they have the same generation but differ
 //!    otherwise, or if they differ only in the generation. A list is checked if its file has a
 //!    checksum; `Disks` then has the address `checked`, unless it is an order. An unchecked list

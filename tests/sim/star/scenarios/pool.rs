@@ -4,8 +4,9 @@ use super::{A, B, C, SECOND, apart, await_progress, found, is_diverged, quiet};
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::rng::Rng;
 use crate::runs::report::Report;
-use crate::runs::runs;
+use crate::runs::{runs, runs_exactly, scaled};
 use crate::scenarios::Traced;
+use crate::set::resizing::draw_voters;
 use crate::set::rot::Damage;
 use crate::set::tenants::{label, limited};
 use crate::star::operator::Operator;
@@ -23,7 +24,10 @@ fn with_pool(sizes: &[usize], seed: u64, trace: Traced) -> Operator {
 }
 
 fn without_pool(sizes: &[usize], seed: u64, trace: Traced) -> Result<Operator, Verdict> {
-    let mut it = with_pool(sizes, seed, trace);
+    found_without_pool(with_pool(sizes, seed, trace))
+}
+
+fn found_without_pool(mut it: Operator) -> Result<Operator, Verdict> {
     it.world
         .nodes
         .iter_mut()
@@ -94,6 +98,72 @@ fn a_new_log_does_not_hold_up_a_switch() {
         it.finish()
     };
     runs(script, "hold_up_a_switch", 16);
+}
+
+/// The machines add the log in any order while they run. Before each, the operator moves shard 0,
+/// and some machine may lose its power or its network.
+fn grow_under_faults(it: &mut Operator, midway: impl Fn(&mut Operator) -> Checked) -> Checked {
+    let mut machines = Vec::from_iter(it.world.machines());
+    let before_midway = it.world.rng.index(machines.len());
+    for step in 0..machines.len() {
+        if step == before_midway {
+            midway(it)?;
+        }
+        it.world.checker.added = Some((1, it.world.version()));
+        let site = it.world.machines_of(it.world.primary()).len();
+        let voters = draw_voters(site, 3, &mut it.world.rng);
+        it.order_move(0, &voters)?;
+        let victim = it.world.rng.index(it.world.machines().len());
+        match it.world.rng.below(4) {
+            0 => it.world.crash_machines(victim..victim + 1, true),
+            1 => it.world.isolate(&[2 * victim, 2 * victim + 1], true),
+            _ => {}
+        }
+        let machine = machines.swap_remove(it.world.rng.index(machines.len()));
+        it.world.nodes[2 * machine + 1].is_absent = false;
+        it.world.start_machines(machine..machine + 1)?;
+        let pause_us = it.world.rng.below(SECOND / 2);
+        it.pass(pause_us)?;
+        it.world.net.heal(it.world.now_us);
+        it.world.start_machines(victim..victim + 1)?;
+    }
+    Ok(())
+}
+
+/// `star promote` refuses while only some nodes of the cluster have the log.
+fn force_when_allowed(it: &mut Operator) -> Checked {
+    let logs = it.world.set(B, 1);
+    if logs.iter().any(|log| !it.world.nodes[*log].is_absent) {
+        for log in logs {
+            it.world.nodes[log].is_absent = false;
+            it.world.start_node(log)?;
+        }
+    }
+    it.force(B)
+}
+
+/// Streams then come and go in the new log, which moves too.
+#[test]
+fn running_nodes_add_a_log_during_faults_moves_and_promotions() {
+    let script = |seed, trace| {
+        let mut it = with_pool(&[5, 4], seed, trace);
+        it.world.found_resized(A, 3);
+        it.world.found_resized(B, 3);
+        let mut it = found_without_pool(it)?;
+        if seed % 3 == 0 {
+            it.begin_switch(B)?;
+        }
+        grow_under_faults(&mut it, |it| match seed % 3 {
+            1 => force_when_allowed(it),
+            _ => Ok(()),
+        })?;
+        it.repairs = true;
+        it.await_acks(it.world.primary())?;
+        it.move_to(1, &[3, 2, 1])?;
+        it.switch(1 - it.world.primary())?;
+        it.finish()
+    };
+    runs_exactly(script, "running_nodes_add_a_log", scaled(6, 300));
 }
 
 /// Waits until deletes have trimmed all that this log holds.

@@ -9,7 +9,7 @@
 //! blocks, so it skips the wait and sends `TakeOver` at once.
 
 use super::member::{Member, has};
-use crate::replica::election::turns::{Claim, Turn};
+use crate::replica::turns::{Claim, Turn};
 use crate::replica::{LogView, State};
 use millrace_wire::body::TakeOver;
 use millrace_wire::membership::roster::Group;
@@ -222,7 +222,7 @@ pub fn can_replace_leader<'a>(
     state: &State,
 ) -> bool {
     let timeout_us = state.config().election_timeout_us;
-    let alive = members.filter(|member| state.now().since_us(member.confirmed_at()) < timeout_us);
+    let alive = members.filter(|member| state.now().since_us(member.alive_at()) < timeout_us);
     let able = alive.filter(|m| could_lead(m, epoch, state));
     state.config().has_majority(|node| has(able.clone(), node))
 }

@@ -75,6 +75,8 @@ pub struct Member {
     stopped_repeats: u8,
     /// Pulses arrive on `control`.
     has_pulse: bool,
+    /// The last one that counted. It renews the lease, but says nothing of the member's promise.
+    pulsed_at: Time,
     pub held: Handed,
 }
 
@@ -132,13 +134,21 @@ impl Member {
     }
 
     pub fn confirmed_at(&self) -> Time {
+        if active(Fault::PulseConfirms) {
+            return self.alive_at();
+        }
         self.confirmed_at
+    }
+
+    /// The same, or the last pulse that counted.
+    pub fn alive_at(&self) -> Time {
+        self.confirmed_at.max(self.pulsed_at)
     }
 
     /// The start of the lease that this member grants. Blocks that move count like heartbeats,
     /// because heartbeats wait behind them on a slow line.
     pub fn lease_from(&self) -> Time {
-        self.confirmed_at.max(self.moved_at)
+        self.alive_at().max(self.moved_at)
     }
 
     /// A part of a frame arrived on the data connection.
@@ -412,12 +422,12 @@ impl Member {
         }
     }
 
-    /// Looks at the member's pulses. While the log rests, they count as answered heartbeats.
-    pub fn note_pulses(&mut self, now: Time, pulses: &Pulses, rests: bool) {
+    /// Looks at the member's pulses. If they `count`, they renew the lease.
+    pub fn note_pulses(&mut self, now: Time, pulses: &Pulses, count: bool) {
         let last = pulses.last(now, self.control);
         self.has_pulse = last.is_fresh;
-        if rests {
-            self.confirmed_at = self.confirmed_at.max(last.at);
+        if count {
+            self.pulsed_at = self.pulsed_at.max(last.at);
             self.link.heard_pulse(last.at);
         }
     }
@@ -425,6 +435,15 @@ impl Member {
     /// Whether no connection with the member is left, so that no heartbeat could reach it.
     pub fn is_away(&self) -> bool {
         self.heartbeat_connection().is_none()
+    }
+
+    pub fn has_pulse(&self) -> bool {
+        self.has_pulse
+    }
+
+    /// Whether it would get this core's pulses, or cannot get heartbeats either.
+    pub fn can_wait_for_heartbeat(&self) -> bool {
+        self.control.is_some() || self.is_away()
     }
 
     /// Whether the member holds the blocks below `end`, needs no other news, and sends pulses.

@@ -82,6 +82,16 @@ impl Found {
         ReadableFile { file, len, base }
     }
 
+    /// The part of the file in which a search can find anything.
+    pub(crate) fn written_part(&self) -> ReadableFile {
+        let place = self.place();
+        let len = self
+            .entry
+            .zeros_from
+            .map_or(place.len, |it| it.min(place.len));
+        ReadableFile { len, ..place }
+    }
+
     pub(crate) fn refuse(
         &self,
         block: BlockNo,

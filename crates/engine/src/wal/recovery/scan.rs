@@ -324,7 +324,7 @@ impl Scan {
     }
 
     fn search_from(&mut self, at: usize, position: u64) {
-        let places = self.searched(at).map(Found::place);
+        let places = self.searched(at).map(Found::written_part);
         let (log, from) = (self.config.log, self.found.index.tail().next);
         self.search = Some(Search::new(log, from, places.collect(), position));
     }

@@ -7,6 +7,8 @@ use millrace_wire::limits::BUSY_WITHIN_S;
 use millrace_wire::types::Time;
 
 const WINDOW_US: u64 = BUSY_WITHIN_S * 1_000_000;
+/// A failover of the logs with fresh records takes less than this.
+const FRESH_US: u64 = 5_000_000;
 
 /// What a log has written lately. The default is that of a log without records.
 #[derive(Debug, Default)]
@@ -51,7 +53,7 @@ impl Load {
 
     pub(crate) fn has_fresh_records(&self, now: Time) -> bool {
         self.records_at
-            .is_some_and(|at| now.since_us(at) < WINDOW_US)
+            .is_some_and(|at| now.since_us(at) < FRESH_US)
     }
 
     pub(crate) fn is_busy(&self) -> bool {
@@ -71,7 +73,7 @@ mod tests {
         }
         load.note_records(at(590));
         assert!(load.has_records() && !load.is_busy());
-        assert!(load.has_fresh_records(at(649)) && !load.has_fresh_records(at(650)));
+        assert!(load.has_fresh_records(at(594)) && !load.has_fresh_records(at(595)));
         load.note(at(595), 100, 700);
         load.note_roll(at(700));
         assert!(load.is_busy());

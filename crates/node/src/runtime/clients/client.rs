@@ -266,7 +266,7 @@ async fn status_frame(core: &Core, query: Query) -> Vec<u8> {
                     .shards
                     .retain(|it| it.role != json::Role::Idle && !it.is_in_sync());
             }
-            pack_status(status.to_string())
+            pack_status(serde_json::to_string(&status).expect("its keys are text"))
         };
         let head = Body::from(StatusOk {}).encode(query.correlation, query.log, json.len());
         [head, json].concat()

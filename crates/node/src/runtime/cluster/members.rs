@@ -50,6 +50,8 @@ pub(crate) struct Members {
     writing: Mutex<()>,
     /// Counts the changes of the list of members.
     changes: AtomicU64,
+    /// That count after the last change that ends all connections.
+    last_break: AtomicU64,
     /// Whether the disk was blank when this process started.
     started_blank: bool,
     /// A copy of that field of the membership, because every append asks for it.
@@ -66,6 +68,9 @@ struct PeerState {
     /// The disk number that the node reported, or 0 if it has reported none.
     disk: AtomicU64,
     connections: AtomicUsize,
+    /// The count of changes at the last comparison that has begun, and at the last that has failed.
+    compared: AtomicU64,
+    last_break: AtomicU64,
     /// What the node said about itself at the last meeting.
     facts: Mutex<Option<NodeFacts>>,
 }
@@ -80,6 +85,17 @@ pub(crate) fn require(required: Capabilities, said: Capabilities) -> Result<(), 
         return Ok(());
     }
     Err((Code::LacksCapability, [required.bits(), said.bits()]))
+}
+
+/// Whether no disk is replaced, and this node stays in the same cluster.
+fn only_resizes(before: &Membership, after: &Membership) -> bool {
+    let (old, new) = (&before.list, &after.list);
+    let stays = |it: &ListedDisk| old.of(it.node).map_or(it.generation == 0, |was| was == it);
+    old.has_layout()
+        && old.cluster == new.cluster
+        && new.members.iter().all(stays)
+        && !new.has_removed(after.node)
+        && !after.is_shut_out
 }
 
 /// Logs how the member list has changed.
@@ -169,6 +185,7 @@ impl Members {
             membership: Mutex::new(Arc::new(membership)),
             writing: Mutex::new(()),
             changes: AtomicU64::new(0),
+            last_break: AtomicU64::new(0),
         };
         members.security.set_members(&members.list(config));
         members
@@ -245,7 +262,7 @@ impl Members {
         if said.members.iter().any(has_other_disk) && !self.is_awaited.swap(true, Ordering::SeqCst)
         {
             // This closes the connections with other blank nodes.
-            self.changes.fetch_add(1, Ordering::SeqCst);
+            self.count_change(true);
         }
         let lacks_flag = !self.may_found && said.is_new != 0;
         said.cluster == 0 && (lacks_flag || self.is_awaited.load(Ordering::SeqCst))
@@ -374,12 +391,38 @@ impl Members {
         }
         self.is_shut_out.store(after.is_shut_out, Ordering::SeqCst);
         let is_other = after.list != before.list || after.is_shut_out;
+        let breaks = !only_resizes(&before, &after);
         *lock(&self.membership) = Arc::new(after);
         if is_other {
             self.security.set_members(&self.list(config));
-            self.changes.fetch_add(1, Ordering::SeqCst);
+            self.count_change(breaks);
         }
         Ok(())
+    }
+
+    fn count_change(&self, ends_connections: bool) {
+        if ends_connections {
+            self.last_break.store(self.changes() + 1, Ordering::SeqCst);
+        }
+        self.changes.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// Whether a connection with `peer` must end, which was made after so many changes.
+    pub(crate) fn has_broken_since(&self, peer: NodeId, changes: u64) -> bool {
+        let breaks = [&self.last_break, &self.other(peer).last_break];
+        self.has_removed(peer) || breaks.iter().any(|it| it.load(Ordering::SeqCst) > changes)
+    }
+
+    /// The count of changes, if `peer` has yet to be told of one that has ended no connection.
+    pub(crate) fn begin_comparison(&self, peer: NodeId) -> Option<u64> {
+        let (changes, peer) = (self.changes(), self.other(peer));
+        let compared = peer.compared.swap(changes, Ordering::SeqCst);
+        (compared.max(self.last_break.load(Ordering::SeqCst)) < changes).then_some(changes)
+    }
+
+    /// Ends the connections with `peer` that are older than that change.
+    pub(crate) fn fail_comparison(&self, peer: NodeId, changes: u64) {
+        (self.other(peer).last_break).fetch_max(changes, Ordering::SeqCst);
     }
 
     /// Replaces the member list `known` with `list`. Does nothing if the list has changed

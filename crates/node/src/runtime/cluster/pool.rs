@@ -11,7 +11,7 @@ use millrace_engine::shard::status::Refused;
 use millrace_wire::body::MoreLogs;
 use millrace_wire::capability::Capability;
 use millrace_wire::code::Code;
-use millrace_wire::limits::{CLUSTER_LOGS, CORE_LOGS, LOG_MEMORY_BYTES, STAR_LOGS};
+use millrace_wire::limits::{CLUSTER_LOGS, LOG_MEMORY_BYTES, STAR_LOGS};
 use millrace_wire::types::{NodeId, OriginId};
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
 
@@ -24,7 +24,7 @@ pub(crate) struct Room {
 
 impl Room {
     /// That of a node that is down, or cannot add logs.
-    pub(crate) const NONE: Room = Room::new(0, Code::PoolFull);
+    pub(crate) const NONE: Room = Room::new(0, Code::ShardsNeedNodes);
 
     const fn new(most: usize, why: Code) -> Room {
         let most = if most < CLUSTER_LOGS {
@@ -116,10 +116,10 @@ impl Pool {
 pub(super) fn room_of_machine(node: &Node) -> Room {
     let (config, state) = (&node.config, node.pool.state());
     if !config.may_have_streams() {
-        return Room::new(0, Code::NoPool);
+        return Room::new(0, Code::OnlyDefault);
     }
     let by_memory = node.pool.memory_bytes / 2 / LOG_MEMORY_BYTES;
-    let room = Room::new(config.cores.count * CORE_LOGS, Code::TooManyShards)
+    let room = Room::new(CLUSTER_LOGS, Code::TooManyShards)
         .min(Room::new(state.connections.logs, Code::ShardsNeedFiles))
         .min(Room::new(by_memory as usize, Code::ShardsNeedMemory));
     // As in `resize::check_room`.
@@ -152,7 +152,7 @@ pub(crate) fn follow(node: &Node, logs: u16) -> Option<Room> {
 pub(crate) fn order(node: &Node, order: &MoreLogs) -> Result<(), Refused> {
     let (config, heard) = (&node.config, node.pool.state().heard.clone());
     if !config.may_have_streams() {
-        return Err((Code::NoPool, [0; 2]));
+        return Err((Code::OnlyDefault, [0; 2]));
     }
     let is_heard = |id: &NodeId| {
         heard

@@ -79,7 +79,7 @@ impl Using {
             (Some(key), LogKind::Pool, _) if appends => Ok(Need::AppendTo(key.name)),
             (Some(key), LogKind::Pool, _) => Ok(Need::ReadFrom(key.name)),
             (Some(_), ..) => Err(Code::UnknownLog),
-            (None, _, Body::Tag(_)) if !has_pool => Err(Code::NoPool),
+            (None, _, Body::Tag(_)) if !has_pool => Err(Code::OnlyDefault),
             (None, _, Body::Tag(it)) if fits(&it.order, kind) => order,
             (None, _, Body::Tag(_)) => Err(Code::BadFrame),
             _ if kind == LogKind::Default || !has_pool => Ok(if appends {

@@ -6,6 +6,7 @@
 
 use super::orders;
 use crate::reactor::stopwatch;
+use crate::reactor::tasks::mark_as_vital;
 use crate::reactor::timer::sleep;
 use crate::runtime::clients::{access, metadata};
 use crate::runtime::logs::catch_up;
@@ -42,26 +43,36 @@ const PUBLISH_US: u64 = 1_000_000;
 /// Time between two statuses of the logs without events, for each log of the core.
 const RENEW_US_PER_LOG: u64 = 2_000;
 
+/// The least time between two checks of the connections, for each log of the core.
+const CHECK_US_PER_LOG: u64 = 150;
+
 /// The task that does the rounds. It never ends.
 pub(crate) async fn run(core: Rc<Core>, new_logs: Receiver<Wave>) {
+    mark_as_vital();
     let (mut rules, mut has_catalog) = (None, core.node.config.cluster.stream_shards() > 0);
     let mut trim_at = core.clock.now();
     let (mut check_at, mut publish_at, mut renew_at) = (trim_at, trim_at, trim_at);
-    let mut round_at = trim_at;
+    let (mut round_at, mut was_late) = (trim_at, false);
     loop {
         next_round(&core).await;
         stopwatch::renew();
         pulses::send(&core);
         let now = core.clock.now();
         let lasted_us = now.since_us(std::mem::replace(&mut round_at, now));
-        if lasted_us >= limits::STALL_MS * 1000 {
-            core.deliver_to_all(|| Event::Stalled { lasted_us });
+        let is_late = lasted_us >= limits::STALL_MS * 1000;
+        if is_late {
+            core.logs.note_stall(now, lasted_us);
+        }
+        // After a stall, the pulses may be waiting in the socket.
+        if std::mem::replace(&mut was_late, is_late) || !is_late {
+            pulses::report_silence(&core);
         }
         if now >= check_at {
             check_connections(&core, now);
             memory::empty_idle_caches(&core, now);
             metadata::announce_shards(&core);
-            check_at = now.plus_us(limits::PROGRESS_MS * 1000);
+            let crowded_us = CHECK_US_PER_LOG * core.logs.count() as u64;
+            check_at = now.plus_us(crowded_us.max(limits::PROGRESS_MS * 1000));
         }
         if now >= trim_at {
             core.net.pool.borrow_mut().trim();
@@ -79,12 +90,16 @@ pub(crate) async fn run(core: Rc<Core>, new_logs: Receiver<Wave>) {
             if now >= renew_at {
                 snapshots::publish(&core);
                 renew_at = now.plus_us(RENEW_US_PER_LOG * core.logs.count() as u64);
-            } else {
+            } else if now >= publish_at || is_in_star {
                 snapshots::publish_changes(&core);
+            } else {
+                snapshots::publish_roles(&core);
             }
             star::share_view(&core);
             catch_up::share_rate(&core);
-            publish_at = now.plus_us(PUBLISH_US);
+            if now >= publish_at {
+                publish_at = now.plus_us(PUBLISH_US);
+            }
         }
         star::take_orders(&core);
     }

@@ -5,7 +5,7 @@
 
 use super::driver::Core;
 use crate::reactor::local::Signal;
-use crate::reactor::tasks::yield_if_needed;
+use crate::reactor::tasks::{mark_as_vital, yield_if_needed};
 use crate::reactor::timer::sleep;
 use millrace_engine::shard::Event;
 use millrace_wire::types::Time;
@@ -46,6 +46,7 @@ impl Deadlines {
 
 /// The task that fires the logs' timers. It never ends.
 pub(crate) async fn run(core: Rc<Core>) {
+    mark_as_vital();
     let deadlines = &core.deadlines;
     let mut timer = sleep(Duration::ZERO);
     let mut armed = None;
@@ -73,6 +74,7 @@ pub(crate) async fn run(core: Rc<Core>) {
             } else {
                 deadlines.set(log, due);
             }
+            yield_if_needed().await;
         }
         deadlines.fired.notify();
         yield_if_needed().await;

@@ -11,6 +11,7 @@ use super::dials::{Dials, Target};
 use super::disk::{Disk, Outcome};
 use super::duplicate_ids::DuplicateIds;
 use super::handoff::{self, Handoffs, Inboxes};
+use super::headroom::Sizes;
 use super::memory::{self, LogBuffers, Memory};
 use super::pulses::CorePulses;
 use super::reopen::Closed;
@@ -19,6 +20,7 @@ use super::usage::Usage;
 use crate::reactor::blocking::Blocking;
 use crate::reactor::local::{Clock, Signal};
 use crate::reactor::stopwatch::Stopwatch;
+use crate::reactor::tasks::{is_turn_over, mark_as_vital};
 use crate::reactor::timer::{Timer, sleep};
 use crate::runtime::cluster::node::Node;
 use crate::runtime::net::Net;
@@ -28,7 +30,7 @@ use crate::runtime::net::zero_copy::{self};
 use crate::status::problems::advice;
 use millrace_engine::journal::Switch;
 use millrace_engine::shard::status::Refused;
-use millrace_engine::shard::{Action, ElectionTurns, Event, HintBudget, Notice, Part, Request};
+use millrace_engine::shard::{Action, CoreTurns, Event, HintBudget, Notice, Part, Request};
 use millrace_wire::body::Body;
 use millrace_wire::code::Code;
 use millrace_wire::message::{Message, Severity};
@@ -40,6 +42,9 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
+
+/// So many logs act at least, before other tasks get a turn.
+const LOGS_PER_TURN: usize = 64;
 
 /// The name of a log that holds no stream, or has not read its tag yet.
 pub(crate) const FREE: &str = "(free)";
@@ -59,7 +64,8 @@ pub(crate) struct Core {
     pub(super) memory: Memory,
     pub(super) closed: Closed,
     pub(crate) hint_budget: HintBudget,
-    pub(super) turns: ElectionTurns,
+    pub(super) sizes: RefCell<Sizes>,
+    pub(super) turns: CoreTurns,
     pub(crate) journal: Option<Switch>,
     /// The tasks that hand file operations to blocking threads.
     pub(super) file_tasks: Cell<usize>,
@@ -92,7 +98,8 @@ impl Core {
             memory: Memory::new(node.core_bytes, nodes),
             closed: Closed::default(),
             hint_budget: HintBudget::default(),
-            turns: ElectionTurns::default(),
+            sizes: RefCell::default(),
+            turns: CoreTurns::default(),
             file_tasks: Cell::new(0),
             journal,
             handoffs: Handoffs::new(inboxes),
@@ -148,6 +155,7 @@ impl Core {
 
     /// The task that collects and carries out the logs' actions. It never ends.
     pub(crate) async fn run_actions(self: Rc<Core>) {
+        mark_as_vital();
         let waker = poll_fn(|context| Poll::Ready(context.waker().clone())).await;
         self.net.ring.borrow_mut().wake_on_transfers(waker);
         let mut alarm: Option<(Time, Timer)> = None;
@@ -174,8 +182,12 @@ impl Core {
     fn collect(&self) -> bool {
         self.take_completions();
         zero_copy::take_news(&self.net);
-        self.collect_ready();
-        let has_more = memory::balance(self);
+        let mut ready = std::iter::from_fn(|| self.logs.take_ready()).enumerate();
+        let is_cut_short = ready.any(|(done, log)| {
+            self.collect_from(log);
+            done >= LOGS_PER_TURN && is_turn_over()
+        });
+        let has_more = memory::balance(self) || is_cut_short;
         if self.is_stopping.get() && self.logs.are_stopped() {
             self.stopped.notify();
         }

@@ -5,14 +5,12 @@
 //! line. Only configured nodes and this core's logs are counted.
 
 use super::driver::Core;
-use crate::runtime::net::connection::Kind;
+use crate::runtime::net::connection::Connection;
 use crate::runtime::net::throttle;
-use millrace_wire::body::Channel;
 use millrace_wire::message::Message;
-use millrace_wire::types::{LogId, NodeId, Time};
+use millrace_wire::types::{ConnectionId, LogId, NodeId, Time};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 
 /// A restart cannot explain this many replaced connections within the time window.
 const REPLACED: u32 = 4;
@@ -29,6 +27,7 @@ struct Count {
 #[derive(Debug, Default)]
 pub(super) struct DuplicateIds {
     counts: RefCell<BTreeMap<(NodeId, LogId), Count>>,
+    last: RefCell<BTreeMap<(NodeId, LogId), ConnectionId>>,
 }
 
 impl DuplicateIds {
@@ -49,28 +48,14 @@ impl DuplicateIds {
 }
 
 /// Checks a newly accepted data connection for signs of two processes with the same node id.
-pub(crate) fn check(core: &Core, node: NodeId, log: LogId, newer: SocketAddr) {
-    let Some(local) = core.logs.index_of(log) else {
+pub(crate) fn check(core: &Core, node: NodeId, log: LogId, newer: &Connection) {
+    let older = (core.duplicate_ids.last.borrow_mut()).insert((node, log), newer.id);
+    let older = older.and_then(|id| core.net.connections.get(id));
+    let Some(older) = older.filter(|it| !it.is_ending() && !it.attached_logs.borrow().is_empty())
+    else {
         return;
     };
-    let is_same = |kind| match kind {
-        Kind::Peer {
-            node: other,
-            channel: Channel::Data,
-            dialed: false,
-        } => other == node,
-        _ => false,
-    };
-    let older = {
-        let connections = core.net.connections.all();
-        let mut open = connections.values().filter(|one| !one.is_ending());
-        let older =
-            open.find(|one| is_same(one.kind.get()) && one.attached_logs.borrow().contains(&local));
-        older.map(|one| one.address)
-    };
-    let Some(older) = older else {
-        return;
-    };
+    let (older, newer) = (older.address, newer.address);
     if core.duplicate_ids.note(node, log, core.clock.now())
         && throttle::may_log_remote_error(&core.net)
     {

@@ -14,7 +14,11 @@ use super::driver::Core;
 use crate::status::{LogStatus, Slot};
 use millrace_wire::limits::{HEADROOM_PART, HEADROOM_PART_MAX, HEADROOM_SEGMENTS};
 use millrace_wire::streams::{DEFAULT_ID, KAFKA_GROUPS, LogKind};
+use millrace_wire::types::Time;
 use std::collections::BTreeMap;
+
+/// How long the sums stay in use, for each log. Otherwise each of thousands would count all others.
+const SIZES_US_PER_LOG: u64 = 250;
 
 /// The sizes on this node that decide a log's floor.
 #[derive(Clone, Copy, Debug)]
@@ -27,29 +31,67 @@ pub(crate) struct Share {
     node_bytes: u64,
 }
 
+/// The published sizes of the node's logs, summed up.
+#[derive(Debug, Default)]
+pub(super) struct Sizes {
+    old_at: Time,
+    /// Of each stream without a limit.
+    streams: BTreeMap<u64, u64>,
+    node_bytes: u64,
+    /// What each log of this core has added: to which stream, and how much.
+    own: Vec<(Option<u64>, u64)>,
+}
+
+impl Sizes {
+    fn of(core: &Core) -> Sizes {
+        let cluster = &core.node.config.cluster;
+        let kept_us = SIZES_US_PER_LOG * u64::from(cluster.log_count());
+        let mut sizes = Sizes {
+            old_at: core.clock.now().plus_us(kept_us),
+            ..Sizes::default()
+        };
+        for (index, logs) in core.node.published.iter().map(Slot::read).enumerate() {
+            for status in logs.iter() {
+                let stream = unlimited_stream(status, cluster.kind_of(status.log));
+                sizes.node_bytes += status.damage.bytes;
+                if let Some(id) = stream {
+                    *sizes.streams.entry(id).or_insert(0) += status.damage.bytes;
+                }
+                if index == core.index {
+                    sizes.own.push((stream, status.damage.bytes));
+                }
+            }
+        }
+        sizes
+    }
+}
+
 impl Share {
     /// The share of a log of this core. `None` if it may use all space.
     pub(crate) fn of(core: &Core, log: usize) -> Option<Share> {
         // The published status of this log may be from before its recovery.
         let own = core.logs.get(log).status(core.clock.now());
-        let cluster = &core.node.config.cluster;
-        let unlimited = |it: &LogStatus| unlimited_stream(it, cluster.kind_of(it.log));
-        let stream = unlimited(&own)?;
-        let published = Vec::from_iter(core.node.published.iter().map(Slot::read));
-        let all = published
-            .iter()
-            .flat_map(|logs| logs.iter().map(|it| &**it));
-        let (mut streams, mut node_bytes) = (BTreeMap::new(), 0);
-        for status in all.filter(|it| it.log != own.log).chain([&own]) {
-            node_bytes += status.damage.bytes;
-            if let Some(id) = unlimited(status) {
-                *streams.entry(id).or_insert(0) += status.damage.bytes;
-            }
+        let stream = unlimited_stream(&own, core.node.config.cluster.kind_of(own.log))?;
+        let mut sizes = core.sizes.borrow_mut();
+        if core.clock.now() >= sizes.old_at {
+            *sizes = Sizes::of(core);
         }
+        let counted = sizes.own.get(log).copied().unwrap_or_default();
+        let counted_in_stream = if counted.0 == Some(stream) {
+            counted.1
+        } else {
+            0
+        };
+        let stream_bytes = sizes
+            .streams
+            .get(&stream)
+            .map_or(0, |it| it - counted_in_stream);
+        let stream_bytes = stream_bytes + own.damage.bytes;
+        let others = sizes.streams.iter().filter(|it| *it.0 != stream);
         Some(Share {
-            stream_bytes: streams[&stream],
-            largest_bytes: streams.into_values().max()?,
-            node_bytes,
+            stream_bytes,
+            largest_bytes: others.map(|it| *it.1).fold(stream_bytes, u64::max),
+            node_bytes: sizes.node_bytes - counted.1 + own.damage.bytes,
         })
     }
 

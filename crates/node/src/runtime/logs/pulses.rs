@@ -57,7 +57,7 @@ impl CorePulses {
     }
 }
 
-/// Sends the pulses that are needed, and wakes the logs whose pulses have ceased.
+/// Sends the pulses that are needed.
 pub(crate) fn send(core: &Core) {
     let CorePulses { received, carriers } = &core.pulses;
     let is_crowded = core.logs.count() > limits::CROWDED_LOGS;
@@ -68,7 +68,15 @@ pub(crate) fn send(core: &Core) {
         }
         !connection.is_ending()
     });
-    let silent = received.borrow_mut().take_silent(core.clock.now());
+}
+
+/// Wakes the logs whose pulses have ceased.
+pub(crate) fn report_silence(core: &Core) {
+    let mut received = core.pulses.received.borrow_mut();
+    let timeout_us = core.node.config.cluster.election_timeout_ms * 1000;
+    received.fit(core.logs.count(), timeout_us);
+    let silent = received.take_silent(core.clock.now());
+    drop(received);
     for connection in silent
         .into_iter()
         .filter_map(|id| core.net.connections.get(id))

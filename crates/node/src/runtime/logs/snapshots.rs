@@ -4,7 +4,7 @@
 //! publishes, and `status.rs` builds the node's status from all snapshots.
 
 use super::driver::Core;
-use super::table::Led;
+use super::table::{Change, Led};
 use crate::machine::threads;
 use crate::reactor::cpu_time::thread_cpu_ns;
 use crate::reactor::stages;
@@ -13,25 +13,33 @@ use crate::runtime::net::connection::Kind;
 use crate::runtime::net::seats;
 use crate::runtime::process::resources;
 use crate::status::{CoreReport, ShardUsage};
-use millrace_wire::limits::FAST_BATCH_MS;
+use millrace_wire::limits::{FAST_BATCH_MS, STAR_LOGS};
 use millrace_wire::types::{LogId, OriginId};
 use std::sync::Arc;
 use std::time::Instant;
 
 /// Publishes the status of this core and its shards.
 pub(crate) fn publish(core: &Core) {
-    publish_logs(core, true);
+    publish_logs(core, Change::Time);
 }
 
 /// The same, but only for the logs that have had an event. It takes little time.
 pub(crate) fn publish_changes(core: &Core) {
-    publish_logs(core, false);
+    publish_logs(core, Change::Event);
 }
 
-fn publish_logs(core: &Core, renews_all: bool) {
+/// The same, but on a crowded core only for those with a new role or leader.
+pub(crate) fn publish_roles(core: &Core) {
+    match core.logs.count() > STAR_LOGS {
+        true => publish_logs(core, Change::Role),
+        false => publish_changes(core),
+    }
+}
+
+fn publish_logs(core: &Core, least: Change) {
     resources::watch(&core.node.config.node.data_dir);
     let (now, time, disk) = (Instant::now(), core.clock.now(), core.disk.borrow());
-    let statuses = core.logs.statuses(renews_all, |index, log| {
+    let statuses = core.logs.statuses(least, |index, log| {
         let mut status = log.status(time);
         status.size.disk_bytes += disk.dense_bytes(index);
         core.usage.note_lag(index, now, log, &status);
@@ -39,16 +47,17 @@ fn publish_logs(core: &Core, renews_all: bool) {
     });
     let is_stored = core.node.published[core.index].put(statuses);
     core.logs.set_news(!is_stored);
+    if least == Change::Role {
+        return;
+    }
     let of = |log: usize| ShardUsage {
         disk_writes: disk.writes(log),
         ..core.usage.of(log)
     };
     let logs = core.logs.ids();
     let connections = core.net.connections.all();
-    let plain = || {
-        let plain = connections.values().filter(|one| one.session().is_none());
-        plain.map(|one| one.kind.get())
-    };
+    let plain = connections.values().filter(|one| one.session().is_none());
+    let plain = Vec::from_iter(plain.map(|one| one.kind.get()));
     let waiting = connections.values().filter(|one| match one.arrival.get() {
         Arrival::Waiting { since } => core.clock.at(now).since_us(since) >= FAST_BATCH_MS * 1000,
         _ => false,
@@ -61,13 +70,16 @@ fn publish_logs(core: &Core, renews_all: bool) {
         stages: stages::all(),
         slowest: core.usage.slowest.borrow_mut().recent(core.clock.at(now)),
         connections_open: connections.len(),
-        plain_nodes: plain().filter(|it| matches!(it, Kind::Peer { .. })).count(),
-        plain_clients: plain().filter(|it| *it == Kind::Client).count(),
+        plain_nodes: plain
+            .iter()
+            .filter(|it| matches!(it, Kind::Peer { .. }))
+            .count(),
+        plain_clients: plain.iter().filter(|it| **it == Kind::Client).count(),
         full_seats: seats::taken_if_full(&core.net),
         waiting_batches: waiting.count(),
         lines: core.net.lines.borrow().last(),
         buffer_bytes: core.net.pool.borrow().allocated(),
-        usage: match renews_all {
+        usage: match least == Change::Time {
             true => Arc::new(logs.map(|(index, log)| (log, of(index))).collect()),
             false => core.node.reports[core.index].read().usage.clone(),
         },

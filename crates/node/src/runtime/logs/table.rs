@@ -18,6 +18,14 @@ use std::sync::Arc;
 /// A log's leader, and its epoch if that is open.
 pub(crate) type Led = (Option<NodeId>, Option<Epoch>);
 
+/// What has happened to a log since its status was published, at most.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Change {
+    Time,
+    Event,
+    Role,
+}
+
 /// The logs that one core owns. None is ever removed.
 #[derive(Default)]
 pub(crate) struct Logs {
@@ -37,9 +45,9 @@ struct Entry {
     /// What `note_role` saw last.
     role: (Role, Led),
     is_stopped: bool,
-    /// The status that was published last, and whether the log has had an event since.
+    /// The status that was published last.
     status: Option<Arc<LogStatus>>,
-    is_visited: bool,
+    change: Change,
 }
 
 impl Logs {
@@ -53,7 +61,7 @@ impl Logs {
             role: (Role::Recovering, (None, None)),
             is_stopped: false,
             status: None,
-            is_visited: false,
+            change: Change::Role,
         });
         self.ready.borrow_mut().push(index);
         self.has_news.set(true);
@@ -93,21 +101,28 @@ impl Logs {
         Ref::map(self.entries.borrow(), |entries| &*entries[log].log)
     }
 
-    /// The status of each log, by index. Unless `renews_all`, a log without events keeps its last.
+    /// The status of each log, by index. A log with less than the `least` change keeps its last.
     pub(super) fn statuses(
         &self,
-        renews_all: bool,
+        least: Change,
         mut status_of: impl FnMut(usize, &ReplicatedLog) -> LogStatus,
     ) -> Vec<Arc<LogStatus>> {
         let status = |(index, entry): (usize, &mut Entry)| {
-            if std::mem::take(&mut entry.is_visited) || renews_all {
-                entry.status = None;
+            if entry.change >= least {
+                (entry.status, entry.change) = (None, Change::Time);
             }
             let renew = || Arc::new(status_of(index, &entry.log));
             entry.status.get_or_insert_with(renew).clone()
         };
         let mut entries = self.entries.borrow_mut();
         entries.iter_mut().enumerate().map(status).collect()
+    }
+
+    /// Tells all logs of a stall. Visits to thousands would be the next stall.
+    pub(crate) fn note_stall(&self, now: Time, lasted_us: u64) {
+        for entry in self.entries.borrow_mut().iter_mut() {
+            entry.log.note_stall(now, lasted_us);
+        }
     }
 
     /// Prepares a log for events, and makes it ready.
@@ -176,10 +191,11 @@ impl Logs {
     /// Ends a visit. Notes as news if a log's role or leader has changed since the last call.
     pub(super) fn note_role(&self, log: usize, now: Time) {
         let entry = &mut self.entries.borrow_mut()[log];
-        entry.is_visited = true;
+        entry.change = entry.change.max(Change::Event);
         let led = (entry.log.leader(), entry.log.epoch_known_open(now));
         let role = (entry.log.role(), led);
         if std::mem::replace(&mut entry.role, role) != role {
+            entry.change = Change::Role;
             self.has_news.set(true);
         }
     }

@@ -167,6 +167,11 @@ pub(crate) fn follow_list(core: &Rc<Core>) {
     }
     metadata::announce(core);
     for node in members.known(config) {
+        if core.index == 0
+            && let Some(changes) = members.begin_comparison(node)
+        {
+            spawn(tell_of_change(core.clone(), node, changes));
+        }
         if node == config.node.id || !core.dials.add_member(node) {
             continue;
         }
@@ -254,16 +259,33 @@ async fn compare_lists(core: Rc<Core>, node: NodeId) {
                 pause = ABSENT_RETRY
             }
             Err(_) => {}
-            Ok(mut dialed) => {
-                let (connection, reader) = (&dialed.connection, &mut dialed.reader);
-                let met = super::meeting::agree(&core, connection, reader, node, true).await;
-                lifecycle::end(&core, connection, reader, Ok(())).await;
-                if met.is_ok() && has_layout {
+            Ok(dialed) => {
+                if agrees(&core, dialed, node).await && has_layout {
                     pause = 2 * ABSENT_RETRY;
                 }
             }
         }
     }
+}
+
+/// Compares lists with a connected node. To dial for thousands of logs again would take a minute.
+async fn tell_of_change(core: Rc<Core>, node: NodeId, changes: u64) {
+    let members = &core.node.members;
+    if members.is_connected(node)
+        && let Ok(dialed) = dial_for_list(&core, node).await
+        && agrees(&core, dialed, node).await
+    {
+        return;
+    }
+    members.fail_comparison(node, changes);
+}
+
+/// Compares lists, and closes the connection.
+async fn agrees(core: &Rc<Core>, mut dialed: Dialed, node: NodeId) -> bool {
+    let (connection, reader) = (&dialed.connection, &mut dialed.reader);
+    let met = super::meeting::agree(core, connection, reader, node, true).await;
+    lifecycle::end(core, connection, reader, Ok(())).await;
+    met.is_ok()
 }
 
 async fn dial_for_list(core: &Rc<Core>, node: NodeId) -> Result<Dialed, DialError> {

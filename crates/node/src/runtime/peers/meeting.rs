@@ -245,9 +245,11 @@ impl From<io::Error> for HandshakeError {
     }
 }
 
-/// Whether the member list has changed since a connection was made. The connection must then be
-/// closed, so that the nodes reconnect and compare again.
+/// Whether a change of the member list ends a connection, so that the nodes compare again.
 pub(crate) fn is_outdated(core: &Core, connection: &Connection) -> bool {
-    let agreed = connection.agreed.get();
-    agreed.is_some_and(|changes| changes != core.node.members.changes())
+    let (members, agreed) = (&core.node.members, connection.agreed.get());
+    agreed.is_some_and(|changes| {
+        changes != members.changes()
+            && (connection.member()).is_none_or(|peer| members.has_broken_since(peer, changes))
+    })
 }

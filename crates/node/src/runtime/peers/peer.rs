@@ -11,7 +11,7 @@ use super::meeting;
 use super::pool;
 use super::trust::HandshakeError;
 use crate::reactor::stopwatch::Stopwatch;
-use crate::reactor::tasks::yield_if_needed;
+use crate::reactor::tasks::{mark_as_vital, yield_if_needed};
 use crate::reactor::timer::sleep;
 use crate::runtime::logs::driver::{Core, FREE};
 use crate::runtime::logs::duplicate_ids;
@@ -64,7 +64,7 @@ pub(crate) async fn serve_accepted(
         .throttle
         .clear_refusal(Stage::Accepting, hello.node, about);
     if let Some(log) = about {
-        duplicate_ids::check(core, hello.node, log, connection.address);
+        duplicate_ids::check(core, hello.node, log, connection);
     }
     let carried = match about {
         Some(log) => Carried::Log(core.logs.index_of(log).expect("checked above")),
@@ -231,12 +231,19 @@ pub(super) async fn read_frames(
     dialed: bool,
 ) -> Result<(), ReadError> {
     let mut is_blank = connection.member().is_some() && core.node.members.membership().is_new;
+    let is_control = connection.is_of(Channel::Control);
+    if is_control {
+        mark_as_vital();
+    }
     loop {
         yield_if_needed().await;
         if !dialed && !reader.wait_while(Connection::is_send_queue_full).await {
             return Ok(());
         }
         let incoming = reader.frame().await?;
+        if is_control {
+            core.pulses.note_frame(core.clock.now(), connection.id);
+        }
         if is_blank && matches!(&incoming.body, Some(Ok(body)) if starts_history(body)) {
             meeting::clear_new_mark(core).await?;
             is_blank = false;
@@ -326,9 +333,6 @@ async fn handle(
         let now = core.clock.now();
         core.pulses.note_received(now, connection.id);
         return reader.skip(header.payload_len).await.map(|()| true);
-    }
-    if connection.is_of(Channel::Control) {
-        core.pulses.note_frame(core.clock.now(), connection.id);
     }
     take_for_log(core, connection, reader, header, body).await
 }

@@ -21,7 +21,7 @@ use crate::machine::cpus::Cpus;
 use crate::machine::sockets::small_buffers;
 use crate::reactor::names;
 use io_uring::opcode;
-use millrace_wire::limits::{CORE_LOGS, DISK_ALIGNMENT};
+use millrace_wire::limits::DISK_ALIGNMENT;
 use millrace_wire::message::Message;
 use rustix::process::{Resource, getrlimit};
 use socket2::{Domain, Protocol, Socket, Type};
@@ -357,11 +357,6 @@ pub(crate) fn warn(config: &Config, listens: &[SocketAddr]) {
     let directory = &config.node.data_dir;
     for warning in &config.warnings {
         tracing::warn!("{warning}");
-    }
-    let logs = usize::from(config.cluster.log_count());
-    if logs > config.cores.count * CORE_LOGS {
-        let cores = logs.div_ceil(CORE_LOGS);
-        tracing::warn!("a core has more shards than were measured; fix: set cores.count = {cores}");
     }
     if let Some(buffers) = small_buffers(config.link.initial_credit_bytes)
         && buffers.is_warning

@@ -29,6 +29,7 @@ const CORE_DESCRIPTORS: usize = 24;
 const PROCESS_DESCRIPTORS: usize = 16;
 /// What further logs must leave to clients and to new segments.
 const KEPT_DESCRIPTORS: usize = 1024;
+const USUAL_COPIES: usize = 3;
 /// A log of the pool keeps its checkpoint open, a segment, and maybe its dense part.
 const POOL_LOG_FILES: usize = 3;
 /// Each connection of the Kafka port keeps about 16 KiB beside its budget. Further ones are closed.
@@ -54,7 +55,13 @@ pub fn descriptors(config: &Config) -> Result<Connections, ConfigError> {
         + PROCESS_DESCRIPTORS;
     // A node may lead all shards of `default`, and half of the pool. A follower has one link. Each
     // core has a control connection with each other node.
-    let (followers, defaults) = (list.copies() - 1, config.cluster.default_logs().count());
+    // A node that waits to join does not know the number of copies yet.
+    let is_listed = identity::membership(config).is_ok_and(|it| it.list.has_layout());
+    let copies = match config.cluster.join && !is_listed {
+        true => list.copies().min(USUAL_COPIES),
+        false => list.copies(),
+    };
+    let (followers, defaults) = (copies - 1, config.cluster.default_logs().count());
     let links_of_two = followers + followers.min(1);
     let links = defaults * followers + ((logs.len() - defaults) * links_of_two).div_ceil(2);
     let peers = links.div_ceil(cores) + list.peers().count();

@@ -1,15 +1,19 @@
-//! Limits how many elections the logs of one core hold at a time.
+//! Limits the elections and the heartbeats of one core's logs.
 //!
 //! An election opens connections and waits for several writes. If a thousand began at once, as
 //! after the death of a node, all would time out and begin again. So a log takes a *turn* before it
 //! starts an election or hands over. A turn ends after a few election timeouts at the latest, or
 //! logs that cannot win would block the others. Turns only delay; safety does not depend on them.
+//!
+//! Thousands of logs that wake together would send more heartbeats than a core can handle. Their
+//! leases would end, and the elections would keep them awake. So heartbeats take turns too, and the
+//! core's pulses stand in for one that must wait (`link/pulses.rs`).
 
 use crate::replica::LogView;
-use millrace_wire::limits::ELECTIONS_AT_ONCE;
+use millrace_wire::limits::{ELECTIONS_AT_ONCE, HEARTBEATS_PER_S};
 use millrace_wire::types::Time;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 
 /// Why a log wants a turn.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,26 +42,48 @@ impl Claim {
 
 /// The turns of one core. Clones share them.
 #[derive(Clone, Debug)]
-pub struct ElectionTurns {
+pub struct CoreTurns {
     for_quiet: usize,
     taken: Arc<AtomicUsize>,
     taken_blind: Arc<AtomicUsize>,
+    heartbeats_apart_us: u64,
+    /// The first time that no heartbeat has booked.
+    free_at: Arc<AtomicU64>,
 }
 
-impl Default for ElectionTurns {
-    fn default() -> ElectionTurns {
-        ElectionTurns::new(ELECTIONS_AT_ONCE)
+impl Default for CoreTurns {
+    fn default() -> CoreTurns {
+        CoreTurns::new(ELECTIONS_AT_ONCE, 1_000_000 / HEARTBEATS_PER_S)
     }
 }
 
-impl ElectionTurns {
-    /// With so many turns for quiet logs.
-    pub fn new(for_quiet: usize) -> ElectionTurns {
-        ElectionTurns {
+impl CoreTurns {
+    /// With so many elections of quiet logs at a time, and so much time for each heartbeat.
+    pub fn new(for_quiet: usize, heartbeats_apart_us: u64) -> CoreTurns {
+        CoreTurns {
             for_quiet,
             taken: Arc::default(),
             taken_blind: Arc::default(),
+            heartbeats_apart_us,
+            free_at: Arc::default(),
         }
+    }
+
+    /// Books the time of a heartbeat: `first`, or whole periods later, but never after `last`.
+    pub(crate) fn book_heartbeat(&self, first: Time, last: Time, period_us: u64) -> Time {
+        let free_at = Time(self.free_at.load(Relaxed)).max(first);
+        if free_at >= last {
+            return last;
+        }
+        let taken = free_at.plus_us(self.heartbeats_apart_us);
+        self.free_at.store(taken.0, Relaxed);
+        Time(free_at.0 - free_at.since_us(first) % period_us)
+    }
+
+    /// Takes a turn as another log's election would, until the result is dropped.
+    #[doc(hidden)]
+    pub fn occupy(&self) -> impl Sized + use<> {
+        self.take(Claim::Urgent, Time(u64::MAX))
     }
 
     /// A turn that lasts `until` then, if one is free.
@@ -105,8 +131,16 @@ mod tests {
     use super::*;
 
     #[test]
+    fn heartbeats_fill_one_period_after_the_other() {
+        let turns = CoreTurns::new(2, 50);
+        let book = |first| turns.book_heartbeat(Time(first), Time(first + 250), 100).0;
+        assert_eq!([100; 7].map(book), [100, 100, 200, 200, 300, 350, 350]);
+        assert_eq!([300, 300, 900].map(book), [300, 400, 900]);
+    }
+
+    #[test]
     fn quiet_logs_leave_turns_for_urgent_ones() {
-        let turns = ElectionTurns::new(2);
+        let turns = CoreTurns::new(2, 0);
         let take_all = |claim| Vec::from_iter(std::iter::from_fn(|| turns.take(claim, Time(9))));
         let (blind, quiet) = (take_all(Claim::Blind), take_all(Claim::Quiet));
         let urgent = take_all(Claim::Urgent);
