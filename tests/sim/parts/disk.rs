@@ -175,7 +175,9 @@ impl Disk {
     /// The files as a start finds them, with their holes.
     pub fn files_at_start(&self) -> Vec<FileEntry> {
         let with_hole = |entry: FileEntry| FileEntry {
-            zeros_from: self.content(entry.name).map(Pages::zeros_from),
+            // The last bytes of a file that was cut within a page are no hole.
+            zeros_from: (self.content(entry.name).map(Pages::zeros_from))
+                .filter(|_| entry.len.is_multiple_of(4096)),
             ..entry
         };
         self.files().into_iter().map(with_hole).collect()
