@@ -40,7 +40,7 @@ use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{Body, Fetch, ReplicaHistory, Replicate, Report, Watch};
 use millrace_wire::code::Code;
 use millrace_wire::limits::{
-    FREE_WATCH_MS, PROMOTION_GRACE_MS, SWITCH_EPOCH_MAX, SWITCH_LAG_MS, WATCH_MS,
+    PROMOTION_GRACE_MS, SLOW_WATCH_MS, SWITCH_EPOCH_MAX, SWITCH_LAG_MS, WATCH_MS,
 };
 use millrace_wire::message::Message;
 use millrace_wire::streams::LogKind;
@@ -84,7 +84,7 @@ impl Star {
     /// The star of a log that is still being recovered.
     pub fn new(config: Config, kind: LogKind, mut set: replica::Config) -> Star {
         if kind != LogKind::Default {
-            set.rpc_timeout_us = set.rpc_timeout_us.max(3 * FREE_WATCH_MS * 1000);
+            set.rpc_timeout_us = set.rpc_timeout_us.max(3 * SLOW_WATCH_MS * 1000);
         }
         Star {
             kind,
@@ -191,12 +191,13 @@ impl Star {
     }
 
     fn watch_every_us(&self) -> u64 {
+        let is_slow = self.is_light || self.kind == LogKind::Pool && self.config.is_one_of_many;
         let most_us = match self.config.lease_us {
-            _ if !self.is_light => 0,
+            _ if !is_slow => 0,
             0 => u64::MAX,
             lease_us => lease_us / 4,
         };
-        most_us.clamp(WATCH_MS * 1000, FREE_WATCH_MS * 1000)
+        most_us.clamp(WATCH_MS * 1000, SLOW_WATCH_MS * 1000)
     }
 
     /// A star connection is open.

@@ -789,8 +789,12 @@ pub const STAR_WATCHERS: usize = MAX_CLUSTERS * MAX_NODES;
 /// Time between two heartbeats on a star connection. A change of role is sent at once.
 pub const WATCH_MS: u64 = 200;
 
-/// The same for the catalog and a free log. They are many, and take no records.
-pub const FREE_WATCH_MS: u64 = 1_000;
+/// The same for the catalog and a free log, which take no records, and for the pool's logs from
+/// number [`FAST_WATCH_LOGS`] on.
+pub const SLOW_WATCH_MS: u64 = 1_000;
+
+/// Each log sends heartbeats to every node of its star. A thousand fast ones would fill a core.
+pub const FAST_WATCH_LOGS: u16 = 64;
 
 /// A stream command begins no further step after this many of its timeouts. It repeats its steps
 /// when another command overtakes it, and a few of them may each wait for an election.

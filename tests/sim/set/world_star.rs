@@ -89,6 +89,7 @@ impl World {
         let first = &self.nodes[node - at.shard];
         star::Config {
             has_topology: first.checkpoint().is_some_and(|it| it.topology.is_some()),
+            is_one_of_many: at.shard % 2 == 1,
             cluster: site.cluster,
             join: join.map(|machine| self.address(machine)).collect(),
             lease_us: site.lease_us,

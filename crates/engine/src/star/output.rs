@@ -24,6 +24,9 @@ pub struct Config {
     pub lease_us: u64,
     /// Whether the node's shard 0 had a topology at the start. It matters only to the pool.
     pub has_topology: bool,
+    /// Whether the log sends slow heartbeats even while it takes records. It matters only to the
+    /// pool, and all nodes must agree on it.
+    pub is_one_of_many: bool,
 }
 
 /// A node of some cluster. Cluster 0 stands for an entry of [`Config::join`].

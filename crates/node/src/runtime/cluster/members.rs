@@ -52,6 +52,8 @@ pub(crate) struct Members {
     changes: AtomicU64,
     /// That count after the last change that ends all connections.
     last_break: AtomicU64,
+    /// Counts those changes and the failed comparisons.
+    news: AtomicU64,
     /// Whether the disk was blank when this process started.
     started_blank: bool,
     /// A copy of that field of the membership, because every append asks for it.
@@ -186,6 +188,7 @@ impl Members {
             writing: Mutex::new(()),
             changes: AtomicU64::new(0),
             last_break: AtomicU64::new(0),
+            news: AtomicU64::new(0),
         };
         members.security.set_members(&members.list(config));
         members
@@ -405,6 +408,12 @@ impl Members {
             self.last_break.store(self.changes() + 1, Ordering::SeqCst);
         }
         self.changes.fetch_add(1, Ordering::SeqCst);
+        self.news.fetch_add(1, Ordering::SeqCst);
+    }
+
+    /// While this number stays, so does each answer of [`Members::has_broken_since`].
+    pub(crate) fn news(&self) -> u64 {
+        self.news.load(Ordering::SeqCst)
     }
 
     /// Whether a connection with `peer` must end, which was made after so many changes.
@@ -423,6 +432,7 @@ impl Members {
     /// Ends the connections with `peer` that are older than that change.
     pub(crate) fn fail_comparison(&self, peer: NodeId, changes: u64) {
         (self.other(peer).last_break).fetch_max(changes, Ordering::SeqCst);
+        self.news.fetch_add(1, Ordering::SeqCst);
     }
 
     /// Replaces the member list `known` with `list`. Does nothing if the list has changed

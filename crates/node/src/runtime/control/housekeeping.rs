@@ -42,6 +42,8 @@ const ROUND_LATEST: Duration = Duration::from_millis(110);
 const PUBLISH_US: u64 = 1_000_000;
 /// Time between two statuses of the logs without events, for each log of the core.
 const RENEW_US_PER_LOG: u64 = 2_000;
+/// In a star, the least time between two publications of changes, for each log of the core.
+const STAR_US_PER_LOG: u64 = 1_000;
 
 /// The least time between two checks of the connections, for each log of the core.
 const CHECK_US_PER_LOG: u64 = 150;
@@ -52,7 +54,7 @@ pub(crate) async fn run(core: Rc<Core>, new_logs: Receiver<Wave>) {
     let (mut rules, mut has_catalog) = (None, core.node.config.cluster.stream_shards() > 0);
     let mut trim_at = core.clock.now();
     let (mut check_at, mut publish_at, mut renew_at) = (trim_at, trim_at, trim_at);
-    let (mut round_at, mut was_late) = (trim_at, false);
+    let (mut round_at, mut star_at, mut was_late) = (trim_at, trim_at, false);
     loop {
         next_round(&core).await;
         stopwatch::renew();
@@ -85,12 +87,16 @@ pub(crate) async fn run(core: Rc<Core>, new_logs: Receiver<Wave>) {
         orders::take(&core);
         reopen::start_due(&core, now);
         follow_pool(&core, &new_logs, &mut has_catalog);
-        let is_in_star = core.told.view.borrow().newest.is_some();
-        if now >= renew_at.min(publish_at) || core.logs.has_news() || is_in_star {
+        // The steps of a star wait for changes that are no news otherwise.
+        let is_star_due = now >= star_at && core.told.view.borrow().newest.is_some();
+        if is_star_due {
+            star_at = now.plus_us(STAR_US_PER_LOG * core.logs.count() as u64);
+        }
+        if now >= renew_at.min(publish_at) || core.logs.has_news() || is_star_due {
             if now >= renew_at {
                 snapshots::publish(&core);
                 renew_at = now.plus_us(RENEW_US_PER_LOG * core.logs.count() as u64);
-            } else if now >= publish_at || is_in_star {
+            } else if now >= publish_at || is_star_due {
                 snapshots::publish_changes(&core);
             } else {
                 snapshots::publish_roles(&core);

@@ -293,6 +293,7 @@ pub(super) fn settings(core: &Core, log: LogId, logs: usize, is_in_star: bool) -
             join: config.star.join.clone(),
             lease_us: config.star.lease_ms * 1000,
             has_topology: kind != LogKind::Default && is_in_star,
+            is_one_of_many: log.shard.0 >= limits::FAST_WATCH_LOGS,
         },
     }
 }

@@ -136,6 +136,8 @@ pub(crate) struct Connection {
     pub(super) shortcut: RefCell<Shortcut>,
     /// The member list that both nodes had when they made the connection.
     pub(crate) agreed: Cell<Agreed>,
+    /// The last `Members::news` that the connection has outlived.
+    pub(crate) outlived: Cell<u64>,
     pub(crate) grants: GrantExchange,
     pub(crate) pool: PoolExchange,
     /// The client wants the metadata again whenever the node list changes.
@@ -226,6 +228,7 @@ impl Connection {
             zero_copy: Rc::default(),
             shortcut: RefCell::default(),
             agreed: Cell::new(None),
+            outlived: Cell::new(0),
             grants: Default::default(),
             pool: Default::default(),
             watches_nodes: Cell::new(false),

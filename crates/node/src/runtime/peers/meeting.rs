@@ -247,9 +247,17 @@ impl From<io::Error> for HandshakeError {
 
 /// Whether a change of the member list ends a connection, so that the nodes compare again.
 pub(crate) fn is_outdated(core: &Core, connection: &Connection) -> bool {
-    let (members, agreed) = (&core.node.members, connection.agreed.get());
-    agreed.is_some_and(|changes| {
-        changes != members.changes()
-            && (connection.member()).is_none_or(|peer| members.has_broken_since(peer, changes))
-    })
+    let members = &core.node.members;
+    let news = members.news();
+    // Each frame asks this, and the full answer takes locks.
+    let Some(changes) = (connection.agreed.get()).filter(|_| news != connection.outlived.get())
+    else {
+        return false;
+    };
+    let is_outdated = changes != members.changes()
+        && (connection.member()).is_none_or(|peer| members.has_broken_since(peer, changes));
+    if !is_outdated {
+        connection.outlived.set(news);
+    }
+    is_outdated
 }

@@ -112,6 +112,13 @@ pub(super) fn hear(core: &Core, connection: &Rc<Connection>, logs: &Logs) -> boo
     true
 }
 
+/// A connection has ended. No order may count on its node any more.
+pub(crate) fn part(core: &Core, connection: &Connection) {
+    if connection.pool.partner.get().is_some() {
+        note_rooms(core);
+    }
+}
+
 /// The first core meets every node.
 fn note_rooms(core: &Core) {
     if core.index > 0 {
