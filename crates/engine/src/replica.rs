@@ -1075,6 +1075,13 @@ impl Replica {
         !self.has_output() && !self.waits_for_space() && !self.leader.has_plans()
     }
 
+    /// As leader: the end of the shortest copy that a connected follower is known to have.
+    pub fn shortest_follower(&self) -> Option<BlockNo> {
+        let links = self.leader.members().iter().map(|it| it.link());
+        let connected = links.filter(|it| it.connection().is_some());
+        connected.map(|it| it.matched()).min()
+    }
+
     /// As leader: whether no majority takes further blocks, and a follower's disk is full.
     pub fn waits_for_space(&self) -> bool {
         !self.state.config().mesh && self.leader.waits_for_space(&self.state)

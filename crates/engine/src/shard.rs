@@ -678,7 +678,10 @@ impl ReplicatedLog {
             Output::Found { request, result } => match (cx.loads.end(request), result) {
                 (Some(Purpose::Find(client)), Ok(found)) if cx.role() != Role::Idle => {
                     let offset = found.unwrap_or(cx.committed_offset);
-                    cx.reply(client, FindOk { offset }.into(), None);
+                    match users::compacted(cx, client.connection, offset) {
+                        Some(refusal) => cx.refuse(client, refusal),
+                        None => cx.reply(client, FindOk { offset }.into(), None),
+                    }
                 }
                 (Some(purpose), result) => {
                     self.on_load_error(now, purpose, result.err().unwrap_or(ReadError::NotHeld));

@@ -533,7 +533,12 @@ impl Star {
             if replica.is_idle() {
                 return None;
             }
-            standing.share(cluster, report.committed_end, report.sound)
+            let blocks = standing.share(cluster, report.committed_end, report.sound)?;
+            // Even a cluster that was added from now on needs all keys.
+            Some(match log.is_compacted() {
+                true => BlockNo(0)..blocks.end,
+                false => blocks,
+            })
         };
         self.feeds.send(now, share, &self.set, log, &mut self.out);
         self.assert_invariants(replica);
@@ -1099,6 +1104,14 @@ impl Star {
     /// The oldest block that retention should keep for the mirrors that this log feeds.
     pub fn needed(&self) -> Option<BlockNo> {
         self.feeds.needed(self.now)
+    }
+
+    /// The end of the shortest copy that a connected node of another cluster has.
+    pub fn shortest_mirror(&self) -> Option<BlockNo> {
+        let reports = self.sources.seen().map(|it| it.report);
+        let mirrors = reports.filter(|it| it.cluster != self.config.cluster && it.sound);
+        let ends = mirrors.map(|it| it.committed_end);
+        ends.filter(|it| it.0 > 0).min()
     }
 
     /// The highest log start of the primary's nodes, and of the nodes that pass its blocks on here.

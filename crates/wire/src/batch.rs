@@ -66,9 +66,12 @@ pub const FLAG_KEYED: u16 = 1 << 2;
 pub const FLAG_LABELS: u16 = 1 << 3;
 /// Flag: records update labels of earlier records.
 pub const FLAG_UPDATE: u16 = 1 << 4;
+/// Flags: the batch takes offsets, but holds no record. It names the compact codec, so that readers
+/// from before version 0.5 stop at it with an error.
+pub const FLAGS_HIDDEN: u16 = 1 << 5 | FLAG_COMPACT;
 /// Bits of `flags` that name the codec.
 pub const CODEC_MASK: u16 = FLAG_ZSTD | FLAG_COMPACT;
-/// All flags that this version knows.
+/// All flags of batches with records that this version knows.
 pub const KNOWN_FLAGS: u16 = CODEC_MASK | FLAG_KEYED | FLAG_LABELS | FLAG_UPDATE;
 
 /// The first 24 bits of the producer ids of a bucket's HTTP API. Its records are identified by key
@@ -158,6 +161,28 @@ pub struct ClientHalf {
     pub flags: u16,
     /// The producer's sequence number for the first record.
     pub base_sequence: u32,
+}
+
+impl ClientHalf {
+    /// See [`FLAGS_HIDDEN`].
+    #[inline]
+    pub fn is_hidden(&self) -> bool {
+        self.flags & FLAGS_HIDDEN == FLAGS_HIDDEN
+    }
+}
+
+/// A hidden batch that takes so many offsets. Its time is 0, so a search by time passes it.
+pub fn hidden(offsets: u32, body: &[u8]) -> Vec<u8> {
+    let mut bytes = [&[0; BATCH_HEADER], body].concat();
+    let half = ClientHalf {
+        record_count: offsets,
+        stored_len: body.len() as u32,
+        raw_len: body.len() as u32,
+        flags: FLAGS_HIDDEN,
+        ..ClientHalf::default()
+    };
+    write_client_half(&mut bytes, &half);
+    bytes
 }
 
 /// Fields of the fixed prefix: all that a node needs to carry a batch.

@@ -88,6 +88,8 @@ capabilities! {
         "the node reads the dense parts of segments, and its journal writes them";
     ManyLogs "many_logs" bit 21 since "0.5.0"
         "the node adds logs while it runs, and its cluster may have more than 1,024";
+    HiddenBatches "hidden_batches" bit 22 since "0.5.0"
+        "the node reads hidden batches, and the tags of compacted streams: clients may create those";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.
@@ -117,8 +119,11 @@ impl Capabilities {
 
     /// The capabilities that nodes announce to clients once they are finalized. A client uses such
     /// a format only after that announcement.
-    pub const OPT_IN: Capabilities =
-        Capabilities(1 << Capability::CompactRecords.bit() | 1 << Capability::LongNames.bit());
+    pub const OPT_IN: Capabilities = Capabilities(
+        1 << Capability::CompactRecords.bit()
+            | 1 << Capability::LongNames.bit()
+            | 1 << Capability::HiddenBatches.bit(),
+    );
 
     /// Reads the payload of a `MetadataOk`. Ignores bytes that a later version may add.
     pub fn from_payload(payload: &[u8]) -> Capabilities {
@@ -231,9 +236,10 @@ mod tests {
             (19, "long_names", "0.5.0"),
             (20, "dense_segments", "0.5.0"),
             (21, "many_logs", "0.5.0"),
+            (22, "hidden_batches", "0.5.0"),
         ];
         assert_eq!(rows, published);
-        assert_eq!(Capabilities::HERE.bits(), 0b11_1111_1111_1111_1111_1110);
+        assert_eq!(Capabilities::HERE.bits(), 0b111_1111_1111_1111_1111_1110);
         let released = published[..17].iter().map(|(_, name, _)| *name);
         assert_eq!(
             Capabilities::from_names(released),
@@ -285,6 +291,7 @@ mod tests {
                 "long_names",
                 "dense_segments",
                 "many_logs",
+                "hidden_batches",
                 "resize",
                 "cursors",
                 "star",
@@ -300,7 +307,7 @@ mod tests {
         let usual = Capabilities::HERE.without(Capabilities::OPT_IN);
         assert!(usual.to_payload().is_empty());
         let payload = usual.with(Capabilities::OPT_IN).to_payload();
-        assert_eq!(payload, [0x40, 0, 8, 0, 0, 0, 0, 0]);
+        assert_eq!(payload, [0x40, 0, 0x48, 0, 0, 0, 0, 0]);
         assert_eq!(Capabilities::from_payload(&payload), Capabilities::OPT_IN);
         let longer = [&payload[..], b"more"].concat();
         assert_eq!(Capabilities::from_payload(&longer), Capabilities::OPT_IN);

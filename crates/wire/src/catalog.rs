@@ -38,6 +38,13 @@ pub const RETENTION_BYTES: &str = "retention.bytes";
 /// The same for its age.
 pub const RETENTION_MS: &str = "retention.ms";
 
+/// The setting that says how long the records of a compacted stream stay in its log at least.
+pub const COMPACTION_LAG_MS: &str = "min.compaction.lag.ms";
+/// The setting that says how long its deletes stay after that.
+pub const DELETE_RETENTION_MS: &str = "delete.retention.ms";
+/// The default of that setting: a day.
+pub const USUAL_DELETE_RETENTION_MS: &str = "86400000";
+
 /// The setting that holds a stream's [`Growth`]. Kafka's clients never see it.
 pub const GROWTH: &str = "millrace.growth";
 
@@ -95,6 +102,11 @@ impl Settings {
     pub fn has_policy(&self, word: &str) -> bool {
         let policy = self.get(POLICY).unwrap_or("delete");
         policy.split(',').any(|it| it == word)
+    }
+
+    /// Makes the stream compacted.
+    pub fn compact(&mut self) {
+        self.set(POLICY, Some("compact".to_owned()));
     }
 
     /// Whether the stream must keep the newest record of each key for ever.

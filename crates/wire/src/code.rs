@@ -341,6 +341,13 @@ codes! {
         "delete a stream, or use a cluster outside the star";
     ShardsNeedFinalize 117 Final "more than 1,024 shards need the capability `many_logs`",
         "upgrade all nodes and clients, then run `millrace finalize --yes` once";
+    Compacted 118 Final "the records at this offset are in the snapshot of a compacted stream",
+        "read them with a reader of version 0.5 or later";
+    SnapshotMissing 119 Final "this copy of a compacted stream lacks its older keys",
+        "read at the primary, or wait until this copy has caught up; if no copy is whole, \
+         `millrace status` says how to go on";
+    CursorReserved 120 Final "only the cleaner of a compacted stream moves this cursor",
+        "choose another name";
 }
 
 impl Code {

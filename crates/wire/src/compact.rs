@@ -9,7 +9,7 @@
 //!
 //! A number is unsigned LEB128 in its shortest form: seven bits a byte, lowest first, and bit 7 set
 //! in all bytes but the last. The step is the record's time minus the previous record's, modulo
-//! 2^64. Key, labels and value follow the head as in `record.rs`, which is the only caller.
+//! 2^64. Key, labels and value follow the head as in `record.rs`.
 
 /// The fields before a record's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl Head {
 }
 
 #[inline]
-fn put_number(mut number: u64, out: &mut Vec<u8>) {
+pub(super) fn put_number(mut number: u64, out: &mut Vec<u8>) {
     while number >= 0x80 {
         out.push(number as u8 | 0x80);
         number >>= 7;
@@ -65,7 +65,7 @@ fn put_number(mut number: u64, out: &mut Vec<u8>) {
 }
 
 #[inline(always)]
-fn take_number(from: &mut &[u8]) -> Option<u64> {
+pub(super) fn take_number(from: &mut &[u8]) -> Option<u64> {
     // Most lengths and steps take one byte or two.
     match **from {
         [only @ ..0x80, ref rest @ ..] => {

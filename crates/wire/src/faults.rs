@@ -490,6 +490,30 @@ pub enum Fault {
     StopLeavesJournal,
     /// Put blocks into the journal before the checkpoint names it.
     JournalUnnamed,
+    /// Read a snapshot whose horizon lies below the log start.
+    StaleManifest,
+    /// Go on in a snapshot, although it has another epoch for the reader's last record.
+    SnapshotHidesFork,
+    /// Read on after part of a snapshot, although the log has lost records below its horizon.
+    SnapshotOutlivesFork,
+    /// Keep only the keys of the cleaner's first pass.
+    CleansOnePass,
+    /// Leave the last snapshot's records out of the next one.
+    CleansWithoutBase,
+    /// Drop a delete that is still in the log.
+    DropsDeleteEarly,
+    /// Finish a cleaning under another leader.
+    CleansAcrossEpochs,
+    /// Let the log trim before the manifest is in it.
+    TrimsBeforeManifest,
+    /// Trim a compacted log by a user's marked cursor.
+    MarkTrimsTable,
+    /// As a follower, trim a compacted log before its snapshot has arrived.
+    FollowerTrimsTable,
+    /// Keep a fixed end below the horizon of the snapshot that is read.
+    EndBelowHorizon,
+    /// Commit no hidden offsets after the last record.
+    StopsAtHidden,
     /// Use 5 percent more CPU time for the same work. This is the positive control of
     /// `scripts/bench --compare`. It breaks no rule, so it is no mutant.
     #[cfg_attr(feature = "strum", strum(serialize = "slow_5"))]

@@ -796,6 +796,23 @@ pub const SLOW_WATCH_MS: u64 = 1_000;
 /// Each log sends heartbeats to every node of its star. A thousand fast ones would fill a core.
 pub const FAST_WATCH_LOGS: u16 = 64;
 
+/// Bytes of records in a chunk of a snapshot. It fits one fetch of Kafka's clients, and a manifest
+/// of 1 MiB lists 20 GB.
+pub const CHUNK_BYTES: usize = 512 << 10;
+
+/// Runs of consecutive offsets in a chunk. A reader makes a batch of about 130 bytes for each.
+pub const CHUNK_RUNS: usize = 8_192;
+
+/// Keys in one pass of the cleaner. They fill a table of 26 MB, and briefly there are two.
+pub const CLEANER_KEYS: usize = 7 << 17;
+
+/// Epochs that a manifest remembers, to check the last record of a reader that is behind.
+pub const MANIFEST_EPOCHS: usize = 256;
+
+/// How long a compacted log waits with a trim for a connected copy that lacks those blocks. That
+/// copy would lack old keys until it reaches the snapshot.
+pub const SLOW_COPY_S: u64 = 600;
+
 /// A stream command begins no further step after this many of its timeouts. It repeats its steps
 /// when another command overtakes it, and a few of them may each wait for an election.
 pub const STREAM_COMMAND_TIMEOUTS: u32 = 4;

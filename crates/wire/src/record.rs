@@ -99,6 +99,12 @@ impl<'a> Record<'a> {
         HEADER + self.key.len() + self.labels.bytes.len() + self.value.len()
     }
 
+    /// Whether it deletes its key from a compacted stream.
+    #[inline]
+    pub fn is_delete(&self) -> bool {
+        self.value.is_empty() && super::form::is_delete(self.key, self.labels().last(), self.value)
+    }
+
     /// The name and value of each label, in the order in which they were written.
     pub fn labels(&self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         let mut rest = self.labels.bytes;

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! label    id u64, name string, shard u16, shards u16, bytes option(u64), age_s option(u64)
+//!          or, if the stream is compacted, the byte 2 in the place of both limits
 //! start    block u64, offset u64, epoch_floor u32, epoch_shift u32
 //!
 //! "MRTG" version u8, stamp u64, block u64, start, option(label)
@@ -22,6 +23,7 @@ use crate::membership::facts::TrimLimits;
 use crate::types::{BlockNo, Epoch, Offset};
 
 const MAGIC: [u8; 4] = *b"MRTG";
+const COMPACTED: u8 = 2;
 
 /// The name of the stream that the configured shards form.
 pub const DEFAULT: &str = "default";
@@ -91,6 +93,8 @@ pub struct Label {
     pub shards: u16,
     /// What each of them keeps.
     pub retention: TrimLimits,
+    /// Whether only a snapshot lets the log trim (`snapshot.rs`). It then has no limits, for good.
+    pub is_compacted: bool,
 }
 
 /// Where a stream begins in a log, and how its clients count.
@@ -184,6 +188,11 @@ impl Tag {
             .is_some_and(|it| it.name.as_str() == KAFKA_GROUPS)
     }
 
+    /// See [`Label::is_compacted`].
+    pub fn is_compacted(&self) -> bool {
+        self.label.as_ref().is_some_and(|it| it.is_compacted)
+    }
+
     /// The id of the log's stream; `DEFAULT_ID` also for a free log.
     pub fn id(&self) -> u64 {
         self.label.as_ref().map_or(DEFAULT_ID, |it| it.id)
@@ -216,7 +225,13 @@ impl Tag {
                     ..*self
                 });
             }
-            TagChange::Label(label) => (label.id, Some(label)),
+            TagChange::Label(mut label) => {
+                // A client of version 0.4 does not know that the stream is compacted.
+                if self.is_compacted() {
+                    (label.retention, label.is_compacted) = (TrimLimits::default(), true);
+                }
+                (label.id, Some(label))
+            }
             TagChange::Free(id) => (id, None),
         };
         // A late create must not revive a deleted stream.
@@ -282,10 +297,38 @@ impl Tag {
 struct_fields! {
     StreamKey { name, id, stamp }
     TrimLimits { bytes, age_s }
-    Label { id, name, shard, shards, retention }
     StreamStart { block, offset, epoch_floor, epoch_shift }
     Tag { stamp, block, start, label }
     TagOrder { stamp, epoch_floor, change }
+}
+
+impl Field for Label {
+    fn put(&self, out: &mut Vec<u8>) {
+        self.id.put(out);
+        self.name.put(out);
+        self.shard.put(out);
+        self.shards.put(out);
+        match self.is_compacted {
+            true => out.push(COMPACTED),
+            false => self.retention.put(out),
+        }
+    }
+
+    fn take(from: &mut &[u8]) -> Result<Label, BodyError> {
+        let mut label = Label {
+            id: Field::take(from)?,
+            name: Field::take(from)?,
+            shard: Field::take(from)?,
+            shards: Field::take(from)?,
+            retention: TrimLimits::default(),
+            is_compacted: false,
+        };
+        match from.strip_prefix(&[COMPACTED]) {
+            Some(rest) => (*from, label.is_compacted) = (rest, true),
+            None => label.retention = Field::take(from)?,
+        }
+        Ok(label)
+    }
 }
 
 impl Field for TagChange {
@@ -329,7 +372,25 @@ mod tests {
             shard: 1,
             shards: 2,
             retention,
+            is_compacted: false,
         })
+    }
+
+    #[test]
+    fn no_later_order_gives_a_compacted_log_a_limit() {
+        let TagChange::Label(limited) = label(9, "a") else {
+            unreachable!()
+        };
+        let compacted = Label {
+            retention: TrimLimits::default(),
+            is_compacted: true,
+            ..limited
+        };
+        let tag = after(Tag::default(), TagChange::Label(compacted));
+        assert!(tag.encode().ends_with(b"\x01\0a\x01\0\x02\0\x02"));
+        assert_eq!(Tag::decode(&tag.encode()), Some(tag));
+        assert_eq!(after(tag, label(9, "a")).label, Some(compacted));
+        assert!(!after(after(tag, TagChange::Free(9)), label(10, "a")).is_compacted());
     }
 
     fn after(tag: Tag, change: TagChange) -> Tag {

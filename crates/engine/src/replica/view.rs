@@ -14,6 +14,11 @@ pub trait LogView {
         false
     }
 
+    /// Whether the log is a shard of a compacted stream, so that only a whole copy is of use.
+    fn is_compacted(&self) -> bool {
+        false
+    }
+
     /// Whether clients probably wait while the log has no leader.
     fn is_awaited(&self, _now: Time) -> bool {
         true

@@ -22,7 +22,8 @@ use millrace_wire::body::{AppendOk, Body, CursorOk, Progress, Tag, TagOk};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::{ClaimKind, Entry, Position};
 use millrace_wire::limits::{PENDING_APPENDS, RESERVED_APPENDS};
-use millrace_wire::streams::{self, TagOrder};
+use millrace_wire::snapshot;
+use millrace_wire::streams::{self, TagChange, TagOrder};
 use millrace_wire::types::{
     BlockNo, Buckets, BufferId, ConnectionId, Epoch, Level, NodeId, Offset, Time,
 };
@@ -173,9 +174,12 @@ fn forgotten(cx: &Context, now: Time, batch: &Batch) -> Option<Refusal> {
     Some(Refusal::Detailed(Code::UnknownProducer, [absent_us, 0]))
 }
 
-fn cursors_ok(cx: &Context, entries: Vec<Entry>) -> Body {
+fn cursors_ok(cx: &Context, request: Request, mut entries: Vec<Entry>) -> Body {
+    if cx.log.is_compacted() {
+        entries.retain(|it| it.name != snapshot::cursor_name());
+    }
     let ok = CursorOk {
-        log_start: cx.log.log_start().offset,
+        log_start: users::first_offset(cx, request.connection),
         high_watermark: cx.committed_offset,
         entries,
     };
@@ -536,9 +540,16 @@ impl Appends {
             cx.log.tag().copied().unwrap_or_default(),
             cx.replica.epoch(),
         );
+        let mut order = *order;
+        if let TagChange::Label(label) = &mut order.change
+            && label.id == before.id()
+        {
+            // No snapshot has the records that are trimmed. Such a log keeps everything instead.
+            label.is_compacted &= cx.log.log_start().offset <= before.start.offset;
+        }
         let mut is_accepted = false;
         let make = |block, offset| {
-            let after = before.after(order, block, offset, epoch);
+            let after = before.after(&order, block, offset, epoch);
             is_accepted = after.is_some();
             after.unwrap_or(before)
         };
@@ -671,17 +682,21 @@ impl Appends {
                 }
                 (Ok(()), Answer::Tagged(ok)) => cx.reply(accepted.request, (*ok).into(), None),
                 (Ok(()), Answer::Cursors(entries)) => {
-                    cx.reply(accepted.request, cursors_ok(cx, entries), None);
+                    cx.reply(
+                        accepted.request,
+                        cursors_ok(cx, accepted.request, entries),
+                        None,
+                    );
                 }
                 (Ok(()), Answer::Held(entries, hold)) => {
-                    let body = cursors_ok(cx, entries);
+                    let body = cursors_ok(cx, accepted.request, entries);
                     confirming::reply_held(cx, accepted.request, body, hold, accepted.deadline);
                 }
                 (Ok(()), Answer::Unchanged(result, table)) => {
                     let start = cx.users.start_of(accepted.request.connection);
                     let body = result.map_or_else(
                         |refusal| refusal.to_frame(start).into(),
-                        |entries| cursors_ok(cx, entries),
+                        |entries| cursors_ok(cx, accepted.request, entries),
                     );
                     confirming::reply(cx, accepted.request, body, table, accepted.deadline);
                 }

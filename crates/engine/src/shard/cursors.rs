@@ -9,13 +9,15 @@
 use super::Refusal;
 use super::event::CursorOrder;
 use super::groups::Lease;
-use super::{Context, held, stamps};
+use super::{Context, held, stamps, users};
 use crate::buffers::Buffers;
+use crate::faults::{Fault, active};
 use crate::wal::{AppendRefusal, Common};
 use millrace_wire::body::{ClaimOk, Cursor};
 use millrace_wire::code::Code;
 use millrace_wire::cursors::{ClaimKind, Entry, Marking, Name, Operation, Position};
 use millrace_wire::limits::cursors_of;
+use millrace_wire::snapshot;
 use millrace_wire::types::{Epoch, Offset, Time};
 
 /// What became of a request.
@@ -140,18 +142,21 @@ fn decide(
     let refuse = |code| Err(Refusal::Plain(code));
     let releases = matches!(order.claim, Some((ClaimKind::Release, _)));
     let after = match (body.operation, before) {
+        (Operation::List, _) => before,
+        _ if cx.log.is_compacted() && name == snapshot::cursor_name() => {
+            Some(cleaned(cx, now, order, name)?)
+        }
         (_, Some(entry)) if releases && entry.holder == body.holder => {
             Some(Entry { holder: 0, ..entry })
         }
         _ if releases => before,
-        (Operation::List, _) => before,
         (Operation::Commit | Operation::Delete, None) => return refuse(Code::NoSuchCursor),
         (Operation::Delete, Some(_)) => None,
         (Operation::Commit, Some(entry)) if entry.holder != body.holder || body.holder == 0 => {
             return refuse(Code::CursorTaken);
         }
         (Operation::Commit, Some(entry)) => {
-            let moved = moved(cx, now, body, entry)?;
+            let moved = moved(cx, now, order, entry)?;
             Some(if moved.offset > entry.offset {
                 moved
             } else {
@@ -164,7 +169,7 @@ fn decide(
         }),
         (Operation::Open, None) => Some(Entry {
             holder: body.holder,
-            ..placed(cx, now, body, new(cx, now, name)?)?
+            ..placed(cx, now, order, new(cx, now, name)?)?
         }),
         (Operation::Set, _) => {
             let entry = before.map_or_else(|| new(cx, now, name), Ok)?;
@@ -175,7 +180,7 @@ fn decide(
                     Marking::Keep => entry.trim_after_s,
                     Marking::Replace => body.trim_after_s,
                 },
-                ..placed(cx, now, body, entry)?
+                ..placed(cx, now, order, entry)?
             })
         }
     };
@@ -184,6 +189,30 @@ fn decide(
         return refuse(Code::NoTrimRight);
     }
     Ok(after)
+}
+
+/// The cursor of a compacted log's cleaner after its request. The request names the epoch in which
+/// the snapshot was written, so a log that may lack the snapshot refuses it.
+fn cleaned(cx: &Context, now: Time, order: &CursorOrder, name: Name) -> Result<Entry, Refusal> {
+    let body = &order.body;
+    let is_current = body.epoch == cx.replica.epoch() || active(Fault::CleansAcrossEpochs);
+    if body.operation != Operation::Set || !is_current || body.offset > cx.committed_offset {
+        return Err(Refusal::Plain(Code::CursorReserved));
+    }
+    if !order.may_mark {
+        return Err(Refusal::Plain(Code::NoTrimRight));
+    }
+    let entry = held::cursor(cx, name).map_or_else(|| new(cx, now, name), Ok)?;
+    if body.offset <= entry.offset {
+        return Ok(entry);
+    }
+    Ok(Entry {
+        offset: body.offset,
+        holder: body.holder,
+        moved_us: now.0,
+        trim_after_s: Some(0),
+        ..entry
+    })
 }
 
 /// A cursor at offset 0, if the log can take another one.
@@ -205,22 +234,23 @@ fn new(cx: &Context, now: Time, name: Name) -> Result<Entry, Refusal> {
 
 /// As [`moved`], but refuses an offset below the log start. Only a commit may name one: its reader
 /// has those records.
-fn placed(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, Refusal> {
-    let moved = moved(cx, now, body, entry)?;
-    if moved.offset < cx.log.log_start().offset {
-        return Err(out_of_range(cx));
+fn placed(cx: &Context, now: Time, order: &CursorOrder, entry: Entry) -> Result<Entry, Refusal> {
+    let moved = moved(cx, now, order, entry)?;
+    if moved.offset < first_offset(cx, order) {
+        return Err(out_of_range(cx, order));
     }
     Ok(moved)
 }
 
 /// The entry at the position that the request names.
-fn moved(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, Refusal> {
+fn moved(cx: &Context, now: Time, order: &CursorOrder, entry: Entry) -> Result<Entry, Refusal> {
+    let body = &order.body;
     let (offset, epoch) = match body.position {
         Position::Offset => (body.offset, body.epoch),
         Position::Start => {
             // The records of the log's earlier stream may not be trimmed yet.
             let first = cx.log.tag().map_or(Offset(0), |it| it.start.offset);
-            (cx.log.log_start().offset.max(first), Epoch(0))
+            (first_offset(cx, order).max(first), Epoch(0))
         }
         Position::End => (cx.committed_offset, Epoch(0)),
     };
@@ -231,7 +261,7 @@ fn moved(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, 
         Common::Behind if is_inside || epoch > cx.replica.epoch() => {
             Err(Refusal::Plain(Code::NotReady))
         }
-        _ if !is_inside => Err(out_of_range(cx)),
+        _ if !is_inside => Err(out_of_range(cx, order)),
         _ if offset == entry.offset => Ok(entry),
         _ => Ok(Entry {
             offset,
@@ -245,7 +275,11 @@ fn moved(cx: &Context, now: Time, body: &Cursor, entry: Entry) -> Result<Entry, 
     }
 }
 
-fn out_of_range(cx: &Context) -> Refusal {
-    let (start, end) = (cx.log.log_start().offset, cx.log.open_end_offset());
+fn first_offset(cx: &Context, order: &CursorOrder) -> Offset {
+    users::first_offset(cx, order.request.connection)
+}
+
+fn out_of_range(cx: &Context, order: &CursorOrder) -> Refusal {
+    let (start, end) = (first_offset(cx, order), cx.log.open_end_offset());
     Refusal::OutOfRange { start, end }
 }

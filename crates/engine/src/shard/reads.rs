@@ -593,12 +593,15 @@ fn refusal(cx: &Context, read: &Read) -> Option<Refusal> {
     } else {
         end
     };
-    let out_of_range = Some(Refusal::OutOfRange {
-        start,
-        end: named_end,
-    });
+    let connection = read.request.connection;
+    let out_of_range = || {
+        Some(Refusal::OutOfRange {
+            start: users::first_offset(cx, connection),
+            end: named_end,
+        })
+    };
     if read.offset < start {
-        return out_of_range;
+        return users::compacted(cx, connection, start).or_else(out_of_range);
     }
     let may_catch_up = matches!(cx.role(), Role::Opening | Role::Follower)
         && !faults::active(Fault::AheadIsOutOfRange);
@@ -607,10 +610,10 @@ fn refusal(cx: &Context, read: &Read) -> Option<Refusal> {
             from: offset,
             epoch,
         }),
-        Common::Behind if read.offset > end && !may_catch_up => out_of_range,
+        Common::Behind if read.offset > end && !may_catch_up => out_of_range(),
         // This replica has not caught up. It lacks the reader's last batch, or has stale records.
         Common::Behind => Some(Refusal::Plain(Code::NotReady)),
-        Common::Same if read.offset > end => out_of_range,
+        Common::Same if read.offset > end => out_of_range(),
         Common::Same => None,
     }
 }

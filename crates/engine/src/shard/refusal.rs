@@ -20,6 +20,8 @@ pub(super) enum Refusal {
     WrongOffset { log_end: Offset, expected: Offset },
     /// The log holds only the offsets from `start` to `end`.
     OutOfRange { start: Offset, end: Offset },
+    /// A snapshot has the records before `offset`. Its manifest was at `hint`, as clients count.
+    Compacted { offset: Offset, hint: u64 },
     /// The records that the client knows are gone, from this offset on.
     Truncated { from: Offset, epoch: Epoch },
     /// Other records have the batch's sequence number.
@@ -45,6 +47,7 @@ impl Refusal {
                 (Code::WrongOffset, [log_end, expected].map(number))
             }
             Refusal::OutOfRange { start, end } => (Code::OutOfRange, [start, end].map(number)),
+            Refusal::Compacted { offset, hint } => (Code::Compacted, [number(offset), hint]),
             Refusal::Truncated { from, epoch } => {
                 let (from, epoch) = stream.map_or((from, epoch), |it| shown(&it, from, epoch));
                 (Code::Truncated, [from.0, epoch.0.into()])

@@ -13,6 +13,9 @@
 //! log keeps everything, unless disks are full ([`point_ahead_of`]). So does a restored log, until
 //! an operator deletes its hold (`restored.rs`).
 //!
+//! A compacted log trims only up to the horizon of a snapshot that this very copy holds. Its leader
+//! also waits for connected copies that lack those blocks: they would have to begin anew.
+//!
 //! A cursor counts once its entry is committed. While disks are too full for that, it is enough
 //! that a majority has saved it beside the log (`held.rs`): a trim needs no space.
 //!
@@ -39,11 +42,12 @@ use crate::buffers::Buffers;
 use crate::faults::{self, Fault};
 use crate::replica::{Confirmation, Ticket};
 use crate::wal::Mark;
-use millrace_wire::limits::{TICK_AHEAD_S, bookkeeping_allowance};
+use millrace_wire::limits::{SLOW_COPY_S, TICK_AHEAD_S, bookkeeping_allowance};
 use millrace_wire::membership::facts::TrimLimits;
 use millrace_wire::message::Message;
+use millrace_wire::snapshot;
 use millrace_wire::streams::{Label, LogKind, TagChange, TagOrder};
-use millrace_wire::types::{BlockNo, Time};
+use millrace_wire::types::{BlockNo, Offset, Time};
 
 const SECOND_US: u64 = 1_000_000;
 
@@ -81,6 +85,26 @@ fn is_on_hold(cx: &Context) -> bool {
     cursors.mark().is_some()
         && !cx.held.is_hold_lifted
         && cursors.get(hold_name()).and_then(|it| it.trim_after_s) == Some(HOLD_MARK_S)
+}
+
+/// How far the snapshot of a compacted log reaches.
+fn horizon(cx: &Context) -> Offset {
+    held::cursor(cx, snapshot::cursor_name()).map_or(Offset(0), |it| it.offset)
+}
+
+fn point_of_follower(cx: &Context, now: Time) -> Option<BlockNo> {
+    let start = Some(cx.replica.leader_start());
+    let is_free = !cx.log.is_compacted() || faults::active(Fault::FollowerTrimsTable);
+    // On a full disk, only the trim lets the snapshot arrive.
+    if is_free || start <= Some(cx.log.log_start().block) || cx.log.is_full() {
+        return start;
+    }
+    let mark = Mark {
+        offset: horizon(cx),
+        age_us: 0,
+        since: BlockNo(0),
+    };
+    start.min(cx.log.retention_point(now, Some(mark), None))
 }
 
 /// Trims up to `to`, and tells operators if age was the reason.
@@ -133,6 +157,10 @@ pub(super) struct Trimming {
     proposal: Option<Proposal>,
     /// When the age limit will end the newest segment.
     segment_due: Option<Time>,
+    /// Since when a compacted log has a trim due.
+    due_since: Option<Time>,
+    /// That trim waits for a slow copy, and looks at the copies again at this time.
+    look_at: Option<Time>,
 }
 
 impl Trimming {
@@ -197,7 +225,7 @@ impl Trimming {
                 return self.advance_leader(cx, now, urgent);
             }
             Role::Mirror => trim(cx, now, self.point_of_mirror(cx, now)),
-            Role::Follower => trim(cx, now, Some(cx.replica.leader_start())),
+            Role::Follower => trim(cx, now, point_of_follower(cx, now)),
             Role::Recovering | Role::Opening | Role::Idle | Role::Failed => return false,
         }
         self.check_tick(cx, now);
@@ -231,6 +259,8 @@ impl Trimming {
 
     fn advance_leader(&mut self, cx: &mut Context, now: Time, urgent: Option<BlockNo>) -> bool {
         let due = self.point(cx, now);
+        let waits = self.waits_for_copy(cx, now, due);
+        let due = due.filter(|_| !waits);
         // No other node can depose a sole candidate.
         if !cx.replica.config().electing || faults::active(Fault::TrimUnconfirmed) {
             self.proposal = None;
@@ -256,6 +286,22 @@ impl Trimming {
         has_work
     }
 
+    fn waits_for_copy(&mut self, cx: &Context, now: Time, due: Option<BlockNo>) -> bool {
+        let due = due.filter(|it| cx.log.is_compacted() && cx.log.would_trim(*it));
+        let Some(due) = due.filter(|_| !held::is_short_of_space(cx)) else {
+            (self.due_since, self.look_at) = (None, None);
+            return false;
+        };
+        if self.look_at.is_some_and(|at| now < at) {
+            return true;
+        }
+        let ends = [cx.replica.shortest_follower(), cx.star.shortest_mirror()];
+        let waits = ends.into_iter().flatten().any(|end| end < due)
+            && now.since_us(*self.due_since.get_or_insert(now)) < SLOW_COPY_S * SECOND_US;
+        self.look_at = waits.then(|| now.plus_us(SECOND_US));
+        waits
+    }
+
     /// The log start that this node's limits and marks call for.
     fn point(&self, cx: &Context, now: Time) -> Option<BlockNo> {
         if cx.star.keeps_all() {
@@ -278,6 +324,9 @@ impl Trimming {
     /// When the oldest segment is old enough to go. For a mirror, and for a leader that waits for
     /// one, the star's heartbeats provide the timer.
     pub fn poll_timeout(&self, cx: &Context) -> Option<Time> {
+        if self.look_at.is_some() && cx.role() == Role::Leader {
+            return self.look_at;
+        }
         let waits = self.proposal.is_some() || cx.star.needed().is_some() || cx.star.keeps_all();
         if waits || cx.role() != Role::Leader {
             return None;
@@ -287,7 +336,11 @@ impl Trimming {
 
     fn mark(&self, cx: &Context) -> Option<Mark> {
         let marks = cx.held.mark().into_iter().chain(self.committed);
-        marks.max_by_key(|mark| mark.offset)
+        let mut mark = marks.max_by_key(|mark| mark.offset)?;
+        if cx.log.is_compacted() && !faults::active(Fault::MarkTrimsTable) {
+            mark.offset = mark.offset.min(horizon(cx));
+        }
+        Some(mark)
     }
 
     /// Notes what the committed cursors allow. A later entry that allows less counts at once.

@@ -117,6 +117,12 @@ impl LogStatus {
         self.tag?.label.filter(|it| it.id != DEFAULT_ID)
     }
 
+    /// The first offset that the stream's clients can read, in the log or in its snapshot.
+    pub fn first_offset(&self) -> Offset {
+        let compacted = self.tag.as_ref().filter(|it| it.is_compacted());
+        compacted.map_or(self.log_start_offset, |it| it.start.offset)
+    }
+
     /// An offset as the clients of the log's stream count.
     pub fn shown(&self, offset: Offset) -> u64 {
         self.tag

@@ -5,12 +5,16 @@
 //! A request may wait while the log gets another stream, so `appends.rs` and `reads.rs` ask
 //! [`refusal`] again just before they touch the log.
 //!
+//! For its clients, a compacted stream begins at offset 0 even after a trim. A read below the log
+//! start is sent on to the snapshot.
+//!
 //! A client that names no stream sees the log as it is stored. The shell decides who may do that.
 
 use super::Refusal;
-use super::{Context, Event, Role};
+use super::{Context, Event, Role, held};
 use millrace_wire::body::{Body, ReadOk, StreamReadOk};
 use millrace_wire::code::Code;
+use millrace_wire::snapshot;
 use millrace_wire::streams::{StreamKey, StreamStart};
 use millrace_wire::types::{ConnectionId, Epoch, Offset};
 use std::collections::BTreeMap;
@@ -86,6 +90,20 @@ pub(super) fn shown(start: &StreamStart, offset: Offset, epoch: Epoch) -> (Offse
         return Default::default();
     }
     (start.shown_offset(offset), start.shown_epoch(epoch))
+}
+
+/// The first offset that a client can read, as the log counts.
+pub(super) fn first_offset(cx: &Context, connection: ConnectionId) -> Offset {
+    let start = cx.log.is_compacted().then(|| cx.users.start_of(connection));
+    (start.flatten()).map_or(cx.log.log_start().offset, |it| it.offset)
+}
+
+/// The refusal that sends a client to the snapshot, if some of its records are only there.
+pub(super) fn compacted(cx: &Context, connection: ConnectionId, offset: Offset) -> Option<Refusal> {
+    (first_offset(cx, connection) < cx.log.log_start().offset).then(|| {
+        let hint = held::cursor(cx, snapshot::cursor_name()).map_or(0, |it| it.holder);
+        Refusal::Compacted { offset, hint }
+    })
 }
 
 /// Why the log is not this client's stream now, if it is not.

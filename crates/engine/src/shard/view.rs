@@ -69,6 +69,10 @@ impl LogView for View<'_> {
         self.0.kind() == LogKind::Pool
     }
 
+    fn is_compacted(&self) -> bool {
+        self.0.is_compacted()
+    }
+
     fn is_awaited(&self, now: Time) -> bool {
         !self.is_in_pool() || self.0.has_fresh_records(now)
     }

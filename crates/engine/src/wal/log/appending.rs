@@ -246,6 +246,11 @@ impl Log {
         self.files.load.has_fresh_records(now)
     }
 
+    /// Whether the newest tag is that of a compacted stream.
+    pub fn is_compacted(&self) -> bool {
+        self.tag().is_some_and(|it| it.is_compacted())
+    }
+
     /// Whether this is the catalog, or a free log of the pool.
     pub fn is_light(&self) -> bool {
         self.files.is_light()

@@ -6,11 +6,36 @@
 //!
 //! A record gets the label only if it needs a word. It gets an empty one
 //! if its own last header has that name, so that this header comes back.
+//!
+//! A key with a null value is a *delete*, also for native clients.
 
+use super::record::Record;
+
+/// The name of the label.
 pub const NAME: &[u8] = b"kafka-form";
+/// Its value in a record that deletes its key.
+pub const DELETE: &[u8] = b"null-value";
+
+/// Whether a record has a key. Only Kafka's clients can write an empty one.
+#[inline]
+pub fn has_key(record: &Record<'_>) -> bool {
+    !record.key.is_empty() || of(record.labels().last()).is_some_and(|it| it.has_empty_key)
+}
+
+/// Whether a record with these parts deletes its key.
+#[inline]
+pub fn is_delete(key: &[u8], last_label: Option<(&[u8], &[u8])>, value: &[u8]) -> bool {
+    let deletes = |it: Form| it.has_null_value && (it.has_empty_key || !key.is_empty());
+    value.is_empty() && of(last_label).is_some_and(deletes)
+}
+
+fn of(last_label: Option<(&[u8], &[u8])>) -> Option<Form> {
+    Form::parse(last_label.filter(|it| it.0 == NAME)?.1)
+}
 
 /// How a record differs from the plain reading: no key if it is empty, and no nulls.
 #[derive(Debug, Default, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the module names the words")]
 pub struct Form {
     pub has_empty_key: bool,
     pub has_null_value: bool,
@@ -21,11 +46,13 @@ pub struct Form {
 }
 
 impl Form {
+    /// Whether it has no word.
     pub fn is_plain(&self) -> bool {
         !(self.has_empty_key || self.has_null_value || self.has_no_time || self.has_append_time)
             && self.null_headers.is_empty()
     }
 
+    /// The value of its label.
     pub fn words(&self) -> String {
         let named = [
             (self.has_empty_key, "empty-key"),
