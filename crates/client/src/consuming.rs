@@ -358,6 +358,11 @@ impl Consuming {
 
     fn advance(&mut self, now: Time) {
         self.now = now;
+        while let Some(shard) = self.reading.delivery.past_gap.pop_first() {
+            if self.reading.delivery.get(shard).is_some() {
+                self.pass_handled(shard);
+            }
+        }
         self.hold(now, Holding::advance);
         self.reading.give_turns(now);
         if let Stage::Closing(mut until) = self.stage {
@@ -812,6 +817,12 @@ impl Consuming {
     /// The offset after the last record fetched, or where the log had no more.
     pub fn fetched(&self, shard: ShardId) -> Option<Offset> {
         self.reading.position(shard)
+    }
+
+    /// The highest horizon of a snapshot that the reader has used since its last seek. A read that
+    /// stops below it lacks keys.
+    pub fn horizon(&self, shard: ShardId) -> Option<Offset> {
+        self.reading.horizon(shard)
     }
 
     /// Where the shard ended when the reader last asked.

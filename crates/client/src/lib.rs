@@ -34,6 +34,8 @@ mod producing;
 mod reading;
 mod requests;
 #[doc(hidden)]
+pub mod snapshots;
+#[doc(hidden)]
 pub mod streams;
 #[doc(hidden)]
 pub mod time;

@@ -12,7 +12,7 @@
 pub(super) mod all;
 pub(super) mod begin;
 mod confirming;
-mod decoding;
+pub(super) mod decoding;
 pub(super) mod delivery;
 mod handled;
 mod hubs;

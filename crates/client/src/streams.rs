@@ -395,6 +395,7 @@ async fn tag_logs(logs: &impl Logs, table: &Table, entry: &Entry) -> Result<bool
                 shard,
                 shards,
                 retention,
+                is_compacted: entry.settings.is_compacted(),
             })
         };
         let epoch_floor = table.epoch_floor;

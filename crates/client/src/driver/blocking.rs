@@ -160,6 +160,11 @@ impl Producer {
         wait(self.inner.update(labels)).map(Pending::new)
     }
 
+    /// Deletes a key from a compacted stream. Waits and fails like [`Producer::send`].
+    pub fn delete(&self, key: impl Into<Vec<u8>>) -> Result<Pending, Error> {
+        wait(self.inner.delete(key)).map(Pending::new)
+    }
+
     /// Starts a transaction on a shard.
     pub fn transaction(&self, shard: u16) -> Transaction<'_> {
         Transaction(self.inner.transaction(shard))

@@ -11,7 +11,7 @@ use super::setup::random_id;
 use super::{Credentials, Message, ReaderConfig};
 use crate::reading::locating::Locating;
 use crate::requests::cursor_request as request;
-use crate::{Failure, Replied, Requests, Scope, Start};
+use crate::{Failure, Replied, Requests, Scope, Start, snapshots};
 use bytes::Bytes;
 use millrace_wire::body::{self, Body, Claim, CursorOk, MetadataOk};
 use millrace_wire::capability::Capabilities;
@@ -405,6 +405,13 @@ impl Cursors {
         body: impl Into<Body>,
     ) -> Result<Vec<Cursor>, Error> {
         cursors_in(ShardId(shard), self.ask(shard, body.into()).await)
+    }
+
+    /// Sends any request that is safe to repeat to a shard's leader.
+    #[doc(hidden)]
+    pub async fn request(&self, shard: u16, body: Body, payload: Bytes) -> snapshots::Reply {
+        let (outcome, _, payload) = self.ask_with(shard, body, payload).await;
+        outcome.map(|body| (body, payload))
     }
 
     pub(super) fn ask(&self, shard: u16, body: Body) -> impl Future<Output = Reply> + use<> {

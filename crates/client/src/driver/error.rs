@@ -113,7 +113,7 @@ impl ErrorKind {
     fn of_code(code: Code) -> ErrorKind {
         use Code::*;
         match code {
-            BadBatch | EmptyBatch | UnknownLevel => ErrorKind::InvalidInput,
+            BadBatch | EmptyBatch | UnknownLevel | CursorReserved => ErrorKind::InvalidInput,
             TooLarge => ErrorKind::TooLarge,
             UnknownLog | NoSuchCursor | NoSuchStream => ErrorKind::NotFound,
             StreamExists => ErrorKind::AlreadyExists,
@@ -128,6 +128,7 @@ impl ErrorKind {
             _ if code.limits_shards() => ErrorKind::LogFull,
             OutOfRange => ErrorKind::OutOfRange,
             Truncated => ErrorKind::Truncated,
+            SnapshotMissing => ErrorKind::Damaged,
             Unsupported | WrongVersion | NotFinalized | CannotConfirm | OnlyDefault => {
                 ErrorKind::Unsupported
             }

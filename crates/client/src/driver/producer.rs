@@ -186,6 +186,15 @@ impl Producer {
         self.send_in_turn((&labels).into(), What::Updates).await
     }
 
+    /// Deletes a key from a compacted stream. Waits and fails like [`Producer::send`].
+    pub async fn delete(&self, key: impl Into<Vec<u8>>) -> Result<Pending, Error> {
+        let record = NewRecord::delete(key);
+        if record.key.is_empty() {
+            return Err(Error::Setting("key", "a delete needs one", "name the key"));
+        }
+        self.send(record).await
+    }
+
     /// Starts a transaction on a shard.
     pub fn transaction(&self, shard: u16) -> Transaction<'_> {
         Transaction {

@@ -52,6 +52,14 @@ pub struct Message {
     pub value: Vec<u8>,
 }
 
+impl Message {
+    /// Whether it deletes its key from a compacted stream.
+    pub fn is_delete(&self) -> bool {
+        let last = self.labels.last().map(|it| (&it.0[..], &it.1[..]));
+        millrace_wire::form::is_delete(&self.key, last, &self.value)
+    }
+}
+
 /// The condition of an append: where the log must end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Expect {

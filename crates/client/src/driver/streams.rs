@@ -41,12 +41,20 @@ const TAGS_AT_ONCE: usize = 128;
 pub struct Retention {
     bytes: Option<Option<u64>>,
     age_s: Option<Option<u64>>,
+    is_compacted: bool,
 }
 
 impl Retention {
     /// Names no limit.
     pub fn new() -> Retention {
         Retention::default()
+    }
+
+    /// For a new stream without limits: keep the newest record of each key for ever, and remove the
+    /// older ones in the background. Readers then see gaps in the offsets.
+    pub fn compacted(mut self) -> Retention {
+        self.is_compacted = true;
+        self
     }
 
     /// Bytes for each shard; `None` removes the limit. A shard keeps at least two segments.
@@ -75,6 +83,13 @@ impl Retention {
     /// Refuses to limit a compacted stream, and to drop a limit of the nodes' files in silence.
     #[doc(hidden)]
     pub fn check_for(self, stream: &StreamInfo) -> Result<(), Error> {
+        if self.is_compacted {
+            let (rule, fix) = (
+                "only a new stream can be compacted",
+                "create another stream",
+            );
+            return Err(Error::Setting("retention", rule, fix));
+        }
         if stream.is_compacted && self.age_s.flatten().is_some()
             || stream.has_keys && self.bytes.flatten().is_some()
         {
@@ -94,7 +109,12 @@ impl Retention {
     }
 
     fn check(self, stream: &str) -> Result<(), Error> {
-        if stream == KAFKA_GROUPS && self.bytes.flatten().or(self.age_s.flatten()).is_some() {
+        let has_limit = self.bytes.flatten().or(self.age_s.flatten()).is_some();
+        if self.is_compacted && has_limit {
+            let rule = "a limit would delete the newest records of a compacted stream's keys";
+            return Err(Error::Setting("retention", rule, "name no limit"));
+        }
+        if stream == KAFKA_GROUPS && has_limit {
             let rule = "a limit on `__kafka_groups` would delete the offsets of Kafka's groups";
             return Err(Error::Setting(
                 "retention",
@@ -133,7 +153,7 @@ pub struct StreamInfo {
     /// False while that configuration has `hard` retention, or may differ between the nodes.
     #[doc(hidden)]
     pub has_known_limits: bool,
-    /// A Kafka client has set `cleanup.policy=compact`. The stream keeps everything.
+    /// See [`Retention::compacted`].
     pub is_compacted: bool,
     /// Its policy is that, or `compact,delete`.
     has_keys: bool,
@@ -166,6 +186,7 @@ impl From<Entry> for StreamInfo {
 pub struct StreamsConfig {
     connection: ReaderConfig,
     only_lists: bool,
+    grows_compacted: bool,
 }
 
 impl Default for StreamsConfig {
@@ -180,6 +201,7 @@ impl StreamsConfig {
         StreamsConfig {
             connection: ReaderConfig::new(0),
             only_lists: false,
+            grows_compacted: false,
         }
     }
 
@@ -202,6 +224,13 @@ impl StreamsConfig {
         self
     }
 
+    /// Add shards to compacted streams too, as Kafka's clients expect.
+    #[doc(hidden)]
+    pub fn grows_compacted(mut self) -> StreamsConfig {
+        self.grows_compacted = true;
+        self
+    }
+
     /// Stay in a secondary cluster of a star, which needs no primary and can only list.
     #[doc(hidden)]
     pub fn only_lists(mut self) -> StreamsConfig {
@@ -220,6 +249,7 @@ pub struct Streams {
     /// Its shards are all logs of the cluster.
     logs: Cursors,
     only_lists: bool,
+    grows_compacted: bool,
     timeout: Duration,
     seeds: Vec<String>,
     connection: ReaderConfig,
@@ -254,6 +284,7 @@ impl Streams {
         Ok(Streams {
             logs,
             only_lists,
+            grows_compacted: config.grows_compacted,
             timeout: Duration::from_micros(timeout_us),
             seeds,
             connection: config.connection.clone(),
@@ -325,12 +356,15 @@ impl Streams {
             return Err(Error::Setting("stream", rule, "choose another name"));
         }
         retention.check(name)?;
-        let plan = Plan {
+        let mut plan = Plan {
             name: typed_name(name)?,
             shards,
             retention: retention.applied_to(TrimLimits::default()),
             settings: Settings::default(),
         };
+        if retention.is_compacted {
+            plan.settings.compact();
+        }
         self.create_as(&plan).await
     }
 
@@ -370,6 +404,15 @@ impl Streams {
         check_shards(plan.shards)?;
         if !plan.name.is_short() && !self.logs.finalized().has(Capability::LongNames) {
             let rule = "a long name, or a number, needs the capability `long_names`";
+            let fix = "upgrade all nodes, then run `millrace finalize --yes` once";
+            return Err(Error::Setting("stream", rule, fix));
+        }
+        self.check_settings(&plan.settings)
+    }
+
+    fn check_settings(&self, settings: &Settings) -> Result<(), Error> {
+        if settings.is_compacted() && !self.logs.finalized().has(Capability::HiddenBatches) {
+            let rule = "a compacted stream needs the capability `hidden_batches`";
             let fix = "upgrade all nodes, then run `millrace finalize --yes` once";
             return Err(Error::Setting("stream", rule, fix));
         }
@@ -437,6 +480,12 @@ impl Streams {
             let fix = "name at least the number that `millrace stream list` shows or suggests";
             return Err(Error::Setting("shards", rule, fix));
         };
+        if more > 0 && stream.is_compacted && !self.grows_compacted {
+            let rule = "the keys of a compacted stream would move, and keep their old values in \
+                        their old shards";
+            let fix = "create a stream with more shards, and copy the records to it";
+            return Err(Error::Setting("shards", rule, fix));
+        }
         if more > 0 {
             named(name, self.lack_of_room(more).await.map_or(Ok(()), Err))?;
             let catalog = self.begin();
@@ -535,6 +584,7 @@ impl Streams {
         limits: TrimLimits,
         settings: Settings,
     ) -> Result<bool, Error> {
+        self.check_settings(&settings)?;
         commands::configure(&self.begin(), key, limits, settings)
             .await
             .map_err(explained)

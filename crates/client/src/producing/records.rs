@@ -5,6 +5,7 @@
 use super::batching::Most;
 use crate::codec::pack_to_fit;
 use crate::event::Failure;
+use millrace_wire::form;
 use millrace_wire::limits::BATCH_HEADER;
 use millrace_wire::record::{
     BATCH_MAX, BatchBuilder, FIELD_MAX, HEADER, Record, labels_fit, labels_len,
@@ -35,6 +36,14 @@ impl NewRecord {
             value: value.into(),
             ..NewRecord::default()
         }
+    }
+
+    /// A record that deletes a key from a compacted stream. Kafka's clients read it with a null
+    /// value. Further labels would make it an ordinary record.
+    pub fn delete(key: impl Into<Vec<u8>>) -> NewRecord {
+        NewRecord::default()
+            .key(key)
+            .label(form::NAME, form::DELETE)
     }
 
     /// The same record under a key.

@@ -304,6 +304,10 @@ impl ReadingAll {
         self.slots.get(&shard)?.reader.ends()
     }
 
+    pub(crate) fn horizon(&self, shard: ShardId) -> Option<Offset> {
+        Some(self.slots.get(&shard)?.reader.horizon())
+    }
+
     /// For how long the shard's reads have gone unanswered.
     pub(crate) fn silence_us(&self, now: Time, shard: ShardId) -> u64 {
         let since = self
@@ -722,8 +726,8 @@ impl ReadingAll {
         self.slot(shard).needs_room = matches!(outcome, Outcome::NoRoom);
         self.failures.remove(&shard);
         let next = match outcome {
-            Outcome::Records(batches) => {
-                self.delivery.push(shard, batches, is_at_end);
+            Outcome::Records(fetched) => {
+                self.delivery.push(shard, fetched, is_at_end);
                 // To fetch the end ahead would cost a confirmation that no call can use.
                 if is_at_end && self.is_confirmed && !follows {
                     Phase::Resting

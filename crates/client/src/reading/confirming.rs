@@ -108,7 +108,12 @@ impl Confirming {
             }
             Answer::Refused(refusal) => {
                 let is_answer = if is_check {
-                    let codes = [Code::Timeout, Code::OutOfRange, Code::BlocksDamaged];
+                    let codes = [
+                        Code::Timeout,
+                        Code::OutOfRange,
+                        Code::BlocksDamaged,
+                        Code::Compacted,
+                    ];
                     refusal.code.is_some_and(|code| codes.contains(&code))
                 } else {
                     self.locating

@@ -37,7 +37,7 @@ pub(super) struct Decoding {
 pub(super) struct Decoded {
     pub batches: Vec<RecordBatch>,
     pub end: Offset,
-    /// Of the last batch with records.
+    /// Of the last batch that takes offsets.
     pub epoch: Epoch,
     pub tick: Tick,
     /// The bytes of the payload that were used.
@@ -64,7 +64,7 @@ impl Decoding {
                 return Err(damaged("it does not follow the one before it"));
             }
             let is_wanted = prefix.record_count > 0 && prefix.end_offset() > self.from;
-            if is_wanted && prefix.version == batch::VERSION {
+            if is_wanted && prefix.version == batch::VERSION && !is_hidden(&prefix, &rest) {
                 let half = batch::client_half(&rest);
                 unpacked += half.raw_len.max(half.stored_len) as usize;
                 if unpacked > self.room.bytes && last.is_some() {
@@ -105,52 +105,69 @@ impl Decoding {
         }))
     }
 
-    /// Decodes a batch, skipping records before the start offset or time. `None` if none remain.
+    /// Decodes a batch, skipping records before the start offset or time. None if none remain.
     fn decode_batch(
         &mut self,
         prefix: &BatchPrefix,
         whole: &Bytes,
     ) -> Result<Option<RecordBatch>, Failure> {
-        let offset = prefix.base_offset.0;
-        let damaged = |what| Failure::Damaged { offset, what };
-        if prefix.version != batch::VERSION {
-            return Err(damaged("its version is not known here"));
+        if is_hidden(prefix, whole) {
+            return Ok(None);
         }
-        let half = batch::client_half(whole);
-        let body = whole.slice(usize::from(prefix.header_len)..);
-        let body = match codec::decompress(&half, &body) {
-            Ok(Cow::Borrowed(_)) => body,
-            Ok(Cow::Owned(raw)) if self.room.keeps_payload => tied(raw, whole.clone()),
-            Ok(Cow::Owned(raw)) => raw.into(),
-            Err(CodecError::Unknown(_)) => return Err(damaged("its codec is not known here")),
-            Err(CodecError::TooLarge(_)) => {
-                return Err(damaged("unpacked it would be longer than any batch"));
-            }
-            Err(CodecError::Damaged) => return Err(damaged("its body does not unpack")),
-        };
-        let count =
-            count_records(&half, &body).ok_or_else(|| damaged("it holds a malformed record"))?;
-        if count != u64::from(prefix.record_count) {
-            return Err(damaged("its record count is wrong"));
-        }
-        let mut records = (offset..).zip(record::read_body(&half, &body).flatten());
-        let first = records
-            .find(|(here, it)| *here >= self.from.0 && Some(it.timestamp) >= self.not_before);
-        let Some(first) = first.map(|(here, _)| Offset(here)) else {
+        let mut batch = unpack(self.shard, prefix, whole, self.room.keeps_payload)?;
+        let first = (batch.records())
+            .find(|(offset, it)| *offset >= self.from && Some(it.timestamp) >= self.not_before);
+        let Some((first, _)) = first else {
             return Ok(None);
         };
-        self.not_before = None;
-        Ok(Some(RecordBatch {
-            shard: self.shard,
-            epoch: prefix.origin_epoch,
-            tick: prefix.tick,
-            base_offset: prefix.base_offset,
-            first,
-            end: prefix.end_offset(),
-            half,
-            body,
-        }))
+        (batch.first, self.not_before) = (first, None);
+        Ok(Some(batch))
     }
+}
+
+fn is_hidden(prefix: &BatchPrefix, whole: &[u8]) -> bool {
+    prefix.version == batch::VERSION && batch::client_half(whole).is_hidden()
+}
+
+/// Unpacks a batch with records, and checks them. If it `keeps_whole`, that lives as long.
+pub(crate) fn unpack(
+    shard: ShardId,
+    prefix: &BatchPrefix,
+    whole: &Bytes,
+    keeps_whole: bool,
+) -> Result<RecordBatch, Failure> {
+    let offset = prefix.base_offset.0;
+    let damaged = |what| Failure::Damaged { offset, what };
+    if prefix.version != batch::VERSION {
+        return Err(damaged("its version is not known here"));
+    }
+    let half = batch::client_half(whole);
+    let body = whole.slice(usize::from(prefix.header_len)..);
+    let body = match codec::decompress(&half, &body) {
+        Ok(Cow::Borrowed(_)) => body,
+        Ok(Cow::Owned(raw)) if keeps_whole => tied(raw, whole.clone()),
+        Ok(Cow::Owned(raw)) => raw.into(),
+        Err(CodecError::Unknown(_)) => return Err(damaged("its codec is not known here")),
+        Err(CodecError::TooLarge(_)) => {
+            return Err(damaged("unpacked it would be longer than any batch"));
+        }
+        Err(CodecError::Damaged) => return Err(damaged("its body does not unpack")),
+    };
+    let count =
+        count_records(&half, &body).ok_or_else(|| damaged("it holds a malformed record"))?;
+    if count != u64::from(prefix.record_count) {
+        return Err(damaged("its record count is wrong"));
+    }
+    Ok(RecordBatch {
+        shard,
+        epoch: prefix.origin_epoch,
+        tick: prefix.tick,
+        base_offset: prefix.base_offset,
+        first: prefix.base_offset,
+        end: prefix.end_offset(),
+        half,
+        body,
+    })
 }
 
 /// None if one is malformed. It runs for every record, so it does nothing but count.

@@ -6,6 +6,9 @@
 //!
 //! An application may also report single records. *Done* then stops at the first unhandled record,
 //! and the handled records beyond it are not given again.
+//!
+//! Hidden batches and cleaned records leave *gaps* in the offsets. A gap is given with the record
+//! after it. One after the last record is given with that record, and is done when that record is.
 
 use super::begin::{Bookmark, Mark, Place};
 use super::handled::Handled;
@@ -13,8 +16,22 @@ use super::records::{RecordBatch, Records};
 use millrace_wire::faults::{self, Fault};
 use millrace_wire::record::Record;
 use millrace_wire::types::{Epoch, Offset, ShardId};
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::ops::Range;
+
+/// The gaps that are remembered for an application that has not reported a single record yet. It
+/// may begin with any record of its last lists.
+const UNREPORTED_GAPS: usize = 1 << 18;
+
+/// What one answer has brought.
+#[derive(Debug)]
+pub(crate) struct Fetched {
+    /// The offset that was asked for.
+    pub from: Offset,
+    pub batches: Vec<RecordBatch>,
+    /// Where the read goes on; none while it looks for a time.
+    pub end: Option<Mark>,
+}
 
 /// One shard of the reader.
 #[derive(Debug)]
@@ -35,6 +52,10 @@ pub(crate) struct Held {
     /// The offset of `back`, also if that is a time or the log's start.
     first_open: Offset,
     handled: Handled,
+    /// The gap after the last fetched record: its start, and its end.
+    fetched_gap: Option<(Offset, Mark)>,
+    /// The same once it is given, until it is done.
+    given_gap: Option<(Offset, Mark)>,
     /// The application has reported a single record.
     reports_each: bool,
     /// The end of the records that were given since the last seek, and then taken back.
@@ -172,18 +193,62 @@ impl Held {
     }
 
     /// Keeps the epochs of later records, unless the log has replaced those records.
-    fn note_epoch(&mut self, batch: &RecordBatch) {
-        if self.epoch_of(batch.first) == batch.epoch
-            && self.epoch_of(Offset(batch.end.0 - 1)) == batch.epoch
-        {
+    /// The gap before these offsets begins at `from`.
+    fn note_epoch(&mut self, from: Offset, Range { start, end }: Range<Offset>, epoch: Epoch) {
+        if self.epoch_of(start) == epoch && self.epoch_of(Offset(end.0 - 1)) == epoch {
             return;
         }
-        while self.epochs.pop_if(|it| it.0 >= batch.first).is_some() {}
-        if self.epochs.last().is_none_or(|it| it.1 != batch.epoch) {
-            self.epochs.push((batch.first, batch.epoch));
+        while self.epochs.pop_if(|it| it.0 >= from).is_some() {}
+        if self.epochs.last().is_none_or(|it| it.1 != epoch) {
+            self.epochs
+                .extend((from < start).then_some((from, Epoch(0))));
+            self.epochs.push((start, epoch));
         }
-        self.handled.forget_from(batch.first);
-        self.taken_back_end = self.taken_back_end.min(batch.first);
+        self.handled.forget_from(from);
+        self.taken_back_end = self.taken_back_end.min(from);
+    }
+
+    /// Gives the records from `first` up to a mark. Returns whether a gap lay before them.
+    fn give_from(&mut self, first: Offset, mark: Mark) -> bool {
+        let gap = self.given_end()..first;
+        let has_gap = self.has_given && !gap.is_empty();
+        if has_gap {
+            if gap.contains(&self.first_open) {
+                self.first_open = gap.end;
+            }
+            self.handled.insert(gap);
+        }
+        self.give_to(mark);
+        has_gap
+    }
+
+    /// Gives the gap after the last record, if no record is left. Returns whether it has.
+    fn give_last_gap(&mut self) -> bool {
+        let Some((start, end)) = self.fetched_gap.take_if(|_| self.queue.is_empty()) else {
+            return false;
+        };
+        let before = self
+            .given_gap
+            .filter(|it| it.1.0 == start && self.has_given);
+        self.given_gap = Some((before.map_or(start, |it| it.0), end));
+        if !self.has_given {
+            self.first_open = end.0;
+        }
+        self.give_from(end.0, end);
+        self.pass_last_gap();
+        true
+    }
+
+    fn pass_last_gap(&mut self) {
+        let reached = self.done.map_or(self.committed, |it| it.0);
+        let is_due = |(start, end): &mut (Offset, Mark)| {
+            self.has_given && self.given == Some(*end) && *start <= reached
+        };
+        if let Some((_, end)) = self.given_gap.take_if(is_due)
+            && !faults::active(Fault::StopsAtHidden)
+        {
+            self.note_done(end);
+        }
     }
 
     /// The shard's cursor stands here.
@@ -230,11 +295,13 @@ impl Held {
             self.done = self.done.max(Some(mark));
         }
         self.pass(mark);
+        self.pass_last_gap();
     }
 
     pub fn note_committed(&mut self, offset: Offset) {
         self.committed = self.committed.max(offset);
         self.done.take_if(|it| it.0 <= offset);
+        self.pass_last_gap();
     }
 
     /// The log will not take what is done.
@@ -268,6 +335,10 @@ pub(crate) struct Delivery {
     pub window: u64,
     /// The shards that have just used their window up, and must be fetched no further.
     pub at_window: Vec<ShardId>,
+    /// The shards that may have got further by a gap, without a word from the application.
+    pub past_gap: BTreeSet<ShardId>,
+    /// Counts the gaps that were given.
+    gaps: usize,
 }
 
 impl Delivery {
@@ -287,6 +358,8 @@ impl Delivery {
             epochs: Vec::new(),
             first_open: place.mark().unwrap_or_default().0,
             handled: Handled::default(),
+            fetched_gap: None,
+            given_gap: None,
             reports_each: false,
             taken_back_end: Offset(0),
             ever_given_end: Offset(0),
@@ -317,6 +390,7 @@ impl Delivery {
     /// Drops a shard's fetched records.
     pub fn clear(&mut self, shard: ShardId) {
         if let Some(held) = self.get_mut(shard) {
+            held.fetched_gap = None;
             let queue = std::mem::take(&mut held.queue);
             self.bytes -= queue.iter().map(|(_, bytes)| bytes).sum::<usize>();
             self.turns.retain(|it| *it != shard);
@@ -361,23 +435,34 @@ impl Delivery {
     }
 
     /// Queues an answer's batches. A quiet shard does not wait behind the backlog of the others.
-    pub fn push(&mut self, shard: ShardId, batches: Vec<RecordBatch>, is_quiet: bool) {
+    pub fn push(&mut self, shard: ShardId, fetched: Fetched, is_quiet: bool) {
+        let Fetched {
+            mut from,
+            batches,
+            end,
+        } = fetched;
         let held = self.get_mut(shard).expect("only a held shard is read");
+        let gap_start = held.fetched_gap.take().map(|it| it.0);
         let (is_new, mut added) = (held.queue.is_empty() && !batches.is_empty(), 0);
         if is_new && !held.has_given {
             held.first_open = batches[0].first;
         }
+        let queued_end = held.queue.back().map(|(it, _)| it.end);
+        assert!(
+            queued_end.is_none() || queued_end == gap_start.or(Some(from)),
+            "a queue lacks no record"
+        );
         for batch in batches {
-            let end = held.queue.back().map(|(it, _)| it.end);
-            assert!(
-                end.is_none_or(|end| end == batch.first),
-                "a queue has no gap"
-            );
-            held.note_epoch(&batch);
-            let bytes = batch.body.len() + size_of::<RecordBatch>();
-            added += bytes;
+            held.note_epoch(from, batch.first..batch.end, batch.epoch);
+            let bytes = batch.held_bytes();
+            (from, added) = (batch.end, added + bytes);
             held.queue.push_back((batch, bytes));
         }
+        if let Some(end @ (offset, epoch)) = end.filter(|it| it.0 > from) {
+            held.note_epoch(from, Offset(offset.0 - 1)..offset, epoch);
+            held.fetched_gap = Some((held.queue.back().map_or(from, |(it, _)| it.end), end));
+        }
+        let is_past_gap = held.give_last_gap();
         let blamed_at = held.blamed_at;
         self.bytes += added;
         if is_new && is_quiet && blamed_at.is_none() {
@@ -387,7 +472,27 @@ impl Delivery {
             let later = self.turns.iter().rev().take_while(is_later).count();
             self.turns.insert(self.turns.len() - later, shard);
         }
+        if is_past_gap {
+            self.note_gap(shard);
+        }
         self.drop_handled(shard);
+    }
+
+    #[cold]
+    fn note_gap(&mut self, shard: ShardId) {
+        let held = self.get(shard).expect("only a held shard is read");
+        if held.reports_each || held.queue.is_empty() {
+            self.past_gap.insert(shard);
+        }
+        self.gaps += 1;
+        if !self.gaps.is_multiple_of(UNREPORTED_GAPS / 4) {
+            return;
+        }
+        let all = self.shards.iter_mut().flatten();
+        let all = Vec::from_iter(all.filter(|it| !it.reports_each).map(|it| &mut it.handled));
+        if all.iter().map(|it| it.len()).sum::<usize>() > UNREPORTED_GAPS {
+            all.into_iter().for_each(Handled::forget_lower_half);
+        }
     }
 
     /// Lets the shard's queue begin with an unhandled record, and within the window.
@@ -396,20 +501,25 @@ impl Delivery {
         let Some(held) = self.get_mut(shard).filter(|it| it.reports_each) else {
             return;
         };
-        let mut freed = 0;
+        let (mut freed, mut is_past_gap) = (0, false);
         while let Some((batch, bytes)) = held.queue.front_mut() {
             let (end, epoch) = (held.handled.skip(batch.first).min(batch.end), batch.epoch);
-            if end == batch.first {
+            let first = batch.first;
+            if end == first {
                 break;
             }
-            if batch.split_front(end.0 - batch.first.0).is_none() {
+            if batch.split_front(end.0 - first.0).is_none() {
                 freed += *bytes;
                 held.queue.pop_front();
             }
-            held.give_to((end, epoch));
+            is_past_gap |= held.give_from(first, (end, epoch));
         }
+        is_past_gap |= held.give_last_gap();
         let (is_at_window, is_empty) = (held.lead() >= window, held.queue.is_empty());
         self.bytes -= freed;
+        if is_past_gap {
+            self.note_gap(shard);
+        }
         if is_at_window && !self.at_window.contains(&shard) {
             self.at_window.push(shard);
         }
@@ -440,7 +550,9 @@ impl Delivery {
         let held = self.get_mut(*self.turns.front()?)?;
         let (batch, _) = held.queue.front_mut()?;
         let next = Offset(batch.first.0 + 1);
-        if next >= batch.end || held.reports_each {
+        // The gap before a batch needs `give_batch`.
+        let follows = held.given.is_some_and(|it| it.0 == batch.first) || !held.has_given;
+        if next >= batch.end || held.reports_each || !follows {
             return None;
         }
         held.given = Some((next, batch.epoch));
@@ -472,13 +584,16 @@ impl Delivery {
         } else {
             batch.end
         };
-        held.give_to((end, batch.epoch));
+        let is_past_gap = held.give_from(batch.first, (end, batch.epoch)) | held.give_last_gap();
         if !held.queue.is_empty() {
             self.turns.push_back(shard);
         } else if held.queue.capacity() > 64 {
             held.queue = VecDeque::new();
         }
         self.bytes -= freed;
+        if is_past_gap {
+            self.note_gap(shard);
+        }
         self.drop_handled(shard);
         Some(batch)
     }

@@ -1,5 +1,7 @@
 //! The records of one shard that are handled, although an earlier record is not.
 //!
+//! Offsets without a record count as handled.
+//!
 //! The log stores one offset for a shard, so this set lives only in the reader. `delivery.rs` keeps
 //! it small: a shard waits once it is a window ahead of its first unhandled record.
 
@@ -38,6 +40,16 @@ impl Handled {
     pub fn forget_below(&mut self, offset: Offset) {
         while let Some(first) = self.0.first_entry().filter(|it| *it.get() <= offset) {
             first.remove();
+        }
+    }
+
+    pub fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub fn forget_lower_half(&mut self) {
+        if let Some(&middle) = self.0.keys().nth(self.0.len() / 2) {
+            self.0 = self.0.split_off(&middle);
         }
     }
 

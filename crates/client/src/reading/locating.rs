@@ -4,10 +4,12 @@
 
 use super::Ends;
 use super::begin::Mark;
+use crate::snapshots::{self, Lookup};
 use crate::{Failure, codec};
+use bytes::Bytes;
 use millrace_wire::body::{Body, CONFIRMED, Find, Read};
 use millrace_wire::code::Code;
-use millrace_wire::types::{Epoch, Offset};
+use millrace_wire::types::{Epoch, Offset, ShardId};
 use millrace_wire::{batch, record};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,15 +24,18 @@ enum Step {
     Epoch,
     /// Asks for the batch of a time.
     Find(u64),
+    /// Looks for an earlier record of that time in the snapshot.
+    Snapshot(u64),
     /// Reads that batch.
     Batch(u64),
     Found,
 }
 
 /// See the module. The public fields hold once there is no further request.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Locating {
     step: Step,
+    lookup: Option<Box<Lookup>>,
     before_end: Option<u64>,
     pub log_start: Offset,
     pub ends: Ends,
@@ -42,6 +47,7 @@ impl Locating {
     pub fn ends(before_end: Option<u64>) -> Locating {
         Locating {
             step: Step::Bounds,
+            lookup: None,
             before_end,
             log_start: Offset(0),
             ends: Ends {
@@ -67,6 +73,7 @@ impl Locating {
             Step::ReadableEnd => self.ends.readable,
             Step::Epoch => Offset(self.mark.0.0 - 1),
             Step::Find(timestamp) => return Some(Find { timestamp }.into()),
+            Step::Snapshot(_) => return Some(self.lookup.as_ref()?.request(level)),
             Step::Batch(_) => self.mark.0,
             Step::Found => return None,
         };
@@ -78,8 +85,13 @@ impl Locating {
         &mut self,
         level: u8,
         outcome: Result<Body, Failure>,
-        payload: &[u8],
+        payload: &Bytes,
     ) -> Result<(), Failure> {
+        if let (Step::Snapshot(time_us), Some(lookup)) = (self.step, &mut self.lookup) {
+            let step = lookup.take_in(outcome.map(|body| (body, payload.clone())))?;
+            self.looked_up(time_us, step);
+            return Ok(());
+        }
         match &outcome {
             Ok(body) if self.answered(body, payload) => Ok(()),
             Err(Failure::Refused { code, details }) if self.refused(level, *code, *details) => {
@@ -87,6 +99,18 @@ impl Locating {
             }
             _ => Err(Failure::of(outcome)),
         }
+    }
+
+    fn looked_up(&mut self, time_us: u64, step: snapshots::Step) {
+        let part = match step {
+            snapshots::Step::Ask => return,
+            snapshots::Step::Restart => return self.step = Step::Find(time_us),
+            snapshots::Step::Found(part) => part,
+        };
+        (self.mark.0, self.step) = match part.batches.first() {
+            Some(batch) => (batch.first, Step::Found),
+            None => (self.mark.0.max(part.horizon.0), Step::Batch(time_us)),
+        };
     }
 
     /// Takes an answer in. False if it does not fit the request.
@@ -146,8 +170,17 @@ impl Locating {
             }
             (Step::Epoch, Some(Code::OutOfRange | Code::Timeout | Code::BlocksDamaged))
             | (Step::Batch(_), Some(Code::Timeout)) => self.step = Step::Found,
+            (Step::Epoch, Some(Code::Compacted)) => self.step = Step::Found,
+            (Step::HeldEnd | Step::ReadableEnd, Some(Code::Compacted)) => self.step = Step::Bounds,
+            (Step::Find(time_us), Some(Code::Compacted)) => {
+                let lookup = Lookup::new(ShardId(0), details, Mark::default(), Some(time_us));
+                (self.mark.0, self.step) = (one, Step::Snapshot(time_us));
+                self.lookup = Some(lookup.into());
+            }
             // The batch was trimmed meanwhile.
-            (Step::Batch(time_us), Some(Code::OutOfRange)) if self.mark.0 < one => {
+            (Step::Batch(time_us), Some(Code::OutOfRange | Code::Compacted))
+                if self.mark.0 < one =>
+            {
                 self.step = Step::Find(time_us);
             }
             _ => return false,

@@ -7,7 +7,8 @@ use millrace_wire::batch::{self, ClientHalf};
 use millrace_wire::record::{self, Record};
 use millrace_wire::types::{Epoch, Offset, ShardId, Tick};
 
-/// Records that were appended together, checked and decoded.
+/// Records that were appended together, checked and decoded. Their offsets are consecutive, but in
+/// a compacted stream there may be a gap before the next batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecordBatch {
     /// The shard whose log holds the records.
@@ -41,6 +42,11 @@ impl RecordBatch {
     /// One past the offset of the last record.
     pub fn end(&self) -> Offset {
         self.end
+    }
+
+    /// The memory that it takes in a queue.
+    pub(crate) fn held_bytes(&self) -> usize {
+        self.body.len() + size_of::<RecordBatch>()
     }
 
     /// Leaves out the records before `offset`.

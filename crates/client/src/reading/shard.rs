@@ -4,21 +4,24 @@
 //! Each request carries the epoch and offset of the last batch. A node that no longer has that
 //! batch answers `Truncated`. `last_batch.rs` adds a check for logs that use an epoch again.
 //!
+//! Below the start of a compacted log, `snapshots/lookup.rs` fetches the records instead.
+//!
 //! With default settings, an end counts only once `confirming.rs` has confirmed it. If the node
 //! lacks records below the confirmed end, the turn waits for them until its deadline.
 
 use super::begin::{Mark, Place};
 use super::confirming::{Confirming, Progress};
 use super::decoding::{Decoding, Room};
+use super::delivery::Fetched;
 use super::hubs::Hubs;
 use super::last_batch::{Held, LastBatch};
 use super::locating::{Locating, probe};
-use super::records::RecordBatch;
 use super::{At, Ends, ReaderOptions};
 use crate::event::Failure;
 use crate::hub::pauses::{SEARCH_MOST_US, backoff_us, pause_us};
 use crate::hub::routes::Refusal;
 use crate::hub::{Answer, Hub};
+use crate::snapshots::{Lookup, Part, Step};
 use bytes::Bytes;
 use millrace_wire::body::{Body, CONFIRMED, Find, Read, ReadOk};
 use millrace_wire::code::{CUT_OFF, Code, Retry};
@@ -46,6 +49,9 @@ enum Purpose {
     Check,
     Locate,
     Confirm,
+    Snapshot,
+    /// Whether the log has the history that the snapshot was made of.
+    Horizon,
 }
 
 /// A request in flight.
@@ -59,7 +65,7 @@ pub(super) struct Question {
 /// How a turn has ended.
 #[derive(Debug)]
 pub(super) enum Outcome {
-    Records(Vec<RecordBatch>),
+    Records(Fetched),
     /// The log's ends are known, and so is the place of a start that counts from them.
     Located(Option<Place>),
     /// The node has no more records, or the fixed end is reached.
@@ -76,6 +82,18 @@ pub(super) enum FixedEnd {
     /// Where the log ends when the node next answers.
     Wanted,
     At(Offset),
+}
+
+/// A snapshot lacks the records that later ones have replaced. If a restore or a forced promotion
+/// removes those later ones, the reader has missed records, although all that it got are right.
+#[derive(Clone, Copy, Debug)]
+struct Skipped {
+    /// Where the first snapshot was entered.
+    from: Offset,
+    /// The highest horizon.
+    horizon: Mark,
+    /// The node at this connection has the log up to there.
+    held_at: ConnectionId,
 }
 
 /// See the module.
@@ -108,6 +126,11 @@ pub(super) struct ShardReader {
     /// The fixed end is a confirmed one.
     is_fixed_end_confirmed: bool,
     locating: Option<Locating>,
+    lookup: Option<Box<Lookup>>,
+    /// What snapshots have left out since the last seek.
+    skipped: Option<Skipped>,
+    /// Where the log, without its snapshot, reaches `not_before`.
+    time_found_at: Offset,
     confirming: Option<Confirming>,
     /// The leader has confirmed an end during the latest turn.
     has_confirmed: bool,
@@ -163,6 +186,9 @@ impl ShardReader {
             fixed_end: FixedEnd::Nowhere,
             is_fixed_end_confirmed: false,
             locating: None,
+            lookup: None,
+            skipped: None,
+            time_found_at: Offset(0),
             confirming: None,
             has_confirmed: false,
             has_doubted: false,
@@ -195,6 +221,7 @@ impl ShardReader {
         self.is_at_end = false;
         self.last_epoch = place.mark().unwrap_or_default().1;
         self.last_batch = None;
+        (self.lookup, self.skipped, self.time_found_at) = (None, None, Offset(0));
         self.stuck = None;
     }
 
@@ -247,6 +274,10 @@ impl ShardReader {
 
     pub fn ends(&self) -> Option<Ends> {
         self.ends
+    }
+
+    pub fn horizon(&self) -> Offset {
+        self.skipped.map_or(Offset(0), |it| it.horizon.0)
     }
 
     pub fn is_cut_off(&self) -> bool {
@@ -469,8 +500,25 @@ impl ShardReader {
     }
 
     fn request(&self, level: u8, connection: ConnectionId) -> (Purpose, Body) {
-        if let Some(body) = self.locating.and_then(|it| it.request(level)) {
+        if let Some(body) = self.locating.as_ref().and_then(|it| it.request(level)) {
             return (Purpose::Locate, body);
+        }
+        if let Some(skipped) = self.skipped.filter(|it| it.held_at != connection)
+            && self.position < Some(skipped.horizon.0)
+            && !faults::active(Fault::SnapshotOutlivesFork)
+        {
+            let (offset, last_epoch) = skipped.horizon;
+            let read = Read {
+                offset,
+                max_bytes: 1,
+                wait_ms: 0,
+                level,
+                last_epoch,
+            };
+            return (Purpose::Horizon, read.into());
+        }
+        if let Some(lookup) = &self.lookup {
+            return (Purpose::Snapshot, lookup.request(level));
         }
         let Some(offset) = self.position else {
             let timestamp = self
@@ -535,6 +583,12 @@ impl ShardReader {
         if asked.purpose == Purpose::Locate {
             return self.locate(hub, now, &answer);
         }
+        if asked.purpose == Purpose::Snapshot {
+            return self.look_up(hub, now, &answer, asked.connection, room);
+        }
+        if asked.purpose == Purpose::Horizon {
+            return self.horizon_checked(hub, now, &answer, asked.connection);
+        }
         let is_end = matches!(&answer, Answer::Refused(it) if it.code == Some(Code::Timeout));
         let has_records = matches!(answer, Answer::Ok(..));
         self.is_cut_off = is_end && matches!(&answer, Answer::Refused(it) if it.details == CUT_OFF);
@@ -577,6 +631,103 @@ impl ShardReader {
             }
             Answer::Refused(refusal) => self.refused(hub, now, &refusal),
         }
+    }
+
+    fn begin_lookup(&mut self, details: [u64; 2]) {
+        if self.position.is_none() {
+            self.time_found_at = Offset(details[0]);
+        }
+        let from = (*self.position.get_or_insert_default(), self.last_epoch);
+        let mut lookup = Lookup::new(self.options.shard, details, from, self.not_before);
+        lookup.relies_on = self.skipped.map(|it| it.horizon);
+        (self.lookup, self.is_at_end) = (Some(lookup.into()), false);
+    }
+
+    /// If the node has trimmed the horizon, its own snapshot tells.
+    fn horizon_checked(
+        &mut self,
+        hub: &mut Hub,
+        now: Time,
+        answer: &Answer,
+        connection: ConnectionId,
+    ) -> Option<Outcome> {
+        if let Answer::Refused(refusal) = answer
+            && !matches!(refusal.code, Some(Code::Timeout | Code::Compacted))
+        {
+            return self.refused(hub, now, refusal);
+        }
+        (self.skipped.as_mut()?.held_at, self.lookup) = (connection, None);
+        None
+    }
+
+    fn look_up(
+        &mut self,
+        hub: &mut Hub,
+        now: Time,
+        answer: &Answer,
+        connection: ConnectionId,
+        room: Room,
+    ) -> Option<Outcome> {
+        let lookup = self.lookup.as_mut()?;
+        let step = match answer {
+            Answer::Ok(Body::ReadOk(ok), payload) => lookup.answered(ok, payload),
+            Answer::Ok(..) => return self.wrong_answer(),
+            Answer::Refused(it) => match lookup.refused(it.code, it.details) {
+                Some(step) => step,
+                None => return self.refused(hub, now, it),
+            },
+        };
+        self.lookup
+            .take_if(|_| matches!(step, Ok(Step::Restart) | Err(_)));
+        match step {
+            Ok(Step::Ask) if matches!(answer, Answer::Ok(..)) => {
+                self.answered();
+                self.extend_deadline(now);
+                None
+            }
+            Ok(Step::Ask | Step::Restart) => None,
+            Ok(Step::Found(part)) => Some(self.take_part(part, connection, room)),
+            Err(failure @ Failure::Truncated { .. }) => self.stick(failure),
+            Err(failure) => self.fail(failure),
+        }
+    }
+
+    fn take_part(&mut self, part: Part, held_at: ConnectionId, room: Room) -> Outcome {
+        self.answered();
+        let bytes: usize = part.batches.iter().map(|it| it.held_bytes()).sum();
+        let fits = room.fits_any_batch || bytes <= room.bytes;
+        self.lookup.take_if(|_| part.is_last || !fits);
+        if !fits {
+            return Outcome::NoRoom;
+        }
+        let (from, (horizon, _)) = (self.position.unwrap_or_default(), part.horizon);
+        // The snapshot lacks the values that records up to its horizon have replaced.
+        if let FixedEnd::At(end) = &mut self.fixed_end
+            && !faults::active(Fault::EndBelowHorizon)
+        {
+            *end = horizon.max(*end);
+        }
+        self.skipped = Some(Skipped {
+            from: self.skipped.map_or(from, |it| it.from),
+            horizon: (self.skipped).map_or(part.horizon, |it| it.horizon.max(part.horizon)),
+            held_at,
+        });
+        let last = part.batches.last().map(|it| (it.end, it.epoch));
+        self.not_before.take_if(|_| last.is_some());
+        let end = match last {
+            Some(last) if !part.is_last => last,
+            _ if self.not_before.is_some() && self.time_found_at > horizon => {
+                (self.time_found_at, Epoch(0))
+            }
+            _ => part.horizon,
+        };
+        (self.position, self.last_epoch) = (Some(end.0), end.1);
+        (self.at_first, self.last_batch) = (false, None);
+        Outcome::Records(Fetched {
+            from,
+            batches: part.batches,
+            end: self.not_before.is_none().then_some(end),
+        })
     }
 
     fn take_confirmation(
@@ -683,7 +834,7 @@ impl ShardReader {
         };
         let is_unreadable = |refusal: &Refusal| match refusal.code {
             Some(Code::OutOfRange) => end.0 <= refusal.details[0],
-            code => code == Some(Code::BlocksDamaged),
+            code => matches!(code, Some(Code::BlocksDamaged | Code::Compacted)),
         };
         let held = match answer {
             Answer::Ok(Body::ReadOk(ok), payload) => last.compare(ok, payload),
@@ -710,6 +861,7 @@ impl ShardReader {
                 let last_common = one;
                 return self.stick(Failure::Truncated { last_common });
             }
+            (Some(Code::Compacted), _) => self.begin_lookup(refusal.details),
             // Skip to the log start that the node reported. This repeats if the log is trimmed
             // again before the next request.
             (Some(Code::OutOfRange), _) if self.at_first && offset < one => {
@@ -775,7 +927,12 @@ impl ShardReader {
         self.tries = self.tries.saturating_add(1);
     }
 
-    fn stick(&mut self, failure: Failure) -> Option<Outcome> {
+    fn stick(&mut self, mut failure: Failure) -> Option<Outcome> {
+        if let Failure::Truncated { last_common } = &mut failure
+            && let Some(skipped) = self.skipped.filter(|it| *last_common < it.horizon.0.0)
+        {
+            *last_common = skipped.from.0.min(*last_common);
+        }
         self.stuck = Some(failure.clone());
         self.fail(failure)
     }
@@ -831,6 +988,10 @@ impl ShardReader {
         self.is_at_end = decoded.end >= ok.high_watermark.max(ok.next);
         self.last_epoch = decoded.epoch;
         self.last_batch = Some(LastBatch::new(decoded.tick, connection));
-        Outcome::Records(decoded.batches)
+        Outcome::Records(Fetched {
+            from: decoding.from,
+            batches: decoded.batches,
+            end: (self.not_before.is_none()).then_some((decoded.end, decoded.epoch)),
+        })
     }
 }

@@ -111,7 +111,11 @@ fn widen(entry: &mut Entry, answers: &[TagOk], raised: &mut Vec<Raised>) {
         return;
     }
     let logs = entry.logs.iter().flatten();
-    let in_force = logs.filter_map(|log| Some(answers[usize::from(*log)].tag.label?.retention));
+    let tags = logs.map(|log| &answers[usize::from(*log)].tag);
+    if !entry.settings.is_compacted() && tags.clone().any(|it| it.is_compacted()) {
+        entry.settings.compact();
+    }
+    let in_force = tags.filter_map(|it| Some(it.label?.retention));
     let name = entry.name;
     let to = in_force.clone().fold(entry.retention, TrimLimits::widest);
     for from in in_force.chain([entry.retention]) {
