@@ -14,6 +14,7 @@ use millrace::wire::batch::{self, BatchPrefix};
 use millrace::wire::block::{self, BlockHeader};
 use millrace::wire::record;
 use millrace::wire::streams::{DEFAULT_ID, KAFKA_GROUPS, Tag};
+use std::collections::BTreeMap;
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::ops::Range;
 use std::path::PathBuf;
@@ -46,7 +47,15 @@ pub(super) struct Arguments {
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     let (mut out, mut is_whole) = (Screened(BufWriter::new(io::stdout().lock())), true);
     let wanted = arguments.from.unwrap_or(0)..arguments.before.unwrap_or(u64::MAX);
+    // For each compacted shard: its offsets since the last gap.
+    let mut tables = BTreeMap::<_, Range<u64>>::new();
     let found = read(arguments, |header, bytes, tag| {
+        if let Some(label) = tag.label.filter(|it| it.is_compacted) {
+            let new = tag.start.shown_offset(header.base_offset).0;
+            let held = tables.entry((label.name, label.shard)).or_default();
+            let start = if held.end == new { held.start } else { new };
+            *held = start..tag.start.shown_offset(header.end_offset).0;
+        }
         for (bytes, prefix) in block::walk(bytes, header) {
             if !write_batch(bytes, &prefix, tag, &wanted, &mut out)? {
                 eprintln!("millrace: {}", undecodable(&prefix));
@@ -73,6 +82,14 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
              without --stream prints them as shard {}",
             log.shard
         );
+    }
+    // A folder of salvaged/ holds only the end of a log anyway.
+    tables.retain(|_, it| it.start > wanted.start && Backup::is_in(&arguments.folder));
+    if let Some(((name, shard), Range { start, .. })) = tables.first_key_value() {
+        return Err(Failure::Failed(format!(
+            "{name}/{shard} is compacted, and this dump lacks keys that were last written before \
+             offset {start}; fix: restore the backup, and read the stream"
+        )));
     }
     if !is_whole || !found.losses.is_empty() || !found.unnamed.is_empty() {
         let text = "the records named above were left out; fix: look for them in another copy of \
@@ -176,6 +193,9 @@ fn write_batch(
         return Ok(true);
     }
     let half = batch::client_half(bytes);
+    if half.is_hidden() {
+        return Ok(true);
+    }
     let stored = &bytes[usize::from(prefix.header_len)..prefix.total_len()];
     let Ok(body) = codec::decompress(&half, stored) else {
         return Ok(false);

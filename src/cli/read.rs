@@ -20,8 +20,10 @@ use super::{Failure, MS_MOST};
 use clap::builder::NonEmptyStringValueParser;
 use clap::{Args, ValueEnum};
 use millrace::client::Failure::{NotTaken, OutOfRange};
-use millrace::client::driver::blocking::{Cursors, Reader};
-use millrace::client::driver::{ClientError, CursorsConfig, ErrorKind, ReaderConfig};
+use millrace::client::driver::blocking::{Cursors, Reader, Streams};
+use millrace::client::driver::{
+    ClientError, CursorsConfig, ErrorKind, ReaderConfig, StreamsConfig,
+};
 use millrace::client::{Begin, Ends, Records, Start};
 use millrace::types::{Offset, OriginId, ReadLevel, whole};
 use millrace::wire::body::MetadataOk;
@@ -501,10 +503,16 @@ fn print_all(
             if is_from_start && arguments.cursor.is_none() {
                 tell_start(arguments, batch.first().0)?;
             }
-            refuse_late_start(arguments, batch.first().0)?;
+            if arguments.from_time.is_some() || matches!(arguments.from, Position::BeforeEnd(_)) {
+                refuse_late_start(arguments, batch.first().0)?;
+            }
         }
         output.print(&records, reader)?;
         next = records.batches().last().map_or(next, |it| it.end().0);
+        if !arguments.reads_all() {
+            // Offsets without a record may follow.
+            next = next.max(reader.position().map_or(0, |it| it.0.0));
+        }
     }
     Ok(ExitCode::from(INTERRUPTED_CODE))
 }
@@ -581,6 +589,7 @@ fn at_end(arguments: &Arguments, ends: Option<Ends>, next: u64) -> Result<ExitCo
         refuse_late_start(arguments, readable)?;
     }
     match arguments.to {
+        Some(to) if to <= readable && next > 0 => Ok(ExitCode::SUCCESS),
         Some(to) if held > readable => Err(Failure::Failed(format!(
             "the readable records end at {readable}, before --to {to}: {behind}; fix: check this \
              node's link to its leader with `millrace status`, or wait with --follow"
@@ -611,7 +620,13 @@ fn tell_cut_off(shard: u16, is_cut_off: bool) {
 
 /// Reports that the log starts above 0, so earlier records cannot be printed.
 fn tell_start(arguments: &Arguments, start: u64) -> Result<(), Failure> {
-    if start == 0 {
+    // The first record of a compacted stream may have any offset.
+    let is_compacted = || {
+        let config = StreamsConfig::new().credentials(credentials()).only_lists();
+        let streams = Streams::connect(&arguments.nodes.addresses, &config)?;
+        streams.get(arguments.stream()).map(|it| it.is_compacted)
+    };
+    if start == 0 || arguments.stream() != DEFAULT && is_compacted().unwrap_or(false) {
         return Ok(());
     }
     match arguments.to {

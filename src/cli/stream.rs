@@ -91,6 +91,9 @@ struct Create {
     /// Its number of shards. That many workers of a group can share the stream.
     #[arg(long, default_value_t = 1, value_parser = whole(1, MAX_SHARDS as u16))]
     shards: u16,
+    /// Keep the newest record of each key for ever, and remove the older ones in the background.
+    #[arg(long, conflicts_with_all = ["retention_bytes", "retention_age"])]
+    compact: bool,
     #[command(flatten)]
     limits: Limits,
 }
@@ -170,8 +173,12 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
     match &arguments.action {
         Action::Create(it) => {
             let streams = it.place.connect(StreamsConfig::new())?;
+            let retention = match it.compact {
+                true => Retention::new().compacted(),
+                false => it.limits.retention(),
+            };
             let made = streams
-                .create(&it.name, it.shards, it.limits.retention())
+                .create(&it.name, it.shards, retention)
                 .map_err(unfinished)?;
             say(format_args!(
                 "stream {} has {} and keeps {}",
@@ -179,7 +186,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<ExitCode, Failure> {
                 shards(&made),
                 keeps(&made)
             ))?;
-            if it.limits.retention() == Retention::new() {
+            if retention == Retention::new() {
                 let (world, seeds) = (&mut Sockets::new(), &it.place.nodes.addresses);
                 operator::streams::warn_of_node_retention(world, seeds, &made.name)?;
             }
@@ -369,6 +376,7 @@ fn list_as_json(place: &Place) -> Result<(), Failure> {
             "retention_age_s": it.retention_age.map(|it| it.as_secs()),
             "bytes": copies.as_ref().and_then(|copies| copies.size(&it.logs)),
             "disk_bytes": copies.as_ref().and_then(|copies| copies.disk_bytes(&it.logs)),
+            "compact": it.is_compacted,
             "is_deleting": it.is_deleting,
         });
         say(format_args!("{line}"))?;
@@ -388,7 +396,7 @@ fn keeps(stream: &StreamInfo) -> String {
         return "what the nodes' files say".to_owned();
     }
     if stream.is_compacted {
-        return "everything (compacted)".to_owned();
+        return "the newest of each key".to_owned();
     }
     limits_text(TrimLimits {
         bytes: stream.retention_bytes,

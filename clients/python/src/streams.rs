@@ -10,7 +10,7 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 
 /// The fields of Python's `Stream`, in order.
-type Fields = (String, u16, Option<u64>, Option<u64>, bool, bool);
+type Fields = (String, u16, Option<u64>, Option<u64>, bool, bool, bool);
 
 fn fields(it: StreamInfo) -> Fields {
     let age_s = it.retention_age.map(|age| age.as_secs());
@@ -21,6 +21,7 @@ fn fields(it: StreamInfo) -> Fields {
         age_s,
         it.has_own_retention,
         it.is_deleting,
+        it.is_compacted,
     )
 }
 
@@ -145,6 +146,9 @@ fn retention(limits: &Settings<'_, '_>) -> PyResult<Retention> {
         all = all.age(None);
     } else if let Some(age) = limits.seconds(age)? {
         all = all.age(age);
+    }
+    if limits.is_set("compact")? {
+        all = all.compacted();
     }
     Ok(all)
 }

@@ -120,6 +120,13 @@ impl Record {
         &self.key
     }
 
+    /// Whether it deletes its key from a compacted stream.
+    #[getter]
+    fn is_delete(&self, py: Python<'_>) -> bool {
+        let last = self.labels.last().map(|it| (&it.0[..], &it.1[..]));
+        millrace::wire::form::is_delete(&self.key, last, self.value.as_bytes(py))
+    }
+
     /// A new dict of bytes, which also finds a name that is given as a str.
     #[getter]
     fn labels<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyDict>> {

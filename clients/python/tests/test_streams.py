@@ -36,6 +36,23 @@ def test_a_stream_is_created_changed_and_deleted(
             assert raised.value.shard in (0, 1, 2)
 
 
+def test_a_compacted_stream_takes_a_delete(
+    api: Any, nodes: str, operator: millrace.Credentials
+) -> None:
+    with api.Streams(nodes, credentials=operator) as streams:
+        assert streams.create("prices", 1, compact=True).is_compacted
+        with pytest.raises(millrace.InvalidInput):
+            streams.create("limited", 1, compact=True, retention_bytes=1 << 30)
+        with api.Producer(nodes, stream="prices") as producer:
+            producer.send(b"", key="tea")
+            producer.delete("tea")
+            with pytest.raises(millrace.InvalidInput):
+                producer.delete("")
+        with api.Reader(nodes, stream="prices") as reader:
+            assert [(it.key, it.is_delete) for it in reader] == [(b"tea", False), (b"tea", True)]
+        streams.delete("prices")
+
+
 def test_keys_go_to_their_shards_and_a_commit_covers_what_was_returned(
     api: Any, nodes: str, operator: millrace.Credentials
 ) -> None:

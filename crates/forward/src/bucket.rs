@@ -218,15 +218,6 @@ fn now_us() -> u64 {
     now.map_or(0, |now| now.as_micros() as u64)
 }
 
-/// Converts a listen address into an address that this machine can connect to.
-fn local(address: &str) -> String {
-    match address.rsplit_once(':') {
-        Some(("0.0.0.0", port)) => format!("127.0.0.1:{port}"),
-        Some(("[::]", port)) => format!("[::1]:{port}"),
-        _ => address.to_owned(),
-    }
-}
-
 impl Bucket {
     fn new(
         config: &Config,
@@ -241,7 +232,7 @@ impl Bucket {
             name: named.name.clone(),
             listen: named.listen.clone().filter(|_| stream == named.stream),
             folder: config.node.data_dir.join(named.folder_of(stream)),
-            node: local(&config.node.address),
+            node: member::own_address(config),
             credentials: member::credentials(board.security()),
             origin: cluster.origin_of(config.node.id),
             catalog: cluster.shards,

@@ -146,6 +146,7 @@ impl From<ClientError> for HttpError {
             ErrorKind::LogFull if code.is_some_and(Code::limits_shards) => new(409, "pool_full"),
             ErrorKind::LogFull => new(503, "log_full"),
             ErrorKind::UnknownOutcome => new(503, "unknown_outcome").with("outcome", "unknown"),
+            _ if code == Some(Code::CursorReserved) => new(400, "bad_request"),
             _ if code == Some(Code::TooManyCursors) => new(409, "too_many_cursors"),
             _ => new(503, "unavailable"),
         };

@@ -67,6 +67,8 @@ struct Read {
     /// The end or the failure that came after the last piece's records.
     end: Option<Result<bool, HttpError>>,
     cut_off_since: Option<Instant>,
+    /// Where the log ended, if a page has promised to go that far.
+    log_end: Option<Offset>,
     printer: Printer,
     activity: Activity,
     /// How long the client has not taken bytes, since the read last gave up its turn.
@@ -266,6 +268,7 @@ impl Read {
             gateway: gateway.clone(),
             shard,
             cut_off_since: None,
+            log_end: None,
             printer: Printer::new(order.style, order.count, shard, place),
             activity: activity.clone(),
             stalled: Duration::ZERO,
@@ -298,7 +301,11 @@ impl Read {
             return end;
         }
         let batch = loop {
+            if self.has_passed_end()? {
+                break None;
+            }
             if let Ok(batch) = timeout(HEALTH_INTERVAL, self.reader.next_batch(true)).await {
+                self.refuse_if_cleaned()?;
                 break batch?;
             }
             self.refuse_if_cut_off()?;
@@ -307,6 +314,29 @@ impl Read {
         let has_batch = batch.is_some();
         batch.map_or(Ok(()), |batch| self.printer.give(batch))?;
         Ok(has_batch)
+    }
+
+    /// Whether only offsets without a record are left before the end of a page.
+    fn has_passed_end(&self) -> Result<bool, HttpError> {
+        let Some((shard, end)) = self.shard.zip(self.printer.end) else {
+            return Ok(false);
+        };
+        self.refuse_if_cleaned()?;
+        let given = self.reader.peek(|it| it.given(shard));
+        Ok(given.is_some_and(|it| it.0 >= end))
+    }
+
+    /// A page that has announced the log's end must not end there without some keys.
+    fn refuse_if_cleaned(&self) -> Result<(), HttpError> {
+        let horizon = |shard| self.reader.peek(|it| it.horizon(shard));
+        if self
+            .log_end
+            .is_some_and(|end| self.shard.and_then(horizon) > Some(end))
+        {
+            let text = "the shard was cleaned during the read; fix: read again, or as events";
+            return Err(HttpError::unavailable(text));
+        }
+        Ok(())
     }
 
     /// Silence must not pass for an idle log if the node gets no records.
@@ -377,7 +407,9 @@ impl Read {
             _ => offsets(clients, shard.0, order.level).await?.end,
         };
         let most = next.0.saturating_add(self.printer.left);
-        let end = Offset(log_end.clamp(next.0, most));
+        let horizon = self.reader.peek(|it| it.horizon(shard)).unwrap_or_default();
+        let end = Offset(log_end.max(horizon.0).clamp(next.0, most));
+        self.log_end = Some(end).filter(|it| it.0 < most);
         let epoch = epoch_before(clients, shard, end).await;
         let bookmark = place.clone().with(shard, end, epoch);
         self.printer.end = Some(end);

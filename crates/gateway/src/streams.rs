@@ -110,6 +110,7 @@ fn described(stream: &StreamInfo) -> Value {
         "retention_bytes": stream.retention_bytes,
         "retention_age_s": stream.retention_age.map(|it| it.as_secs()),
         "has_own_retention": stream.has_own_retention,
+        "compact": stream.is_compacted,
         "is_deleting": stream.is_deleting,
     })
 }
@@ -146,6 +147,14 @@ pub fn settings(body: &[u8]) -> Result<(Option<u16>, Retention), HttpError> {
     };
     let (mut shards, mut retention) = (None, Retention::new());
     for (key, value) in &fields {
+        if key == "compact" {
+            match value.as_bool() {
+                Some(true) => retention = retention.compacted(),
+                Some(false) => {}
+                None => return Err(bad("`compact` must be true or false")),
+            }
+            continue;
+        }
         // Python writes a number of seconds as `60.0`.
         let real = value
             .as_f64()

@@ -13,8 +13,8 @@
 //! record   length, attributes u8, time step, offset step, key, value, headers (all varints)
 //! ```
 //!
-//! `inward.rs` reads that format, and `outward.rs` writes it. `form.rs` keeps what our records
-//! cannot say, such as a null value.
+//! `inward.rs` reads that format, and `outward.rs` writes it. `wire/src/form.rs` keeps what
+//! our records cannot say, such as a null value.
 
 #![deny(
     clippy::disallowed_macros,
@@ -23,14 +23,13 @@
 )]
 
 mod codecs;
-mod form;
 mod inward;
 mod outward;
 #[cfg(test)]
 mod tests;
 
 pub use inward::{Rules, Target, Translator, sender_of};
-pub use outward::{Damaged, Native, batches};
+pub use outward::{Damaged, Native, batches, write_kept, write_marker};
 
 const HEADER: usize = 61;
 const MAGIC: u8 = 2;

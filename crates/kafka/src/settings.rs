@@ -1,12 +1,15 @@
 //! Judges the settings that a Kafka client gives a topic, and names those that a topic has.
 //!
 //! A topic stores each setting as it was given, and describes it again. A setting is enforced, or
-//! only tunes Kafka's files, or is refused unless it has Kafka's default. A compacted topic keeps
-//! everything, which Kafka's promise allows.
+//! only tunes Kafka's files, or is refused unless it has Kafka's default. The node's cleaner obeys
+//! those of a compacted topic.
 
 use crate::errors::{Error, Refusal};
 use crate::records::Rules;
-use millrace_wire::catalog::{POLICY, RETENTION_BYTES, RETENTION_MS, Settings};
+use millrace_wire::catalog::{
+    COMPACTION_LAG_MS, DELETE_RETENTION_MS, POLICY, RETENTION_BYTES, RETENTION_MS, Settings,
+    USUAL_DELETE_RETENTION_MS,
+};
 use millrace_wire::membership::facts::TrimLimits;
 
 const MESSAGE_BYTES: &str = "max.message.bytes";
@@ -44,7 +47,7 @@ const FREE: [(&str, Values, &str); 24] = [
     ("compression.lz4.level", Int(1), "9"),
     ("compression.type", Word(&CODECS), "producer"),
     ("compression.zstd.level", Int(-131_072), "3"),
-    ("delete.retention.ms", Long(0), "86400000"),
+    (DELETE_RETENTION_MS, Long(0), USUAL_DELETE_RETENTION_MS),
     ("file.delete.delay.ms", Long(0), "60000"),
     ("flush.messages", Long(1), MOST),
     ("flush.ms", Long(0), MOST),
@@ -54,7 +57,7 @@ const FREE: [(&str, Values, &str); 24] = [
     (TIME_BEFORE, Long(0), MOST),
     (TIME_TYPE, Word(&["CreateTime", "LogAppendTime"]), "CreateTime"),
     ("min.cleanable.dirty.ratio", Ratio, "0.5"),
-    ("min.compaction.lag.ms", Long(0), "0"),
+    (COMPACTION_LAG_MS, Long(0), "0"),
     (IN_SYNC, Int(1), ""),
     ("preallocate", Boolean, "false"),
     (RETENTION_BYTES, Long(i64::MIN), ""),

@@ -50,6 +50,7 @@ use crate::status::{
 use cluster::members::Members;
 use cluster::node::Node;
 use cluster::pool::Pool;
+use control::cleaner;
 use glommio::{LocalExecutor, LocalExecutorBuilder, Placement};
 use logs::handoff::Inboxes;
 use logs::opening::{self, Wave};
@@ -80,14 +81,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const READY_POLL_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Makes a panic abort the process, because a partly working node would keep its peers waiting. The
-/// threads of the bucket and of the Kafka port are exempt: they parse untrusted input, and go on.
+/// threads of the bucket, the Kafka port and a cleaning are exempt: they parse untrusted input.
 pub fn abort_on_panic() {
     let print = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
         print(info);
         let name = std::thread::current().name().map(str::to_owned);
-        let is_exempt =
-            |it: String| it.starts_with(BUCKET_THREADS) || it.starts_with(KAFKA_THREADS);
+        let exempt = [BUCKET_THREADS, KAFKA_THREADS, cleaner::RUN_THREAD];
+        let is_exempt = |name: String| exempt.iter().any(|it| name.starts_with(it));
         if !name.is_some_and(is_exempt) {
             std::process::abort();
         }
@@ -158,6 +159,7 @@ pub fn serve(
     let (waves, logs): (Vec<_>, _) = pinned.iter().map(|_| channel()).unzip();
     opening::prepare(&node, 0..node.config.cluster.log_count(), &waves)?;
     start_thread("new-logs", &node, move |it| opening::grow(it, &waves))?;
+    start_thread("cleaner", &node, cleaner::run)?;
     start_thread("spares", &node, |it| it.spares.keep_full())?;
     start_thread("freeing", &node, |it| {
         it.spares.freeing.run(&it.spares.pace)
@@ -267,6 +269,7 @@ fn prepare_node(
         mailboxes: (0..cores).map(|_| Mailbox::default()).collect(),
         bucket: BucketDesk::of(config.bucket.as_ref().map(|it| it.stream)),
         kafka: checked.kafka,
+        uncleaned: Slot::default(),
         star_orders: Mailbox::default(),
         started: Instant::now(),
         clock: Clock::new(),

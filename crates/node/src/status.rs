@@ -120,6 +120,8 @@ pub struct Snapshot {
     pub bucket_shortage: Option<(Instant, &'static str)>,
     /// See [`KafkaDesk::refusals`].
     pub kafka_refusals: Vec<(Instant, String)>,
+    /// The compacted logs with which the cleaner has trouble.
+    pub uncleaned: Arc<Vec<problems::Problem>>,
 }
 
 impl Snapshot {

@@ -111,7 +111,12 @@ fn print_restored(
         if let Some(damage) = damage {
             note!(world, "warning: {owner}: {}", damaged(damage))?;
             print_losses(world, backup, held.log)?;
-            if owner.needs_no_history() {
+            if owner.tag.is_compacted() {
+                note!(
+                    world,
+                    "{owner}: its keys may be missing, or have older values"
+                )?;
+            } else if owner.needs_no_history() {
                 note!(
                     world,
                     "{owner}: Kafka groups may have lost offsets, and then read again"

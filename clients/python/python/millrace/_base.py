@@ -10,7 +10,7 @@ from typing import Literal, Never
 
 from . import _failures
 from . import _native as native
-from ._errors import Error
+from ._errors import Error, InvalidInput
 from ._native import Credentials
 from ._waiting import Seconds
 
@@ -329,6 +329,15 @@ class Stream:
     """False for `default` until it is set: the nodes' configuration decides then."""
     is_deleting: bool
     """A delete has begun and was not finished. Repeat it."""
+    is_compacted: bool = False
+    """It keeps the newest record of each key."""
+
+
+def delete_labels(key: Data) -> Labels:
+    """The labels of a record that deletes this key."""
+    if not key:
+        raise InvalidInput("key: a delete needs one; fix: name the key")
+    return {"kafka-form": "null-value"}
 
 
 class Streams(Client):

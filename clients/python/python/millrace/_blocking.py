@@ -103,6 +103,10 @@ class Producer(_base.Producer, _Client):
         pending._outcome = step if type(step) is Outcome else _wait(step)
         return pending
 
+    def delete(self, key: Data, *, shard: int | None = None) -> Pending:
+        """Queues a record that deletes a key from a compacted stream. Waits like `send`."""
+        return self.send(b"", key=key, labels=_base.delete_labels(key), shard=shard)
+
     def send_many(
         self,
         values: Iterable[Data],
@@ -278,10 +282,14 @@ class Streams(_base.Streams, _Client):
         *,
         retention_bytes: _base.ByteLimit = None,
         retention_age: _base.AgeLimit = None,
+        compact: bool = False,
     ) -> Stream:
-        """Repeating it is safe. Raises `AlreadyExists` if the stream has other settings."""
+        """Repeating it is safe. Raises `AlreadyExists` if the stream has other settings.
+
+        With `compact`, the stream keeps the newest record of each key, and takes no limit.
+        """
         limits = {"retention_bytes": retention_bytes, "retention_age": retention_age}
-        return Stream(*_wait(self._native.create(name, shards, **limits)))
+        return Stream(*_wait(self._native.create(name, shards, compact=compact, **limits)))
 
     def set(
         self,

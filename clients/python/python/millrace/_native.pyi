@@ -27,7 +27,7 @@ __all__ = [
 
 type _Path = str | PathLike[str]
 type _Cursors = list[Cursor]
-type _Stream = tuple[str, int, int | None, int | None, bool, bool]
+type _Stream = tuple[str, int, int | None, int | None, bool, bool, bool]
 type _Streams = list[_Stream]
 
 VERSION: str
@@ -82,6 +82,8 @@ class Record:
     def labels(self) -> _labels.Labels: ...
     @property
     def is_update(self) -> bool: ...
+    @property
+    def is_delete(self) -> bool: ...
 
 @final
 class Cursor:

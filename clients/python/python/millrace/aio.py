@@ -190,6 +190,10 @@ class Producer(_base.Producer, _Client):
             await self._share_loop()
         return pending
 
+    async def delete(self, key: Data, *, shard: int | None = None) -> Pending:
+        """Queues a record that deletes a key from a compacted stream. Waits like `send`."""
+        return await self.send(b"", key=key, labels=_base.delete_labels(key), shard=shard)
+
     async def send_many(
         self,
         values: Iterable[Data],
@@ -369,10 +373,14 @@ class Streams(_base.Streams, _Client):
         *,
         retention_bytes: _base.ByteLimit = None,
         retention_age: _base.AgeLimit = None,
+        compact: bool = False,
     ) -> Stream:
-        """Repeating it is safe. Raises `AlreadyExists` if the stream has other settings."""
+        """Repeating it is safe. Raises `AlreadyExists` if the stream has other settings.
+
+        With `compact`, the stream keeps the newest record of each key, and takes no limit.
+        """
         limits = {"retention_bytes": retention_bytes, "retention_age": retention_age}
-        return Stream(*await _wait(self._native.create(name, shards, **limits)))
+        return Stream(*await _wait(self._native.create(name, shards, compact=compact, **limits)))
 
     async def set(
         self,

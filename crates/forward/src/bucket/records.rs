@@ -55,6 +55,8 @@ pub struct Records {
 
 /// The last batch of a shard.
 struct Held {
+    /// Where its read began. The offsets from there to the batch have no record.
+    from: u64,
     whole: RecordBatch,
     /// From the record that was read last, so that the next one is found without a search.
     rest: RecordBatch,
@@ -171,17 +173,29 @@ impl Records {
         }
         let (reader, held) = self.readers.get_mut(&shard).expect("made above");
         let holds = |batch: &RecordBatch| (batch.first().0..batch.end().0).contains(&offset);
-        if !held.as_ref().is_some_and(|it| holds(&it.whole)) {
-            if held.as_ref().is_none_or(|it| it.whole.end().0 != offset) {
+        let covers = |it: &Held| (it.from..it.whole.end().0).contains(&offset);
+        if !held.as_ref().is_some_and(covers) {
+            if held.is_none() || reader.position().map(|it| it.0) != Some(Offset(offset)) {
                 reader.seek(Start::Offset(Offset(offset)));
             }
             *held = None;
             *held = reader.next_batch()?.map(|whole| Held {
+                from: offset,
                 rest: whole.clone(),
                 whole,
             });
         }
-        Ok(held.as_mut().map(|Held { whole, rest }| {
+        let passed = || {
+            Some(reader.position()?.0)
+                .filter(|it| reader.ends().is_some_and(|ends| ends.readable == *it))
+        };
+        let next = held.as_ref().map(|it| it.whole.first()).or_else(passed);
+        // A record that the cleaner has removed is gone like a trimmed one.
+        if let Some(Offset(start)) = next.filter(|it| it.0 > offset) {
+            let end = start;
+            return Err(Failure::OutOfRange { offset, start, end }.into());
+        }
+        Ok(held.as_mut().map(|Held { whole, rest, .. }| {
             if !holds(rest) {
                 rest.clone_from(whole);
             }

@@ -12,6 +12,7 @@ use super::text::without_mark;
 use base64::Engine;
 use base64::engine::general_purpose::{STANDARD, STANDARD_PAD_INDIFFERENT};
 use millrace_client::{NewRecord, shard_of_key, time};
+use millrace_wire::form;
 use millrace_wire::names::StreamName;
 use millrace_wire::record::{FIELD_MAX, Record};
 use millrace_wire::streams::DEFAULT;
@@ -60,6 +61,8 @@ impl<'a> Shown<'a> {
         let are_text = pairs().flatten().all(|it| str::from_utf8(it).is_ok());
         let exactly = |pair: [&[u8]; 2]| pair.map(|it| STANDARD.encode(it));
         Object {
+            delete: form::is_delete(self.key, self.labels.last().copied(), self.value)
+                .then_some(true),
             epoch: None,
             key,
             key_base64,
@@ -79,6 +82,8 @@ impl<'a> Shown<'a> {
 /// A record as it is printed. The fields are in the order of the alphabet.
 #[derive(Clone, Debug, Serialize)]
 pub struct Object<'a> {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    delete: Option<bool>,
     /// The epoch of its batch.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub epoch: Option<u32>,
@@ -160,7 +165,8 @@ pub fn is_blank(line: &[u8]) -> bool {
 
 /// Parses a line for the stream `default`. A blank line has no record.
 ///
-/// Only `value` or `value_base64` is required, and `null` counts as absent. `offset` and `epoch`
+/// Only `value`, `value_base64` or `delete` is required, and `null` counts as absent.
+/// `offset` and `epoch`
 /// are ignored, because the log assigns them. A label update is refused. A value, key or label that
 /// is not a string is stored as the line spells it.
 pub fn parse(line: &[u8]) -> Result<Option<NewRecord>, BadLine> {
@@ -287,6 +293,7 @@ fn not_json(error: &serde_json::Error) -> BadLine {
 /// The fields of one line. Written by hand, because serde's derived errors do not name the field.
 #[derive(Default)]
 struct Fields {
+    delete: Option<bool>,
     key: Option<String>,
     key_base64: Option<String>,
     labels: Option<Labels>,
@@ -346,6 +353,7 @@ impl Fields {
         );
         let flag = ("true or false", "leave it out");
         let (read, (rule, fix)) = match name {
+            "delete" => (map.next_value().map(|it| self.delete = it), flag),
             "key" => (next_text::<_, false>(map).map(|it| self.key = it), scalar),
             "key_base64" => (map.next_value().map(|it| self.key_base64 = it), string),
             "labels" => (map.next_value().map(|it| self.labels = it), pairs),
@@ -372,18 +380,34 @@ impl Fields {
     }
 
     fn into_record(self) -> Result<NewRecord, BadLine> {
-        let Some(value) = exact("value", self.value, self.value_base64)? else {
-            return Err(bad("`value` is missing", "add it; an empty value is \"\""));
+        let deletes = self.delete == Some(true);
+        let Some(value) = exact("value", self.value, self.value_base64)?.or(deletes.then(Vec::new))
+        else {
+            let fix = "add it; an empty value is \"\", and \"delete\":true deletes a key";
+            return Err(bad("`value` is missing", fix));
         };
         let timestamp = self.timestamp.map(|it| timestamp_us(&it, self.is_printed));
-        Ok(NewRecord {
+        let mut record = NewRecord {
             shard: self.shard.map(ShardId),
             timestamp_us: timestamp.transpose()?,
             key: exact("key", self.key, self.key_base64)?.unwrap_or_default(),
             labels: exact_labels(self.labels, self.labels_base64)?,
             value,
-        })
+        };
+        if deletes && !is_delete(&record) {
+            record = record.label(form::NAME, form::DELETE);
+        }
+        if deletes && !is_delete(&record) {
+            let fix = "write for example {\"key\":\"pump\",\"delete\":true}";
+            return Err(bad("a delete needs a key, and has no value", fix));
+        }
+        Ok(record)
     }
+}
+
+fn is_delete(record: &NewRecord) -> bool {
+    let last = record.labels.last().map(|it| (&it.0[..], &it.1[..]));
+    form::is_delete(&record.key, last, &record.value)
 }
 
 /// A printed record keeps its time, however unlikely that is. So any shard can be copied.

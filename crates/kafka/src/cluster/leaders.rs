@@ -458,7 +458,7 @@ fn seat_of(log: &LogStatus, heard: &Heard, is_primary: bool) -> Seat {
         .unwrap_or_default()
         .start;
     let deleted = deleted::end_in(&log.cursors).map(|it| start.shown_offset(it).0);
-    let log_start = start.shown_offset(log.log_start_offset).0;
+    let log_start = start.shown_offset(log.first_offset()).0;
     Seat {
         leader,
         lost_at: None,

@@ -12,7 +12,8 @@ use crate::limits::READ_BYTES;
 use crate::port::Worker;
 use crate::records::{self, Damaged, Native};
 use bytes::Bytes;
-use millrace_client::cursor_request;
+use millrace_client::snapshots::{Lookup, Part};
+use millrace_client::{Failure, cursor_request};
 use millrace_node::deleted;
 use millrace_wire::body::{Body, CONFIRMED, Cursor, CursorIf, Read, ReadOk};
 use millrace_wire::code::Code;
@@ -156,6 +157,31 @@ impl Shard {
         )
     }
 
+    /// The snapshot's first records from an offset and a time on, after the refusal `compacted`.
+    /// None if the request must be repeated.
+    pub async fn read_snapshot(
+        &self,
+        compacted: Failed,
+        from: u64,
+        not_before: Option<u64>,
+    ) -> Result<Option<Part>, Error> {
+        let from = (Offset(from), Epoch(0));
+        let mut lookup = Lookup::new(ShardId(0), compacted.details, from, not_before);
+        let ask = |body| async move {
+            match self.ask(body).await {
+                Ok((Body::StreamReadOk(ok), payload)) => Ok((ok.answer.into(), payload)),
+                Ok(reply) => Ok(reply),
+                Err(Failed { code, details }) => Err(Failure::Refused { code, details }),
+            }
+        };
+        lookup.next(ask).await.map_err(|failure| match failure {
+            Failure::Refused { code, details } if code != Some(Code::SnapshotMissing) => {
+                Failed { code, details }.of_read()
+            }
+            _ => Error::CorruptMessage,
+        })
+    }
+
     /// A confirmed read far past the end, whose refusal has the answer.
     async fn probe(&self, shown_epoch: Epoch) -> Failed {
         let read = Read {
@@ -255,7 +281,11 @@ impl Shard {
     pub async fn end_of_branch(&self, epoch: u32) -> Result<u64, Failed> {
         let offsets = self.offsets().await?;
         // Only an answer with records says how the stream counts.
-        let Met::Records(found) = self.read(offsets.start, 1, 0).wait().await? else {
+        let met = match self.read(offsets.start, 1, 0).wait().await {
+            Err(it) if it.is(Code::Compacted) => self.read(it.details[0], 1, 0).wait().await,
+            met => met,
+        };
+        let Met::Records(found) = met? else {
             return Ok(offsets.end);
         };
         let end = self.end_of(epoch | 0xffff, found.start).await?;

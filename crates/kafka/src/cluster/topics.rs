@@ -181,7 +181,7 @@ impl Catalog {
     }
 
     async fn connect(&self, config: StreamsConfig, time: Duration) -> Result<Streams, ClientError> {
-        let config = config.timeout(time).connect_timeout(time);
+        let config = config.timeout(time).connect_timeout(time).grows_compacted();
         Streams::connect(&self.address, &config.credentials(self.credentials.clone())).await
     }
 

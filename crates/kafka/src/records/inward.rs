@@ -3,12 +3,12 @@
 //! Producer, epoch and sequence pass unchanged, so the log detects retries. A split batch would
 //! break that. So a batch is compressed if it came so, or would not fit otherwise.
 
-use super::form::{self, Form};
 use super::{AFTER_CRC, AFTER_LENGTH, HEADER, MAGIC, NO_TIME, codecs, crc};
 use crate::errors::{Error, Refusal};
 use crate::fields::Reader;
 use crate::limits::{KEPT_UNPACKED_BYTES, UNPACKED_BYTES};
 use millrace_client::codec::{Codec, Packer};
+use millrace_wire::form::{self, Form};
 use millrace_wire::limits::BATCH_HEADER;
 use millrace_wire::record::{self, BatchBuilder, FIELD_MAX, Record};
 use millrace_wire::types::ShardId;

@@ -1,12 +1,13 @@
 //! Reads our batches from the answer of a core, and writes them in Kafka's format.
 //!
 //! They leave uncompressed, because some clients unpack only gzip. They name no producer.
+//! Offsets without a record are simply left out, as in Kafka's own compacted topics.
 
-use super::form::{self, Form};
 use super::{HAS_APPEND_TIME, HEADER, MAGIC, NO_TIME, seal};
 use crate::fields::{field_len, put_field, put_signed, signed_len};
-use millrace_client::codec;
+use millrace_client::{RecordBatch, codec};
 use millrace_wire::batch::{self, ClientHalf};
+use millrace_wire::form::{self, Form};
 use millrace_wire::record::{self, Record};
 use millrace_wire::streams::StreamStart;
 use millrace_wire::types::Epoch;
@@ -14,6 +15,9 @@ use std::borrow::Cow;
 
 /// The header that marks an update of an earlier record's labels.
 const UPDATE: &[u8] = b"millrace-update";
+
+/// The attributes of a batch that ends a transaction.
+const ENDS_TRANSACTION: i16 = 1 << 4 | 1 << 5;
 
 /// A batch that fails its CRC, or whose records this version cannot read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +81,10 @@ impl<'a> Native<'a> {
             offset: 0,
             epoch: Epoch(0),
             half,
-            body: codec::decompress(&half, stored).map_err(|_| Damaged)?,
+            body: match half.is_hidden() {
+                true => Cow::default(),
+                false => codec::decompress(&half, stored).map_err(|_| Damaged)?,
+            },
         })
     }
 
@@ -89,7 +96,8 @@ impl<'a> Native<'a> {
     /// Its records, each with its offset.
     pub fn records(&self) -> impl Iterator<Item = Result<(u64, Record<'_>), Damaged>> {
         let mut records = record::read_body(&self.half, &self.body);
-        (self.offset..self.end()).map(move |offset| match records.next() {
+        let end = if self.half.is_hidden() { 0 } else { self.end() };
+        (self.offset..end).map(move |offset| match records.next() {
             Some(Ok(record)) => Ok((offset, record)),
             _ => Err(Damaged),
         })
@@ -110,12 +118,11 @@ impl<'a> Native<'a> {
     /// Appends a Kafka batch with the records from the offset `from` on, if there are any.
     pub fn write(&self, from: u64, out: &mut Vec<u8>) -> Result<(), Damaged> {
         let (first, start) = (from.max(self.offset), out.len());
-        if first >= self.end() {
+        if first >= self.end() || self.half.is_hidden() {
             return Ok(());
         }
         out.reserve(HEADER + self.body.len() + 8 * self.half.record_count.min(1 << 20) as usize);
-        out.resize(start + HEADER, 0);
-        let (mut base_time, mut largest_time, mut headers) = (None, NO_TIME, Vec::new());
+        let (mut batch, mut headers) = (Draft::begin(first, self.epoch, out), Vec::new());
         // The attribute gives all records one time, so they must have it.
         let mut append_time = None;
         for found in self.records() {
@@ -126,35 +133,121 @@ impl<'a> Native<'a> {
             let shown = show(&record, &mut headers);
             let is_dated = offset == self.offset && shown.has_append_time;
             append_time = (is_dated || append_time == Some(shown.time)).then_some(shown.time);
-            if offset < first {
-                continue;
+            if offset >= first {
+                let is_update = self.half.flags & batch::FLAG_UPDATE != 0;
+                batch.add(offset, &shown, &mut headers, is_update, out);
             }
-            if self.half.flags & batch::FLAG_UPDATE != 0 {
-                headers.push((UPDATE.into(), Some(&[])));
-            }
-            let step = shown.time - *base_time.get_or_insert(shown.time);
-            largest_time = largest_time.max(shown.time);
-            put_record(out, step, (offset - first) as i64, &shown, &headers);
         }
-        let (batch, count) = (&mut out[start..], (self.end() - first) as i32);
+        batch.finish(append_time.map_or(0, |_| HAS_APPEND_TIME), out);
+        Ok(())
+    }
+}
 
+/// Appends one Kafka batch with the first of a snapshot's `batches`, and as many more as belong to
+/// its epoch and begin within `bytes`. Returns the others.
+pub fn write_kept<'a>(
+    batches: &'a [RecordBatch],
+    start: StreamStart,
+    bytes: usize,
+    out: &mut Vec<u8>,
+) -> &'a [RecordBatch] {
+    let (first, epoch) = (batches[0].first().0, batches[0].epoch);
+    let mut batch = Draft::begin(first, start.stored_epoch(epoch).unwrap_or_default(), out);
+    let (mut rest, mut headers) = (batches, Vec::new());
+    while let [next, others @ ..] = rest
+        && next.epoch == epoch
+        && i32::try_from(next.end().0 - first).is_ok()
+        && (batch.count == 0 || out.len() - batch.start < bytes)
+    {
+        for (offset, record) in next.records() {
+            let shown = show(&record, &mut headers);
+            batch.add(offset.0, &shown, &mut headers, next.is_update(), out);
+        }
+        rest = others;
+    }
+    batch.finish(0, out);
+    rest
+}
+
+/// Appends the commit of a transaction that nobody has begun. Every client passes it without a
+/// record, so it leads them to the end of a log that ends in hidden offsets.
+pub fn write_marker(offset: u64, epoch: Epoch, out: &mut Vec<u8>) {
+    let commit = Shown {
+        time: NO_TIME,
+        has_append_time: false,
+        // Each begins with its version. The key's 1 means a commit.
+        key: Some(&[0, 0, 0, 1]),
+        value: Some(&[0; 6]),
+    };
+    let mut batch = Draft::begin(offset, epoch, out);
+    batch.add(offset, &commit, &mut Vec::new(), false, out);
+    batch.finish(ENDS_TRANSACTION, out);
+}
+
+/// A Kafka batch at the end of a buffer, whose header is still to be written.
+struct Draft {
+    start: usize,
+    first: u64,
+    last: u64,
+    count: i32,
+    /// 0 if it is not known.
+    epoch: Epoch,
+    base_time: Option<i64>,
+    largest_time: i64,
+}
+
+impl Draft {
+    fn begin(first: u64, epoch: Epoch, out: &mut Vec<u8>) -> Draft {
+        let start = out.len();
+        out.resize(start + HEADER, 0);
+        Draft {
+            start,
+            first,
+            last: first,
+            count: 0,
+            epoch,
+            base_time: None,
+            largest_time: NO_TIME,
+        }
+    }
+
+    #[inline(always)]
+    fn add(
+        &mut self,
+        offset: u64,
+        shown: &Shown<'_>,
+        headers: &mut Headers<'_>,
+        is_update: bool,
+        out: &mut Vec<u8>,
+    ) {
+        if is_update {
+            headers.push((UPDATE.into(), Some(&[])));
+        }
+        let step = shown.time - *self.base_time.get_or_insert(shown.time);
+        self.largest_time = self.largest_time.max(shown.time);
+        (self.last, self.count) = (offset, self.count + 1);
+        put_record(out, step, (offset - self.first) as i64, shown, headers);
+    }
+
+    fn finish(self, attributes: i16, out: &mut [u8]) {
+        let batch = &mut out[self.start..];
         let mut put = |at: usize, field: &[u8]| batch[at..at + field.len()].copy_from_slice(field);
-        put(0, &first.to_be_bytes());
-
-        put(12, &i32::try_from(self.epoch.0).unwrap_or(-1).to_be_bytes());
+        let epoch = i32::try_from(self.epoch.0).ok().filter(|it| *it > 0);
+        put(0, &self.first.to_be_bytes());
+        put(12, &epoch.unwrap_or(-1).to_be_bytes());
         put(16, &[MAGIC]);
-        put(
-            21,
-            &append_time.map_or(0, |_| HAS_APPEND_TIME).to_be_bytes(),
-        );
-        put(23, &(count - 1).to_be_bytes());
-        put(27, &base_time.unwrap_or(NO_TIME).to_be_bytes());
-        put(35, &largest_time.to_be_bytes());
+        put(21, &attributes.to_be_bytes());
+        put(23, &((self.last - self.first) as i32).to_be_bytes());
+        put(27, &self.base_time.unwrap_or(NO_TIME).to_be_bytes());
+        put(35, &self.largest_time.to_be_bytes());
         // Producer, epoch and sequence are -1.
         put(43, &[0xff; 14]);
-        put(57, &count.to_be_bytes());
+        if attributes == ENDS_TRANSACTION {
+            // Producer 0 in epoch 0. No batch with records names a producer.
+            put(43, &[0; 10]);
+        }
+        put(57, &self.count.to_be_bytes());
         seal(batch);
-        Ok(())
     }
 }
 

@@ -14,13 +14,16 @@ use crate::limits::{
     READS_AT_ONCE, SHORT_ANSWER_BYTES, TAIL_BYTES,
 };
 use crate::memory::Memory;
-use crate::records::Damaged;
+use crate::records::{Damaged, write_kept, write_marker};
 use bytes::Bytes;
 use futures_lite::future::poll_once;
 use kafka_protocol::messages::FetchResponse;
 use kafka_protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
+use millrace_client::snapshots::Part;
 use millrace_http::room::shrink;
 use millrace_wire::code::Code;
+use millrace_wire::streams::StreamStart;
+use millrace_wire::types::Epoch;
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
@@ -30,6 +33,9 @@ use tokio::time::{sleep, timeout};
 
 /// A waiting fetch notices a lost right or leadership within this time.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
+
+/// The size of the batches that are made of a snapshot. An answer ends between two of them.
+const KEPT_BATCH_BYTES: usize = 16 << 10;
 
 /// One partition of the request.
 struct Wanted<'a> {
@@ -46,6 +52,8 @@ enum Source {
     /// The committed end, which the consumer has reached.
     End(u64),
     Tail(Vec<Arc<Found>>),
+    /// Records below the start of a compacted log.
+    Snapshot(Part),
     Core,
 }
 
@@ -343,6 +351,13 @@ impl Gathered {
                 }
                 _ => Source::Refused(Error::NotLeaderOrFollower),
             },
+            Err(failed) if failed.is(Code::Compacted) => {
+                match shard.read_snapshot(failed, offset, None).await {
+                    Ok(Some(part)) => Source::Snapshot(part),
+                    Ok(None) => Source::Refused(Error::NotLeaderOrFollower),
+                    Err(error) => Source::Refused(error),
+                }
+            }
             Err(failed) if failed.is(Code::Overloaded) => {
                 self.is_unwatched = true;
                 // No end is known, and -1 says so.
@@ -354,6 +369,8 @@ impl Gathered {
 
     fn add(&mut self, asked: &Asked, wanted: &Wanted<'_>, source: Source, most: usize) {
         let mut part = PartitionData::default().with_partition_index(wanted.of.partition);
+        let leaders = asked.shared().leaders();
+        let seat = (wanted.shard.as_ref().ok()).and_then(|it| leaders.seat(it.log));
         let end = match source {
             Source::Refused(error) => Err(error),
             Source::End(end) => Ok(end),
@@ -364,22 +381,81 @@ impl Gathered {
                 part.records = Some(records.clone().unwrap_or_default());
                 records.map(|_| end).map_err(|_| Error::CorruptMessage)
             }
+            Source::Snapshot(kept) => {
+                let start = seat.map(|it| it.start).unwrap_or_default();
+                part.records = Some(self.translate_kept(&kept, start, wanted, most));
+                Ok(kept.high_watermark.0)
+            }
         };
         self.is_final |= end.is_err();
         part.error_code = crate::errors::code_of(&end);
         part.high_watermark = end.map_or(-1, u64::cast_signed);
         part.last_stable_offset = part.high_watermark;
-        if let (Ok(_), Ok(shard)) = (end, &wanted.shard) {
-            let leaders = asked.shared().leaders();
-            part.log_start_offset = leaders
-                .seat(shard.log)
-                .map_or(0, |it| it.first_offset as i64);
+        if end.is_ok() {
+            part.log_start_offset = seat.map_or(0, |it| it.first_offset as i64);
         }
         self.parts.push(part);
     }
 
-    /// The whole batches that fit. As in Kafka, only the first of an answer may exceed the client's
-    /// limits: some clients drop a longer answer, and ask again for ever.
+    /// Counts the batch that `records` has from `before` on, or drops it. As in Kafka, only the
+    /// first of an answer may exceed the client's limits: some clients drop a longer answer, and
+    /// ask again for ever.
+    fn admit(
+        &mut self,
+        records: &mut Vec<u8>,
+        before: usize,
+        wanted: &Wanted<'_>,
+        most: usize,
+    ) -> bool {
+        let total = self.bytes + records.len() - before;
+        if self.bytes > 0 && (total > most || records.len() > wanted.bytes()) {
+            self.is_full = total > most;
+            records.truncate(before);
+            records.shrink_to_fit();
+            return false;
+        }
+        self.bytes = total;
+        true
+    }
+
+    /// Ends a partition's records with a marker, so that the consumer goes on at `end`.
+    fn pass_to(
+        &mut self,
+        (end, epoch): (u64, Epoch),
+        records: &mut Vec<u8>,
+        wanted: &Wanted<'_>,
+        most: usize,
+    ) {
+        let before = records.len();
+        write_marker(end - 1, epoch, records);
+        self.admit(records, before, wanted, most);
+    }
+
+    fn translate_kept(
+        &mut self,
+        kept: &Part,
+        start: StreamStart,
+        wanted: &Wanted<'_>,
+        most: usize,
+    ) -> Bytes {
+        let (mut records, mut rest) = (Vec::new(), &kept.batches[..]);
+        self.is_final = true;
+        while !rest.is_empty() {
+            let before = records.len();
+            rest = write_kept(rest, start, KEPT_BATCH_BYTES, &mut records);
+            if !self.admit(&mut records, before, wanted, most) {
+                return records.into();
+            }
+        }
+        let (horizon, epoch) = kept.horizon;
+        if kept.is_last && kept.batches.last().is_none_or(|it| it.end() < horizon) {
+            let epoch = start.stored_epoch(epoch).unwrap_or_default();
+            self.pass_to((horizon.0, epoch), &mut records, wanted, most);
+        }
+        records.into()
+    }
+
+    /// The whole batches that fit.
     fn translate(
         &mut self,
         found: &[Arc<Found>],
@@ -387,26 +463,27 @@ impl Gathered {
         most: usize,
         end: u64,
     ) -> Result<Bytes, Damaged> {
-        let (mut records, mut next) = (Vec::new(), wanted.offset());
+        let (mut records, mut next, mut hidden) = (Vec::new(), wanted.offset(), None);
         let mut batches = found.iter().flat_map(|it| it.batches());
         while self.has_room(most)
             && let Some(batch) = batches.next()
         {
             let before = records.len();
-            let after = match batch.and_then(|it| it.write(next, &mut records).map(|()| it.end())) {
-                Ok(after) => after,
+            let batch = match batch.and_then(|it| it.write(next, &mut records).map(|()| it)) {
+                Ok(batch) => batch,
                 // The consumer first gets what lies before the damage.
                 Err(Damaged) if before > 0 => break,
                 Err(Damaged) => return Err(Damaged),
             };
-            let total = self.bytes + records.len() - before;
-            if self.bytes > 0 && (total > most || records.len() > wanted.bytes()) {
-                self.is_full = total > most;
-                records.truncate(before);
-                records.shrink_to_fit();
+            if !self.admit(&mut records, before, wanted, most) {
                 break;
             }
-            (self.bytes, next) = (total, next.max(after));
+            let is_passed = batch.half.is_hidden() && batch.end() > next;
+            next = next.max(batch.end());
+            hidden = is_passed.then_some((next, batch.epoch));
+        }
+        if let Some(end) = hidden {
+            self.pass_to(end, &mut records, wanted, most);
         }
         self.is_final |= next < end;
         Ok(records.into())

@@ -19,6 +19,7 @@ use kafka_protocol::messages::{
     OffsetForLeaderEpochResponse,
 };
 use millrace_wire::body::{Body, Find};
+use millrace_wire::code::Code;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
@@ -117,14 +118,20 @@ async fn list_offset(
         ..0 => return Err(Error::UnsupportedVersion),
         time_ms => time_ms.cast_unsigned().saturating_mul(1000),
     };
-    let (Body::FindOk(ok), _) = shard
-        .ask(Find { timestamp })
-        .await
-        .map_err(Failed::of_read)?
-    else {
-        return Err(Error::NotLeaderOrFollower);
+    let from = match shard.ask(Find { timestamp }).await {
+        Ok((Body::FindOk(ok), _)) => ok.offset.0,
+        Err(failed) if failed.is(Code::Compacted) => {
+            let part = shard.read_snapshot(failed, 0, Some(timestamp)).await?;
+            let part = part.ok_or(Error::NotLeaderOrFollower)?;
+            if let Some((offset, record)) = part.batches.first().and_then(|it| it.records().next())
+            {
+                return Ok(Some((offset.0, (record.timestamp / 1000) as i64, epoch)));
+            }
+            failed.details[0].max(part.horizon.0.0)
+        }
+        reply => return Err(reply.err().unwrap_or_default().of_read()),
     };
-    first_at(&shard, ok.offset.0.max(kept.start)..kept.end, timestamp).await
+    first_at(&shard, from.max(kept.start)..kept.end, timestamp).await
 }
 
 /// The first record among `offsets` that is that late. It lies in the first batch, unless the

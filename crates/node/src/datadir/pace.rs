@@ -7,6 +7,8 @@
 //! Packing (`packed.rs`) and freeing (`freeing.rs`) earn by all writes, and by time. No job needs
 //! credit while the disk is idle, and those two need none while a log's packing is urgent.
 //!
+//! The cleaner of compacted streams spends the same credit as those two, unless it is overdue.
+//!
 //! The scrub reads through its core, at the rate of `wal/scrub/budget.rs`.
 
 use crate::counter::SplitCounter;
@@ -112,8 +114,8 @@ impl Pace {
         }
     }
 
-    /// Waits until packing or freeing may make a request that costs so many bytes.
-    pub(super) fn wait_for_work(&self, cost: usize) {
+    /// Waits until packing, freeing or cleaning may make a request that costs so many bytes.
+    pub(crate) fn wait_for_work(&self, cost: usize) {
         while !self.take_work(cost as u64, Instant::now()) {
             sleep(WORK_POLL);
         }

@@ -315,7 +315,30 @@ impl Backup {
     /// complete run.
     pub fn shortfall(&self, held: &Held) -> Option<String> {
         let stream = self.last_owner(held.log).map(|it| it.tag.start);
-        self.manifest.shortfall(held, stream.unwrap_or_default())
+        let why = self.manifest.shortfall(held, stream.unwrap_or_default());
+        why.or_else(|| {
+            self.missing_keys(held)
+                .unwrap_or_else(|it| Some(it.to_string()))
+        })
+    }
+
+    /// Which keys a compacted log lacks, if it has no snapshot of the records before its start.
+    pub fn missing_keys(&self, held: &Held) -> io::Result<Option<String>> {
+        let (log, start) = (held.log, held.start.offset);
+        let tag = self.owner(held)?.tag;
+        if !tag.is_compacted() || start <= tag.start.offset {
+            return Ok(None);
+        }
+        let (files, mut horizon) = (files(&self.folder(log), log)?, None);
+        if let Some(newest) = files.iter().rfind(|it| it.named < held.end.block) {
+            let mut blocks = Blocks::open(newest, log)?;
+            while let Some((header, bytes)) = blocks.next()? {
+                let changes = cursor_changes(&header, bytes).into_iter();
+                horizon = changes.fold(horizon, crate::deleted::end_after);
+            }
+        }
+        let shown = tag.start.shown_offset(start);
+        Ok((horizon < Some(start)).then(|| format!("it lacks the keys before offset {shown}")))
     }
 
     /// The first offset of a log after the last complete run. None if a later run has moved those
@@ -728,8 +751,8 @@ impl Copy {
         self.tick
     }
 
-    /// Where the records end that Kafka's clients have deleted. It is known once this process has
-    /// added the first block of a segment.
+    /// Where the records end that Kafka's clients have deleted, or that a snapshot has replaced. It
+    /// is known once this process has added the first block of a segment.
     pub fn deleted_end(&self) -> Option<Offset> {
         self.deleted_end
     }
@@ -786,10 +809,12 @@ impl Copy {
             if header.prev_header_crc != end.prev_crc {
                 return Err(Refused::Parted(header.block));
             }
+            let mut cleaned_from = None;
             if header.first_in_segment {
                 self.roll()?;
                 if let Some(tag) = Tag::in_block(bytes, &header) {
                     write_spare_tag(&self.directory, &tag)?;
+                    cleaned_from = tag.is_compacted().then_some(tag.start.offset);
                 }
             }
             let Some((file, position)) = &mut self.file else {
@@ -803,6 +828,7 @@ impl Copy {
             for change in cursor_changes(&header, bytes) {
                 self.deleted_end = crate::deleted::end_after(self.deleted_end, change);
             }
+            self.deleted_end = self.deleted_end.max(cleaned_from);
         }
         if self.unsaved >= SAVE_BYTES {
             self.save()?;

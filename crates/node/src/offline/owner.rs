@@ -2,7 +2,7 @@
 //!
 //! A log of the pool holds one stream after another, and its own offsets count through all of them.
 
-use millrace_wire::streams::{DEFAULT, KAFKA_GROUPS, LogKind, Tag};
+use millrace_wire::streams::{DEFAULT, LogKind, Tag};
 use millrace_wire::types::{LogId, Offset};
 use std::fmt;
 
@@ -40,7 +40,7 @@ impl Owner {
 
     /// Whether the log repeats all that still counts before it trims, so that a gap loses nothing.
     pub fn needs_no_history(&self) -> bool {
-        self.shard().is_some_and(|it| it.0 == KAFKA_GROUPS)
+        self.tag.holds_kafka_groups() || self.tag.is_compacted()
     }
 
     /// A range of the log's offsets, as the stream's clients count.

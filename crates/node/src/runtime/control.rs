@@ -3,6 +3,7 @@
 //! `board.rs` is where the admin thread enters. `housekeeping.rs` calls on all rooms below.
 
 pub(super) mod board;
+pub(super) mod cleaner;
 pub(super) mod housekeeping;
 pub(super) mod joining;
 pub(super) mod orders;

@@ -1,5 +1,5 @@
-//! Connections that a part of a node opens outside the cores: the bucket's, and those of `millrace
-//! replace`.
+//! Connections that a part of a node opens outside the cores: the bucket's, the cleaner's, and
+//! those of `millrace replace`.
 //!
 //! They use the node's own means, so they need no entry in the access file. With a CA of nodes, the
 //! certificates identify both sides. With a secret, the client sends a *voucher* in place of a
@@ -7,7 +7,7 @@
 //! node has answered with its own proof.
 
 use super::{Security, Session};
-use crate::config::TlsMode;
+use crate::config::{Config, TlsMode};
 use millrace_client::transport::{Credentials, Opener, Stream, TOKEN_CORRELATION, connect};
 use millrace_wire::body::{Body, ProofOk, Token};
 use millrace_wire::code::Code;
@@ -27,6 +27,15 @@ pub fn credentials(security: &Arc<Security>) -> Credentials {
         return Credentials::default();
     }
     Credentials::of_opener(Arc::new(MemberOpener(security.clone())))
+}
+
+/// Where such a client reaches the node. One that listens on all addresses is reached at loopback.
+pub fn own_address(config: &Config) -> String {
+    match config.node.address.rsplit_once(':') {
+        Some(("0.0.0.0", port)) => format!("127.0.0.1:{port}"),
+        Some(("[::]", port)) => format!("[::1]:{port}"),
+        _ => config.node.address.clone(),
+    }
 }
 
 /// Connects to a node, with TLS if both sides can. The caller judges the session.

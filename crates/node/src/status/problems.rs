@@ -260,6 +260,15 @@ problems! {
             fix("on that machine, `millrace dump {folder}` prints them, and `millrace append \
                  --format json` takes those lines; remove the folder once you have what you need");
 
+        // Compacted streams.
+        CleaningOverdue { log: LogId, megabytes: u64, why: String } => Warning about log,
+            text("the cleaning of log {log} is overdue, and it has grown to {megabytes} MB: {why}");
+        KeysMissing { log: LogId, stream: String, shard: u16, start: u64 } => Unhealthy about log,
+            text("log {log} lacks the keys before offset {start}, so its readers fail and it is \
+                  not cleaned"),
+            fix("restore a backup; or accept the loss, and append what `millrace read --stream \
+                 {stream} --shard {shard} --from {start} --format json` prints to a new stream");
+
         // The Kafka port.
         KafkaRefuses { why: String } => Warning,
             text("the Kafka port has refused a client: {why}");

@@ -25,6 +25,7 @@ pub(crate) fn node(report: CoreReport) -> Snapshot {
         kept: Vec::new(),
         bucket_shortage: None,
         kafka_refusals: Vec::new(),
+        uncleaned: Default::default(),
         resources: None,
         withheld: Vec::new(),
         started_blank: false,

@@ -101,7 +101,7 @@ impl OneLog {
         }
     }
 
-    /// Whether a new gap has records that Kafka's clients have not deleted.
+    /// Whether a new gap has records that are neither deleted nor in a snapshot.
     fn lacks_records(&self) -> bool {
         self.has_new_gap && self.copy.deleted_end() < Some(self.held().start.offset)
     }
@@ -194,10 +194,15 @@ impl OneLog {
             let ticks = before.zip(self.copy.tick());
             let written_us = ticks.map_or(0, |(before, after)| after.0.saturating_sub(before.0));
             visit.pace(run.len(), Duration::from_micros(written_us))?;
-            // The deletion that made the gap may lie beyond the target.
+            // The deletion or the snapshot that has moved the start may lie beyond the target.
             let node_end = *node_end.get_or_insert(ok.committed_end);
-            let seeks_deletion = self.lacks_records() && self.copy.deleted_end().is_some();
-            let target = if seeks_deletion { node_end } else { target };
+            let seeks_deletion =
+                (self.copy.deleted_end()).is_some_and(|it| it < self.held().start.offset);
+            let target = if seeks_deletion {
+                node_end.max(target)
+            } else {
+                target
+            };
             if run.is_empty() || self.held().end.block >= target {
                 return Ok(());
             }

@@ -299,7 +299,14 @@ impl Run<'_> {
             if let Some(text) = explain(outcome) {
                 note!(world, "{owner}: {text}")?;
             }
-            let reaches_end = matches!(outcome, Outcome::Complete | Outcome::NewGap);
+            let mut reaches_end = matches!(outcome, Outcome::Complete | Outcome::NewGap);
+            if let Some(why) = backup.missing_keys(held)?.filter(|_| reaches_end) {
+                note!(
+                    world,
+                    "{owner}: {why}; fix: see `millrace status`, and run the command again"
+                )?;
+                (reaches_end, is_whole) = (false, false);
+            }
             reaches_ends &= reaches_end;
             if reaches_end && owner.needs_no_history() {
                 continue;

@@ -62,6 +62,7 @@ impl InForce {
         let limits = match (self.tag.label, kind) {
             // Only the Kafka port may change its cursors, and its trims lose nothing.
             (Some(label), _) if label.name.as_str() == KAFKA_GROUPS => return Hold::Needless,
+            (Some(label), _) if label.is_compacted => return Hold::Needless,
             (Some(label), _) => label.retention,
             (None, LogKind::Default) => configured,
             (None, LogKind::Catalog | LogKind::Pool) => return Hold::Needless,

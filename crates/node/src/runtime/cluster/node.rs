@@ -14,6 +14,7 @@ use crate::reactor::local::Clock;
 use crate::runtime::process::options::ServeOptions;
 use crate::runtime::process::preflight::Connections;
 use crate::security::Security;
+use crate::status::problems::Problem;
 use crate::status::{BucketDesk, CoreReport, KafkaDesk, Mailbox, ProcessCounters, Slot, StarOrder};
 use millrace_engine::shard::{LogStatus, ScrubBudget};
 use millrace_wire::types::{LogId, NodeId, ShardId};
@@ -55,6 +56,8 @@ pub(crate) struct Node {
     pub(crate) mailboxes: Vec<Mailbox>,
     pub(crate) bucket: BucketDesk,
     pub(crate) kafka: KafkaDesk,
+    /// What the cleaner has to report.
+    pub(crate) uncleaned: Slot<Vec<Problem>>,
     pub(crate) star_orders: Mailbox<StarOrder>,
     pub(crate) started: Instant,
     /// The clock of all cores.

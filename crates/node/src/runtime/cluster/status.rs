@@ -59,6 +59,7 @@ pub(crate) fn snapshot(node: &Node) -> Snapshot {
         kept: resources::kept_folders(),
         bucket_shortage: *node.bucket.shortage.read(),
         kafka_refusals: node.kafka.refusals(),
+        uncleaned: node.uncleaned.read(),
         waits_for_cluster: node.members.waits_for_cluster(),
         lost_member_list: is_lost.then(|| identity::lost_list(&node.config)),
     };
@@ -289,7 +290,7 @@ fn cursors(status: &LogStatus) -> Vec<json::Cursor> {
         name: it.name.to_string(),
         offset: status.shown(it.offset),
         lag: status.committed_offset.0.saturating_sub(it.offset.0),
-        missed: status.log_start_offset.0.saturating_sub(it.offset.0),
+        missed: status.first_offset().0.saturating_sub(it.offset.0),
         moved_us: it.moved_us,
         trim_after_s: it.trim_after_s,
         released: it.holder == 0,

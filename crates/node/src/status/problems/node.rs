@@ -78,6 +78,7 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
         forwarding(&mut found, bucket);
     }
     kafka(&mut found, snapshot, now);
+    found.extend(snapshot.uncleaned.iter().cloned());
     for shard in shards {
         unhealthy_log(&mut found, &snapshot.status, shard);
     }
