@@ -1,5 +1,6 @@
 //! Streams on real nodes. Tests that name a thread repeat what went wrong in another log.
 
+mod compacted;
 mod fronts;
 mod growth;
 mod handlers;

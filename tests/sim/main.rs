@@ -14,6 +14,7 @@
 //! | `mutants` | which test catches which deliberate fault |
 //! | `set` | the one world: sites of nodes, their clients and faults. A set is a star of one site |
 //! | `workers` | applications with the real reader and drawn handlers, against a set |
+//! | `tables` | a compacted stream with the real cleaner and readers |
 //! | `checks` | the invariants of every run |
 //! | `parts` | the simulated disk, network and memory |
 //! | `runs` | seeds, traces and reports |
@@ -45,4 +46,5 @@ mod scenarios;
 mod set;
 mod star;
 mod swarm;
+mod tables;
 mod workers;

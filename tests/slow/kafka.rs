@@ -4,7 +4,7 @@
 //!
 //! | module | uses |
 //! |---|---|
-//! | `backups`, `partitions`, `records`, `rights`, `sites` | `kcat`, which is librdkafka |
+//! | `backups`, `compacted`, `partitions`, `records`, `rights`, `sites` | `kcat`, or librdkafka |
 //! | `deletion`, `groups`, `names`, `raw`, `topics` | the Python files here, which send any bytes |
 //! | `doors` | both of those |
 //! | `java` | `Orders.java`, and Kafka's tools |
@@ -12,6 +12,7 @@
 //! | `programs` | Debezium, Kafka Streams, Quix Streams and MirrorMaker 2 |
 
 mod backups;
+mod compacted;
 mod deletion;
 mod doors;
 mod groups;

@@ -11,6 +11,7 @@ use crate::runbooks::Runbook;
 use crate::support::load;
 use crate::support::machine::Machine;
 use crate::support::payments::{self, Flow};
+use crate::support::tables::{Table, small};
 use crate::support::wait_until;
 use crate::support::{
     Cluster, PATIENCE, assert_appended, fails, feed, finish, millrace, refuses, succeeds, text,
@@ -520,4 +521,24 @@ fn an_upgrade_removes_no_record_from_a_log_at_its_limit() {
     assert_eq!(start(&cluster), before);
     cluster.wait("packing", |log| log["size"]["unpacked_segments"] == 0);
     assert_eq!(start(&cluster), before);
+}
+
+#[test]
+#[ignore = "scripts/check release runs it"]
+fn a_released_reader_stops_with_an_error_where_it_would_miss_keys() {
+    let node = small(Cluster::by_hand(1)).founded();
+    let mut table = Table::create(&node, "prices");
+    let read = || {
+        let words = format!("read --stream prices --nodes {}", node.address(1));
+        finish(released(&words))
+    };
+    table.write(&node, 0..10);
+    assert!(read().status.success());
+    table.append_raw(&node, &millrace::wire::batch::hidden(1_000, b""));
+    table.write(&node, 10..20);
+    let stopped = read();
+    assert!(!stopped.status.success() && text(&stopped.stdout).lines().count() <= 10);
+    table.write_until_cleaned(&node, 0..5, 1);
+    let stopped = read();
+    assert!(!stopped.status.success() && stopped.stdout.is_empty());
 }

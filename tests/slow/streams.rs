@@ -1,5 +1,6 @@
 //! Streams under load and kills. `--nocapture` shows the measured times.
 
+mod compacted;
 mod http_loop;
 mod procedures;
 mod room;

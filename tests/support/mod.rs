@@ -28,6 +28,7 @@ pub mod ports;
 pub mod relay;
 pub mod star;
 pub mod streams;
+pub mod tables;
 mod wait;
 pub mod wire;
 

@@ -576,7 +576,7 @@ impl Checker {
             if first && !(batch.base_offset..batch.end_offset()).contains(&answer.asked) {
                 return wrong("the first batch does not hold the offset asked for");
             }
-            if batch.record_count > 0 && self.sent_as(batch).is_none() {
+            if batch.id.is_some() && self.sent_as(batch).is_none() {
                 return wrong("a batch that nobody sent");
             }
             let committed = batch.end_offset() <= node_committed.min(self.committed_offset());

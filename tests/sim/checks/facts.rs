@@ -23,7 +23,7 @@ pub struct BatchId {
 /// A batch as found in a block or a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchFacts {
-    /// Which append it is; none for a node's own batches.
+    /// Which append it is; none for a node's own batches, and for those of `tables`.
     pub id: Option<BatchId>,
     /// Offset of its first record.
     pub base_offset: u64,
@@ -133,11 +133,12 @@ pub fn digest(bytes: &[u8]) -> u64 {
 pub fn batch_facts(bytes: &[u8]) -> Option<BatchFacts> {
     let prefix = batch::check(bytes).ok()?;
     let bytes = &bytes[..prefix.total_len()];
+    let half = batch::client_half(bytes);
+    let has_id = prefix.record_count > 0 && half.flags & batch::FLAG_COMPACT == 0;
     let id = match record::read_all(&bytes[BATCH_HEADER..]).next() {
-        Some(Ok(first)) if prefix.record_count > 0 => Some(id_of_value(first.value)?),
+        Some(Ok(first)) if has_id => Some(id_of_value(first.value)?),
         _ => None,
     };
-    let half = batch::client_half(bytes);
     let producer = (half.producer_id, half.producer_epoch, half.base_sequence);
     Some(BatchFacts {
         id,

@@ -93,7 +93,7 @@ impl Checker {
     fn each_once(&self) -> Result<BTreeMap<BatchId, (u64, u64)>, super::verdict::Verdict> {
         let mut found = BTreeMap::new();
         for block in &self.committed {
-            for batch in block.batches.iter().filter(|batch| batch.record_count > 0) {
+            for batch in block.batches.iter().filter(|batch| batch.id.is_some()) {
                 let id = self.sent_as(batch);
                 ensure(id.is_some(), Name::BytesDiffer, || {
                     format!("block {}: {batch:?} is not what a client sent", block.block)

@@ -80,6 +80,7 @@ pub fn limited(id: u64, retention: TrimLimits) -> TagChange {
         shard: 0,
         shards: 1,
         retention,
+        is_compacted: false,
     })
 }
 

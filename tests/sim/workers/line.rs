@@ -50,6 +50,8 @@ pub struct Line {
     pub cuts_reads: Option<bool>,
     /// The nodes tell their site and the topology.
     pub sees_star: bool,
+    /// The session has the right `control`.
+    pub may_mark: bool,
     links: BTreeMap<ConnectionId, Link>,
     inbox: VecDeque<(u64, Event)>,
 }
@@ -182,6 +184,13 @@ impl Line {
                 &[],
             );
         }
+        if let Body::Use(body::Use { stream: Some(key) }) = body {
+            for node in world.beside(link.node) {
+                let event = shard::Event::Use(link.there, key.into());
+                world.deliver_after(self.latency_us, node, event);
+            }
+            return;
+        }
         let (node, run) = (link.node + usize::from(header.log.shard.0), link.run);
         if let Body::Append(append) = body {
             let arrival = Arrival::Request {
@@ -197,7 +206,7 @@ impl Line {
             };
             return world.after(self.latency_us, Task::Request { node, run, arrival });
         }
-        match event_of(request, body) {
+        match event_of(request, body, self.may_mark) {
             Some(event) => world.deliver_after(self.latency_us, node, event),
             None => self.refuse(world.now_us, request, Code::Unsupported),
         }
@@ -213,14 +222,14 @@ impl Line {
     }
 }
 
-fn event_of(request: Request, body: Body) -> Option<shard::Event> {
+fn event_of(request: Request, body: Body, may_mark: bool) -> Option<shard::Event> {
     let cursor = |body, stamp, claim| {
         shard::Event::Cursor(Box::new(CursorOrder {
             request,
             body,
             stamp,
             claim,
-            may_mark: false,
+            may_mark,
         }))
     };
     Some(match body {

@@ -5,6 +5,7 @@
 //! The second prints so many values as the group `billing`, and commits them.
 //! `scripts/setup --kafka-clients` fetches their libraries.
 
+use super::compacted::cleaned_topic;
 use super::{consume, groups, here, java_with, numbered, produce, set_of, sites, tools};
 use crate::support::{Cluster, die_with_us, feed, succeeds, text, wait_until};
 use lab::local::process::Process;
@@ -66,6 +67,16 @@ fn works(name: &str, codecs: &[&str]) {
         let number = line.split('|').next().unwrap();
         assert_eq!(line, format!("{number}|{number}|from=shop"));
     }
+    reads_a_compacted_topic(name);
+}
+
+/// The client reads a snapshot, and gets the record after 1,000 hidden offsets.
+fn reads_a_compacted_topic(name: &str) {
+    let (node, mut table) = cleaned_topic("orders", false);
+    table.write(&node, [0]);
+    let expected = succeeds(node.command("read --stream orders"));
+    let words = format!("consume {}", expected.lines().count());
+    assert!(succeeds(client(name, &node, &words)) == expected);
 }
 
 const ALL: &[&str] = &["none", "gzip", "snappy", "lz4", "zstd"];

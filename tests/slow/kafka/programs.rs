@@ -11,6 +11,9 @@ use lab::local::process::Process;
 use std::io::{BufRead, BufReader, Write};
 use std::process::Command;
 
+/// A second site takes the first one's blocks.
+const SEGMENTS: &str = "log = { segment_bytes = 4194304, max_block_bytes = 1048576 }";
+
 /// Three nodes as `init --secure-clients` leaves them, and their Kafka ports.
 fn closed_set(partitions: u16) -> (Cluster, String) {
     let mut cluster = set_of(3).pool(partitions).started();
@@ -31,7 +34,7 @@ fn runs(script: &str, partitions: u16) {
     python.env("JAVA_FLAGS", QUICK_JAVA);
     die_with_us(&mut python);
     let (mut process, mut answers, orders) = Process::start_piped(&mut python).unwrap();
-    let mut kafkas = Vec::new();
+    let (mut kafkas, mut sites) = (Vec::new(), Vec::new());
     for order in BufReader::new(orders).lines().map(Result::unwrap) {
         let mut answer = String::new();
         match order.split_once(' ').unwrap_or((&order, "")) {
@@ -45,6 +48,22 @@ fn runs(script: &str, partitions: u16) {
             }
             ("start", node) => cluster.start_node(node.parse().unwrap()),
             ("settle", "") => _ = succeeds(cluster.command("status --wait 25")),
+            ("restore", "") => {
+                cluster.back_up();
+                cluster.restore();
+                succeeds(cluster.command("stream repair"));
+            }
+            // The old primary sends its clients on.
+            ("switch", "") => {
+                let site = cluster
+                    .secondary(2, 1)
+                    .with_kafka()
+                    .with(SEGMENTS)
+                    .started();
+                cluster.apply(&[&site]);
+                cluster.switch_to(&site);
+                sites.push(site);
+            }
             ("reserve", "port") => answer = free_address(),
             ("millrace", words) => {
                 let mut command = cluster.command_on(1, words);

@@ -98,7 +98,7 @@ fn a_setting_is_enforced_and_outlives_other_changes() {
     cluster.kill(1);
     cluster.start_node(1);
     asks(&cluster, "still_compacted");
-    assert!(succeeds(cluster.command("stream list")).contains("everything (compacted)"));
+    assert!(succeeds(cluster.command("stream list")).contains("the newest of each key"));
 }
 
 #[test]

@@ -11,12 +11,14 @@ use super::logs::{LOG, Rig, SEGMENT_BYTES, assert_sound};
 use crate::parts::content::Content;
 use crate::parts::disk::{Disk, DiskOptions};
 use crate::parts::rng::Rng;
+use millrace::client::snapshots::unpack;
 use millrace::limits::{BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, SEGMENT_HEADER};
 use millrace::types::{BlockNo, Epoch};
 use millrace::wal::op::FileName;
 use millrace::wire::batch::ClientHalf;
 use millrace::wire::journal::{Contents, Mark};
 use millrace::wire::packed::{Dense, Table};
+use millrace::wire::snapshot::Manifest;
 use millrace::wire::{checkpoint, crc_with_zeroed, sealed, segment, summary};
 use std::collections::BTreeMap;
 
@@ -33,6 +35,7 @@ pub fn play(bytes: &[u8]) {
     summary_file(bytes);
     packed_file(bytes);
     journal_file(bytes);
+    snapshot(bytes);
     let mut input = Input::new(bytes);
     let mut files = Files::new(input.u8());
     while !input.is_empty() {
@@ -52,6 +55,16 @@ fn summary_file(bytes: &[u8]) {
             assert!(written == bytes || bytes[4] < 3);
             assert_eq!(summary::decode(&written), Some(read));
         }
+    }
+}
+
+/// The bytes as a manifest, and as a chunk before its compression.
+fn snapshot(bytes: &[u8]) {
+    let manifest = Manifest::decode(bytes).unwrap_or_default();
+    let packed = zstd::bulk::compress(bytes, 1).expect("the output has room");
+    for batch in unpack(LOG.shard, &manifest, packed.into()).unwrap_or_default() {
+        let offsets = batch.records().map(|(offset, _)| offset);
+        assert!(offsets.is_sorted() && batch.records().next().is_some());
     }
 }
 

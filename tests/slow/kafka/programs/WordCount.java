@@ -1,5 +1,6 @@
-// Counts the words of `lines` by their kind in `kinds`, for each minute. kafka_streams.py runs it.
-// Its argument is a file of settings. Each line is a word, a space and some padding.
+// Counts the words of `lines` by their kind in `kinds`, for each minute, and each word in all.
+// kafka_streams.py runs it. Its argument is a file of settings. Each line is a word, a space and
+// some padding.
 
 import java.time.Duration;
 import org.apache.kafka.common.serialization.Serdes;
@@ -9,6 +10,7 @@ import org.apache.kafka.streams.KeyValue;
 import org.apache.kafka.streams.StreamsBuilder;
 import org.apache.kafka.streams.kstream.KStream;
 import org.apache.kafka.streams.kstream.KTable;
+import org.apache.kafka.streams.kstream.Materialized;
 import org.apache.kafka.streams.kstream.TimeWindows;
 
 void main(String[] arguments) throws IOException {
@@ -30,6 +32,12 @@ void main(String[] arguments) throws IOException {
         .toStream()
         .map((at, count) -> KeyValue.pair(at.key() + " " + at.window().start(), count.toString()))
         .to("counts");
+    // This store's changelog is cleaned. That of a window has an age limit instead.
+    joined.groupByKey()
+        .count(Materialized.as("totals"))
+        .toStream()
+        .mapValues(Object::toString)
+        .to("totals");
 
     var streams = new KafkaStreams(builder.build(), settings);
     // Otherwise the next run would wait 45 s for the end of this one's session.

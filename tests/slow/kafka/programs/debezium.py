@@ -15,6 +15,7 @@ from harness import (
     PROGRAMS,
     Client,
     Reader,
+    clean,
     java,
     java_login,
     librdkafka_login,
@@ -133,9 +134,13 @@ def main() -> None:
             through_faults(table.change, table.check)
         # The next worker finds the connector and its position in the compacted topics. Without the
         # position it would take another snapshot, whose events are not expected.
-        table.change()
-        with running("connect", worker(token)):
-            table.check()
+        for event in ["settle", "restore", "switch"]:
+            for topic in ["connect-configs", "connect-offsets", "connect-status"]:
+                clean(Client(librdkafka_login(token)), topic, 2)
+            order(event)
+            table.change()
+            with running("connect", worker(token)):
+                table.check()
         say(f"{len(table.events()) - len(table.expected)} changes came twice")
 
 

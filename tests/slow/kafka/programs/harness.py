@@ -13,6 +13,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from pathlib import Path
 from textwrap import dedent
 from typing import Any
@@ -167,6 +168,26 @@ class Client:
     def consumer(self, group: str) -> Any:
         own = {"group.id": group, "enable.auto.commit": False, "auto.offset.reset": "earliest"}
         return confluent.Consumer({**self.settings, **own})
+
+
+def clean(client: Client, topic: str, times: int) -> None:
+    """Overwrites one key in each used partition, until it was cleaned so many times."""
+    consumer = client.consumer("cleanings")
+
+    def has_lost(partition: Any, offset: int) -> bool:
+        for _ in range(20):
+            client.producer.produce(topic, os.urandom(50_000), b"padding", partition.partition)
+        assert client.producer.flush(PATIENCE_S) == 0
+        consumer.assign([confluent.TopicPartition(topic, partition.partition, offset)])
+        record = consumer.poll(30)
+        return bool(record and not record.error() and record.offset() > offset)
+
+    for partition in client.partitions(topic) * times:
+        if end := consumer.get_watermark_offsets(partition, 30)[1]:
+            wait(f"{topic} is cleaned", partial(has_lost, partition, end))
+            client.producer.produce(topic, None, b"padding", partition.partition)
+            assert client.producer.flush(PATIENCE_S) == 0
+    consumer.close()
 
 
 class Reader:

@@ -14,10 +14,12 @@ from harness import (
     HERE,
     Client,
     Reader,
+    clean,
     java,
     java_login,
     librdkafka_login,
     new_token,
+    order,
     running,
     say,
     through_faults,
@@ -25,6 +27,7 @@ from harness import (
 )
 
 KINDS = {f"word{it}": f"kind{it % 3}" for it in range(20)}
+CHANGELOG = "wordcount-app-totals-changelog"
 MINUTE_MS = 60_000
 MINUTES = [(int(time.time()) // 60 - it) * MINUTE_MS for it in (3, 2)]
 SEGMENT_BYTES = 4 << 20
@@ -35,8 +38,9 @@ LINES, PADDING_BYTES = 200, 16 << 10
 # The application has no right `control`.
 TOKEN = new_token("wordcount", "--append --read --cursors")
 client = Client(librdkafka_login(TOKEN))
-joined, counts = Reader(client, "joined"), Reader(client, "counts")
+joined, counts, totals = (Reader(client, it) for it in ["joined", "counts", "totals"])
 expected: Counter[str] = Counter()
+expected_totals: Counter[str] = Counter()
 
 
 def write() -> None:
@@ -45,18 +49,24 @@ def write() -> None:
         lines = [f"{it} {random.randbytes(PADDING_BYTES // 2).hex()}".encode() for it in words]
         client.send("lines", [(str(at), it) for at, it in enumerate(lines)], minute)
         expected.update(f"{KINDS[it]} {minute}" for it in words)
+        expected_totals.update(words)
 
 
 def check_join() -> None:
     wait(f"{expected.total()} words are joined", lambda: len(joined.read()) >= expected.total())
 
 
-def check_counts() -> None:
+def check(reader: Reader, wanted: Counter[str]) -> None:
     def found() -> Counter[str]:
-        return Counter({key: int(value or 0) for key, value in counts.read()})
+        return Counter({key: int(value or 0) for key, value in reader.read()})
 
-    wait("all words are counted", lambda: found().total() >= expected.total())
-    assert found() == expected, (found(), expected)
+    wait(f"all words are in {reader.topic}", lambda: found().total() >= wanted.total())
+    assert found() == wanted, (found(), wanted)
+
+
+def check_counts() -> None:
+    check(counts, expected)
+    check(totals, expected_totals)
 
 
 def repartition_sizes() -> list[int]:
@@ -93,7 +103,7 @@ def check_repartition_topics() -> None:
 
 
 def main() -> None:
-    for topic in ["lines", "joined", "counts"]:
+    for topic in ["lines", "joined", "counts", "totals"]:
         client.create(topic, 2)
     client.create("kinds", 2, {"cleanup.policy": "compact"})
     # A join needs the partitions that Java's clients choose.
@@ -108,8 +118,17 @@ def main() -> None:
     shutil.rmtree("state")
     write()
     with running("streams", application):
+        clean(client, CHANGELOG, 3)
         check_counts()
         check_repartition_topics()
+    for event in ["restore", "switch"]:
+        clean(client, CHANGELOG, 1)
+        clean(client, "kinds", 1)
+        order(event)
+        shutil.rmtree("state")
+        write()
+        with running("streams", application):
+            check_counts()
 
 
 main()
