@@ -89,7 +89,7 @@ capabilities! {
     ManyLogs "many_logs" bit 21 since "0.5.0"
         "the node adds logs while it runs, and its cluster may have more than 1,024";
     HiddenBatches "hidden_batches" bit 22 since "0.5.0"
-        "the node reads hidden batches, and the tags of compacted streams: clients may create those";
+        "the node reads hidden batches and compacted streams: clients may create those";
 }
 
 /// Bit 0 belongs to `trust::HAS_SECRET`.

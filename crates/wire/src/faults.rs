@@ -490,8 +490,6 @@ pub enum Fault {
     StopLeavesJournal,
     /// Put blocks into the journal before the checkpoint names it.
     JournalUnnamed,
-    /// Read a snapshot whose horizon lies below the log start.
-    StaleManifest,
     /// Go on in a snapshot, although it has another epoch for the reader's last record.
     SnapshotHidesFork,
     /// Read on after part of a snapshot, although the log has lost records below its horizon.

@@ -219,7 +219,7 @@ impl<F: Future<Output = Reply>, A: Fn(Body, Bytes) -> F> Run<'_, A> {
             return Pass::default();
         };
         Pass {
-            lookup: Some(self.lookup(*hint, None)).filter(|_| !active(Fault::CleansWithoutBase)),
+            lookup: (!active(Fault::CleansWithoutBase)).then(|| self.lookup(*hint, None)),
             next: manifest.horizon,
             epochs: manifest.epochs.clone(),
             ..Pass::default()

@@ -157,7 +157,7 @@ impl Lookup {
 
     /// Takes an answer in.
     pub fn answered(&mut self, ok: &ReadOk, payload: &Bytes) -> Result<Step, Failure> {
-        let covers = |it: &Manifest| it.horizon >= ok.log_start || active(Fault::StaleManifest);
+        let covers = |it: &Manifest| it.horizon >= ok.log_start;
         let next = match self.stage {
             Stage::Reading(..) if covers(&self.manifest) => return self.take_piece(ok, payload),
             // It may have values whose deletes are gone by now.

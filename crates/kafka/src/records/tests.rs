@@ -70,7 +70,7 @@ fn batch_of(records: &[Sent], codec: i16) -> Vec<u8> {
     let largest = records.iter().map(|it| it.0).max().unwrap();
     let mut batch = vec![0; 8];
     batch.extend((49 + body.len() as i32).to_be_bytes());
-    batch.extend([0, 0, 0, 0, MAGIC, 0, 0, 0, 0]);
+    batch.extend([0xff, 0xff, 0xff, 0xff, MAGIC, 0, 0, 0, 0]);
     batch.extend(if codec == 5 { 2 } else { codec }.to_be_bytes());
     batch.extend((count - 1).to_be_bytes());
     batch.extend([records[0].0, largest].map(i64::to_be_bytes).concat());

@@ -14,6 +14,7 @@ use super::net::handshake;
 use super::net::reader::{ReadError, Reader};
 use super::net::seats;
 use super::peers::peer;
+use super::peers::pool;
 use super::peers::star;
 use crate::reactor::socket::Socket;
 use crate::reactor::tasks::spawn;
@@ -82,6 +83,7 @@ fn note_not_accepted(core: &Core, error: &str) {
 async fn serve(core: Rc<Core>, connection: Rc<Connection>, mut reader: Reader) {
     let ended = first_frame(&core, &connection, &mut reader).await;
     lifecycle::end(&core, &connection, &mut reader, ended).await;
+    pool::part(&core, &connection);
 }
 
 async fn first_frame(

@@ -111,7 +111,7 @@ mod tests {
     #[test]
     fn the_number_follows_the_capabilities() {
         let payload = to_payload(Capabilities::HERE, Some(0x0102));
-        assert_eq!(payload, b"\x40\0\x08\0\0\0\0\0\x02\x01\0\0\0\0\0\0");
+        assert_eq!(payload, b"\x40\0\x48\0\0\0\0\0\x02\x01\0\0\0\0\0\0");
         assert_eq!(from_payload(&payload), Some(0x0102));
         assert!((0..payload.len()).all(|len| from_payload(&payload[..len]).is_none()));
         assert_eq!(from_payload(&to_payload(Capabilities::NONE, None)), None);

@@ -13,7 +13,6 @@ use crate::runtime::net::reader::{ReadError, Reader};
 use crate::runtime::net::seats;
 use crate::runtime::net::throttle;
 use crate::runtime::net::zero_copy;
-use crate::runtime::peers::pool;
 use millrace_engine::shard::Event;
 use millrace_wire::code::Code;
 use millrace_wire::limits;
@@ -96,7 +95,6 @@ pub(crate) async fn end(
     // The connection keeps its slot until the other cores know that it has ended. So the connection
     // limit also bounds the number of pending notifications.
     connection.kill();
-    pool::part(core, connection);
     handoff::leave(core, connection).await;
     remove(core, connection);
     let peer = matches!(connection.kind.get(), Kind::Peer { .. });

@@ -139,7 +139,8 @@ async fn data(core: Rc<Core>, local: usize, target: Target) {
                 }
                 let there = (peer, dialed.said);
                 let ended = super::star::serve(&core, connection, reader, there, local, true).await;
-                return lifecycle::end(&core, connection, reader, ended).await;
+                lifecycle::end(&core, connection, reader, ended).await;
+                return super::pool::part(&core, connection);
             }
         }
         Err(DialError::Port(_)) => None,
@@ -319,6 +320,7 @@ async fn run(core: &Rc<Core>, dialed: Dialed, node: NodeId, carried: Carried) {
     } = dialed;
     let ended = peer::serve_dialed(core, &connection, &mut reader, node, carried).await;
     lifecycle::end(core, &connection, &mut reader, ended).await;
+    super::pool::part(core, &connection);
 }
 
 /// Connects to one of a node's addresses. If all fail, returns an explicit refusal rather than a
