@@ -2,6 +2,8 @@
 //!
 //! `offline/dump.rs` chooses the blocks. `star rejoin --dump` writes the same lines.
 
+mod tables;
+
 use super::Failure;
 use super::print::{Screened, Shown};
 use clap::Args;
@@ -9,16 +11,16 @@ use millrace::client::codec;
 use millrace::offline::backup::Backup;
 use millrace::offline::dump::{Findings, Selection, read_backup, read_folder};
 use millrace::security::grants::now_s;
-use millrace::types::whole;
+use millrace::types::{LogId, whole};
 use millrace::wire::batch::{self, BatchPrefix};
 use millrace::wire::block::{self, BlockHeader};
 use millrace::wire::record;
 use millrace::wire::streams::{DEFAULT_ID, KAFKA_GROUPS, Tag};
-use std::collections::BTreeMap;
 use std::io::{self, BufWriter, ErrorKind, Write};
 use std::ops::Range;
 use std::path::PathBuf;
 use std::time::Duration;
+use tables::Tables;
 
 /// Arguments of `dump`.
 #[derive(Args, Debug)]
@@ -45,27 +47,12 @@ pub(super) struct Arguments {
 }
 
 pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
-    let (mut out, mut is_whole) = (Screened(BufWriter::new(io::stdout().lock())), true);
-    let wanted = arguments.from.unwrap_or(0)..arguments.before.unwrap_or(u64::MAX);
-    // For each compacted shard: its offsets since the last gap.
-    let mut tables = BTreeMap::<_, Range<u64>>::new();
-    let found = read(arguments, |header, bytes, tag| {
-        if let Some(label) = tag.label.filter(|it| it.is_compacted) {
-            let new = tag.start.shown_offset(header.base_offset).0;
-            let held = tables.entry((label.name, label.shard)).or_default();
-            let start = if held.end == new { held.start } else { new };
-            *held = start..tag.start.shown_offset(header.end_offset).0;
-        }
-        for (bytes, prefix) in block::walk(bytes, header) {
-            if !write_batch(bytes, &prefix, tag, &wanted, &mut out)? {
-                eprintln!("millrace: {}", undecodable(&prefix));
-                is_whole = false;
-            }
-        }
-        Ok(())
-    });
+    let mut out = Screened(BufWriter::new(io::stdout().lock()));
+    let (mut tables, mut is_whole) = (Tables::default(), true);
+    let found = print(arguments, &mut tables, &mut is_whole, &mut out);
     out.flush()?;
-    let found = found?;
+    let mut found = found?;
+    found.losses.retain(|it| !tables.covers(it));
     for (name, ids) in found.streams.iter().filter(|(_, ids)| ids.len() > 1) {
         eprintln!(
             "millrace: warning: these are the records of {} streams that had the name {name}; to \
@@ -83,13 +70,13 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
             log.shard
         );
     }
-    // A folder of salvaged/ holds only the end of a log anyway.
-    tables.retain(|_, it| it.start > wanted.start && Backup::is_in(&arguments.folder));
-    if let Some(((name, shard), Range { start, .. })) = tables.first_key_value() {
-        return Err(Failure::Failed(format!(
-            "{name}/{shard} is compacted, and this dump lacks keys that were last written before \
-             offset {start}; fix: restore the backup, and read the stream"
-        )));
+    match tables.lack(arguments.from.unwrap_or(0)) {
+        Some(lack) if Backup::is_in(&arguments.folder) => {
+            let fix = "run `millrace backup` again, or dump another copy of the backup";
+            return Err(Failure::Failed(format!("{lack}; fix: {fix}")));
+        }
+        Some(lack) => eprintln!("millrace: warning: {lack}; only a whole backup gives them"),
+        None => {}
     }
     if !is_whole || !found.losses.is_empty() || !found.unnamed.is_empty() {
         let text = "the records named above were left out; fix: look for them in another copy of \
@@ -97,6 +84,50 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
         return Err(Failure::Failed(text.to_owned()));
     }
     check_selection(arguments, &found)
+}
+
+fn print(
+    arguments: &Arguments,
+    tables: &mut Tables,
+    is_whole: &mut bool,
+    out: &mut impl Write,
+) -> Result<Findings, Failure> {
+    let wanted = arguments.from.unwrap_or(0)..arguments.before.unwrap_or(u64::MAX);
+    let mut write = |header: &BlockHeader, bytes: &[u8], tag: &Tag, from: u64, out: &mut _| {
+        let wanted = from.max(wanted.start)..wanted.end;
+        for (bytes, prefix) in block::walk(bytes, header) {
+            if !write_batch(bytes, &prefix, tag, &wanted, out)? {
+                eprintln!("millrace: {}", undecodable(&prefix));
+                *is_whole = false;
+            }
+        }
+        Ok(())
+    };
+    // A folder of salvaged/ is read for what the log has lost, which no snapshot tells.
+    let is_backup = Backup::is_in(&arguments.folder);
+    let found = read(arguments, |header, bytes, tag| {
+        match tables.survey(header, bytes, tag) && is_backup {
+            true => Ok(()),
+            false => write(header, bytes, tag, 0, out),
+        }
+    })?;
+    if tables.is_empty() || !is_backup {
+        return Ok(found);
+    }
+    read(arguments, |header, bytes, tag| {
+        for batch in tables.kept_in(header, bytes, tag)? {
+            for (offset, record) in batch.records().filter(|it| wanted.contains(&it.0.0)) {
+                let shown = Shown::new(&record, offset.0, batch.is_update());
+                write_record(&shown, header.log, tag, out)?;
+            }
+        }
+        Ok(())
+    })?;
+    read(arguments, |header, bytes, tag| match tables.horizon(tag) {
+        Some(horizon) => write(header, bytes, tag, horizon.0, out),
+        None => Ok(()),
+    })?;
+    Ok(found)
 }
 
 fn read(
@@ -208,13 +239,18 @@ fn write_batch(
         if !wanted.contains(&offset) {
             continue;
         }
-        let mut line = Shown::new(&record, offset, half.flags & batch::FLAG_UPDATE != 0).json();
-        line.shard = Some(prefix.log.shard.0);
-        // The log may belong to another stream by now.
-        if let Some(label) = tag.label.as_ref().filter(|it| it.id != DEFAULT_ID) {
-            (line.stream, line.shard) = (Some(label.name.as_str()), Some(label.shard));
-        }
-        line.write_line(out)?;
+        let shown = Shown::new(&record, offset, half.flags & batch::FLAG_UPDATE != 0);
+        write_record(&shown, prefix.log, tag, out)?;
     }
     Ok(true)
+}
+
+fn write_record(record: &Shown<'_>, log: LogId, tag: &Tag, out: &mut impl Write) -> io::Result<()> {
+    let mut line = record.json();
+    line.shard = Some(log.shard.0);
+    // The log may belong to another stream by now.
+    if let Some(label) = tag.label.as_ref().filter(|it| it.id != DEFAULT_ID) {
+        (line.stream, line.shard) = (Some(label.name.as_str()), Some(label.shard));
+    }
+    line.write_line(out)
 }

@@ -1,9 +1,10 @@
 //! Kafka's clients read a compacted topic from its snapshot, and pass its hidden offsets.
 
+use super::groups::commit;
 use super::{consume, consume_in_group, java, kcat, produce};
 use crate::support::streams::rest_of;
 use crate::support::tables::{Table, small};
-use crate::support::{Cluster, succeeds, text};
+use crate::support::{Cluster, succeeds, text, wait_until};
 use millrace::ReaderConfig;
 use millrace::wire::batch::hidden;
 
@@ -44,6 +45,15 @@ fn librdkafka_reads_the_same_records_as_a_native_reader() {
     let found = succeeds(kcat(&node.brokers(), &format!("-Q -t prices:0:{time_ms}")));
     let expected = format!("prices [0] offset {}\n", first.unwrap().offset);
     assert_eq!(found, expected);
+}
+
+#[test]
+fn a_group_below_the_log_start_has_missed_nothing() {
+    let (node, _) = cleaned_topic("orders", false);
+    commit(&node.brokers(), 20);
+    let group = || node.status(1)["kafka"]["groups"][0].clone();
+    wait_until("its report", || group()["lag"].is_u64());
+    assert_eq!(group()["missed"], 0);
 }
 
 #[test]

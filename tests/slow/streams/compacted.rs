@@ -2,7 +2,7 @@
 
 use crate::resize::rig::Rig;
 use crate::support::tables::{Table, compacting, small};
-use crate::support::{Cluster, fails, finish, succeeds, text, wait_until};
+use crate::support::{Cluster, assert_appended, fails, feed, finish, succeeds, text, wait_until};
 use millrace::ReaderConfig;
 use std::fs;
 
@@ -72,14 +72,32 @@ fn a_backup_that_cleanings_have_overtaken_restores_every_key() {
     node.back_up();
     table.write_until_cleaned(&node, 0..100, 3);
     node.back_up();
-    let dump = format!("dump {} --stream prices", node.file("backup").display());
-    let mut command = node.operator();
-    command.args(dump.split(' '));
-    fails(command, &["lacks keys"]);
     node.restore();
     succeeds(node.command("stream repair"));
     table.assert_read(&node);
     table.write_until_cleaned(&node, 100..200, 1);
+    table.assert_read(&node);
+}
+
+#[test]
+fn a_dump_undoes_the_delete_of_a_stream_and_brings_no_deleted_key_back() {
+    let node = compacting(1);
+    let mut table = cleaned_table(&node);
+    node.back_up();
+    table.write_until_cleaned(&node, 0..100, 1);
+    let deleted = node.producer_of("prices").delete("1500");
+    deleted.unwrap().wait().unwrap();
+    table.values.remove("1500");
+    table.write_until_cleaned(&node, 0..100, 2);
+    node.back_up();
+    node.streams().delete("prices").unwrap();
+    Table::create(&node, "prices");
+    node.back_up();
+
+    let mut dump = node.operator();
+    dump.arg("dump").arg(node.file("backup"));
+    dump.args(["--stream", "prices", "--removed-within", "1d"]);
+    assert_appended(&feed(node.command("append --format json"), succeeds(dump)));
     table.assert_read(&node);
 }
 
@@ -110,4 +128,7 @@ fn a_copy_without_its_snapshot_fails_its_readers_and_is_reported() {
     assert!(!read.status.success(), "{}", text(&read.stdout));
     let backup = format!("backup --to {}", node.file("backup").display());
     fails(node.command(&backup), &[lack]);
+    let mut dump = node.operator();
+    dump.arg("dump").arg(node.file("backup"));
+    fails(dump, &["lacks keys"]);
 }

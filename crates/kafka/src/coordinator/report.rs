@@ -106,7 +106,7 @@ async fn publish(worker: Arc<Worker>, rows: Vec<Row>) {
         .map(|it| {
             (
                 it.log.shard.0,
-                Some(it.shown(it.log_start_offset)..it.shown(it.committed_offset)),
+                Some(it.shown(it.first_offset())..it.shown(it.committed_offset)),
             )
         })
         .collect();

@@ -115,7 +115,10 @@ impl Known {
             Outcome::TooLittle => {}
             Outcome::Done { records, kept } => {
                 bytes += cleaned.snapshot_bytes;
-                tracing::info!(log = %log.log, "cleaned: {kept} of {records} records stay");
+                tracing::info!(
+                    log = name_of(log),
+                    "cleaned: {kept} of {records} records stay"
+                );
             }
         }
         self.last_run = Some((log.log_start_offset, bytes));
@@ -124,7 +127,10 @@ impl Known {
 
     fn fail(&mut self, log: &LogStatus, trouble: Trouble) {
         if let Trouble::Other(why) = &trouble {
-            tracing::info!(log = %log.log, "a cleaning has failed, and is repeated: {why}");
+            tracing::info!(
+                log = name_of(log),
+                "a cleaning has failed, and is repeated: {why}"
+            );
         }
         let pause = FIRST_PAUSE * (1 << self.failures.min(16));
         self.retry_at = Some(Instant::now() + pause.min(LONGEST_PAUSE));
@@ -167,6 +173,11 @@ fn led_logs(node: &Node) -> BTreeMap<LogId, Arc<LogStatus>> {
     let is_compacted = |log: &LogStatus| log.tag.as_ref().is_some_and(|it| it.is_compacted());
     let led = logs.filter(|it| it.role == Role::Leader && is_compacted(it));
     led.map(|it| (it.log, it.clone())).collect()
+}
+
+fn name_of(log: &LogStatus) -> impl tracing::Value {
+    let name = log.stream().map(|it| format!("{}/{}", it.name, it.shard));
+    name.map(tracing::field::display)
 }
 
 fn lead_of(log: &LogStatus) -> (u64, Epoch) {
