@@ -40,7 +40,7 @@ use millrace_wire::block::BlockHeader;
 use millrace_wire::body::{Body, Fetch, ReplicaHistory, Replicate, Report, Watch};
 use millrace_wire::code::Code;
 use millrace_wire::limits::{
-    PROMOTION_GRACE_MS, SLOW_WATCH_MS, SWITCH_EPOCH_MAX, SWITCH_LAG_MS, WATCH_MS,
+    PROMOTION_GRACE_MS, SLOW_WATCH_MS, SLOWEST_WATCH_MS, SWITCH_EPOCH_MAX, SWITCH_LAG_MS, WATCH_MS,
 };
 use millrace_wire::message::Message;
 use millrace_wire::streams::LogKind;
@@ -79,12 +79,20 @@ pub struct Star {
     asks_join: bool,
 }
 
+/// The longest time between two heartbeats of a log.
+fn slow_watch_us(config: &Config, kind: LogKind) -> u64 {
+    match kind {
+        LogKind::Pool if config.is_one_of_many => SLOWEST_WATCH_MS * 1000,
+        _ => SLOW_WATCH_MS * 1000,
+    }
+}
+
 // Events.
 impl Star {
     /// The star of a log that is still being recovered.
     pub fn new(config: Config, kind: LogKind, mut set: replica::Config) -> Star {
         if kind != LogKind::Default {
-            set.rpc_timeout_us = set.rpc_timeout_us.max(3 * SLOW_WATCH_MS * 1000);
+            set.rpc_timeout_us = set.rpc_timeout_us.max(3 * slow_watch_us(&config, kind));
         }
         Star {
             kind,
@@ -197,7 +205,7 @@ impl Star {
             0 => u64::MAX,
             lease_us => lease_us / 4,
         };
-        most_us.clamp(WATCH_MS * 1000, SLOW_WATCH_MS * 1000)
+        most_us.clamp(WATCH_MS * 1000, slow_watch_us(&self.config, self.kind))
     }
 
     /// A star connection is open.

@@ -789,9 +789,12 @@ pub const STAR_WATCHERS: usize = MAX_CLUSTERS * MAX_NODES;
 /// Time between two heartbeats on a star connection. A change of role is sent at once.
 pub const WATCH_MS: u64 = 200;
 
-/// The same for the catalog and a free log, which take no records, and for the pool's logs from
-/// number [`FAST_WATCH_LOGS`] on.
+/// The same for the catalog and a free log, which take no records.
 pub const SLOW_WATCH_MS: u64 = 1_000;
+
+/// The same for the pool's logs from number [`FAST_WATCH_LOGS`] on. It stays below
+/// [`RPC_TIMEOUT_MS`], after which a node of version 0.4 closes a silent connection.
+pub const SLOWEST_WATCH_MS: u64 = 3_000;
 
 /// Each log sends heartbeats to every node of its star. A thousand fast ones would fill a core.
 pub const FAST_WATCH_LOGS: u16 = 64;

@@ -260,9 +260,11 @@ struct Catalog<'a> {
     streams: &'a Streams,
     logs: &'a Cursors,
     began: Instant,
-    /// The most logs that had a leader, and when after `began` that was first seen.
+    /// The most logs that had a leader, and that every secondary had.
     led: AtomicUsize,
-    led_at_ms: AtomicU64,
+    mirrored: AtomicUsize,
+    /// When after `began` one of those numbers last rose.
+    grew_at_ms: AtomicU64,
     /// A node of a secondary that lacked some logs when it was last asked.
     smaller_pool: Mutex<Option<Pool>>,
 }
@@ -297,7 +299,8 @@ impl Streams {
             logs: &self.logs,
             began: Instant::now(),
             led: AtomicUsize::new(0),
-            led_at_ms: AtomicU64::new(0),
+            mirrored: AtomicUsize::new(0),
+            grew_at_ms: AtomicU64::new(0),
             smaller_pool: Mutex::default(),
         }
     }
@@ -483,7 +486,8 @@ impl Streams {
         if more > 0 && stream.is_compacted && !self.grows_compacted {
             let rule = "the keys of a compacted stream would move, and keep their old values in \
                         their old shards";
-            let fix = "create a stream with more shards, and copy the records to it";
+            let fix = "create a stream with more shards, and pipe `millrace read --format json` \
+                       into `millrace append --format json --by-key`";
             return Err(Error::Setting("shards", rule, fix));
         }
         if more > 0 {
@@ -778,6 +782,18 @@ impl Catalog<'_> {
         }
     }
 
+    fn note_growth(&self, most: &AtomicUsize, logs: usize) {
+        if logs > most.fetch_max(logs, Relaxed) {
+            let waited_ms = self.began.elapsed().as_millis() as u64;
+            self.grew_at_ms.store(waited_ms, Relaxed);
+        }
+    }
+
+    /// A command's patience begins anew with each log that is added.
+    fn idle(&self) -> Duration {
+        self.began.elapsed() - Duration::from_millis(self.grew_at_ms.load(Relaxed))
+    }
+
     /// The newest details at these offsets, for a table that has none.
     async fn earlier_details(
         &self,
@@ -843,6 +859,7 @@ impl Logs for Catalog<'_> {
         let smallest = pools::smallest(star, credentials, patience).await;
         let smaller = smallest.filter(|it| it.logs < own);
         *self.smaller_pool() = smaller;
+        self.note_growth(&self.mirrored, smaller.map_or(own, |it| it.logs).into());
         Ok(smaller.map_or(own, |it| it.logs))
     }
 
@@ -869,12 +886,8 @@ impl Logs for Catalog<'_> {
     }
 
     async fn pause(&self) -> Result<(), Failure> {
-        let logs = self.leaders().iter().flatten().count();
-        let waited_ms = self.began.elapsed().as_millis() as u64;
-        if logs > self.led.fetch_max(logs, Relaxed) {
-            self.led_at_ms.store(waited_ms, Relaxed);
-        } else if waited_ms - self.led_at_ms.load(Relaxed) > self.streams.timeout.as_millis() as u64
-        {
+        self.note_growth(&self.led, self.leaders().iter().flatten().count());
+        if self.idle() > self.streams.timeout {
             return Err(timed_out(
                 "the new shards have no leader, because each needs all its nodes once; fix: see \
                  `millrace status`",
@@ -889,7 +902,7 @@ impl Logs for Catalog<'_> {
 
     async fn table(&self) -> Result<(Table, Position), Failure> {
         // Every loop of every command comes through here.
-        if self.began.elapsed() / STREAM_COMMAND_TIMEOUTS > self.streams.timeout {
+        if self.idle() / STREAM_COMMAND_TIMEOUTS > self.streams.timeout {
             return Err(timed_out(
                 "the list of streams, or its leader, keeps changing",
             ));
