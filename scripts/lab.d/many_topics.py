@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 
 from nodes import (
+    INIT_FLAGS,
     PROGRAMS,
     SIDE,
     SIZE,
@@ -46,15 +47,19 @@ def resident_mb(at: str) -> float:
     return int(pages) * os.sysconf("SC_PAGE_SIZE") / 1e6
 
 
+def idle() -> None:
+    before = {at: cpu_s(at) for at in running}
+    time.sleep(IDLE_S)
+    say_most("percent of a core while idle", lambda at: (cpu_s(at) - before[at]) * 100 / IDLE_S)
+
+
 def create_and_idle() -> None:
     seconds, failed, longest = client("create")
     say("create all topics, seconds", f"{seconds:.1f}")
     say("failed records beside that; longest wait, seconds", f"{failed:.0f}; {longest:.2f}")
     timed("ten records into each partition", lambda: client("fill"))
     time.sleep(SETTLE_S)
-    before = {at: cpu_s(at) for at in running}
-    time.sleep(IDLE_S)
-    say_most("percent of a core while idle", lambda at: (cpu_s(at) - before[at]) * 100 / IDLE_S)
+    idle()
     say_most("MB of memory", resident_mb)
     say_most("MB of disk", lambda at: int(call(["du", "-sB1", at]).split()[0]) / 1e6)
     say_most("open files", lambda at: len(os.listdir(f"/proc/{running[at].pid}/fd")))
@@ -107,7 +112,10 @@ def procedures() -> None:
 def star() -> None:
     """Three nodes and a secondary of one, with all the shards that a star can have."""
     found_millrace(f"--set cluster.shards={DEFAULT_SHARDS}")
-    serve("d", f"--mirror-of {address('a')} --site {address('d')} --token-file ../a/join.token")
+    # The last of two CPUs has two nodes already.
+    cpu = f"--set cores.cpus=[{min(os.sched_getaffinity(0))}]"
+    site = f"--mirror-of {address('a')} --site {address('d')} --token-file ../a/join.token"
+    serve("d", site if INIT_FLAGS else f"{site} {cpu}")
     millrace(f"star add {address('d')} --yes")
     shards = STAR_SHARDS - DEFAULT_SHARDS - 1
     timed(f"create {shards} shards", lambda: millrace(f"stream create wide --shards {shards}"))
@@ -121,6 +129,7 @@ def star() -> None:
         millrace("status --wait 120", at)
     if any(millrace("read --stream wide", at).count("x") != 2 * shards for at in "ad"):
         sys.exit("a site lacks records")
+    idle()
     say_most("MB of memory", resident_mb)
 
 

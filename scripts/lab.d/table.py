@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from nodes import (
+    PATIENCE_S,
     SIDE,
     SIZE,
     WORK,
@@ -24,6 +25,7 @@ from nodes import (
     serve,
     serve_kafka,
     stack,
+    timed,
 )
 
 KEYS, MANY_KEYS, RATE = 100_000, 10_000_000, 10_000
@@ -115,7 +117,17 @@ def beside() -> None:
 def wide() -> None:
     peaks = [0.0]
     overwrite(MANY_KEYS, 3 * MANY_KEYS, 0, lambda _: peaks.extend(map(disk_mb, running)))
+
+    def wait_for_cleaning() -> None:
+        deadline = time.monotonic() + PATIENCE_S
+        while max(map(disk_mb, running)) > 0.7 * max(peaks) and time.monotonic() < deadline:
+            peaks.extend(map(disk_mb, running))
+            time.sleep(1)
+
+    timed("the rest of the cleaning", wait_for_cleaning)
+    say_most("MB written by then", written_mb)
     say("the most MB on a disk", f"{max(peaks):.0f}")
+    say_most("MB kept", disk_mb)
     say_most("the most MB of memory", lambda at: figure_of(at, "status", "VmHWM") / 1e3)
     read(MANY_KEYS, 3 * MANY_KEYS)
 

@@ -19,6 +19,8 @@ use std::time::Duration;
 const RETRY: Duration = Duration::from_millis(STAR_START_MS + 2_000);
 /// How long an accepted change may take to reach every shard.
 pub(super) const COMPLETION: Duration = Duration::from_secs(20);
+/// A new primary gets so much more time for each shard, which holds an election of its own.
+const ELECTION: Duration = Duration::from_millis(100);
 
 /// The failure of an order that was answered with `text`. It is temporary only if the order had no
 /// effect and may succeed later. Nodes send an [`OrderError`] as its text alone.
@@ -164,7 +166,8 @@ pub(super) fn await_appends(
     // A node may have promoted `cluster` from a newer topology than the command saw, so a loss
     // counts only if it lasts.
     for _ in 0..2 {
-        watch.wait(world, COMPLETION, |it| has_lost(it) || closed(it).is_none())?;
+        let patience = COMPLETION + ELECTION * watch.shards().count() as u32;
+        watch.wait(world, patience, |it| has_lost(it) || closed(it).is_none())?;
         if from.is_forced() {
             watch.wait(world, PATIENCE, |it| {
                 has_lost(it) || rival(it, cluster, from).is_none()
