@@ -18,6 +18,14 @@ pub fn small(cluster: Cluster) -> Cluster {
     )
 }
 
+/// Restarts with larger segments, so that no further cleaning is due.
+pub fn stop_cleaning(cluster: &mut Cluster) {
+    cluster.stop_all();
+    cluster.set("log.segment_bytes = 33554432");
+    cluster.start_all();
+    cluster.wait_until_led();
+}
+
 pub struct Table {
     pub stream: String,
     pub values: BTreeMap<String, String>,

@@ -2,7 +2,7 @@
 
 use crate::support::gateway::Gateway;
 use crate::support::streams::rest_of;
-use crate::support::tables::{Table, compacting};
+use crate::support::tables::{Table, compacting, stop_cleaning};
 use crate::support::{fails, succeeds, wait_until};
 use millrace::blocking::Cursors;
 use millrace::{CursorSetting, CursorsConfig, ErrorKind, ReaderConfig, Retention};
@@ -68,9 +68,10 @@ fn all_readers_get_the_newest_records_at_their_offsets() {
 
 #[test]
 fn a_group_reaches_lag_0_behind_the_last_snapshot() {
-    let node = compacting(1);
+    let mut node = compacting(1);
     let mut table = Table::create(&node, "prices");
     table.write_until_cleaned(&node, 0..100, 1);
+    stop_cleaning(&mut node);
     let cursors =
         Cursors::connect(node.addresses(), &CursorsConfig::new().stream("prices")).unwrap();
     let hidden = millrace::wire::batch::hidden(1_000, b"");

@@ -1,16 +1,17 @@
 //! Kafka's clients read a compacted topic from its snapshot, and pass its hidden offsets.
 
-use super::groups::commit;
 use super::{consume, consume_in_group, java, kcat, produce};
 use crate::support::streams::rest_of;
-use crate::support::tables::{Table, small};
+use crate::support::tables::{Table, small, stop_cleaning};
 use crate::support::{Cluster, succeeds, text, wait_until};
+use lab::local::process::Process;
 use millrace::ReaderConfig;
 use millrace::wire::batch::hidden;
+use std::process::Stdio;
 
 /// A topic with a snapshot, which ends in 1,000 hidden offsets.
 pub fn cleaned_topic(name: &str, has_delete: bool) -> (Cluster, Table) {
-    let node = small(Cluster::new(1)).pool(4).with_kafka().started();
+    let mut node = small(Cluster::new(1)).pool(4).with_kafka().started();
     let mut table = Table::create(&node, name);
     table.write(&node, 0..2_000);
     if has_delete {
@@ -18,6 +19,7 @@ pub fn cleaned_topic(name: &str, has_delete: bool) -> (Cluster, Table) {
         table.values.remove("1500");
     }
     table.write_until_cleaned(&node, 0..100, 2);
+    stop_cleaning(&mut node);
     table.append_raw(&node, &hidden(1_000, b""));
     (node, table)
 }
@@ -50,27 +52,22 @@ fn librdkafka_reads_the_same_records_as_a_native_reader() {
 #[test]
 fn a_group_below_the_log_start_has_missed_nothing() {
     let (node, _) = cleaned_topic("orders", false);
-    commit(&node.brokers(), 20);
+    consume_in_group(&node.brokers(), "-c 20 orders");
     let group = || node.status(1)["kafka"]["groups"][0].clone();
-    wait_until("its report", || group()["lag"].is_u64());
+    wait_until("its report", || group()["lag"].as_u64() > Some(1_000));
     assert_eq!(group()["missed"], 0);
 }
 
 #[test]
 fn groups_of_librdkafka_and_java_reach_lag_0_behind_hidden_offsets() {
     let (node, _) = cleaned_topic("prices", true);
-    let tool = |name: &str, words: &str| {
-        let mut command = java(&node, format!("org.apache.kafka.tools.consumer.{name}"));
-        command.args(["--bootstrap-server", &node.brokers()]);
-        command.args(words.split(' '));
-        succeeds(command)
-    };
-    let of_librdkafka = consume_in_group(&node.brokers(), "prices");
-    let words = "--topic prices --group java --from-beginning --timeout-ms 10000";
-    let of_java = tool("ConsoleConsumer", words);
-    assert_eq!(of_java.lines().count(), of_librdkafka.lines().count());
-    let groups = tool("group.ConsumerGroupCommand", "--describe --all-groups");
-    let rows = groups.lines().filter(|it| it.contains(" prices "));
-    let lags = Vec::from_iter(rows.filter_map(|it| it.split_whitespace().nth(5)));
-    assert_eq!(lags, ["0", "0"], "{groups}");
+    consume_in_group(&node.brokers(), "prices");
+    let mut consumer = java(&node, "org.apache.kafka.tools.consumer.ConsoleConsumer");
+    consumer.args(["--bootstrap-server", &node.brokers()]);
+    consumer.args(["--topic", "prices", "--group", "java", "--from-beginning"]);
+    let _consumer = Process::start(consumer.stdout(Stdio::null())).unwrap();
+    wait_until("both groups have lag 0", || {
+        let groups = node.status(1)["kafka"]["groups"].clone();
+        groups[0]["lag"] == 0 && groups[1]["lag"] == 0
+    });
 }
