@@ -13,6 +13,7 @@ from nodes import (
     SIDE,
     SIZE,
     WORK,
+    address,
     call,
     found_kafka,
     found_millrace,
@@ -98,7 +99,7 @@ def kills() -> None:
     read(KEYS, records)
     if SIDE != "kafka":
         millrace("status --wait 120")
-        millrace("diverge show")
+        millrace(f"diverge show --node {','.join(map(address, running))}")
         say("kills; the copies are equal", f"{len(killed)}; yes")
 
 
