@@ -50,6 +50,8 @@ fn runs(script: &str, partitions: u16) {
             ("settle", "") => _ = succeeds(cluster.command("status --wait 25")),
             ("restore", "") => {
                 cluster.back_up();
+                // The steps from here on ask for the status without a token.
+                cluster.set("access.own_user = true");
                 cluster.restore();
                 succeeds(cluster.command("stream repair"));
             }

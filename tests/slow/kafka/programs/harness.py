@@ -12,7 +12,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
 from textwrap import dedent
@@ -174,6 +174,12 @@ def clean(client: Client, topic: str, times: int) -> None:
     """Overwrites one key in each used partition, until it was cleaned so many times."""
     consumer = client.consumer("cleanings")
 
+    def find_end(partition: Any, ends: list[int]) -> bool:
+        # Its leader may be moving.
+        with suppress(confluent.KafkaException):
+            ends.append(consumer.get_watermark_offsets(partition, 30)[1])
+        return bool(ends)
+
     def has_lost(partition: Any, offset: int) -> bool:
         for _ in range(20):
             client.producer.produce(topic, os.urandom(50_000), b"padding", partition.partition)
@@ -183,7 +189,9 @@ def clean(client: Client, topic: str, times: int) -> None:
         return bool(record and not record.error() and record.offset() > offset)
 
     for partition in client.partitions(topic) * times:
-        if end := consumer.get_watermark_offsets(partition, 30)[1]:
+        ends: list[int] = []
+        wait(f"the end of {topic} is known", partial(find_end, partition, ends))
+        if end := ends[0]:
             wait(f"{topic} is cleaned", partial(has_lost, partition, end))
             client.producer.produce(topic, None, b"padding", partition.partition)
             assert client.producer.flush(PATIENCE_S) == 0
