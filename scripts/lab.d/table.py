@@ -80,11 +80,15 @@ def read(keys: int, records: int) -> None:
 def kills() -> None:
     peaks: dict[int, float] = {}
     killed: list[str] = []
+    # The disk also has the producer beside it, and spare files.
+    listed: list[str] = []
 
     def watch(second: int) -> None:
         quarter = min(second * 4 // (MINUTES * 60), 3)
         peaks[quarter] = max(peaks.get(quarter, 0), *map(disk_mb, running))
         if second // KILL_EVERY_S > len(killed):
+            if SIDE != "kafka":
+                listed.append(millrace("stream list"))
             at = "abc"[len(killed) % 3]
             killed.append(at)
             written_before[at] += figure_of(at, "io", "write_bytes")
@@ -98,6 +102,7 @@ def kills() -> None:
     say_most("MB kept", disk_mb)
     read(KEYS, records)
     if SIDE != "kafka":
+        print("the streams before each kill:", *listed, sep="\n")
         millrace("status --wait 120")
         millrace(f"diverge show --node {','.join(map(address, running))}")
         say("kills; the copies are equal", f"{len(killed)}; yes")
