@@ -81,7 +81,7 @@ fn a_refused_command_changes_nothing() {
         (
             &a,
             "stream create orders-2 --shards 9".to_owned(),
-            "is down",
+            "needs every node",
         ),
         (
             &a,

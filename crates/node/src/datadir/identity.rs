@@ -308,10 +308,11 @@ fn reconstruct(config: &Config, bytes: &[u8]) -> Option<Identity> {
     let Ok(Found::Sound(membership)) = members::read(config) else {
         return None;
     };
-    let mut sets = vec![Capabilities::NONE];
+    // A cluster finalizes all that its oldest node knows. Compact records were once a choice.
+    let (mut sets, mut known) = (vec![Capabilities::NONE], Capabilities::NONE);
     for capability in Capability::ALL {
-        let larger = sets.iter().map(|set| set.with((*capability).into()));
-        sets.extend(larger.collect::<Vec<_>>());
+        known = known.with((*capability).into());
+        sets.extend([known.without(Capability::CompactRecords.into()), known]);
     }
     let fits = |set: &Capabilities| {
         let text = text_of(config, *set, Some(membership.disk));
