@@ -138,6 +138,10 @@ def main() -> None:
             for topic in ["connect-configs", "connect-offsets", "connect-status"]:
                 clean(Client(librdkafka_login(token)), topic, 2)
             order(event)
+            if event == "restore":
+                # A backup holds no tokens.
+                token = new_token("restored", "--append --read --cursors")
+                table.reader = Reader(Client(librdkafka_login(token)), TOPIC)
             table.change()
             with running("connect", worker(token)):
                 table.check()

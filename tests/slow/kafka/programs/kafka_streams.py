@@ -103,6 +103,7 @@ def check_repartition_topics() -> None:
 
 
 def main() -> None:
+    global client, counts, totals
     for topic in ["lines", "joined", "counts", "totals"]:
         client.create(topic, 2)
     client.create("kinds", 2, {"cleanup.policy": "compact"})
@@ -125,6 +126,12 @@ def main() -> None:
         clean(client, CHANGELOG, 1)
         clean(client, "kinds", 1)
         order(event)
+        if event == "restore":
+            # A backup holds no tokens.
+            token = new_token("restored", "--append --read --cursors")
+            client = Client(librdkafka_login(token))
+            counts, totals = Reader(client, "counts"), Reader(client, "totals")
+            Path("streams.properties").write_text(settings.replace(TOKEN, token))
         shutil.rmtree("state")
         write()
         with running("streams", application):
