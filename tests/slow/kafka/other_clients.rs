@@ -76,7 +76,9 @@ fn reads_a_compacted_topic(name: &str) {
     table.write(&node, [0]);
     let expected = succeeds(node.command("read --stream orders"));
     let words = format!("consume {}", expected.lines().count());
-    assert!(succeeds(client(name, &node, &words)) == expected);
+    let read = succeeds(client(name, &node, &words));
+    let wrong = read.lines().zip(expected.lines()).find(|it| it.0 != it.1);
+    assert_eq!((wrong, read.len()), (None, expected.len()), "{name}");
 }
 
 const ALL: &[&str] = &["none", "gzip", "snappy", "lz4", "zstd"];
