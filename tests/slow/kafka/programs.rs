@@ -12,7 +12,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::Command;
 
 /// A second site takes the first one's blocks.
-const SEGMENTS: &str = "log = { segment_bytes = 4194304, max_block_bytes = 1048576 }";
+const SITE: &str = "log = { segment_bytes = 4194304, max_block_bytes = 1048576 }\nstar.origin = 7";
 
 /// Three nodes as `init --secure-clients` leaves them, and their Kafka ports.
 fn closed_set(partitions: u16) -> (Cluster, String) {
@@ -57,11 +57,7 @@ fn runs(script: &str, partitions: u16) {
             }
             // The old primary sends its clients on.
             ("switch", "") => {
-                let site = cluster
-                    .secondary(2, 1)
-                    .with_kafka()
-                    .with(SEGMENTS)
-                    .started();
+                let site = cluster.secondary(2, 1).with_kafka().with(SITE).started();
                 cluster.apply(&[&site]);
                 cluster.switch_to(&site);
                 sites.push(site);
