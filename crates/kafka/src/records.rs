@@ -29,7 +29,7 @@ mod outward;
 mod tests;
 
 pub use inward::{Rules, Target, Translator, sender_of};
-pub use outward::{Damaged, Native, batches, write_empty, write_kept, write_marker};
+pub use outward::{Damaged, Native, batches, write_kept, write_marker};
 
 const HEADER: usize = 61;
 const MAGIC: u8 = 2;

@@ -169,13 +169,8 @@ pub fn write_kept<'a>(
     rest
 }
 
-/// Appends a batch whose only record is gone, as Kafka's own cleaner leaves them.
-pub fn write_empty(offset: u64, epoch: Epoch, out: &mut Vec<u8>) {
-    Draft::begin(offset, epoch, out).finish(0, out);
-}
-
-/// Appends the commit of a transaction that nobody has begun. Clients pass it without a record, so
-/// it leads them to the end of a log that ends in hidden offsets.
+/// Appends the commit of a transaction that nobody has begun. It leads clients to the end of a log
+/// that ends in hidden offsets. Only kafka-go takes it for a record, and an empty batch stalls it.
 pub fn write_marker(offset: u64, epoch: Epoch, out: &mut Vec<u8>) {
     let commit = Shown {
         time: NO_TIME,

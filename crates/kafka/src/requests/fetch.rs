@@ -14,7 +14,7 @@ use crate::limits::{
     READS_AT_ONCE, SHORT_ANSWER_BYTES, TAIL_BYTES,
 };
 use crate::memory::Memory;
-use crate::records::{Damaged, write_empty, write_kept, write_marker};
+use crate::records::{Damaged, write_kept, write_marker};
 use bytes::Bytes;
 use futures_lite::future::poll_once;
 use kafka_protocol::messages::FetchResponse;
@@ -36,10 +36,6 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 
 /// The size of the batches that are made of a snapshot. An answer ends between two of them.
 const KEPT_BATCH_BYTES: usize = 16 << 10;
-
-/// kafka-go asks in older versions, and hands a marker to its program as a record. Those get an
-/// empty batch instead. The others need the marker, or librdkafka would not commit past it.
-const MARKER_VERSION: i16 = 11;
 
 /// One partition of the request.
 struct Wanted<'a> {
@@ -72,8 +68,6 @@ struct Gathered {
     is_full: bool,
     /// Whether the end of a shard is not followed yet, so that no bell would ring.
     is_unwatched: bool,
-    /// See [`MARKER_VERSION`].
-    takes_markers: bool,
     room: Option<OwnedSemaphorePermit>,
 }
 
@@ -375,7 +369,6 @@ impl Gathered {
 
     fn add(&mut self, asked: &Asked, wanted: &Wanted<'_>, source: Source, most: usize) {
         let mut part = PartitionData::default().with_partition_index(wanted.of.partition);
-        self.takes_markers = asked.version >= MARKER_VERSION;
         let leaders = asked.shared().leaders();
         let seat = (wanted.shard.as_ref().ok()).and_then(|it| leaders.seat(it.log));
         let end = match source {
@@ -434,11 +427,7 @@ impl Gathered {
         most: usize,
     ) {
         let before = records.len();
-        if self.takes_markers {
-            write_marker(end - 1, epoch, records);
-        } else {
-            write_empty(end - 1, epoch, records);
-        }
+        write_marker(end - 1, epoch, records);
         self.admit(records, before, wanted, most);
     }
 
