@@ -236,7 +236,7 @@ fn adoptions(number: u64, orders: &[(ShardId, Adoption)]) -> serde_json::Value {
             Adoption::Vote(after) => ("shards", json!([shard, after.0])),
             Adoption::DropDoubt => ("shards", json!([shard, null])),
             Adoption::Abstain => ("abstains", json!(shard)),
-            Adoption::Cut(block) => ("cuts", json!([shard, block.0])),
+            Adoption::GiveUp(block) => ("cuts", json!([shard, block.0])),
             Adoption::Enlist {
                 after,
                 voters,

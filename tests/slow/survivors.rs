@@ -2,8 +2,10 @@
 
 use crate::packing::{SMALL, append_awaited, assert_holds};
 use crate::resize::rig::Rig;
+use crate::support::streams::rest_of;
 use crate::support::{Cluster, copies, finish, millrace, succeeds, text, wait_until};
 use lab::local::process::Process;
+use millrace::ReaderConfig;
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -91,20 +93,56 @@ fn a_recovery_keeps_the_records_of_a_node_that_was_still_copying() {
     });
 }
 
+/// 600 records in 600 blocks. Only node 1 is left, and these bits of one block are wrong there.
+fn with_damaged_last_copy(is_in_newest: bool, byte: usize, bits: u8) -> Cluster {
+    let mut cluster = filled(600);
+    cluster.stop_all();
+    let files = segments(&cluster, 1);
+    let path = &files[if is_in_newest { files.len() - 1 } else { 0 }];
+    let bytes = fs::read(path).unwrap();
+    let mut headers = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"MRBK"));
+    let at = headers.nth(20).unwrap() + byte;
+    let file = fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(&[bytes[at] ^ bits], at as u64).unwrap();
+    [2, 3].into_iter().for_each(|node| cluster.erase(node));
+    cluster.start_all();
+    cluster
+}
+
 #[test]
-fn a_bad_bit_in_the_last_copy_costs_one_record() {
+fn a_bad_bit_in_the_last_copy_costs_one_record_and_moves_no_other() {
     for is_in_newest in [false, true] {
-        let mut cluster = filled(600);
+        let mut cluster = with_damaged_last_copy(is_in_newest, 260, 1);
+        let said = succeeds(cluster.command("recover --yes"));
+        append_awaited(&cluster, 600..601);
+        cluster.wait_until_equal();
         cluster.stop_all();
-        let files = segments(&cluster, 1);
-        let path = &files[if is_in_newest { files.len() - 1 } else { 0 }];
-        let bytes = fs::read(path).unwrap();
-        let mut headers = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(b"MRBK"));
-        let at = headers.nth(20).unwrap() + 200;
-        let file = fs::File::options().write(true).open(path).unwrap();
-        file.write_all_at(&[bytes[at] ^ 1], at as u64).unwrap();
-        [2, 3].into_iter().for_each(|node| cluster.erase(node));
         cluster.start_all();
+        let mut reader = cluster.reader(ReaderConfig::all());
+        let offsets = Vec::from_iter(rest_of(&mut reader).iter().map(|it| it.offset.0));
+        let [lost] = Vec::from_iter((0..601).filter(|it| !offsets.contains(it)))[..] else {
+            panic!("{offsets:?}");
+        };
+        let named = format!("offsets {lost} up to {} of log", lost + 1);
+        assert!(said.contains(&named), "{said}");
+        assert!(!cluster.data(1).join("salvaged").exists());
+        succeeds(cluster.command("scrub --now"));
+        succeeds(cluster.command("diverge show"));
+    }
+}
+
+#[test]
+fn a_bad_bit_in_a_header_of_the_last_copy_costs_nothing() {
+    let cluster = with_damaged_last_copy(true, 45, 1);
+    succeeds(cluster.command("recover --yes"));
+    cluster.wait_until_status_says("all is well");
+    assert_holds(&cluster, 600);
+}
+
+#[test]
+fn the_records_behind_a_lost_header_in_the_last_copy_go_to_salvaged() {
+    for is_in_newest in [false, true] {
+        let cluster = with_damaged_last_copy(is_in_newest, 200, 0xFF);
         succeeds(cluster.command("recover --yes"));
         let kept = end(&cluster, 1);
         append_awaited(&cluster, kept..kept + 1);

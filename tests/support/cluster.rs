@@ -620,8 +620,14 @@ impl Cluster {
     /// Waits until `millrace status` prints these words.
     #[track_caller]
     pub fn wait_until_status_says(&self, words: &str) {
+        let mut last = String::new();
         wait_until(&format!("status says `{words}`"), || {
-            super::text(&super::finish(self.command("status")).stdout).contains(words)
+            let said = super::text(&super::finish(self.command("status")).stdout);
+            if said != last && !said.contains(words) {
+                println!("{said}");
+            }
+            last = said;
+            last.contains(words)
         });
     }
 

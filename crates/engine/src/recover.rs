@@ -6,8 +6,9 @@
 //!    copies first give up their votes, if they could elect one of themselves.
 //! 4. Just enough voters *adopt* what they hold as their whole history. The best log comes first,
 //!    so every majority includes it, and it wins the election.
-//! 5. The others catch up. If a damaged block stops them and no copy repairs it, the leader moves
-//!    the rest of its log to `salvaged/`, and step 4 begins again.
+//! 5. The others catch up. If a damaged block stops them and no copy repairs it, the leader gives
+//!    up its damaged records. If even its headers are lost, the leader moves the rest of its log to
+//!    `salvaged/`, and step 4 begins again.
 //!
 //! The command looks at the nodes, asks [`Recovery::next`], gives the orders, and looks again. It
 //! keeps nothing, so a killed command begins anew. The simulator runs the same loop.
@@ -76,8 +77,9 @@ pub enum Adoption {
         /// Those of them to which the log moves once it has a leader.
         target: Group,
     },
-    /// It moves this damaged block and all later ones to `salvaged/`, and abstains.
-    Cut(BlockNo),
+    /// It mends this damaged block. If it cannot, it moves the block and all later ones to
+    /// `salvaged/`, and abstains.
+    GiveUp(BlockNo),
     /// Its vote counts from now on, in epochs far above this one.
     Vote(Epoch),
     /// It stops waiting for blocks that it may have lost.

@@ -942,7 +942,7 @@ impl Replica {
             return None;
         }
         match adoption {
-            Adoption::Cut(from) => {
+            Adoption::GiveUp(from) => {
                 self.abstain();
                 self.state.forget_commits(from);
                 self.follower.forget_leaders(&mut self.state);

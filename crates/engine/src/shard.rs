@@ -62,6 +62,7 @@ use groups::Groups;
 use held::Held;
 use loading::Purpose;
 use millrace_wire::body::{Body, FindOk, ReplicaHistory};
+use millrace_wire::capability::Capability;
 use millrace_wire::checkpoint::LogStart;
 use millrace_wire::code::Code;
 use millrace_wire::limits;
@@ -767,8 +768,12 @@ impl ReplicatedLog {
     /// Carries out an order of `millrace recover`.
     fn adopt(&mut self, now: Time, adoption: Adoption) {
         let cx = &mut self.cx;
-        if matches!(adoption, Adoption::Cut(from) if !cx.log.can_cut(from)) {
-            return;
+        if let Adoption::GiveUp(block) = adoption {
+            let may_mend = cx.config.finalized.has(Capability::HiddenBatches)
+                && !faults::active(Fault::CutAtBadBit);
+            if may_mend && cx.log.mend(block) || !cx.log.can_cut(block) {
+                return;
+            }
         }
         if let Some(from) = cx.replica.adopt(now, adoption, &View(&cx.log)) {
             self.receiving.cut(cx, from);

@@ -33,6 +33,12 @@ pub fn is_own_user(listener: SocketAddr, peer: SocketAddr) -> bool {
     }
 }
 
+/// Whether the process that has connected from the loopback address `peer` has closed its socket.
+/// The kernel then no longer says whose it was.
+pub fn has_left(local: SocketAddr, peer: SocketAddr) -> bool {
+    peer.ip().to_canonical().is_loopback() && matches!(user_of(peer, local), Ok(None))
+}
+
 /// The user who has the TCP socket from `local` to `remote` open, in this network namespace.
 fn user_of(local: SocketAddr, remote: SocketAddr) -> io::Result<Option<u32>> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
@@ -80,7 +86,7 @@ fn request(local: SocketAddr, remote: SocketAddr) -> Vec<u8> {
 
 #[cfg(test)]
 mod tests {
-    use super::is_own_user;
+    use super::{has_left, is_own_user};
     use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 
     #[test]
@@ -98,7 +104,8 @@ mod tests {
 
         client.shutdown(Shutdown::Write).unwrap();
         assert!(is_own_user(bound, peer), "it still waits for the answer");
+        assert!(!has_left(bound, peer));
         drop(client);
-        assert!(!is_own_user(bound, peer));
+        assert!(!is_own_user(bound, peer) && has_left(bound, peer));
     }
 }

@@ -25,6 +25,7 @@ use bytes::Bytes;
 use futures_lite::future::or;
 use kafka_protocol::messages::ApiKey;
 use kafka_protocol::protocol::StrBytes;
+use millrace_http::own_user::has_left;
 use millrace_http::room::Room;
 use millrace_node::admin::secured::Secured;
 use millrace_node::security::{Need, Pass, Source};
@@ -100,6 +101,7 @@ async fn converse(
     source: Source,
 ) -> Result<(), Close> {
     socket.set_nodelay(true)?;
+    let local = socket.local_addr()?;
     let (security, session) = (
         worker.shared.board.security().clone(),
         Arc::new(OnceLock::new()),
@@ -114,6 +116,10 @@ async fn converse(
     let first_time = if may_be_silent { IDLE_TIME } else { LOGIN_TIME };
     timeout(first_time, from.fill_buf()).await??;
     if session.get().is_none() && security.requires_tls(source) {
+        // It may have been the node's own user, who needs no TLS.
+        if has_left(local, address) {
+            return Err(Close::Quietly);
+        }
         return Err(Close::because(
             "this node requires TLS; fix: set security.protocol=SASL_SSL and sasl.mechanism=PLAIN, \
              with a token as the password, and trust the cluster's ca.pem",

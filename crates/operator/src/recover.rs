@@ -216,7 +216,7 @@ impl Run {
             .first()
             .map(|(_, shard, _)| recover::Step::AwaitLog(*shard));
         orders.retain(|(node, shard, order)| {
-            let Adoption::Cut(block) = order else {
+            let Adoption::GiveUp(block) = order else {
                 return true;
             };
             let key = (*node, *shard, *block);

@@ -35,7 +35,8 @@
 //!
 //! The header has exactly 128 bytes in version 1. A later version may add fields after the prefix:
 //! `header_len` says where the body begins. Reserved bytes are checked for zero only when a
-//! client's batch arrives. Replicas copy them unread, covered by the CRC.
+//! client's batch arrives. Replicas copy them unread, covered by the CRC. A batch that `mend.rs`
+//! has hidden has any value in `base_timestamp` and in bytes 60 to 63.
 //!
 //! This module treats the body as opaque; clients decode it with `record.rs`. `client_crc` covers
 //! one contiguous range, and only the client computes it. The leader fills in its half of the
@@ -51,6 +52,9 @@ pub const VERSION: u8 = 1;
 const HEADER_CRC: usize = 8;
 const CLIENT_CRC: usize = 12;
 const EPOCH_BEFORE: usize = 50;
+const LAST_LEADER_ZEROS: usize = 60;
+const BASE_TIMESTAMP: usize = 76;
+const FLAGS: usize = 102;
 /// Where the client's half of the header begins.
 pub const CLIENT_HALF: usize = 64;
 const CLIENT_ZEROS: usize = 108;
@@ -185,6 +189,41 @@ pub fn hidden(offsets: u32, body: &[u8]) -> Vec<u8> {
     bytes
 }
 
+/// Makes a stored batch a hidden one with a body of zeros. It keeps both CRCs, and all other fields
+/// that a node reads.
+pub(super) fn hide(whole: &mut [u8]) {
+    let (of_client, of_header) = (client_crc(whole), u32_at(whole, HEADER_CRC));
+    whole[BATCH_HEADER..].fill(0);
+    put(whole, FLAGS, &FLAGS_HIDDEN.to_le_bytes());
+    force_crc(whole, BASE_TIMESTAMP, of_client, |it| {
+        crc32fast::hash(&it[CLIENT_HALF..])
+    });
+    force_crc(whole, LAST_LEADER_ZEROS, of_header, |it| {
+        crc_with_zeroed(&it[..BATCH_HEADER], HEADER_CRC)
+    });
+}
+
+/// Chooses the four bytes at `at` so that `crc` is `wanted`. Each of their bits flips a fixed set
+/// of the CRC's bits, and these 32 sets are independent. So Gauss's elimination finds the choice.
+fn force_crc(bytes: &mut [u8], at: usize, wanted: u32, crc: impl Fn(&[u8]) -> u32) {
+    let mut with = |word: u32| {
+        put(bytes, at, &word.to_le_bytes());
+        crc(bytes)
+    };
+    let base = with(0);
+    let mut rows = Vec::from_iter((0..32).map(|bit| (with(1 << bit) ^ base, 1_u32 << bit)));
+    let mut goal = (wanted ^ base, 0);
+    while let Some((flips, word)) = rows.pop() {
+        let pivot = 1 << flips.trailing_zeros();
+        for row in rows.iter_mut().chain([&mut goal]) {
+            if row.0 & pivot != 0 {
+                *row = (row.0 ^ flips, row.1 ^ word);
+            }
+        }
+    }
+    assert_eq!(with(goal.1), wanted, "the CRC covers these bytes");
+}
+
 /// Fields of the fixed prefix: all that a node needs to carry a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BatchPrefix {
@@ -248,11 +287,11 @@ pub fn write_client_half(bytes: &mut [u8], half: &ClientHalf) {
     put(bytes, 64, &half.record_count.to_le_bytes());
     put(bytes, 68, &half.stored_len.to_le_bytes());
     put(bytes, 72, &half.raw_len.to_le_bytes());
-    put(bytes, 76, &half.base_timestamp.to_le_bytes());
+    put(bytes, BASE_TIMESTAMP, &half.base_timestamp.to_le_bytes());
     put(bytes, 84, &half.max_timestamp.to_le_bytes());
     put(bytes, 92, &half.producer_id.to_le_bytes());
     put(bytes, 100, &half.producer_epoch.to_le_bytes());
-    put(bytes, 102, &half.flags.to_le_bytes());
+    put(bytes, FLAGS, &half.flags.to_le_bytes());
     put(bytes, 104, &half.base_sequence.to_le_bytes());
     let crc = crc32fast::hash(&bytes[CLIENT_HALF..total]);
     put(bytes, CLIENT_CRC, &crc.to_le_bytes());
@@ -264,11 +303,11 @@ pub fn client_half(bytes: &[u8]) -> ClientHalf {
         record_count: u32_at(bytes, 64),
         stored_len: u32_at(bytes, 68),
         raw_len: u32_at(bytes, 72),
-        base_timestamp: u64_at(bytes, 76),
+        base_timestamp: u64_at(bytes, BASE_TIMESTAMP),
         max_timestamp: u64_at(bytes, 84),
         producer_id: u64_at(bytes, 92),
         producer_epoch: u16_at(bytes, 100),
-        flags: u16_at(bytes, 102),
+        flags: u16_at(bytes, FLAGS),
         base_sequence: u32_at(bytes, 104),
     }
 }

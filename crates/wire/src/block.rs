@@ -371,7 +371,7 @@ impl<'a> Walk<'a> {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     //! Tests of the block: golden bytes, damage anywhere, and every way in which header and batches
     //! can disagree.
 
@@ -409,7 +409,7 @@ mod tests {
     }
 
     /// The golden block as it lies on the disk, padding included.
-    fn golden_block() -> Vec<u8> {
+    pub(crate) fn golden_block() -> Vec<u8> {
         let mut bytes = golden::bytes(GOLDEN);
         bytes.extend(golden::bytes(LOCAL));
         bytes.extend(batches_of::golden_batch());
@@ -418,7 +418,7 @@ mod tests {
     }
 
     /// All checks of a block; its header if it passes.
-    fn check(bytes: &[u8]) -> Result<BlockHeader, BlockError> {
+    pub(crate) fn check(bytes: &[u8]) -> Result<BlockHeader, BlockError> {
         let header = read_header(bytes)?;
         check_batches(bytes, &header)?;
         check_padding(bytes, &header)?;
@@ -427,7 +427,7 @@ mod tests {
 
     /// Seals `content` into a block at `first.base_offset`. The header's totals come from the
     /// batches.
-    fn sealed(first: BlockHeader, content: &[Vec<u8>]) -> Vec<u8> {
+    pub(crate) fn sealed(first: BlockHeader, content: &[Vec<u8>]) -> Vec<u8> {
         let mut bytes = vec![0; BLOCK_HEADER];
         let mut header = BlockHeader {
             end_offset: first.base_offset,
@@ -455,7 +455,12 @@ mod tests {
         bytes
     }
 
-    fn data_batch(half: ClientHalf, body: &[u8], base_offset: u64, tick: u64) -> Vec<u8> {
+    pub(crate) fn data_batch(
+        half: ClientHalf,
+        body: &[u8],
+        base_offset: u64,
+        tick: u64,
+    ) -> Vec<u8> {
         let mut bytes = batches_of::from_client(half, body);
         let leader = LeaderHalf {
             kind: Kind::Data,

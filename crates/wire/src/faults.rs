@@ -430,6 +430,10 @@ pub enum Fault {
     IgnoreTwinRoster,
     /// A recovery ends once each log has a leader, even one that cannot commit.
     RecoverIgnoresDamage,
+    /// `millrace recover` ends a log at a block that could be mended.
+    CutAtBadBit,
+    /// A start ends a log at a committed block that could be mended.
+    EndAtBadBit,
     /// A recovery ignores the copies of a move's learners.
     OnlyVotersCount,
     /// A node that has forgotten its acks keeps its vote.

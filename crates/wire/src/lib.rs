@@ -32,6 +32,7 @@ pub mod held;
 pub mod hex;
 pub mod journal;
 pub mod membership;
+pub mod mend;
 pub mod message;
 pub mod names;
 pub mod packed;

@@ -126,6 +126,10 @@ messages! {
         "records left this replica, and are kept in salvaged/: a mirror skipped a gap, they lay \
          behind damage, or the leader may lack them",
         "`millrace status` names the folder, and the command that prints its records";
+    RecordsLost 99 Warn
+        "`millrace recover` has given up records that were damaged in every copy; readers pass \
+         their offsets",
+        "append them again if a backup or their producer still has them";
     LogClosed 19 Error
         "the log is closed; after an error of its disk, the node opens it again by itself",
         "see the fix in the line";

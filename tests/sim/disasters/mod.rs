@@ -59,6 +59,7 @@ fn run_with(appends: u64, seed: u64, trace: Traced) -> Ran {
         (5, None),
     ]);
     let mut site = Site::found(nodes, copies, seed, trace)?;
+    site.has_single_bits = seed % 4 == 1;
     let mut draw = |_| {
         let bad_bit = BadBit(rng.below(40));
         *rng.pick(&[
@@ -160,7 +161,7 @@ fn strike(mut site: Site, fates: &[Fate], snapshots: &[Volume]) -> Ran {
         .iter()
         .any(|it| matches!(it, Late | Outdated | BadBit(_) | LostFile));
     site.check_kept(&surviving, true)?;
-    site.check_kept(&unbroken, may_leave)?;
+    site.check_kept(&unbroken, may_leave && !site.keeps_offsets)?;
     Ok(site.world.finish())
 }
 
@@ -202,8 +203,29 @@ fn a_start_without_the_volumes_costs_nothing() {
     );
 }
 
+/// The last copy gets one bad bit in this block, while its node runs or while it is down.
+fn bad_bit_in_last_copy(appends: u64, block: u64, seed: u64, trace: Traced) -> Ran {
+    let mut site = Site::found(3, Some(3), seed, trace)?;
+    site.append(appends)?;
+    site.settle()?;
+    (site.has_single_bits, site.keeps_offsets) = (true, true);
+    strike(site, &[BadBit(block), Emptied, Emptied], &[])
+}
+
 #[test]
-fn a_bad_bit_in_an_old_segment_of_the_last_copy_costs_one_block() {
+fn a_bad_bit_in_an_old_segment_of_the_last_copy_moves_no_other_record() {
+    let script = |seed, trace| bad_bit_in_last_copy(60, 1 + seed % 20, seed, trace);
+    runs_exactly(script, "old_mended", scaled(8, 200));
+}
+
+#[test]
+fn a_bad_bit_in_the_newest_segment_of_the_last_copy_moves_no_other_record() {
+    let script = |seed, trace| bad_bit_in_last_copy(0, seed % 4, seed, trace);
+    runs_exactly(script, "new_mended", scaled(8, 200));
+}
+
+#[test]
+fn a_bad_header_in_an_old_segment_of_the_last_copy_costs_one_block() {
     runs_exactly(
         |seed, trace| of_three([BadBit(12), Emptied, Emptied], seed, trace),
         "old_bad_bit",
@@ -212,7 +234,7 @@ fn a_bad_bit_in_an_old_segment_of_the_last_copy_costs_one_block() {
 }
 
 #[test]
-fn a_bad_bit_in_the_newest_segment_of_the_last_copy_costs_one_block() {
+fn a_bad_header_in_the_newest_segment_of_the_last_copy_costs_one_block() {
     let script = |seed, trace| {
         let mut site = Site::found(3, Some(3), seed, trace)?;
         site.settle()?;

@@ -34,6 +34,10 @@ pub struct Site {
     pub unattended_appends: u64,
     /// Whether a move was ordered.
     pub has_moves: bool,
+    /// Whether damage is one bit anywhere in a block, rather than more in its first headers.
+    pub has_single_bits: bool,
+    /// Whether damage must cost no other block its place in the log.
+    pub keeps_offsets: bool,
     producer: Client,
 }
 
@@ -63,6 +67,8 @@ impl Site {
             aside: Vec::new(),
             unattended_appends: 0,
             has_moves: false,
+            has_single_bits: false,
+            keeps_offsets: false,
             producer,
         };
         ensure(site.append(5)?, Name::Stuck, || {
@@ -157,7 +163,7 @@ impl Site {
         )
     }
 
-    /// Flips a bit of a block, if the node has it.
+    /// Damages a block, if the node has it.
     pub fn flip(&mut self, node: usize, block: u64) {
         self.world
             .note(format_args!("n{node} gets a bad bit in block {block}"));
@@ -168,9 +174,12 @@ impl Site {
         let name = FileName::Segment(BlockNo(base));
         let position = match at.disk.stored(name).filter(|_| at.disk.is_packed(name)) {
             Some(_) => DISK_ALIGNMENT as u64 + self.rng.below(1000),
-            None => position + self.rng.below(200),
+            None => position + self.rng.below(if self.has_single_bits { 400 } else { 200 }),
         };
         at.disk.flip_bit(name, position, 1);
+        if !self.has_single_bits {
+            at.disk.flip_bit(name, position, 2);
+        }
     }
 
     /// Stops a node, and removes or shortens one of its segments.

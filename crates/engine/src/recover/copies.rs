@@ -102,7 +102,7 @@ impl Copies {
             return Some(Need::Nothing);
         }
         let cut = |(node, it): &(NodeId, LogCopy)| {
-            Some(each(vec![*node], &Adoption::Cut(it.blocked_at?)))
+            Some(each(vec![*node], &Adoption::GiveUp(it.blocked_at?)))
         };
         self.all
             .iter()

@@ -22,7 +22,7 @@ use millrace_wire::code::Code;
 use millrace_wire::membership::roster::ClusterNodes;
 use millrace_wire::message::Message;
 use millrace_wire::types::{BufferId, ConnectionId, NodeId, Offset, Time};
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 /// The components that appends, reads, repair and the disk watch borrow for each call.
 #[derive(Debug)]
@@ -38,6 +38,8 @@ pub(super) struct Context {
     pub groups: Groups,
     pub users: Users,
     pub counters: Counters,
+    /// The first and end offsets that a recovery has given up, as clients count, and when.
+    pub lost: BTreeMap<(Offset, Offset), Time>,
     pub actions: VecDeque<Action>,
     pub committed_offset: Offset,
     pub stopping: bool,
@@ -62,6 +64,7 @@ impl Context {
             groups: Groups::default(),
             users: Users::default(),
             counters: Counters::default(),
+            lost: BTreeMap::new(),
             actions: VecDeque::new(),
             committed_offset: Offset(0),
             stopping: false,

@@ -25,6 +25,9 @@ pub(super) struct Repair {
     has_damage: bool,
 }
 
+/// How long the status names the records that were given up.
+const LOSS_SHOWS_US: u64 = 24 * 3600 * 1_000_000;
+
 impl Repair {
     /// Whether `replica` knows of no damage.
     pub fn is_idle(&self) -> bool {
@@ -97,6 +100,13 @@ impl Repair {
                 let text = format!("repaired blocks {from} up to {end}");
                 cx.notice(Message::DamageRepaired, text);
             }
+            Health::Lost(offsets) => {
+                let start = cx.log.tag().map(|it| it.start).unwrap_or_default();
+                let [from, end] = [offsets.start, offsets.end].map(|it| start.shown_offset(it));
+                cx.lost.insert((from, end), now);
+                let text = format!("offsets {from} up to {end} are lost: no copy had them intact");
+                cx.notice(Message::RecordsLost, text);
+            }
             Health::Rewritten(what) => {
                 cx.counters.damage_found += 1;
                 cx.counters.rewritten += 1;
@@ -167,6 +177,10 @@ impl Repair {
         DamageView {
             ranges: ranges
                 .map(|((from, end), since)| (from, end, now.since_us(since)))
+                .collect(),
+            lost: (cx.lost.iter())
+                .filter(|(_, when)| now.since_us(**when) < LOSS_SHOWS_US)
+                .map(|((from, end), _)| *from..*end)
                 .collect(),
             waits_for: cx.replica.repair_status(),
             is_scrubbed,

@@ -167,6 +167,8 @@ pub struct Size {
 pub struct DamageView {
     /// Damaged ranges: first block, end, and time since the damage was found.
     pub ranges: Vec<(BlockNo, BlockNo, u64)>,
+    /// The offsets that a recovery has given up in the last day, as the stream's clients count.
+    pub lost: Vec<core::ops::Range<Offset>>,
     /// What their repair waits for, in a few words.
     pub waits_for: String,
     /// Whether the log is scrubbed: it is open, and has a copy here.

@@ -433,7 +433,7 @@ impl Log {
     }
 
     /// Runs the background job until it must wait, and returns its kind. `None` if the job ended.
-    fn run_job(&mut self, buffers: &dyn Buffers) -> Option<Work> {
+    fn run_job(&mut self, buffers: &mut dyn Buffers) -> Option<Work> {
         let files = &mut self.files;
         match self.job.run(files, buffers) {
             Progress::Idle => {
@@ -765,6 +765,19 @@ impl Log {
         self.wanted().next().ok_or(RepairRefusal::NotWanted)?;
         self.scrub
             .repair(&mut self.files, buffer, headers, committed_end)
+    }
+
+    /// Gives up the damaged records of `block`, unless a repair is under way. Every other record
+    /// stays at its offset. False if the scrub has not found that the block can be mended.
+    pub fn mend(&mut self, block: BlockNo) -> bool {
+        let Some(site) = self.files.damage.site(block).filter(|it| it.is_mendable) else {
+            return false;
+        };
+        let walk = site.walk;
+        if self.wanted().any(|it| it.from == block) {
+            self.scrub.mend(&walk, &mut self.files);
+        }
+        true
     }
 
     /// How far this node may acknowledge: the durable end, or the first uncommitted damaged block.

@@ -125,6 +125,8 @@ pub enum Health {
         /// One past the last.
         end: BlockNo,
     },
+    /// The records at these offsets are about to be replaced by a hidden batch.
+    Lost(Range<Offset>),
     /// A damaged segment header or checkpoint copy was rewritten.
     Rewritten(String),
     /// A pass of the scrub ended.

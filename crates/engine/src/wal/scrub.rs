@@ -11,6 +11,9 @@
 //! Only the first damaged block of a segment is known. The bytes after it prove nothing, because a
 //! record may contain what looks like a block.
 //!
+//! If no member has the block, an operator may have it mended (`wire/src/mend.rs`). That is written
+//! and read back in the same way.
+//!
 //! A log without other voters cannot be repaired. Its damage is only reported, so appends and reads
 //! of the other blocks go on.
 
@@ -43,6 +46,7 @@ use millrace_wire::checkpoint;
 use millrace_wire::limits::{
     BLOCK_HEADER, CHECKPOINT_COPY, DISK_ALIGNMENT, FIRST_SCRUB_S, SEGMENT_HEADER,
 };
+use millrace_wire::mend::Mended;
 use millrace_wire::segment::{self, SegmentHeader, file_name};
 use millrace_wire::types::{BlockNo, BufferId, Time};
 use repair::proven;
@@ -70,8 +74,10 @@ enum Stage {
     Blocks,
     /// Checks the blocks that a repair wrote.
     ReadBack(Range<BlockNo>),
-    /// Collects the sound headers after a damaged block.
-    Locate(Search),
+    /// Collects the sound headers after a damaged block. The flag says whether it can be mended.
+    Locate(Search, bool),
+    /// Reads a damaged block again, to mend it.
+    Mend,
 }
 
 #[derive(Debug, Default)]
@@ -223,7 +229,7 @@ impl Scrub {
     }
 
     /// Continues the scrub. Returns `None` while it waits for a read, a write or the rate limit.
-    pub(crate) fn run(&mut self, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {
+    pub(crate) fn run(&mut self, files: &mut Files, buffers: &mut dyn Buffers) -> Option<()> {
         loop {
             let suspected = files.damage.suspected();
             self.inspection.take_if(|one| {
@@ -302,9 +308,8 @@ impl Scrub {
     ) -> Result<(), RepairRefusal> {
         let first = headers.first().ok_or(RepairRefusal::NotWanted)?.block;
         let site = files.damage.site(first).ok_or(RepairRefusal::NotWanted)?;
-        let (walk, from) = (site.walk, site.walk.tail.next);
-        let base = files.segments.of(from).expect("damage is held").base();
-        let mut inspection = Inspection::new(base, false, files);
+        let (walk, mut inspection) = (site.walk, Inspection::at(&site.walk, files));
+        let base = inspection.segment.base_block;
         let within = headers.partition_point(|header| header.block < inspection.end);
         let headers = &headers[..proven(files, site, &headers[..within], committed_end)?];
         let begins_file = |one: &BlockHeader| one.first_in_segment && one.block != base;
@@ -322,20 +327,18 @@ impl Scrub {
             }
             Some(count) => &headers[..count],
         };
-        let len: usize = headers.iter().map(BlockHeader::padded_len).sum();
-        // The lost file may have been longer than this node's new ones.
-        let one = files.segments.get_mut(base).expect("damage is held");
-        one.len = one.len.max(walk.position + len as u64);
-        inspection.walk.place.len = one.len;
-        // Checkpoint the damage first. If a crash tears the repair, the restart then rechecks it.
-        let saved = Step::Saved(files.saver.last_wanted());
-        let write = Step::Write(walk.place.file, walk.position, buffer, len);
-        files.steps.push(Work::Repair, [saved, write]);
-        files.damage.note(base, from, None, files.disk.clock());
-        (inspection.walk.position, inspection.walk.tail) = (walk.position, walk.tail);
-        inspection.stage = Stage::ReadBack(from..BlockNo(from.0 + headers.len() as u64));
+        inspection.overwrite(files, buffer, headers);
         self.inspection = Some(inspection);
         Ok(())
+    }
+
+    /// Begins to mend the block at which `walk` has stopped.
+    pub(crate) fn mend(&mut self, walk: &Walk, files: &mut Files) {
+        files.reader.forget();
+        self.inspection = Some(Inspection {
+            stage: Stage::Mend,
+            ..Inspection::at(walk, files)
+        });
     }
 }
 
@@ -367,9 +370,55 @@ impl Inspection {
         }
     }
 
+    /// Goes on where `walk` has stopped at damage.
+    fn at(walk: &Walk, files: &Files) -> Inspection {
+        let segment = files.segments.of(walk.tail.next).expect("damage is held");
+        let mut inspection = Inspection::new(segment.base(), false, files);
+        (inspection.walk.position, inspection.walk.tail) = (walk.position, walk.tail);
+        inspection
+    }
+
+    /// Writes the blocks in `buffer` where the walk stands, and reads them back.
+    fn overwrite(&mut self, files: &mut Files, buffer: BufferId, headers: &[BlockHeader]) {
+        let (walk, base, from) = (self.walk, self.segment.base_block, self.walk.tail.next);
+        let len: usize = headers.iter().map(BlockHeader::padded_len).sum();
+        // The lost file may have been longer than this node's new ones.
+        let one = files.segments.get_mut(base).expect("damage is held");
+        one.len = one.len.max(walk.position + len as u64);
+        self.walk.place.len = one.len;
+        // Checkpoint the damage first. If a crash tears the repair, the restart then rechecks it.
+        let saved = Step::Saved(files.saver.last_wanted());
+        let write = Step::Write(walk.place.file, walk.position, buffer, len);
+        files.steps.push(Work::Repair, [saved, write]);
+        files.damage.note(base, from, None, files.disk.clock());
+        self.stage = Stage::ReadBack(from..BlockNo(from.0 + headers.len() as u64));
+    }
+
+    /// Returns `None` while it waits for the disk or for a buffer.
+    fn mend(&mut self, files: &mut Files, buffers: &mut dyn Buffers) -> Option<()> {
+        let Some(mended) = self.mended(files, buffers)? else {
+            // The disk has given other bytes this time.
+            self.stage = Stage::Blocks;
+            return Some(());
+        };
+        let buffer = files.disk.take(mended.bytes.len(), buffers)?;
+        buffers.bytes_mut(buffer)[..mended.bytes.len()].copy_from_slice(&mended.bytes);
+        for offsets in mended.lost {
+            files.disk.say(Output::Health(Health::Lost(offsets)));
+        }
+        self.overwrite(files, buffer, &[mended.header]);
+        None
+    }
+
+    fn mended(&self, files: &mut Files, buffers: &dyn Buffers) -> Option<Option<Mended>> {
+        let known = files.crc_of(self.walk.tail.next);
+        let mended = self.walk.mend(&mut files.reader, buffers)?;
+        Some(mended.filter(|it| known.is_none_or(|crc| crc == it.header.header_crc)))
+    }
+
     /// Checks blocks up to `self.end` or the first damaged one, and counts new damage in `found`.
     /// Returns `None` while it waits for the disk.
-    fn run(&mut self, found: &mut u64, files: &mut Files, buffers: &dyn Buffers) -> Option<()> {
+    fn run(&mut self, found: &mut u64, files: &mut Files, buffers: &mut dyn Buffers) -> Option<()> {
         let base = self.segment.base_block;
         while self.walk.tail.next < self.end {
             let walk = self.walk;
@@ -386,7 +435,8 @@ impl Inspection {
                     }
                 }
                 Stage::Blocks | Stage::ReadBack(_) => self.check_block(files, buffers)?,
-                Stage::Locate(search) => {
+                Stage::Mend => self.mend(files, buffers)?,
+                &mut Stage::Locate(ref mut search, is_mendable) => {
                     search.run(&mut files.reader, buffers)?;
                     let (from, marks) = (walk.tail.next, search.marks().to_vec());
                     let damage = Damage {
@@ -403,7 +453,11 @@ impl Inspection {
                         *found += 1;
                         files.disk.say(Output::Health(Health::Damaged(damage)));
                     }
-                    let site = Some(Site { walk, marks });
+                    let site = Some(Site {
+                        walk,
+                        marks,
+                        is_mendable,
+                    });
                     files.damage.note(base, from, site, files.disk.clock());
                     return Some(());
                 }
@@ -464,7 +518,8 @@ impl Inspection {
                 let reach = files.config.block_bytes() + DISK_ALIGNMENT;
                 let len = place.len.min(position + reach as u64);
                 let places = [ReadableFile { len, ..place }].into();
-                self.stage = Stage::Locate(Search::new(log, block, places, position));
+                let is_mendable = self.mended(files, buffers)?.is_some();
+                self.stage = Stage::Locate(Search::new(log, block, places, position), is_mendable);
             }
         }
         Some(())

@@ -169,9 +169,9 @@ pub fn write_kept<'a>(
     rest
 }
 
-/// Appends the commit of a transaction that nobody has begun. It leads clients to the end of a log
-/// that ends in hidden offsets. Only kafka-go takes it for a record, and an empty batch stalls it.
-pub fn write_marker(offset: u64, epoch: Epoch, out: &mut Vec<u8>) {
+/// Appends the commit of a transaction that nobody has begun. It leads clients over hidden offsets
+/// towards `end`. Its record lies at `offset`, which may be -1.
+pub fn write_marker(offset: i64, end: u64, epoch: Epoch, out: &mut Vec<u8>) {
     let commit = Shown {
         time: NO_TIME,
         has_append_time: false,
@@ -179,8 +179,10 @@ pub fn write_marker(offset: u64, epoch: Epoch, out: &mut Vec<u8>) {
         key: Some(&[0, 0, 0, 1]),
         value: Some(&[0; 6]),
     };
-    let mut batch = Draft::begin(offset, epoch, out);
-    batch.add(offset, &commit, &mut Vec::new(), false, out);
+    let (first, most) = (offset.cast_unsigned(), i32::MAX as u64);
+    let mut batch = Draft::begin(first, epoch, out);
+    batch.add(first, &commit, &mut Vec::new(), false, out);
+    batch.last = first.wrapping_add((end - 1).wrapping_sub(first).min(most));
     batch.finish(ENDS_TRANSACTION, out);
 }
 
@@ -237,7 +239,10 @@ impl Draft {
         put(12, &epoch.unwrap_or(-1).to_be_bytes());
         put(16, &[MAGIC]);
         put(21, &attributes.to_be_bytes());
-        put(23, &((self.last - self.first) as i32).to_be_bytes());
+        put(
+            23,
+            &(self.last.wrapping_sub(self.first) as i32).to_be_bytes(),
+        );
         put(27, &self.base_time.unwrap_or(NO_TIME).to_be_bytes());
         put(35, &self.largest_time.to_be_bytes());
         // Producer, epoch and sequence are -1.

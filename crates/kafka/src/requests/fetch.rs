@@ -37,6 +37,9 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// The size of the batches that are made of a snapshot. An answer ends between two of them.
 const KEPT_BATCH_BYTES: usize = 16 << 10;
 
+/// kafka-go reads with an older Fetch than this, and hands a marker to its program as a record.
+const HIDES_MARKERS: i16 = 11;
+
 /// One partition of the request.
 struct Wanted<'a> {
     shard: Result<Shard, Error>,
@@ -44,6 +47,7 @@ struct Wanted<'a> {
     /// A tail can hear of a record later than its producer does. A fetch that may wait gets the
     /// record when the bell rings. Any other must ask the core.
     may_wait: bool,
+    hides_markers: bool,
 }
 
 /// Where one partition's part of the answer comes from.
@@ -144,6 +148,7 @@ pub async fn answer(asked: &Asked, head: Head, body: Body) -> Result<Answer, Clo
                 shard,
                 of,
                 may_wait,
+                hides_markers: head.version >= HIDES_MARKERS,
             });
         }
     }
@@ -419,6 +424,9 @@ impl Gathered {
     }
 
     /// Ends a partition's records with a marker, so that the consumer goes on at `end`.
+    ///
+    /// Every client skips the records before its own offset, and goes on after their batch. So a
+    /// client that would show the marker gets it there, in an answer of its own.
     fn pass_to(
         &mut self,
         (end, epoch): (u64, Epoch),
@@ -427,7 +435,12 @@ impl Gathered {
         most: usize,
     ) {
         let before = records.len();
-        write_marker(end - 1, epoch, records);
+        let after = match before {
+            _ if wanted.hides_markers => end,
+            0 => wanted.offset(),
+            _ => return,
+        };
+        write_marker(after.cast_signed() - 1, end, epoch, records);
         self.admit(records, before, wanted, most);
     }
 

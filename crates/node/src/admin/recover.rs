@@ -63,7 +63,7 @@ impl Adopt {
             add(shard, Adoption::Abstain);
         }
         for (shard, block) in self.cuts {
-            add(shard, Adoption::Cut(BlockNo(block)));
+            add(shard, Adoption::GiveUp(BlockNo(block)));
         }
         for (shard, after, groups) in self.rosters {
             let [voters, target] = groups.map(|(leader, nodes)| Group {

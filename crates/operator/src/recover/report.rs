@@ -48,7 +48,7 @@ pub(super) fn before(
         say!(
             world,
             "later records are lost, even if they were acknowledged\n\
-             a block that is damaged in every copy ends its shard sooner; salvaged/ keeps the rest"
+             a block that is damaged in every copy loses its records, or ends its shard sooner"
         )?;
     }
     let mut lists = Vec::new();
@@ -73,13 +73,13 @@ pub(super) fn before(
 /// What these orders do.
 pub(super) fn adoptions(survivors: &Survivors, orders: &[(NodeId, ShardId, Adoption)]) -> String {
     let cuts = Vec::from_iter(orders.iter().filter_map(|(node, shard, order)| {
-        let Adoption::Cut(block) = order else {
+        let Adoption::GiveUp(block) = order else {
             return None;
         };
         let name = survivors.node(*node).status.shard(shard.0)?.name();
         Some(format!(
-            "shard {name}: no copy can repair block {block}, so node {node} moves the rest of the \
-             log to salvaged/, where `millrace status` shows it"
+            "shard {name}: no copy can repair block {block}, so node {node} gives up what is \
+             damaged"
         ))
     }));
     if cuts.is_empty() {
@@ -103,8 +103,8 @@ pub(super) fn after(
     }
     for node in &survivors.nodes {
         let problems = node.status.problems.iter();
-        for kept in problems.filter(|it| it.kind == "records_kept") {
-            say!(world, "node {}: {kept}", node.status.node)?;
+        for gone in problems.filter(|it| matches!(&*it.kind, "records_kept" | "records_lost")) {
+            say!(world, "node {}: {gone}", node.status.node)?;
         }
     }
     if survivors.secondary().is_some() {

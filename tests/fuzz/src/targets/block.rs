@@ -6,8 +6,8 @@ use millrace::limits::{BATCH_HEADER, BLOCK_HEADER, PRODUCERS, WRITE_WINDOW};
 use millrace::types::{LogId, OriginId, ShardId};
 use millrace::wire::batch::{self, ClientHalf};
 use millrace::wire::block::{self, BlockHeader};
-use millrace::wire::producers;
 use millrace::wire::record::{self, BATCH_MAX, BatchBuilder};
+use millrace::wire::{mend, producers};
 
 /// Parses the same bytes as a block, a client batch, a body and a producer snapshot.
 pub fn play(bytes: &[u8]) {
@@ -27,6 +27,14 @@ pub fn play(bytes: &[u8]) {
     };
     let whole = checksums::sums(bytes, &place);
     assert!(take(&whole), "a fixed block is whole: {whole:?}");
+    let mut damaged = whole;
+    if let [high, low, bits, ..] = *bytes {
+        let at = usize::from(u16::from_be_bytes([high, low])) % damaged.len();
+        damaged[at] ^= bits;
+    }
+    for mended in [bytes, &damaged].into_iter().filter_map(mend::block) {
+        assert!(take(&mended.bytes), "a mended block is whole: {mended:?}");
+    }
     client_batch(bytes);
     client_batch(&checksums::client_batch(bytes));
     for flags in [0, batch::FLAG_COMPACT] {

@@ -8,6 +8,7 @@ use crate::buffers::Buffers;
 use crate::wal::read::index::Tail;
 use millrace_wire::block::{self, BlockHeader};
 use millrace_wire::limits::{DISK_ALIGNMENT, SEGMENT_HEADER, WRITE_WINDOW};
+use millrace_wire::mend::{self, Mended};
 use millrace_wire::segment::SegmentHeader;
 use millrace_wire::types::LogId;
 
@@ -68,6 +69,24 @@ impl Walk {
             return Some(Seen::Block(header, bytes));
         }
         Some(Seen::Bad(page))
+    }
+
+    /// The next block, which is bad, as `mend.rs` makes it sound. None if it must be read first.
+    pub(crate) fn mend(
+        &self,
+        reader: &mut Reader,
+        buffers: &dyn Buffers,
+    ) -> Option<Option<Mended>> {
+        if self.is_at_file_end() {
+            return Some(None);
+        }
+        let page = reader.get(self.place, self.position, DISK_ALIGNMENT, buffers)?;
+        let Some(header) = mend::header(page).filter(|it| it.log == self.log && self.is_next(it))
+        else {
+            return Some(None);
+        };
+        let bytes = reader.get(self.place, self.position, header.padded_len(), buffers)?;
+        Some(mend::block(bytes))
     }
 
     pub(crate) fn is_at_file_end(&self) -> bool {

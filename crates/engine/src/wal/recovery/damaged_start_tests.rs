@@ -36,7 +36,7 @@ fn a_log_that_ends_before_its_newest_segment_goes_on_behind_the_one_before() {
     let sound = rig.disk.clone();
     let all = blocks_of(&sound);
     let base = *sound.segments().last().expect("several");
-    rig.segment(base)[SEGMENT_HEADER + 20] ^= 1;
+    rig.segment(base)[SEGMENT_HEADER + 20] ^= 3;
     let mut rig = Rig::recovered(shared(), rig.disk);
     assert_eq!(rig.report().log_end, BlockNo(base));
     let (.., mut header, mut bytes) = all[&base].clone();
@@ -178,7 +178,7 @@ fn a_damaged_segment_is_skipped_only_between_durable_blocks() {
             .save(|saved| (saved.scan_from, saved.high_watermark) = (durable, durable));
         rig.run();
         let (_, at, ..) = blocks_of(&rig.disk)[&(before + 1)];
-        rig.segment(before)[at + 20] ^= 1;
+        rig.segment(before)[at + 20] ^= 3;
         if !next_is_good {
             rig.segment(last)[SEGMENT_HEADER..].fill(0);
         }

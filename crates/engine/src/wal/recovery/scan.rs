@@ -18,11 +18,13 @@
 //! "Torn" does not prove that the blocks were never acknowledged: damage looks the same. So a torn
 //! tail is erased, but leaves a doubt in a set (`traces.rs`).
 //!
-//! A damaged log with no other member is refused. In a replicated log the scan skips to the next
-//! segment, whose header resumes the CRC chain. If that segment has no good block, or the skipped
-//! blocks may never have been written, the log ends before the damage instead. A replica shortened
-//! in this way must catch up before it votes again. Intact blocks behind the end may be the last
-//! copies of acknowledged records, so `salvaged/` keeps them until the log has them again.
+//! A damaged log with no other member is refused. In a replicated log the scan passes a committed
+//! block whose headers and control batches it can still read, because it needs no more. Otherwise
+//! it skips to the next segment, whose header resumes the CRC chain. If that segment has no good
+//! block, or the skipped blocks may never have been written, the log ends before the damage. A
+//! replica shortened in this way must catch up before it votes again. Intact blocks behind the end
+//! may be the last copies of acknowledged records, so `salvaged/` keeps them until the log has them
+//! again.
 //!
 //! Trusting the older segments spares a start from reading the whole log.
 
@@ -41,10 +43,12 @@ use crate::wal::read::index::{Index, Tail};
 use crate::wal::write::producers::Producers;
 use core::ops::Range;
 use millrace_wire::all_zero;
+use millrace_wire::block::BlockHeader;
 use millrace_wire::body::ReplicaHistory;
 use millrace_wire::checkpoint::{History, Journalled};
 use millrace_wire::doubt::Doubt;
 use millrace_wire::limits::{DISK_ALIGNMENT, POSITION_MAX, SEGMENT_HEADER, WRITE_WINDOW};
+use millrace_wire::mend::Mended;
 use millrace_wire::segment::SegmentHeader;
 use millrace_wire::topology::Topology;
 use millrace_wire::types::{BlockNo, FileId};
@@ -75,7 +79,7 @@ pub(crate) struct Findings {
     pub(crate) committed_end: BlockNo,
     /// What the replica may have acknowledged after the last sound block.
     pub(crate) doubt: Option<Doubt>,
-    /// The first damaged block of each segment that was skipped.
+    /// The damaged blocks that were passed, and the first of each segment that was skipped.
     pub(crate) damaged: Vec<BlockNo>,
     /// The damaged end that was dropped.
     pub(crate) missing: Option<Damage>,
@@ -113,6 +117,8 @@ pub(crate) struct Scan {
     /// Where the next block was not found: in one segment, and perhaps at the start of the next.
     bad: Vec<Bad>,
     search: Option<Search>,
+    /// The bad block, if it can be mended.
+    mended: Option<Mended>,
     /// Only segments below this index may be skipped as damaged.
     newest: usize,
 }
@@ -133,6 +139,7 @@ impl Scan {
             position: SEGMENT_HEADER as u64,
             bad: Vec::new(),
             search: None,
+            mended: None,
             newest: usize::MAX,
         }
     }
@@ -272,28 +279,24 @@ impl Scan {
     /// Checks the next block whole.
     fn verify(&mut self, reader: &mut Reader, buffers: &dyn Buffers) -> Result<(), Halt> {
         let (at, position, tail) = (self.at, self.position, self.found.index.tail());
-        let Some((file, segment)) = self.layout.chain.get(at) else {
+        self.mended = None;
+        let Some((file, _)) = self.layout.chain.get(at) else {
             self.search_from(at, position);
             return Ok(());
         };
         match self.walk().block(reader, buffers).ok_or(Halt::Wait)? {
-            Seen::Block(header, bytes) => {
-                self.found.index.push(&header, segment.base_block, position);
-                self.producers.take_in(bytes, &header);
-                self.found.committed_end = self.found.committed_end.max(header.committed_end);
-                self.position += header.padded_len() as u64;
-                (self.found.kept, self.found.end) = (at + 1, self.position);
-                self.bad.clear();
-            }
+            Seen::Block(header, bytes) => self.pass(&header, bytes),
             Seen::Bad(page) => {
                 refuse_version(page, b"MRBK", &file.name(), position, tail.next)?;
                 let has_leftovers = self.layout.checkpoint.has_leftovers;
                 let header = sound_header(page, self.config.log);
                 let is_leftover = has_leftovers && header.is_none_or(|it| it.block < tail.next);
+                let is_zero = is_leftover || all_zero(page);
+                self.mended = self.walk().mend(reader, buffers).ok_or(Halt::Wait)?;
                 self.bad.push(Bad {
                     at,
                     position,
-                    is_zero: is_leftover || all_zero(page),
+                    is_zero,
                 });
                 let next = self.layout.chain.get(at + 1);
                 if let Some((after, _)) = next.filter(|(file, next)| continues(file, next, &tail)) {
@@ -308,6 +311,30 @@ impl Scan {
             }
         }
         Ok(())
+    }
+
+    fn pass(&mut self, header: &BlockHeader, bytes: &[u8]) {
+        let base = self.layout.chain[self.at].1.base_block;
+        self.found.index.push(header, base, self.position);
+        self.producers.take_in(bytes, header);
+        self.found.committed_end = self.found.committed_end.max(header.committed_end);
+        self.position += header.padded_len() as u64;
+        (self.found.kept, self.found.end) = (self.at + 1, self.position);
+        self.bad.clear();
+    }
+
+    /// Passes the damaged block, if it is committed and can be mended. The scrub then repairs it.
+    fn pass_damage(&mut self, search: &Search) -> bool {
+        let later = search.marks().iter().map(|it| it.header.committed_end);
+        let committed_end = later.fold(self.layout.checkpoint.high_watermark, BlockNo::max);
+        let may_pass = !self.layout.past.unsafe_loss && !faults::active(Fault::EndAtBadBit);
+        let is_passed = |it: &mut Mended| may_pass && it.header.block < committed_end;
+        let Some(Mended { header, bytes, .. }) = self.mended.take_if(is_passed) else {
+            return false;
+        };
+        self.found.damaged.push(header.block);
+        self.pass(&header, &bytes);
+        true
     }
 
     /// Whether a file may hold blocks once reported durable. A `next.seg` without a good block
@@ -421,8 +448,11 @@ impl Scan {
         traces.doubt()
     }
 
-    /// Skips a damaged segment, or ends the log before the damage. True if the scan is over.
+    /// Passes the damage, skips its segment, or ends the log before it. True if the scan is over.
     fn on_damage(&mut self, search: &Search) -> Result<bool, RecoveryError> {
+        if self.config.repairs && self.pass_damage(search) {
+            return Ok(false);
+        }
         let (from, chain) = (self.found.index.tail().next, &self.layout.chain);
         // Having no file is fine if history is lost: an earlier recovery may have dropped it.
         let lacks_file = chain.is_empty() && self.layout.past.history != ReplicaHistory::Lost;

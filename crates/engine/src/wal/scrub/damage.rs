@@ -5,8 +5,9 @@
 //! a damaged newest segment; the leader resends it. The checkpoint lists damage and missing end, so
 //! recovery never mistakes either for a torn tail. Read `scrub.rs` next.
 //!
-//! Damage in the newest segment ends the log there, because no later segment header proves how the
-//! chain goes on. Only an operator drops committed blocks that no peer can repair.
+//! At a start, lost headers in the newest segment end the log there, because no later segment
+//! header proves how the chain goes on. Only an operator gives up committed records that no peer
+//! can repair.
 
 use crate::wal::job::search::Mark;
 use crate::wal::job::walk::Walk;
@@ -23,6 +24,8 @@ pub(crate) struct Site {
     pub(crate) walk: Walk,
     /// Sound headers at and shortly after the damage.
     pub(crate) marks: Vec<Mark>,
+    /// Whether the block can be made sound without another copy.
+    pub(crate) is_mendable: bool,
 }
 
 #[derive(Debug)]

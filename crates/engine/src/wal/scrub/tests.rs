@@ -157,7 +157,7 @@ fn a_flipped_bit_anywhere_is_found_and_repaired() {
     rig.append_durably(b"and on");
 }
 
-/// A bit flips while the log is stopped. Recovery or the following scrub pass finds it, whichever
+/// Bits flip while the log is stopped. Recovery or the following scrub pass finds them, whichever
 /// part was damaged.
 #[test]
 fn damage_of_a_stopped_log_is_passed_by_and_repaired() {
@@ -167,14 +167,14 @@ fn damage_of_a_stopped_log_is_passed_by_and_repaired() {
     let all = blocks_of(&sound);
     let last = *sound.segments().last().expect("several");
     for (number, (base, at, header, _)) in &all {
-        for place in places(header) {
+        for (place, bits) in places(header).into_iter().flat_map(|it| [(it, 1), (it, 3)]) {
             let mut disk = sound.clone();
-            disk.segment(*base)[at + place] ^= 1;
+            disk.segment(*base)[at + place] ^= bits;
             let mut rig = Rig::recovered(shared(), disk);
             assert_eq!(rig.log.state(), State::Open, "block {number} at {place}");
             let what = rig.report();
-            if *base == last {
-                // The end of the log is damaged, so the leader must resend it.
+            if *base == last && bits == 3 && place < 256 {
+                // A header is lost, so the leader must resend the end of the log.
                 assert_eq!(
                     what.history,
                     ReplicaHistory::Lost,
@@ -245,7 +245,7 @@ fn a_damaged_end_is_missed_over_restarts() {
     rig.stop();
     let sound = rig.disk.clone();
     let all = blocks_of(&sound);
-    rig.segment(0)[SEGMENT_HEADER + 20] ^= 1;
+    rig.segment(0)[SEGMENT_HEADER + 20] ^= 3;
     let mut rig = Rig::recovered(shared(), rig.disk);
     for _ in 0..3 {
         assert_eq!(rig.log.state(), State::Open);

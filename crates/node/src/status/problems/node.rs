@@ -81,6 +81,11 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     found.extend(snapshot.uncleaned.iter().cloned());
     for shard in shards {
         unhealthy_log(&mut found, &snapshot.status, shard);
+        found.extend(shard.damage.lost.iter().map(|it| Problem::RecordsLost {
+            log: shard.log,
+            from: it.start.0,
+            end: it.end.0,
+        }));
     }
     pressure(&mut found, snapshot);
     if let Some(why) = snapshot.lost_member_list.clone() {
