@@ -134,6 +134,7 @@ pub async fn create(logs: &impl Logs, plans: &[Plan]) -> Result<Vec<Entry>, Fail
 impl Plan {
     fn is_like(&self, entry: &Entry) -> bool {
         (entry.logs.len(), entry.retention) == (self.shards.into(), self.retention)
+            && entry.settings.is_compacted() == self.settings.is_compacted()
             && [&entry.settings, &Settings::default()].contains(&&self.settings)
     }
 }

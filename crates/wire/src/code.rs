@@ -301,8 +301,8 @@ codes! {
          created anew, connect again";
     StreamExists 88 Final "a stream of this name exists with other settings",
         "compare shards and retention in `millrace stream list`; `millrace stream set` changes the \
-         retention, `millrace stream grow` adds shards; fewer shards or compaction need \
-         another name";
+         retention, `millrace stream grow` adds shards; fewer shards, or a change of \
+         `--compact`, need another name";
     ShardsNeedNodes 89 Final "too few shards are ready, and adding some needs every node",
         "start or replace that node, upgrade it if it is older, or delete a stream";
     OnlyDefault 90 Final "the cluster can have no stream but `default`",

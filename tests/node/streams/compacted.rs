@@ -13,6 +13,7 @@ fn all_readers_get_the_newest_records_at_their_offsets() {
     let set = compacting(3);
     let said = succeeds(set.command("stream create prices --compact"));
     assert!(said.contains("keeps the newest of each key"), "{said}");
+    crate::support::fails(set.command("stream create prices"), &["`--compact`"]);
     let mut table = Table::new("prices");
     table.write(&set, 0..3_000);
     let producer = set.producer_of("prices");

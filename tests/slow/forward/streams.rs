@@ -121,3 +121,46 @@ fn the_api_serves_the_buckets_stream_to_those_with_its_rights() {
     });
     assert_eq!(succeeds(node.command("read")), "");
 }
+
+/// With a capacity of 64, most records wait in the log instead of a queue.
+#[test]
+fn a_task_that_lags_behind_cleanings_sends_the_newest_record_of_each_key() {
+    use crate::support::tables::{Table, small};
+    let store = Store::start();
+    store.create_bucket("central");
+    let mut edge = small(Cluster::new(1));
+    edge.set("bucket = { name = 'edge', listen = 'off' }");
+    let of = |name, capacity| {
+        let more = format!("stream = 'prices'\nprefix = '{name}'\ncapacity = {capacity}");
+        task(name, &store.url(), &store, &more)
+    };
+    edge.set(&(of("queued", 100_000) + &of("waiting", 64)));
+    edge.start_all();
+    let mut table = Table::create(&edge, "prices");
+    table.write(&edge, [0]);
+    wait_until("both tasks send", || store.entries("central").len() == 2);
+    for name in ["queued", "waiting"] {
+        succeeds(edge.command(&format!("forward pause {name}")));
+    }
+    table.write(&edge, (0..10).cycle().take(1_000));
+    table.write_until_cleaned(&edge, 8..10, 2);
+    table.append_raw(&edge, &millrace::wire::batch::hidden(1_000, &[]));
+    for name in ["queued", "waiting"] {
+        succeeds(edge.command(&format!("forward resume {name}")));
+        for (key, value) in &table.values {
+            wait_until(&format!("{name} sends the last value of {key}"), || {
+                let entry = format!("{name}/{key}");
+                let is_there = store.entries("central").contains(&entry);
+                let last = is_there.then(|| store.records("central", &entry).pop());
+                last.flatten().is_some_and(|it| text(&it.value) == *value)
+            });
+        }
+    }
+    wait_until("the index has passed the hidden offsets", || {
+        let page = http::get(&edge, 1, "/metrics").1;
+        let mut lags = page
+            .lines()
+            .filter(|it| it.starts_with("millrace_bucket_index_lag"));
+        lags.clone().count() > 0 && lags.all(|it| it.ends_with(" 0"))
+    });
+}

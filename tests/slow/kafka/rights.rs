@@ -96,3 +96,17 @@ fn a_token_gives_only_its_rights_and_its_revocation_ends_a_waiting_fetch() {
     wait_until("the consumer ends", || waiting.ended().is_some());
     assert!(!tail(&log).contains("secret"), "{}", tail(&log));
 }
+
+#[test]
+fn a_local_client_that_leaves_before_the_node_looks_causes_no_warning() {
+    let cluster = set_of(1).started();
+    let brokers = cluster.brokers();
+    cluster.node(1).freeze();
+    let mut client = std::net::TcpStream::connect(&brokers).unwrap();
+    std::io::Write::write_all(&mut client, &[0, 0, 0, 10]).unwrap();
+    drop(client);
+    cluster.node(1).signal(libc::SIGCONT);
+    produce(&brokers, "default", "milk\n");
+    assert!(!cluster.log(1).contains("requires TLS"));
+    cluster.wait_until_status_says("all is well");
+}

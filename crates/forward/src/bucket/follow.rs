@@ -34,6 +34,8 @@ pub(super) enum News {
     Batch(RecordBatch),
     /// Records that a release before 0.5 may have sent. They come again as [`News::Batch`].
     Old(RecordBatch),
+    /// The shard has no further record before this offset: the offsets between are hidden.
+    Passed(RecordPosition),
     /// The reader has read all records that this shard had committed when the bucket was opened.
     Reached(u16),
     /// References to queue again, and where to say whether they fit into the ring.
@@ -240,7 +242,7 @@ fn read(
 ) -> Result<u64, Trouble> {
     let tell = |what| news.send(what).map_err(|_| Trouble::Closed);
     // The log end at the first call of `is_behind`.
-    let mut held = None;
+    let (mut held, mut passed) = (None, 0);
     while !store.is_closed() {
         let config = config(store, shard);
         let config = match *from {
@@ -255,6 +257,12 @@ fn read(
             } else {
                 reader.next_batch()
             };
+            if let (Ok(None), Some((Offset(offset), _))) = (&next, reader.position())
+                && offset > from.map_or(0, |it| it.0).max(passed)
+            {
+                passed = offset;
+                tell(News::Passed(RecordPosition { shard, offset }))?;
+            }
             match next {
                 Ok(Some(batch)) => {
                     *from = Some((batch.end().0, batch.epoch));

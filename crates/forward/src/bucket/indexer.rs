@@ -173,6 +173,7 @@ impl Indexer<'_> {
         match news {
             News::Batch(batch) => self.take(&batch),
             News::Old(batch) => self.take_old(&batch),
+            News::Passed(place) => self.flush().map(|()| self.store.progress.pass(place)),
             News::Reached(shard) => {
                 self.flush()?;
                 self.store.progress.reach(shard);

@@ -65,7 +65,7 @@ pub(super) struct Requeue<'a> {
     /// Tasks that had no ring for a further entry in this round.
     crowded: BTreeSet<usize>,
     /// The start and high watermark of each log, looked up once a round.
-    logs: Option<BTreeMap<u16, (u64, u64)>>,
+    logs: Option<BTreeMap<u16, u64>>,
 }
 
 /// Works until the store is closed.
@@ -182,10 +182,12 @@ impl Requeue<'_> {
         Ok(outline)
     }
 
-    /// The log start. Earlier records are trimmed.
+    /// Earlier records are trimmed.
     fn start(&mut self, shard: u16) -> u64 {
-        let logs = self.logs.get_or_insert_with(|| self.store.base.logs());
-        logs.get(&shard).map_or(0, |(start, _)| *start)
+        let logs = self
+            .logs
+            .get_or_insert_with(|| self.store.base.lost_before());
+        logs.get(&shard).copied().unwrap_or(0)
     }
 
     /// How many references a ring accepts now. None until the ring is half empty, or while the

@@ -284,6 +284,16 @@ impl Base {
         });
         ends.collect()
     }
+
+    /// The offset of each shard below which no record can be sent any more. A compacted shard still
+    /// has its live records below the log start, so only the sender can tell which are gone.
+    pub(super) fn lost_before(&self) -> BTreeMap<u16, u64> {
+        let start = |log: LogStatus| match log.tag.is_some_and(|it| it.is_compacted()) {
+            true => (log.log.shard.0, 0),
+            false => (log.log.shard.0, log.log_start_offset.0),
+        };
+        self.own_logs().into_iter().map(start).collect()
+    }
 }
 
 /// One `[[forward]]`.
@@ -339,6 +349,8 @@ impl Default for Told {
 #[derive(Debug, Default)]
 pub(super) struct Progress {
     next: Mutex<BTreeMap<u16, u64>>,
+    /// The end of the last hidden offsets of each shard. The index does not store it.
+    passed: Mutex<BTreeMap<u16, u64>>,
     /// Shards that were read to their end since the store was opened.
     reached: Mutex<BTreeSet<u16>>,
     /// The last error in reading each shard.
@@ -354,8 +366,14 @@ impl Progress {
         lock(&self.next).clone_from(next);
     }
 
+    pub(super) fn pass(&self, RecordPosition { shard, offset }: RecordPosition) {
+        lock(&self.passed).insert(shard, offset);
+    }
+
+    /// The index has every record of the shard before this offset.
     pub(super) fn next(&self, shard: u16) -> u64 {
-        lock(&self.next).get(&shard).copied().unwrap_or(0)
+        let of = |ends| lock(ends).get(&shard).copied().unwrap_or(0);
+        of(&self.next).max(of(&self.passed))
     }
 
     pub(super) fn reach(&self, shard: u16) {

@@ -38,8 +38,8 @@ impl Trimmed {
             let entries = lock(rings).waiting();
             for entry in entries {
                 let shard = store.shard_of(&entry);
-                let logs = logs.get_or_insert_with(|| store.base.logs());
-                let start = logs.get(&shard).map_or(0, |(start, _)| *start);
+                let logs = logs.get_or_insert_with(|| store.base.lost_before());
+                let start = logs.get(&shard).copied().unwrap_or(0);
                 let oldest = lock(rings).oldest(&entry);
                 if !store.is_whole(shard) || oldest.is_none_or(|oldest| oldest >= start) {
                     continue;
