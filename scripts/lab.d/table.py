@@ -1,5 +1,6 @@
 """The steps of `scripts/lab topics --table`, which says what they measure."""
 
+import json
 import statistics
 import subprocess
 import sys
@@ -10,10 +11,12 @@ from pathlib import Path
 
 from nodes import (
     PATIENCE_S,
+    PROGRAMS,
     SIDE,
     SIZE,
     WORK,
     address,
+    attempt,
     call,
     found_kafka,
     found_millrace,
@@ -58,6 +61,15 @@ def disk_mb(at: str) -> float:
     return int(counted.stdout.split()[0]) / 1e6
 
 
+def table_mb() -> float:
+    """Without the other topics and the spare files. It is 0 while the first node starts."""
+    if SIDE == "kafka":
+        return max(disk_mb(f"{at}/data/table-0") for at in running)
+    listed = attempt([str(PROGRAMS / "millrace"), "stream", "list", "--json"], "a", "")
+    streams = map(json.loads, listed.stdout.splitlines())
+    return sum(float(it["disk_bytes"]) for it in streams if it["stream"] == "table") / 1e6
+
+
 def overwrite(keys: int, records: int, rate: int, each_second: Callable[[int], None]) -> None:
     words = map(str, ["write", "table", keys, 0, records, rate])
     writer = subprocess.Popen(java("Table.java", *words), stdout=subprocess.DEVNULL)
@@ -78,17 +90,14 @@ def read(keys: int, records: int) -> None:
 
 
 def kills() -> None:
-    peaks: dict[int, float] = {}
+    peaks = {"on a disk": [0.0] * 4, "of the table": [0.0] * 4}
     killed: list[str] = []
-    # The disk also has the producer beside it, and spare files.
-    listed: list[str] = []
 
     def watch(second: int) -> None:
         quarter = min(second * 4 // (MINUTES * 60), 3)
-        peaks[quarter] = max(peaks.get(quarter, 0), *map(disk_mb, running))
+        for most, now in zip(peaks.values(), [max(map(disk_mb, running)), table_mb()]):
+            most[quarter] = max(most[quarter], now)
         if second // KILL_EVERY_S > len(killed):
-            if SIDE != "kafka":
-                listed.append(millrace("stream list"))
             at = "abc"[len(killed) % 3]
             killed.append(at)
             written_before[at] += figure_of(at, "io", "write_bytes")
@@ -98,11 +107,14 @@ def kills() -> None:
 
     records = MINUTES * 60 * RATE
     overwrite(KEYS, records, RATE, watch)
-    say("the most MB on a disk, in each quarter", ", ".join(f"{it:.0f}" for it in peaks.values()))
+    for what, most in peaks.items():
+        say(f"the most MB {what}, in each quarter", ", ".join(f"{it:.0f}" for it in most))
     say_most("MB kept", disk_mb)
+    say("MB kept of the table", f"{table_mb():.0f}")
     read(KEYS, records)
     if SIDE != "kafka":
-        print("the streams before each kill:", *listed, sep="\n")
+        say_most("MB of spare files", lambda at: disk_mb(f"{at}/data/spare"))
+        print(millrace("stream list"))
         millrace("status --wait 120")
         millrace(f"diverge show --node {','.join(map(address, running))}")
         say("kills; the copies are equal", f"{len(killed)}; yes")

@@ -9,6 +9,7 @@
 
 mod guests;
 mod history;
+mod lookup;
 
 use crate::checks::verdict::{Checked, Name, Verdict, ensure};
 use crate::parts::disk_options::DiskOptions;
