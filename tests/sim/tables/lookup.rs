@@ -51,7 +51,8 @@ fn a_manifest_below_the_log_start_gives_an_error_and_no_table() {
         assert!(matches!(answer(&mut lookup, 11), Ok(Step::Ask)));
     }
     let failure = answer(&mut lookup, 11).unwrap_err();
-    assert_eq!(failure, Failure::refused(Code::SnapshotMissing));
+    let missing = Some(Code::SnapshotMissing);
+    assert!(matches!(failure, Failure::Refused { code, .. } if code == missing));
 }
 
 #[test]
