@@ -372,7 +372,7 @@ impl Progress {
 
     /// The index has every record of the shard before this offset.
     pub(super) fn next(&self, shard: u16) -> u64 {
-        let of = |ends| lock(ends).get(&shard).copied().unwrap_or(0);
+        let of = |ends: &Mutex<BTreeMap<u16, u64>>| lock(ends).get(&shard).copied().unwrap_or(0);
         of(&self.next).max(of(&self.passed))
     }
 
