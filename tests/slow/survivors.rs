@@ -140,6 +140,29 @@ fn a_bad_bit_in_a_header_of_the_last_copy_costs_nothing() {
 }
 
 #[test]
+fn a_bad_bit_in_the_newest_list_of_streams_costs_no_stream() {
+    let mut cluster = Cluster::new(3).shards(1).pool(4).with(SMALL).started();
+    let streams = ["earlier", "newest"].map(|name| cluster.create(name, 1));
+    streams.iter().for_each(|it| cluster.fill(it, 0..3));
+    crate::crash_damage::trial::wait_until_all_vote(&cluster);
+    cluster.stop_all();
+    let catalog = cluster.data(1).join("7-1");
+    let path = catalog.join(copies::segments(&catalog).into_keys().last().unwrap());
+    let bytes = fs::read(&path).unwrap();
+    let at = bytes.windows(6).rposition(|it| it == b"newest").unwrap();
+    let file = fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(b"o", at as u64).unwrap();
+    [2, 3].into_iter().for_each(|node| cluster.erase(node));
+    cluster.start_all();
+    assert!(succeeds(cluster.command("recover --yes")).contains("are lost"));
+    for name in ["earlier", "newest"] {
+        let read = succeeds(cluster.command(&format!("read --stream {name}")));
+        assert_eq!(read.lines().count(), 3, "{name}");
+    }
+    cluster.create("next", 1);
+}
+
+#[test]
 fn the_records_behind_a_lost_header_in_the_last_copy_go_to_salvaged() {
     for is_in_newest in [false, true] {
         let cluster = with_damaged_last_copy(is_in_newest, 200, 0xFF);

@@ -735,15 +735,7 @@ impl Catalog<'_> {
             }
             match self.logs.batch_of(self.catalog(), Offset(last)).await {
                 Ok(Some((epoch, bytes))) => {
-                    let (table, details) = records_in(&bytes).ok_or(unreadable(last))?;
-                    let details = match details {
-                        None => self.earlier_details(&table, start..last).await?,
-                        found => found,
-                    };
-                    let table = match details {
-                        Some(details) => table.with_details(&details).ok_or(unreadable(last))?,
-                        None => table,
-                    };
+                    let table = self.table_after(&bytes, start..last).await?;
                     return Ok((table, (Offset(last + 1), epoch)));
                 }
                 Err(error) if error.kind() != ErrorKind::OutOfRange => return Err(error),
@@ -794,26 +786,39 @@ impl Catalog<'_> {
         self.began.elapsed() - Duration::from_millis(self.grew_at_ms.load(Relaxed))
     }
 
-    /// The newest details at these offsets, for a table that has none.
-    async fn earlier_details(
-        &self,
-        table: &Table,
-        offsets: Range<u64>,
-    ) -> Result<Option<Vec<u8>>, Error> {
-        let mut stamp = table.stamp;
-        for offset in offsets.rev() {
-            if stamp < FIRST_DETAILED {
-                break;
-            }
+    /// The newest table below `offsets.end`, which is then lowered to it. `millrace recover` may
+    /// have hidden later ones, and then rebuilds their changes with a repair.
+    async fn earlier(&self, offsets: &mut Range<u64>) -> Result<Option<Stored>, Error> {
+        while let Some(offset) = offsets.next_back() {
             let batch = self.logs.batch_of(self.catalog(), Offset(offset)).await?;
             let (_, bytes) =
                 batch.ok_or_else(|| timed_out("no node serves the list of streams"))?;
-            match records_in(&bytes).ok_or(unreadable(offset))? {
-                (earlier, None) => stamp = earlier.stamp,
-                (_, details) => return Ok(details),
+            if !is_hidden(&bytes) {
+                return Ok(Some(records_in(&bytes).ok_or(unreadable(offset))?));
             }
         }
         Ok(None)
+    }
+
+    /// The table that the catalog's `last` batch leaves. The offsets are those before it.
+    async fn table_after(&self, last: &[u8], mut before: Range<u64>) -> Result<Table, Error> {
+        let at = before.end;
+        let (table, mut details) = match is_hidden(last) {
+            true => self.earlier(&mut before).await?.unwrap_or_default(),
+            false => records_in(last).ok_or(unreadable(at))?,
+        };
+        // A released client writes no details.
+        let mut stamp = table.stamp;
+        while details.is_none()
+            && stamp >= FIRST_DETAILED
+            && let Some((earlier, found)) = self.earlier(&mut before).await?
+        {
+            (stamp, details) = (earlier.stamp, found);
+        }
+        match details {
+            Some(details) => Ok(table.with_details(&details).ok_or(unreadable(at))?),
+            None => Ok(table),
+        }
     }
 }
 
@@ -969,8 +974,14 @@ fn batch_with(table: &Table) -> Bytes {
     batch.finish().into()
 }
 
-/// The table in a batch, and the value of its details.
-fn records_in(bytes: &[u8]) -> Option<(Table, Option<Vec<u8>>)> {
+/// A table, and the value of its details.
+type Stored = (Table, Option<Vec<u8>>);
+
+fn is_hidden(bytes: &[u8]) -> bool {
+    batch::check(bytes).is_ok() && batch::client_half(bytes).is_hidden()
+}
+
+fn records_in(bytes: &[u8]) -> Option<Stored> {
     let prefix = batch::check(bytes).ok()?;
     let body = bytes.get(usize::from(prefix.header_len)..prefix.total_len())?;
     let mut records = record::read_body(&batch::client_half(bytes), body);
