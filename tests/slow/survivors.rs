@@ -3,6 +3,7 @@
 use crate::packing::{SMALL, append_awaited, assert_holds};
 use crate::resize::rig::Rig;
 use crate::support::streams::rest_of;
+use crate::support::tables::{self, Table};
 use crate::support::{Cluster, copies, finish, millrace, succeeds, text, wait_until};
 use lab::local::process::Process;
 use millrace::ReaderConfig;
@@ -123,8 +124,9 @@ fn a_bad_bit_in_the_last_copy_costs_one_record_and_moves_no_other() {
         let [lost] = Vec::from_iter((0..601).filter(|it| !offsets.contains(it)))[..] else {
             panic!("{offsets:?}");
         };
-        let named = format!("offsets {lost} up to {} of log", lost + 1);
+        let named = format!("has lost 1 record from offset {lost} on");
         assert!(said.contains(&named), "{said}");
+        assert!(said.contains("damage is known") || !is_in_newest, "{said}");
         assert!(!cluster.data(1).join("salvaged").exists());
         succeeds(cluster.command("scrub --now"));
         succeeds(cluster.command("diverge show"));
@@ -139,26 +141,45 @@ fn a_bad_bit_in_a_header_of_the_last_copy_costs_nothing() {
     assert_holds(&cluster, 600);
 }
 
+/// Flips a bit where a log of node 1 has these bytes for the last time.
+fn flip_in_last(cluster: &Cluster, log: u64, wanted: &[u8]) {
+    let folder = cluster.data(1).join(format!("7-{log}"));
+    let names = copies::segments(&folder).into_keys().rev();
+    let found = names.map(|it| folder.join(it)).find_map(|path| {
+        let bytes = fs::read(&path).unwrap();
+        Some((
+            bytes.windows(wanted.len()).rposition(|it| it == wanted)?,
+            path,
+        ))
+    });
+    let (at, path) = found.unwrap();
+    let file = fs::File::options().write(true).open(path).unwrap();
+    file.write_all_at(&[wanted[0] ^ 1], at as u64).unwrap();
+}
+
 #[test]
-fn a_bad_bit_in_the_newest_list_of_streams_costs_no_stream() {
-    let mut cluster = Cluster::new(3).shards(1).pool(4).with(SMALL).started();
+fn a_bad_bit_in_the_list_of_streams_or_in_a_snapshot_costs_no_stream_and_no_key() {
+    let mut cluster = tables::small(Cluster::new(3)).pool(5).started();
+    let mut table = Table::create(&cluster, "prices");
+    table.write(&cluster, 0..1_000);
+    table.write_until_cleaned(&cluster, 0..10, 1);
+    tables::stop_cleaning(&mut cluster);
+    let log = table.log(&cluster).unwrap()["shard"].as_u64().unwrap();
     let streams = ["earlier", "newest"].map(|name| cluster.create(name, 1));
     streams.iter().for_each(|it| cluster.fill(it, 0..3));
     crate::crash_damage::trial::wait_until_all_vote(&cluster);
     cluster.stop_all();
-    let catalog = cluster.data(1).join("7-1");
-    let path = catalog.join(copies::segments(&catalog).into_keys().last().unwrap());
-    let bytes = fs::read(&path).unwrap();
-    let at = bytes.windows(6).rposition(|it| it == b"newest").unwrap();
-    let file = fs::File::options().write(true).open(path).unwrap();
-    file.write_all_at(b"o", at as u64).unwrap();
+    flip_in_last(&cluster, 1, b"newest");
+    flip_in_last(&cluster, log, b"MRPC");
+    flip_in_last(&cluster, log, b"MRMF");
     [2, 3].into_iter().for_each(|node| cluster.erase(node));
     cluster.start_all();
-    assert!(succeeds(cluster.command("recover --yes")).contains("are lost"));
+    assert!(succeeds(cluster.command("recover --yes")).contains("has lost 2 records"));
     for name in ["earlier", "newest"] {
         let read = succeeds(cluster.command(&format!("read --stream {name}")));
         assert_eq!(read.lines().count(), 3, "{name}");
     }
+    table.assert_read(&cluster);
     cluster.create("next", 1);
 }
 

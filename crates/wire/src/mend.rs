@@ -4,9 +4,10 @@
 //! its unused fields are then chosen so that both its CRCs stay. So the chain of the log holds, and
 //! so do the table of producers, the mirrors and the backups.
 //!
-//! Headers and control batches cannot be given up, so one bad bit in each is corrected. Worse
-//! damage passes for that once in 130,000 times in a piece of a whole page, and once in 4 million
-//! in a header. Records are never corrected: in a MiB, it would be once in 500 times.
+//! Headers, control batches and snapshots cannot be given up, so one bad bit in each is corrected.
+//! Worse damage passes for that once in 4 million times in a header, and once in 130,000 in a page,
+//! which is the limit for control batches. In a MiB it is once in 500. So records are never
+//! corrected, and snapshots only because their readers check each chunk by a CRC of its own.
 
 use crate::batch::{self, BatchPrefix};
 use crate::block::{self, BlockHeader};
@@ -31,7 +32,7 @@ pub fn header(page: &[u8]) -> Option<BlockHeader> {
     correct(&mut bytes, |it| block::read_header(it).ok())
 }
 
-/// Mends the block at the start of `damaged`. None if a header or a control batch is beyond that.
+/// Mends the block at the start of `damaged`. None if more than records is beyond repair.
 pub fn block(damaged: &[u8]) -> Option<Mended> {
     let header = header(damaged)?;
     let (used, mut lost) = (header.used_len as usize, Vec::<Range<Offset>>::new());
@@ -63,15 +64,31 @@ fn mend_body(whole: &mut [u8], prefix: &BatchPrefix) -> Option<bool> {
     if batch::check(whole).is_ok() {
         return Some(false);
     }
-    if prefix.record_count > 0 && prefix.version == batch::VERSION {
-        batch::hide(whole);
-        return Some(true);
+    let is_control = prefix.record_count == 0;
+    if prefix.version != batch::VERSION || is_control && whole.len() > DISK_ALIGNMENT {
+        return None;
     }
-    let piece = Some(whole).filter(|it| prefix.record_count == 0 && it.len() <= DISK_ALIGNMENT)?;
-    correct(piece, |it| batch::check(it).ok()).map(|_| false)
+    if is_control || batch::client_half(whole).is_hidden() {
+        return correct_body(whole).map(|()| false);
+    }
+    batch::hide(whole);
+    Some(true)
 }
 
-/// What `read` makes of the bytes, as they are or with one bit changed. That change stays.
+/// Changes the one bit of a body that explains its wrong CRC. The last bit changes the CRC by the
+/// polynomial, and each earlier one by what one more step of the CRC makes of that.
+fn correct_body(whole: &mut [u8]) -> Option<()> {
+    const POLYNOMIAL: u32 = 0xEDB8_8320;
+    let wrong = crc32fast::hash(&whole[batch::CLIENT_HALF..]) ^ batch::client_crc(whole);
+    let step = |change: &u32| Some((change >> 1) ^ (POLYNOMIAL * (change & 1)));
+    let bits = (8 * BATCH_HEADER..8 * whole.len()).rev();
+    let mut changes = bits.zip(core::iter::successors(Some(POLYNOMIAL), step));
+    let (bit, _) = changes.find(|(_, change)| *change == wrong)?;
+    whole[bit / 8] ^= 1 << (bit % 8);
+    Some(())
+}
+
+/// What `read` makes of a header, as it is or with one bit changed. That change stays.
 fn correct<T>(bytes: &mut [u8], read: impl Fn(&[u8]) -> Option<T>) -> Option<T> {
     read(bytes).or_else(|| {
         (0..8 * bytes.len()).find_map(|bit| {
@@ -144,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn in_a_header_or_a_control_batch_one_bad_bit_is_corrected_and_two_are_not() {
+    fn outside_records_one_bad_bit_is_corrected_and_two_are_not() {
         let first = header(&golden_block()).expect("it is sound");
         let mut control = from_client(ClientHalf::default(), &[7; 100]);
         let leader = LeaderHalf {
@@ -156,8 +173,10 @@ mod tests {
             origin_epoch: first.epoch,
         };
         batch::write_leader_half(&mut control, &leader);
-        let sound = sealed(first, &[control]);
-        for at in [40, 150, 300] {
+        let hidden = batch::client_half(&batch::hidden(1, &[]));
+        let piece = data_batch(hidden, &[7; 50_000], first.base_offset.0, first.last_tick.0);
+        let sound = sealed(first, &[control, piece]);
+        for at in [40, 150, 256, 300, 484, 20_000, 50_483] {
             let mut damaged = sound.clone();
             damaged[at] ^= 1;
             assert_eq!(block(&damaged).map(|it| it.bytes).as_ref(), Some(&sound));

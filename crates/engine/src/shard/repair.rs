@@ -104,7 +104,8 @@ impl Repair {
                 let start = cx.log.tag().map(|it| it.start).unwrap_or_default();
                 let [from, end] = [offsets.start, offsets.end].map(|it| start.shown_offset(it));
                 cx.lost.insert((from, end), now);
-                let text = format!("offsets {from} up to {end} are lost: no copy had them intact");
+                let last = end.0 - 1;
+                let text = format!("offsets {from} to {last} are lost: no copy had them intact");
                 cx.notice(Message::RecordsLost, text);
             }
             Health::Rewritten(what) => {

@@ -260,9 +260,10 @@ problems! {
             fix("on that machine, `millrace dump {folder}` prints them, and `millrace append \
                  --format json` takes those lines; remove the folder once you have what you need");
         RecordsLost { log: LogId, from: u64, end: u64 } => Warning about log,
-            text("offsets {from} up to {end} of log {log} are lost: they were damaged in every \
-                  copy, and readers pass them"),
-            fix("{}; this warning ends after a day", Message::RecordsLost.fix());
+            text("log {log} has lost {} from offset {from} on, which no copy had intact; readers \
+                  pass them", counted(end - from, "record")),
+            fix("{}; this warning ends after a day, or when the node restarts",
+                Message::RecordsLost.fix());
 
         // Compacted streams.
         CleaningOverdue { log: LogId, megabytes: u64, why: String } => Warning about log,

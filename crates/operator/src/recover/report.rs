@@ -31,9 +31,14 @@ pub(super) fn before(
             .map(str::to_owned)
             .to_vec(),
     ];
+    let mut damaged = Vec::new();
     for (shard, _) in needs.iter().filter(|(_, it)| it.is_stuck()) {
         let holder = best_holder(&participants, *shard);
         let log = holder.and_then(|it| survivors.node(it).status.shard(shard.0));
+        damaged.extend(
+            log.filter(|it| !it.damage.faulty.is_empty())
+                .map(|it| it.name()),
+        );
         if log.is_none_or(|it| !it.is_light()) {
             lines.push(vec![
                 log.or(survivors.first().shard(shard.0))
@@ -50,6 +55,9 @@ pub(super) fn before(
             "later records are lost, even if they were acknowledged\n\
              a block that is damaged in every copy loses its records, or ends its shard sooner"
         )?;
+    }
+    if !damaged.is_empty() {
+        say!(world, "damage is known so far in {}", damaged.join(", "))?;
     }
     let mut lists = Vec::new();
     for node in &survivors.nodes {
@@ -78,8 +86,8 @@ pub(super) fn adoptions(survivors: &Survivors, orders: &[(NodeId, ShardId, Adopt
         };
         let name = survivors.node(*node).status.shard(shard.0)?.name();
         Some(format!(
-            "shard {name}: no copy can repair block {block}, so node {node} gives up what is \
-             damaged"
+            "shard {name}: no copy can repair block {block}, so node {node} makes do with what \
+             is left of it; any loss is named below"
         ))
     }));
     if cuts.is_empty() {
