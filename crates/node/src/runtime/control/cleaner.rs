@@ -16,13 +16,19 @@ use millrace_client::{Failure, Scope};
 use millrace_wire::catalog::{COMPACTION_LAG_MS, DELETE_RETENTION_MS, USUAL_DELETE_RETENTION_MS};
 use millrace_wire::code::Code;
 use millrace_wire::limits::{BACKGROUND_SLICE, CHUNK_BYTES, CLEANER_KEYS, SPACE_RESERVE};
+use millrace_wire::record::stop_counting_this_thread;
 use millrace_wire::types::{Epoch, LogId, Offset, ShardId};
 use std::collections::BTreeMap;
-use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::mpsc::channel;
+use std::task::Poll;
 use std::thread;
 use std::time::{Duration, Instant, UNIX_EPOCH};
+use tokio::runtime::Runtime;
 
 /// The name of a run's thread. A panic there fails only that run.
 pub(crate) const RUN_THREAD: &str = "cleaning";
@@ -228,14 +234,14 @@ pub(crate) fn run(node: &Node) {
     })
 }
 
-/// Also returns the stream's lag. The run is paced while the log is below `urgent_bytes`.
+/// Also returns the stream's lag. While the log is below `urgent_bytes`, the run is paced, and
+/// leaves the CPUs to others.
 fn run_once(
     node: &Node,
     log: &LogStatus,
     urgent_bytes: u64,
 ) -> Result<(Cleaned, Duration), Trouble> {
-    run_in_background(10);
-    millrace_wire::record::stop_counting_this_thread();
+    stop_counting_this_thread();
     let other = |error: std::io::Error| Trouble::Other(error.to_string());
     if !node.config.node.admin_control {
         return Err(Trouble::Other(Code::OrdersOff.explain([0; 2])));
@@ -243,9 +249,10 @@ fn run_once(
     let free_bytes = available(&node.config.node.data_dir).map_err(other)?;
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().thread_name(RUN_THREAD).build();
-    runtime.map_err(other)?.block_on(async {
+    let is_urgent = AtomicBool::new(false);
+    let work = async {
         let (cursors, order) = prepare(node, log, free_bytes).await?;
-        let (cursors, shard) = (&cursors, order.shard.0);
+        let (cursors, shard, is_urgent) = (&cursors, order.shard.0, &is_urgent);
         let ask = |body, payload: Bytes| async move {
             let sent = payload.len();
             let (body, payload) = cursors.request(shard, body, payload).await?;
@@ -254,7 +261,9 @@ fn run_once(
                 code: Some(Code::NotLeader),
                 details: [0; 2],
             })?;
-            if now.size.record_bytes < urgent_bytes {
+            if now.size.record_bytes >= urgent_bytes {
+                is_urgent.store(true, Relaxed);
+            } else {
                 let mut cost = sent + payload.len() / READS_PER_WRITE;
                 // In slices, or packing would take all credit first.
                 while let slice @ 1.. = cost.min(BACKGROUND_SLICE) {
@@ -266,6 +275,34 @@ fn run_once(
         };
         let cleaned = clean(&order, ask).await.map_err(ClientError::from)?;
         Ok((cleaned, Duration::from_micros(order.lag_us)))
+    };
+    humbly_until(&is_urgent, &runtime.map_err(other)?, work)
+}
+
+/// Does the work at a low priority until it is urgent, because busy CPUs would starve it for good.
+/// A thread cannot raise its priority again, so this one then takes the work over.
+fn humbly_until<T: Send>(
+    is_urgent: &AtomicBool,
+    runtime: &Runtime,
+    work: impl Future<Output = T> + Send,
+) -> T {
+    let mut work = pin!(work);
+    let begin = || {
+        run_in_background(10);
+        stop_counting_this_thread();
+        runtime.block_on(poll_fn(|context| match work.as_mut().poll(context) {
+            Poll::Pending if is_urgent.load(Relaxed) => Poll::Ready(None),
+            polled => polled.map(Some),
+        }))
+    };
+    let ended = thread::scope(|scope| {
+        let humble = thread::Builder::new().name(RUN_THREAD.to_owned());
+        let joined = humble.spawn_scoped(scope, begin).ok()?.join();
+        joined.unwrap_or_else(|panic| resume_unwind(panic))
+    });
+    ended.unwrap_or_else(|| {
+        run_in_background(0);
+        runtime.block_on(work)
     })
 }
 
@@ -318,4 +355,25 @@ async fn prepare(
     let config = CursorsConfig::new().within(Scope::Stream(entry.into()));
     let cursors = Cursors::connect(&address, &config.credentials(credentials)).await?;
     Ok((cursors, order))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use rustix::process::getpriority_process;
+
+    #[test]
+    fn urgent_work_goes_on_at_the_usual_priority() {
+        let niceness = || getpriority_process(Some(rustix::thread::gettid())).unwrap();
+        let runtime = tokio::runtime::Builder::new_current_thread().build();
+        let (usual, is_urgent) = (niceness(), AtomicBool::new(false));
+        let seen = humbly_until(&is_urgent, &runtime.unwrap(), async {
+            tokio::task::yield_now().await;
+            let before = niceness();
+            is_urgent.store(true, Relaxed);
+            tokio::task::yield_now().await;
+            [before, niceness()]
+        });
+        assert_eq!(seen, [usual.max(10), usual]);
+    }
 }
