@@ -103,8 +103,11 @@ impl Repair {
             Health::Lost(offsets) => {
                 let start = cx.log.tag().map(|it| it.start).unwrap_or_default();
                 let [from, end] = [offsets.start, offsets.end].map(|it| start.shown_offset(it));
+                // The records of a deleted stream lie before offset 0, and nobody misses them.
+                let Some(last) = end.0.checked_sub(1) else {
+                    return;
+                };
                 cx.lost.insert((from, end), now);
-                let last = end.0 - 1;
                 let text = format!("offsets {from} to {last} are lost: no copy had them intact");
                 cx.notice(Message::RecordsLost, text);
             }
