@@ -141,6 +141,8 @@ fn hung_core_loses_leadership() {
 fn a_node_whose_core_does_not_stop_exits_with_1() {
     let place = crate::support::Place::new();
     let node = crate::support::Node::start(&place.init(""), &place.address());
+    // A core that is still starting may hold the lock of the log lines.
+    assert_appended(&append(&place.address(), 0, "a", &[]));
     let hung = Hung::new(thread_of(node.pid(), 0));
     let hung = hung.expect("this test needs the right to trace a child");
     node.signal(libc::SIGTERM);

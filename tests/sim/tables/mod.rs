@@ -340,6 +340,11 @@ fn run(seed: u64, trace: Traced) -> Result<Report, Verdict> {
 }
 
 #[test]
+fn a_follower_with_a_slow_disk_trims_only_once_its_manifest_can_be_read() {
+    runs_exactly(|_, trace| run(660, trace), "slow_follower", 1);
+}
+
+#[test]
 fn swarm_of_tables() {
     runs_exactly(
         run,

@@ -226,12 +226,14 @@ impl Trial<'_> {
         Outcome::Kept
     }
 
-    /// Gives two nodes the time for an election. If they elect a leader, it gets new records.
+    /// Gives two nodes the time for an election. If they elect a leader, it gets new records,
+    /// unless it lacks a block that the third node must bring.
     fn append_if_led(&mut self) {
         let until = Instant::now() + GATHER + 4 * ELECTION_TIMEOUT;
         while Instant::now() < until {
             let mut running = self.set.running().into_iter();
-            if running.any(|node| self.set.leads(node, 0)) {
+            let is_sound = |node| self.set.logs(node)[0]["damage"]["faulty"][0].is_null();
+            if running.any(|node| self.set.leads(node, 0) && is_sound(node)) {
                 return self.append(2);
             }
             sleep(ELECTION_TIMEOUT / 4);

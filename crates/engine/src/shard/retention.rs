@@ -99,8 +99,11 @@ fn point_of_follower(cx: &Context, now: Time) -> Option<BlockNo> {
     if is_free || start <= Some(cx.log.log_start().block) || cx.log.is_full() {
         return start;
     }
+    // With a slow disk, the manifest may be here before readers can get it.
+    let readable = cx.log.tag()?.start.shown_offset(cx.committed_offset);
+    let cursor = held::cursor(cx, snapshot::cursor_name()).filter(|it| it.holder < readable.0)?;
     let mark = Mark {
-        offset: horizon(cx),
+        offset: cursor.offset,
         age_us: 0,
         since: BlockNo(0),
     };
