@@ -160,8 +160,8 @@ fn strike(mut site: Site, fates: &[Fate], snapshots: &[Volume]) -> Ran {
     let may_leave = fates
         .iter()
         .any(|it| matches!(it, Late | Outdated | BadBit(_) | LostFile));
-    site.check_kept(&surviving, true)?;
-    site.check_kept(&unbroken, may_leave && !site.keeps_offsets)?;
+    site.check_kept(&surviving, !site.keeps_offsets)?;
+    site.check_kept(&unbroken, may_leave)?;
     Ok(site.world.finish())
 }
 

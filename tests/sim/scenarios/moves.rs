@@ -481,7 +481,7 @@ fn a_damaged_voter_settles_no_roster() {
         world.crash(&[2]);
         world.crash_node(1, true);
         let last = world.nodes[1].image.end() - 1;
-        world.flip_in_block(1, last);
+        world.destroy_header(1, last);
         world.run_for(1_000)?;
         world.move_to(&[0, 1, 3]);
         world.start_node(1)?;

@@ -189,7 +189,7 @@ fn a_sealed_segment_keeps_no_block_of_a_dropped_end() {
         // The checkpoint records those blocks, so they count as damaged and not as torn.
         world.run_for(1_500_000)?;
         world.crash(&[LEADER]);
-        world.flip_in_block(LEADER, end - 1);
+        world.destroy_header(LEADER, end - 1);
         world.heal()?;
         world.step_until("new segment", |it| it.newest_base(LEADER) == end)?;
         let file = world.nodes[LEADER]

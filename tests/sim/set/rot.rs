@@ -560,6 +560,12 @@ impl World {
         self.damage_block(node, Damage::Flip, block, 8);
     }
 
+    /// Two bad bits, which no start can correct.
+    pub fn destroy_header(&mut self, node: usize, block: u64) {
+        self.flip_in_block(node, block);
+        self.damage_block(node, Damage::Flip, block, 9);
+    }
+
     /// Scrubs every log from end to end, and checks that all damage is repaired.
     pub fn scrub_all(&mut self) -> Checked {
         self.mend_last_copies();

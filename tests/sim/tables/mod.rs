@@ -345,6 +345,16 @@ fn a_follower_with_a_slow_disk_trims_only_once_its_manifest_can_be_read() {
 }
 
 #[test]
+fn a_reader_with_a_fixed_end_goes_on_to_the_horizon() {
+    runs_exactly(|_, trace| run(43, trace), "fixed_end", 1);
+}
+
+#[test]
+fn a_reader_within_a_snapshot_notices_a_restore() {
+    runs_exactly(|_, trace| run(177, trace), "restored", 1);
+}
+
+#[test]
 fn swarm_of_tables() {
     runs_exactly(
         run,
