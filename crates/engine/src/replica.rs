@@ -1070,7 +1070,7 @@ impl Replica {
         self.leader.hands_over()
     }
 
-    /// Whether no output is queued, and a leader only replicates.
+    /// Whether no output is queued, and this replica only replicates.
     pub fn is_routine(&self) -> bool {
         !self.has_output() && !self.waits_for_space() && !self.leader.has_plans()
     }

@@ -434,9 +434,13 @@ impl Leader {
             .answer(ticket, self.epoch(), &self.members, state)
     }
 
-    /// Whether it prepares to hand over, to resign or to move the log.
+    /// Whether it prepares to lead, to hand over, to resign or to move the log.
     pub fn has_plans(&self) -> bool {
-        self.is_open() && (!self.moves.is_done() || !self.handover.is_calm() || self.disk_hangs)
+        match self.phase() {
+            Phase::Idle => false,
+            Phase::Open => !self.moves.is_done() || !self.handover.is_calm() || self.disk_hangs,
+            _ => true,
+        }
     }
 
     /// Whether pulses can replace the heartbeats, because those would carry no news.
