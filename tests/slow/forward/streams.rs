@@ -138,8 +138,10 @@ fn a_task_that_lags_behind_cleanings_sends_the_newest_record_of_each_key() {
     edge.start_all();
     let mut table = Table::create(&edge, "prices");
     table.write(&edge, [0]);
-    wait_until("both tasks send", || store.entries("central").len() == 2);
     for name in ["queued", "waiting"] {
+        wait_until(&format!("{name} sends"), || {
+            store.entries("central").contains(&format!("{name}/0"))
+        });
         succeeds(edge.command(&format!("forward pause {name}")));
     }
     table.write(&edge, (0..10).cycle().take(1_000));
