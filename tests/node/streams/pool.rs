@@ -14,9 +14,6 @@ fn pools(cluster: &Cluster) -> Vec<u64> {
 #[test]
 fn a_set_without_a_pool_gets_streams_and_keeps_them() {
     let mut set = Cluster::by_hand(3).with("cores.count = 2").started();
-    // Adding shards needs all nodes to be connected.
-    set.wait_until_equal();
-    succeeds(set.command("status --wait 60"));
     let early = set.streams();
     assert_eq!(pools(&set), [0; 3]);
     let orders = set.create("orders", 5);

@@ -31,6 +31,8 @@ use std::time::{Duration, Instant};
 
 /// How often a command asks whether new logs have leaders.
 const NEW_LOGS_POLL: Duration = Duration::from_millis(50);
+/// How long a command waits for a node that seems to be down. It may only have started just now.
+const NODES_CONNECT: Duration = Duration::from_secs(3);
 /// The tags that a command writes at once. Each is a write on several disks.
 const TAGS_AT_ONCE: usize = 128;
 
@@ -871,22 +873,25 @@ impl Logs for Catalog<'_> {
     async fn order(&self, needed: u16, wanted: u16) -> Result<(), Failure> {
         // Any node takes the order, and this log's leader is needed anyway.
         let log = self.catalog() * u16::from(self.streams.pool_size() > 0);
-        match self
-            .logs
-            .ask(log, MoreLogs { needed, wanted }.into())
-            .await
-            .0
-        {
-            Err(Failure::Refused {
-                code: Some(Code::Unsupported),
-                ..
-            }) => {
-                let leader = self.logs.cluster().leaders[usize::from(log)];
-                let details = [leader.0.into(), self.streams.pool_size().into()];
-                let code = Some(Code::ShardsNeedNodes);
-                Err(Failure::Refused { code, details })
+        let until = self.idle() + NODES_CONNECT.min(self.streams.timeout / 4);
+        loop {
+            let order = MoreLogs { needed, wanted }.into();
+            match self.logs.ask(log, order).await.0 {
+                Err(Failure::Refused {
+                    code: Some(Code::ShardsNeedNodes),
+                    ..
+                }) if self.idle() < until => self.pause().await?,
+                Err(Failure::Refused {
+                    code: Some(Code::Unsupported),
+                    ..
+                }) => {
+                    let leader = self.logs.cluster().leaders[usize::from(log)];
+                    let details = [leader.0.into(), self.streams.pool_size().into()];
+                    let code = Some(Code::ShardsNeedNodes);
+                    return Err(Failure::Refused { code, details });
+                }
+                outcome => return outcome.map(drop),
             }
-            outcome => outcome.map(drop),
         }
     }
 

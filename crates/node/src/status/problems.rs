@@ -452,9 +452,9 @@ problems! {
             fix("{}", Code::RetentionFull.fix());
         ReplicaDamaged { log: LogId, node: u32, blocks: u64, why: String, there: NodeFlag }
             => Unhealthy about log,
-            text("{blocks} blocks are damaged on node {node} and not repaired yet{}: `millrace \
-                  scrub --repair{there}` asks the other nodes for them again",
-                 unless_empty(" (", why, ")"));
+            text("node {node} has {} that no repair has replaced yet{}: `millrace scrub \
+                  --repair{there}` asks the other nodes again",
+                 counted(*blocks, "damaged block"), unless_empty(" (", why, ")"));
 
         // A log's leader, and the links to its followers.
         TooFewReplicate { log: LogId, voters: Tally } => Unhealthy about log,

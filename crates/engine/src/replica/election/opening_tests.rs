@@ -417,3 +417,16 @@ fn committed_blocks_are_never_cut_to_lead() {
         .any(|text| text.contains("other blocks at block 1"));
     assert!(told, "{:?}", net.node(1).notices);
 }
+
+/// Another log can free a turn at any moment, so a candidate must be polled in full.
+#[test]
+fn a_candidate_is_not_routine() {
+    let mut net = Net::new(3);
+    net.node(1).config.electing = true;
+    net.rebuild();
+    net.start(1, 0);
+    net.advance(5_000_000);
+    let replica = &net.node(1).replica;
+    assert_eq!(replica.role(), Role::Follower);
+    assert!(!replica.has_output() && !replica.is_routine());
+}
