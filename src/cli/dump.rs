@@ -72,7 +72,7 @@ pub(super) fn run(arguments: &Arguments) -> Result<(), Failure> {
     }
     match tables.lack(arguments.from.unwrap_or(0)) {
         Some(lack) if Backup::is_in(&arguments.folder) => {
-            let fix = "run `millrace backup` again, or dump another copy of the backup";
+            let fix = "dump another copy of the backup, or a new one in an empty directory";
             return Err(Failure::Failed(format!("{lack}; fix: {fix}")));
         }
         Some(lack) => eprintln!("millrace: warning: {lack}; only a whole backup gives them"),

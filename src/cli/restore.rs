@@ -17,7 +17,7 @@ pub(super) struct Arguments {
     #[arg(long, value_name = "DIR")]
     from: PathBuf,
     /// Restore a backup that is incomplete or damaged. A missing shard starts empty, and a damaged
-    /// one gets its newest run of intact records.
+    /// one gets its newest run of intact records that begins a file.
     #[arg(long)]
     incomplete: bool,
     /// Restore only these shards, on a stopped node of a running cluster that has lost them.

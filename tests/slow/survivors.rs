@@ -4,7 +4,7 @@ use crate::packing::{SMALL, append_awaited, assert_holds};
 use crate::resize::rig::Rig;
 use crate::support::streams::rest_of;
 use crate::support::tables::{self, Table};
-use crate::support::{Cluster, copies, finish, millrace, succeeds, text, wait_until};
+use crate::support::{Cluster, copies, fails, finish, millrace, succeeds, text, wait_until};
 use lab::local::process::Process;
 use millrace::ReaderConfig;
 use std::fs;
@@ -94,9 +94,8 @@ fn a_recovery_keeps_the_records_of_a_node_that_was_still_copying() {
     });
 }
 
-/// 600 records in 600 blocks. Only node 1 is left, and these bits of one block are wrong there.
-fn with_damaged_last_copy(is_in_newest: bool, byte: usize, bits: u8) -> Cluster {
-    let mut cluster = filled(600);
+/// Only node 1 is left, and these bits of one block are wrong there.
+fn damage_last_copy(mut cluster: Cluster, is_in_newest: bool, byte: usize, bits: u8) -> Cluster {
     cluster.stop_all();
     let files = segments(&cluster, 1);
     let path = &files[if is_in_newest { files.len() - 1 } else { 0 }];
@@ -113,7 +112,7 @@ fn with_damaged_last_copy(is_in_newest: bool, byte: usize, bits: u8) -> Cluster 
 #[test]
 fn a_bad_bit_in_the_last_copy_costs_one_record_and_moves_no_other() {
     for is_in_newest in [false, true] {
-        let mut cluster = with_damaged_last_copy(is_in_newest, 260, 1);
+        let mut cluster = damage_last_copy(filled(600), is_in_newest, 260, 1);
         let said = succeeds(cluster.command("recover --yes"));
         append_awaited(&cluster, 600..601);
         cluster.wait_until_equal();
@@ -134,15 +133,33 @@ fn a_bad_bit_in_the_last_copy_costs_one_record_and_moves_no_other() {
 }
 
 #[test]
+fn a_star_goes_on_after_its_primary_has_given_up_a_record() {
+    let primary = filled(100);
+    let earlier = primary.secondary(2, 1).started();
+    primary.apply(&[&earlier]);
+    let primary = damage_last_copy(primary, true, 260, 1);
+    assert!(succeeds(primary.command("recover --yes")).contains("has lost 1 record"));
+    append_awaited(&primary, 100..101);
+    let later = primary.secondary(3, 1).started();
+    primary.apply(&[&earlier, &later]);
+    primary.switch_to(&earlier);
+    append_awaited(&earlier, 101..102);
+    primary.wait_level_with(&earlier);
+    later.wait_level_with(&earlier);
+    assert_holds(&earlier, 102);
+    assert_eq!([primary, later].map(|it| it.read(1, 0).len()), [101; 2]);
+}
+
+#[test]
 fn a_bad_bit_in_a_header_of_the_last_copy_costs_nothing() {
-    let cluster = with_damaged_last_copy(true, 45, 1);
+    let cluster = damage_last_copy(filled(600), true, 45, 1);
     succeeds(cluster.command("recover --yes"));
     cluster.wait_until_status_says("all is well");
     assert_holds(&cluster, 600);
 }
 
-/// Flips a bit where a log of node 1 has these bytes for the last time.
-fn flip_in_last(cluster: &Cluster, log: u64, wanted: &[u8]) {
+/// Flips bits where a log of node 1 has these bytes for the last time.
+fn flip_in_last(cluster: &Cluster, log: u64, wanted: &[u8], bits: u8) {
     let folder = cluster.data(1).join(format!("7-{log}"));
     let names = copies::segments(&folder).into_keys().rev();
     let found = names.map(|it| folder.join(it)).find_map(|path| {
@@ -154,24 +171,43 @@ fn flip_in_last(cluster: &Cluster, log: u64, wanted: &[u8]) {
     });
     let (at, path) = found.unwrap();
     let file = fs::File::options().write(true).open(path).unwrap();
-    file.write_all_at(&[wanted[0] ^ 1], at as u64).unwrap();
+    file.write_all_at(&[wanted[0] ^ bits], at as u64).unwrap();
 }
 
-#[test]
-fn a_bad_bit_in_the_list_of_streams_or_in_a_snapshot_costs_no_stream_and_no_key() {
+/// Also returns the number of the table's log.
+fn with_cleaned_table() -> (Cluster, Table, u64) {
     let mut cluster = tables::small(Cluster::new(3)).pool(5).started();
     let mut table = Table::create(&cluster, "prices");
     table.write(&cluster, 0..1_000);
     table.write_until_cleaned(&cluster, 0..10, 1);
     tables::stop_cleaning(&mut cluster);
     let log = table.log(&cluster).unwrap()["shard"].as_u64().unwrap();
+    (cluster, table, log)
+}
+
+#[test]
+fn a_recovery_that_costs_a_snapshot_fails_and_says_so() {
+    let (mut cluster, table, log) = with_cleaned_table();
+    crate::crash_damage::trial::wait_until_all_vote(&cluster);
+    cluster.stop_all();
+    flip_in_last(&cluster, log, b"MRPC", 3);
+    [2, 3].into_iter().for_each(|node| cluster.erase(node));
+    cluster.start_all();
+    fails(cluster.command("recover --yes"), &["lacks the keys before"]);
+    let mut reader = cluster.reader(ReaderConfig::new(0).stream(&table.stream));
+    assert!(reader.next_record().is_err());
+}
+
+#[test]
+fn a_bad_bit_in_the_list_of_streams_or_in_a_snapshot_costs_no_stream_and_no_key() {
+    let (mut cluster, table, log) = with_cleaned_table();
     let streams = ["earlier", "newest"].map(|name| cluster.create(name, 1));
     streams.iter().for_each(|it| cluster.fill(it, 0..3));
     crate::crash_damage::trial::wait_until_all_vote(&cluster);
     cluster.stop_all();
-    flip_in_last(&cluster, 1, b"newest");
-    flip_in_last(&cluster, log, b"MRPC");
-    flip_in_last(&cluster, log, b"MRMF");
+    flip_in_last(&cluster, 1, b"newest", 1);
+    flip_in_last(&cluster, log, b"MRPC", 1);
+    flip_in_last(&cluster, log, b"MRMF", 1);
     [2, 3].into_iter().for_each(|node| cluster.erase(node));
     cluster.start_all();
     assert!(succeeds(cluster.command("recover --yes")).contains("has lost 2 records"));
@@ -186,7 +222,7 @@ fn a_bad_bit_in_the_list_of_streams_or_in_a_snapshot_costs_no_stream_and_no_key(
 #[test]
 fn the_records_behind_a_lost_header_in_the_last_copy_go_to_salvaged() {
     for is_in_newest in [false, true] {
-        let cluster = with_damaged_last_copy(is_in_newest, 200, 0xFF);
+        let cluster = damage_last_copy(filled(600), is_in_newest, 200, 0xFF);
         succeeds(cluster.command("recover --yes"));
         let kept = end(&cluster, 1);
         append_awaited(&cluster, kept..kept + 1);

@@ -111,10 +111,12 @@ fn print_restored(
         if let Some(damage) = damage {
             note!(world, "warning: {owner}: {}", damaged(damage))?;
             print_losses(world, backup, held.log)?;
-            if owner.tag.is_compacted() {
+            if let Some((stream, shard)) = owner.shard().filter(|_| owner.tag.is_compacted()) {
                 note!(
                     world,
-                    "{owner}: its keys may be missing, or have older values"
+                    "{owner}: its keys may be missing, or have older values; `millrace dump {} \
+                     --stream {stream} --shard {shard}` prints all its intact records",
+                    ShellWord(backup.directory().display().to_string())
                 )?;
             } else if owner.needs_no_history() {
                 note!(

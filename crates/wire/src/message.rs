@@ -129,7 +129,7 @@ messages! {
     RecordsLost 99 Warn
         "`millrace recover` has given up records that were damaged in every copy; readers pass \
          their offsets",
-        "if you need them, take them from a backup or their producer";
+        "if you need them, take them from a backup, a secondary or their producer";
     LogClosed 19 Error
         "the log is closed; after an error of its disk, the node opens it again by itself",
         "see the fix in the line";

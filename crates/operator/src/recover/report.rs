@@ -86,8 +86,8 @@ pub(super) fn adoptions(survivors: &Survivors, orders: &[(NodeId, ShardId, Adopt
         };
         let name = survivors.node(*node).status.shard(shard.0)?.name();
         Some(format!(
-            "shard {name}: no copy can repair block {block}, so node {node} makes do with what \
-             is left of it; any loss is named below"
+            "shard {name}: no copy has block {block} intact, so node {node} mends it as far as \
+             it can; if that costs records, they are named below"
         ))
     }));
     if cuts.is_empty() {
@@ -129,6 +129,15 @@ pub(super) fn after(
         // The list of streams and their logs may have lost different changes.
         let order = Order::RepairStreams(survivors.addresses());
         world.order(&survivors.nodes[0].recipient(), &order)??;
+    }
+    let problems = survivors.nodes.iter().flat_map(|it| &it.status.problems);
+    let tables = problems.filter(|it| it.kind == "keys_missing");
+    let tables = Vec::from_iter(tables.map(ToString::to_string));
+    if !tables.is_empty() {
+        let text = tables.join("\n");
+        return Err(Failure::new(format!(
+            "all shards take appends again, but {text}"
+        )));
     }
     Ok(say!(
         world,

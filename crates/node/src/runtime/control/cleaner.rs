@@ -7,7 +7,7 @@ use crate::background::run_in_background;
 use crate::datadir::files::available;
 use crate::runtime::cluster::node::Node;
 use crate::security::member;
-use crate::status::problems::Problem;
+use crate::status::problems::{Problem, node::keys_missing};
 use crate::status::{LogStatus, Role, Slot};
 use bytes::Bytes;
 use millrace_client::driver::{ClientError, Cursors, CursorsConfig, Streams, StreamsConfig};
@@ -144,16 +144,9 @@ impl Known {
     }
 
     fn problem(&mut self, log: &LogStatus, segment_bytes: u64) -> Option<Problem> {
-        let (label, bytes) = (log.stream()?, log.size.record_bytes);
+        let bytes = log.size.record_bytes;
         let why = match &self.trouble {
-            Some(Trouble::KeysMissing) => {
-                return Some(Problem::KeysMissing {
-                    log: log.log,
-                    stream: label.name.to_string(),
-                    shard: label.shard,
-                    start: log.shown(log.log_start_offset),
-                });
-            }
+            Some(Trouble::KeysMissing) => return keys_missing(log),
             Some(Trouble::Other(why)) => why,
             None if bytes / 2 > self.due_bytes(log, segment_bytes) => {
                 "the cleaner is slower than the appends; fix: append less, or add nodes"

@@ -16,6 +16,7 @@ use millrace_engine::shard::status::CauseKind;
 use millrace_engine::star::MirrorState;
 use millrace_engine::trouble::MirrorCause;
 use millrace_wire::membership::roster::Roster;
+use millrace_wire::snapshot::cursor_name;
 use millrace_wire::types::NodeId;
 use std::time::{Duration, Instant};
 
@@ -81,6 +82,9 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
     found.extend(snapshot.uncleaned.iter().cloned());
     for shard in shards {
         unhealthy_log(&mut found, &snapshot.status, shard);
+        if shard.role == Role::Leader && has_outrun_snapshot(shard) {
+            found.extend(keys_missing(shard).filter(|it| !snapshot.uncleaned.contains(it)));
+        }
         found.extend(shard.damage.lost.iter().map(|it| Problem::RecordsLost {
             log: shard.log,
             from: it.start.0,
@@ -99,6 +103,22 @@ pub(super) fn find(snapshot: &Snapshot, now: Instant) -> Vec<Problem> {
         folder: ShellWord(it.path.display().to_string()),
     }));
     found
+}
+
+/// Whether a compacted log begins after its snapshot ends. Its cleaner would notice only later.
+fn has_outrun_snapshot(log: &LogStatus) -> bool {
+    let cursor = || log.cursors.iter().find(|it| it.name == cursor_name());
+    log.first_offset() < log.log_start_offset
+        && cursor().is_none_or(|it| it.offset < log.log_start_offset)
+}
+
+pub(crate) fn keys_missing(log: &LogStatus) -> Option<Problem> {
+    log.stream().map(|label| Problem::KeysMissing {
+        log: log.log,
+        stream: label.name.to_string(),
+        shard: label.shard,
+        start: log.shown(log.log_start_offset),
+    })
 }
 
 /// A rolling restart that raises the pool must not wait for logs that need its end.
