@@ -663,8 +663,19 @@ impl Star {
     fn learn(&mut self, topology: &Topology, replica: &mut Replica, log: &dyn LogView) {
         let (old, old_reign) = (self.standing.version(), self.standing.reign());
         let (was_levelling, was_alone) = (self.standing.is_levelling(), self.others().count() == 0);
+        let had_borrowed = self.is_added();
         if !self.standing.learn(topology) {
             return;
+        }
+        let is_of_own_reign = topology.is_written() && topology.reign == self.standing.joined();
+        if had_borrowed
+            && !is_of_own_reign
+            && log.log_end() == BlockNo(0)
+            && !active(Fault::KeepBorrowedRole)
+        {
+            // Another primary has founded this log. The save below ends its blank state, and only
+            // as mirrors do this cluster's nodes get their votes.
+            self.standing.leave();
         }
         if topology.version.branch() != old.branch() || was_levelling {
             self.end_intake(Code::NoSource);

@@ -100,6 +100,30 @@ fn a_new_log_does_not_hold_up_a_switch() {
     runs(script, "hold_up_a_switch", 16);
 }
 
+/// The promoted cluster hears of that log before its last machine has it.
+#[test]
+fn a_log_that_only_a_deposed_primary_has_founded_gets_a_leader() {
+    let script = |seed, trace| {
+        let mut it = without_pool(&[3, 3], seed, trace)?;
+        it.force(B)?;
+        it.wait("a leader", |it| it.leader(0).is_some())?;
+        it.world.checker.added = Some((1, it.world.version()));
+        for machine in it.world.machines() {
+            if machine == 5 {
+                it.pass(2 * SECOND)?;
+                it.world.net.heal(it.world.now_us);
+                it.pass(SECOND)?;
+            }
+            it.world.nodes[2 * machine + 1].is_absent = false;
+            it.world.start_machines(machine..machine + 1)?;
+        }
+        it.repairs = true;
+        it.await_acks(B)?;
+        it.finish()
+    };
+    runs(script, "deposed_founder", 4);
+}
+
 /// The machines add the log in any order while they run. Before each, the operator moves shard 0,
 /// and some machine may lose its power or its network.
 fn grow_under_faults(it: &mut Operator, midway: impl Fn(&mut Operator) -> Checked) -> Checked {
