@@ -58,20 +58,26 @@ pub fn lock_at_most(command: &mut Command, kib: u64) {
 
 /// Runs a command that should end by itself, soon.
 #[track_caller]
-pub fn finish(mut command: Command) -> Output {
+pub fn finish(command: Command) -> Output {
+    finish_within(2 * PATIENCE, command)
+}
+
+/// [`finish`] for a command that takes minutes.
+#[track_caller]
+pub fn finish_within(limit: Duration, mut command: Command) -> Output {
     command.stdin(Stdio::null());
-    run(command, Vec::new())
+    run(limit, command, Vec::new())
 }
 
 /// Like [`finish`], with this standard input.
 #[track_caller]
 pub fn feed(mut command: Command, input: impl Into<Vec<u8>>) -> Output {
     command.stdin(Stdio::piped());
-    run(command, input.into())
+    run(2 * PATIENCE, command, input.into())
 }
 
 #[track_caller]
-fn run(mut command: Command, input: Vec<u8>) -> Output {
+fn run(limit: Duration, mut command: Command, input: Vec<u8>) -> Output {
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     let child = command.spawn();
     let mut child = child.unwrap_or_else(|error| panic!("{command:?} does not run: {error}"));
@@ -82,7 +88,7 @@ fn run(mut command: Command, input: Vec<u8>) -> Output {
     // Both are read while it runs: a full pipe would stop it.
     let stdout = drain(child.stdout.take().expect("piped"));
     let stderr = drain(child.stderr.take().expect("piped"));
-    let until = Instant::now() + 2 * PATIENCE;
+    let until = Instant::now() + limit;
     let status = loop {
         if let Some(status) = child.try_wait().expect("the child is ours") {
             break status;

@@ -34,8 +34,8 @@ pub mod wire;
 
 pub use cluster::Cluster;
 pub use command::{
-    append, assert_appended, fails, feed, finish, lines, lock_at_most, millrace, noise, prints,
-    read, refuses, succeeds, tail, text,
+    append, assert_appended, fails, feed, finish, finish_within, lines, lock_at_most, millrace,
+    noise, prints, read, refuses, succeeds, tail, text,
 };
 pub use founding::SMALL_POOL;
 pub use lab::local::process::die_with_us;

@@ -6,7 +6,7 @@ use super::kit::proxy::Proxy;
 use super::kit::store::Store;
 use super::site::Site;
 use crate::kafka::{free_address, produce};
-use crate::support::{Cluster, copies, finish, text, wait_until, wait_up_to};
+use crate::support::{Cluster, copies, finish_within, text, wait_until, wait_up_to};
 use loadgen::random::Random;
 use millrace::client::NewRecord;
 use millrace::client::driver::ProducerConfig;
@@ -52,7 +52,7 @@ fn backfill(edge: &Cluster, node: usize, task: &str) {
     wait_until("the index is complete", || {
         let mut command = edge.operator();
         command.args(["forward", "backfill", task, "--node", &edge.address(node)]);
-        let output = finish(command);
+        let output = finish_within(Duration::from_secs(300), command);
         let said = text(&output.stderr);
         assert!(
             output.status.success() || said.contains("being rebuilt"),

@@ -137,7 +137,7 @@ mod counted {
         cluster.start_node(new);
         for words in [
             &format!("node add {}", cluster.address(new)),
-            "node remove 2",
+            "node remove 2 --keep-secrets",
         ] {
             succeeds(cluster.command(words));
             orders.go_on();

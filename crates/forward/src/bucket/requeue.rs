@@ -21,8 +21,9 @@ use std::sync::mpsc::{self, SyncSender};
 use std::thread;
 use std::time::Duration;
 
-/// How often to poll for work.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// The pauses between two looks for work. A small ring has room again soon after a refill.
+const SHORTEST_PAUSE: Duration = Duration::from_millis(20);
+const LONGEST_PAUSE: Duration = Duration::from_millis(500);
 /// Rows handed over at once.
 const STEP: usize = 4_096;
 
@@ -79,6 +80,7 @@ pub(super) fn run(store: &Store, news: &SyncSender<News>) -> Result<(), Trouble>
         crowded: BTreeSet::new(),
         logs: None,
     };
+    let mut pause = LONGEST_PAUSE;
     while !store.is_closed() {
         requeue.trimmed.count(store)?;
         let gaps = lock(&store.gaps).clone();
@@ -98,7 +100,10 @@ pub(super) fn run(store: &Store, news: &SyncSender<News>) -> Result<(), Trouble>
         }
         is_idle &= !requeue.copy()?;
         if is_idle {
-            thread::sleep(POLL_INTERVAL);
+            thread::sleep(pause);
+            pause = LONGEST_PAUSE.min(pause + SHORTEST_PAUSE);
+        } else {
+            pause = SHORTEST_PAUSE;
         }
     }
     Err(Trouble::Closed)
