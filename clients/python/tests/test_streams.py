@@ -154,16 +154,21 @@ def test_the_example_bills_every_order_while_workers_and_leaders_die(tmp_path: P
 def test_the_example_outlives_an_outage_and_repeats_nothing_at_sigterm(tmp_path: Path) -> None:
     with contextlib.ExitStack() as stack:
         service = Service(tmp_path, stack)
-        service.wait_for_invoices(service.example("place", "100"), 100)
+        placed = 0
+        # A worker that has yet to connect would end at the outage.
+        while not all(it.stat().st_size for it in service.outputs[:3]):
+            placed += 100
+            assert placed < 20_000, "a worker bills nothing"
+            service.wait_for_invoices(service.example("place", "100"), placed)
         service.wait_until_committed()
         with service.nodes[0].paused(), service.nodes[1].paused(), service.nodes[2].paused():
             time.sleep(int(os.environ.get("TEST_OUTAGE", "2")))
-        service.wait_for_invoices(service.example("place", "100"), 200)
+        service.wait_for_invoices(service.example("place", "100"), placed + 100)
         placing = service.example("place", "30000")
         for worker in service.workers:
             time.sleep(0.3)
             worker.terminate()
             assert worker.wait(60) == 0
         service.example("bill")
-        service.wait_for_invoices(placing, 30_200)
-        assert len(service.values("invoices")) == 30_200
+        service.wait_for_invoices(placing, placed + 30_100)
+        assert len(service.values("invoices")) == placed + 30_100
