@@ -189,18 +189,6 @@ impl Star {
             && own.map(|it| (here, *it)).chain(other).all(is_blank)
     }
 
-    /// Whether this cluster founds the log, although a primary that it deposed has founded it too.
-    /// Saving that one's topology would leave the nodes here neither blank nor with a vote.
-    fn founds_despite(&self, other: &Topology) -> bool {
-        let has_deposed = |own: &Topology| {
-            let is_earlier = (other.reign, other.is_written()) < (own.reign, true);
-            own.primary == self.config.cluster && own.reign.is_forced() && is_earlier
-        };
-        self.is_added()
-            && self.node.newest.as_ref().is_some_and(has_deposed)
-            && !active(Fault::LearnFromDeposed)
-    }
-
     fn borrow_role(&mut self, log: &dyn LogView) {
         let until_told = self.config.has_topology.then_some(Seat::Mirror);
         if self.is_added()
@@ -354,13 +342,10 @@ impl Star {
         if self.is_intake(connection) {
             self.mirror.on_growth(self.now, report.bytes);
         }
-        let is_foreign = peer.cluster != self.config.cluster;
-        if let Some(topology) = &report.topology
-            && !(is_foreign && self.founds_despite(topology))
-        {
+        if let Some(topology) = &report.topology {
             self.learn(topology, replica, log);
         }
-        if is_foreign {
+        if peer.cluster != self.config.cluster {
             self.contact.renew_lease(self.now);
             return Ok(());
         }
@@ -678,8 +663,19 @@ impl Star {
     fn learn(&mut self, topology: &Topology, replica: &mut Replica, log: &dyn LogView) {
         let (old, old_reign) = (self.standing.version(), self.standing.reign());
         let (was_levelling, was_alone) = (self.standing.is_levelling(), self.others().count() == 0);
+        let had_borrowed = self.is_added();
         if !self.standing.learn(topology) {
             return;
+        }
+        let is_of_own_reign = topology.is_written() && topology.reign == self.standing.joined();
+        if had_borrowed
+            && !is_of_own_reign
+            && log.log_end() == BlockNo(0)
+            && !active(Fault::KeepBorrowedRole)
+        {
+            // Another primary has founded this log. The save below ends its blank state, and only
+            // as mirrors do this cluster's nodes get their votes.
+            self.standing.leave();
         }
         if topology.version.branch() != old.branch() || was_levelling {
             self.end_intake(Code::NoSource);
@@ -898,6 +894,12 @@ impl Star {
             return is_bare && informed.any(|it| it.report.member);
         }
         if self.standing.is_levelling() {
+            // If no node has a block, none can give this one its vote later. It gets that only
+            // while all are mirrors.
+            let has_blocks = informed.clone().any(|it| it.report.committed_end.0 > 0);
+            if !has_blocks && log.is_empty() && replica.promise().history != ReplicaHistory::Whole {
+                return false;
+            }
             let count = 1 + informed.count();
             let enough = count == nodes || 2 * count > nodes && !self.part.is_patient(self.now);
             // Catch up with the other nodes first, unless this replica has diverged from them. In

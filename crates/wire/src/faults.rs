@@ -266,8 +266,8 @@ pub enum Fault {
     FeedChangesHands,
     /// Let `star.join` decide whether a new log of the pool is founded here.
     SecondaryFounds,
-    /// Let a new log of a promoted cluster take the topology of the deposed primary.
-    LearnFromDeposed,
+    /// Let an empty log keep its borrowed role, although an earlier primary has founded it.
+    KeepBorrowedRole,
     /// Give a worker a shard while another worker's lease runs.
     TakeIgnoresLease,
     /// As leader, trim without asking a majority.
