@@ -50,7 +50,7 @@ use mirror::Mirror;
 use output::Outputs;
 use part::Part;
 use skip::Skip;
-use sources::Sources;
+use sources::{Seen, Sources};
 use standing::Standing;
 use std::collections::BTreeMap;
 
@@ -894,10 +894,11 @@ impl Star {
             return is_bare && informed.any(|it| it.report.member);
         }
         if self.standing.is_levelling() {
-            // If no node has a block, none can give this one its vote later. It gets that only
-            // while all are mirrors.
-            let has_blocks = informed.clone().any(|it| it.report.committed_end.0 > 0);
-            if !has_blocks && log.is_empty() && replica.promise().history != ReplicaHistory::Whole {
+            // Without any block, nodes get their votes only from seeing all others as mirrors.
+            let is_empty = |it: Seen| it.report.committed_end.0 == 0;
+            let has_vote = replica.promise().history == ReplicaHistory::Whole;
+            let is_seen = informed.clone().all(|it| self.feeds.shows_mirror(it.peer));
+            if log.is_empty() && informed.clone().all(is_empty) && !(has_vote && is_seen) {
                 return false;
             }
             let count = 1 + informed.count();

@@ -163,6 +163,12 @@ impl Feeds {
         });
     }
 
+    /// Whether the last report to this peer was that of a mirror.
+    pub fn shows_mirror(&self, peer: Peer) -> bool {
+        let mut own = self.watchers.values().filter(|it| it.peer == peer);
+        own.any(|it| it.told.as_ref().is_some_and(|told| !told.member))
+    }
+
     /// Requests the next run for each feed. `share` gives the blocks that a cluster may get.
     pub fn send(
         &mut self,
