@@ -7,7 +7,9 @@
 
 use super::compacted::cleaned_topic;
 use super::{consume, groups, here, java_with, numbered, produce, set_of, sites, tools};
-use crate::support::{Cluster, die_with_us, feed, succeeds, text, wait_until};
+use crate::support::{
+    Cluster, PATIENCE, die_with_us, feed, finish_within, succeeds, text, wait_until,
+};
 use lab::local::process::Process;
 use std::io::{BufRead, BufReader, Write};
 use std::process::Command;
@@ -76,7 +78,10 @@ fn reads_a_compacted_topic(name: &str) {
     table.write(&node, [0]);
     let expected = succeeds(node.command("read --stream orders"));
     let words = format!("consume {}", expected.lines().count());
-    let read = succeeds(client(name, &node, &words));
+    // kafka-go waits for a commit after each of these thousands of records.
+    let output = finish_within(10 * PATIENCE, client(name, &node, &words));
+    assert!(output.status.success(), "{}", text(&output.stderr));
+    let read = text(&output.stdout);
     let wrong = read.lines().zip(expected.lines()).find(|it| it.0 != it.1);
     assert_eq!((wrong, read.len()), (None, expected.len()), "{name}");
 }
