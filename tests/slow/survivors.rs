@@ -20,7 +20,7 @@ fn filled(records: usize) -> Cluster {
 }
 
 fn segments(cluster: &Cluster, node: usize) -> Vec<PathBuf> {
-    let log = cluster.data(node).join("7-0");
+    let log = cluster.data(node).join(format!("{}-0", cluster.id));
     copies::segments(&log)
         .into_keys()
         .map(|it| log.join(it))
@@ -134,11 +134,17 @@ fn a_bad_bit_in_the_last_copy_costs_one_record_and_moves_no_other() {
 
 #[test]
 fn a_star_goes_on_after_its_primary_has_given_up_a_record() {
-    let primary = filled(100);
-    let earlier = primary.secondary(2, 1).started();
+    let primary = Cluster::of_star(1, 3, 1).founded();
+    append_awaited(&primary, 0..100);
+    crate::crash_damage::trial::wait_until_all_vote(&primary);
+    let mut earlier = primary.secondary(2, 1).started();
     primary.apply(&[&earlier]);
+    // It would repair the block.
+    earlier.stop_all();
     let primary = damage_last_copy(primary, true, 260, 1);
-    assert!(succeeds(primary.command("recover --yes")).contains("has lost 1 record"));
+    let said = succeeds(primary.command("recover --yes --despite-secondaries"));
+    assert!(said.contains("has lost 1 record"), "{said}");
+    earlier.start_all();
     append_awaited(&primary, 100..101);
     let later = primary.secondary(3, 1).started();
     primary.apply(&[&earlier, &later]);
