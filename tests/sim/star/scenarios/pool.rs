@@ -171,6 +171,10 @@ fn force_when_allowed(it: &mut Operator) -> Checked {
 fn running_nodes_add_a_log_during_faults_moves_and_promotions() {
     let script = |seed, trace| {
         let mut it = with_pool(&[5, 4], seed, trace);
+        // Both logs of a machine may lead, and then book their heartbeats by one clock.
+        for machine in it.world.nodes.chunks_mut(2) {
+            machine[1].clock_ahead_us = machine[0].clock_ahead_us;
+        }
         it.world.found_resized(A, 3);
         it.world.found_resized(B, 3);
         let mut it = found_without_pool(it)?;
