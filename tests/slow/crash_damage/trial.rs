@@ -286,7 +286,8 @@ pub fn wait_until_all_vote(set: &Cluster) {
 
 /// Whether both copies of the node's checkpoint say that it has its whole history.
 fn has_joined(set: &Cluster, node: usize) -> bool {
-    let bytes = std::fs::read(set.data(node).join("7-0/checkpoint")).unwrap_or_default();
+    let path = set.data(node).join(format!("{}-0/checkpoint", set.id));
+    let bytes = std::fs::read(path).unwrap_or_default();
     let is_whole = |copy| checkpoint::read(copy).is_some_and(|it| it.history == History::Whole);
     !bytes.is_empty() && bytes.chunks(4096).all(is_whole)
 }
