@@ -98,6 +98,11 @@ impl World {
 
     /// Keeps a node's status after an event, and checks that it has not forgotten a topology.
     pub fn remember(&mut self, node: usize, status: LogStatus) -> Checked {
+        let first = &self.nodes[node - self.nodes[node].shard];
+        let is_member = first
+            .live()
+            .is_some_and(|it| it.star.seat != Some(star::Seat::Mirror));
+        let lent = Some(first.version()).filter(|_| is_member && self.checker.added.is_some());
         let at = &mut self.nodes[node];
         if matches!(status.role, Role::Recovering | Role::Failed) || at.is_stranger {
             return Ok(());
@@ -112,7 +117,9 @@ impl World {
         if is_idle && !process.stopped && !process.has_failed_save {
             at.saved = known;
         }
-        at.branch = known.branch() + self.restores;
+        // Until it has a topology, an added log acts in the branch of its machine's shard 0.
+        let borrowed = lent.filter(|_| at.topology().is_none());
+        at.branch = borrowed.unwrap_or(known).branch() + self.restores;
         self.checker.is_ordered(node, at.branch)
     }
 
