@@ -102,7 +102,7 @@ impl World {
         let is_member = first
             .live()
             .is_some_and(|it| it.star.seat != Some(star::Seat::Mirror));
-        let lent = Some(first.version()).filter(|_| is_member && self.checker.added.is_some());
+        let lent = (is_member && self.checker.added.is_some()).then_some(first.version());
         let at = &mut self.nodes[node];
         if matches!(status.role, Role::Recovering | Role::Failed) || at.is_stranger {
             return Ok(());
